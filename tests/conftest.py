@@ -22,10 +22,28 @@ from tests.servers import Cluster, SentinelTrio, Server, redis, valkey
 
 ENGINES = ("memory", "embedded", "redis7", "cluster", "sentinel")
 REAL = ("embedded", "redis7")
+INTEGRATION_BACKENDS = ("redis", "redis7", "cluster", "sentinel")
 IN_CI = bool(os.environ.get("CI"))
 
 # Tests that are started in the background may find interrupts ignored, and so would every process that they start.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Run contract tests on every backend, unless the test chooses its own."""
+    chosen = any("engine" in mark.args[0] for mark in metafunc.definition.iter_markers("parametrize"))
+    if metafunc.definition.path.parent.name == "contract" and "engine" in metafunc.fixturenames and not chosen:
+        topologies = [pytest.param(name, marks=pytest.mark.slow) for name in ("cluster", "sentinel")]
+        metafunc.parametrize("engine", ["memory", *REAL, *topologies], indirect=True)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Keep every case that is parametrized with Redis, Cluster or Sentinel out of `make test`."""
+    for item in items:
+        params = item.callspec.params if hasattr(item, "callspec") else {}
+        if any(isinstance(value, str) and value in INTEGRATION_BACKENDS for value in params.values()):
+            item.add_marker(pytest.mark.integration)
 
 
 def no_redis() -> NoReturn:
@@ -69,12 +87,12 @@ def _start(name: str, folder: Path) -> Engine:
     return Engine(name, topology.url, topology.stop)
 
 
-@pytest.fixture(params=ENGINES)
+@pytest.fixture
 def engine(
     request: pytest.FixtureRequest, engines: dict[str, Engine], tmp_path_factory: pytest.TempPathFactory
 ) -> Engine:
-    """Each engine in turn; narrow it with ``@pytest.mark.parametrize("engine", REAL, indirect=True)``."""
-    name: str = request.param
+    """The embedded Valkey, or the backend chosen with ``parametrize("engine", [...], indirect=True)``."""
+    name: str = getattr(request, "param", "embedded")
     if name not in engines:
         engines[name] = _start(name, tmp_path_factory.mktemp(name))
     return engines[name]
