@@ -18,15 +18,15 @@ test-slow: $(VENV)/.all ## the long tier
 	$(BIN)/python -m pytest -m slow $(TESTS)
 
 mutants: $(VENV)/.all ## plant faults and see that the tests find each; MUTANTS="NAME …" for some
-	$(BIN)/python -m tests.mutants.run $(MUTANTS)
+	$(BIN)/python -m tests.system.mutants.run $(MUTANTS)
 
 SECONDS ?= 60
 fuzz: $(VENV)/.all ## look for bytes on which a parser fails, for SECONDS each
 	$(BIN)/python -m pip install -q --disable-pip-version-check atheris==3.0.0
-	$(BIN)/python -m tests.security.fuzz --seconds $(SECONDS)
+	$(BIN)/python -m tests.system.security.fuzz --seconds $(SECONDS)
 
 foreign: $(VENV)/.all ## install what others made and our doors are tried with; needs npm, and chromium and prometheus on PATH
-	$(BIN)/python tests/foreign/install.py
+	$(BIN)/python tests/system/interop/install.py
 
 coverage: $(VENV)/.all ## the fast tier, with the branches that it reaches
 	$(BIN)/coverage erase

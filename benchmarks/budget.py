@@ -19,14 +19,14 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
-from . import budget_pieces, budget_ways
-from .budget_docs import documented, tables
-from .budget_flame import drawn
-from .budget_stacks import ENV, Stack, by_part, ready, sampled, scaled, spent
-from .budget_window import DIRECT, Road, deep_enough, floored, working
-from .contestants import BATCH, THREADS
-from .environments import Environments, machine
-from .servers import Server, started
+from benchmarks import budget_pieces, budget_ways
+from benchmarks.budget_docs import documented, tables
+from benchmarks.budget_flame import drawn
+from benchmarks.budget_stacks import ENV, Stack, by_part, ready, sampled, scaled, spent
+from benchmarks.budget_window import DIRECT, Road, deep_enough, floored, working
+from benchmarks.contestants import BATCH, THREADS
+from benchmarks.environments import Environments, machine
+from benchmarks.servers import Server, started
 
 STEPS = ("roads", "pieces", "ways")
 MEASURED = Path(__file__).parent / "budget.json"

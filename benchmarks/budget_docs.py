@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .pages import filled, markdown
+from benchmarks.pages import filled, markdown
 
 Found = dict[str, Any]
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from html import escape
 
-from .budget_stacks import KERNEL, PARTS, Stack, part_of
+from benchmarks.budget_stacks import KERNEL, PARTS, Stack, part_of
 
 WIDTH, ROW, LETTER = 1200.0, 17, 6.3  # pixels
 LEAST = 1.5  # pixels of a frame that is drawn

@@ -11,10 +11,9 @@ from typing import Any
 
 import redis
 
-from shampoo_queue import scripts
+from benchmarks.servers import Server
 from shampoo_queue.contract import JobClaimResult, Meta, made
-
-from .servers import Server
+from shampoo_queue.transport import scripts
 
 LOOPS, CALLS, TIMES = 1_000, 300, 20  # in a script, so that none takes long; of a script; the least of so many counts
 ARGUMENTS = ["1"] * 20  # such as no script stumbles over

@@ -13,9 +13,8 @@ import sys
 from contextlib import suppress
 from typing import Any
 
+from benchmarks.contestants import KIND, PRODUCER, PROFILE, PROJECT
 from shampoo_queue import Shampoo
-
-from .contestants import KIND, PRODUCER, PROFILE, PROJECT
 
 # Linux: who may look into this process by ptrace; any may, so that py-spy needs no rights of its own.
 _PR_SET_PTRACER, _ANY = 0x59616D61, ctypes.c_ulong(-1)

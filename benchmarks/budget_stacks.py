@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from .environments import Environments
+from benchmarks.environments import Environments
 
 ENV = "py-spy"  # a file of requirements/
 RATE = 500  # looks a second

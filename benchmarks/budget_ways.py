@@ -10,10 +10,10 @@ from random import sample
 from statistics import median
 from typing import Any
 
-from .budget_window import Road, deep_enough, working
-from .contestants import BATCH, CONCURRENT, THREADS
-from .environments import Environments
-from .servers import HOST, Server, started
+from benchmarks.budget_window import Road, deep_enough, working
+from benchmarks.contestants import BATCH, CONCURRENT, THREADS
+from benchmarks.environments import Environments
+from benchmarks.servers import HOST, Server, started
 
 
 @dataclass(frozen=True)

@@ -13,15 +13,14 @@ from typing import Any
 
 import redis
 
-from shampoo_queue.keys import spell
-
-from .contestants import PROFILE, PROJECT, Contestant
-from .environments import Environments
-from .load import COUNTERS, floor, tree_cpu_us
-from .processes import Entry, answered, ask
-from .scale_processes import created
-from .servers import Server
-from .tally import GREETINGS, main_thread_us
+from benchmarks.contestants import PROFILE, PROJECT, Contestant
+from benchmarks.environments import Environments
+from benchmarks.load import COUNTERS, floor, tree_cpu_us
+from benchmarks.processes import Entry, answered, ask
+from benchmarks.scale_processes import created
+from benchmarks.servers import Server
+from benchmarks.tally import GREETINGS, main_thread_us
+from shampoo_queue.storage.keys import spell
 
 PATIENCE = 20.0  # seconds until a process must have begun
 LOOK = 0.01

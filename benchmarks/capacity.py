@@ -17,12 +17,11 @@ from typing import Any, TypeVar
 
 import redis
 
+from benchmarks.environments import machine
+from benchmarks.pages import filled, markdown
+from benchmarks.servers import Server, started
 from shampoo_queue import Client, Shampoo
-from shampoo_queue.keys import spell
-
-from .environments import machine
-from .pages import filled, markdown
-from .servers import Server, started
+from shampoo_queue.storage.keys import spell
 
 README = Path(__file__).parent.parent / "deploy" / "README.md"
 PROFILE = "capacity"

@@ -16,10 +16,9 @@ from typing import Any
 import redis
 from redis.cluster import key_slot  # type: ignore[attr-defined]
 
-from shampoo_queue.keys import spell
-
-from .servers import HOST, STARTUP, Server, note_slow
-from .tally import watch_scripts
+from benchmarks.servers import HOST, STARTUP, Server, note_slow
+from benchmarks.tally import watch_scripts
+from shampoo_queue.storage.keys import spell
 
 NODES = 3
 SLOTS = 16_384

@@ -6,9 +6,8 @@ import sys
 from dataclasses import dataclass
 from typing import Any
 
-from shampoo_queue.keys import spell
-
-from .environments import Environments
+from benchmarks.environments import Environments
+from shampoo_queue.storage.keys import spell
 
 PROFILE, PROJECT, KIND = "bench", "p", "k"
 PRODUCER, WORKER = "producer", "worker"

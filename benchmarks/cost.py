@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from .contestants import Contestant
-from .environments import Environments
-from .latency import GAP, SETTLE, WARM
-from .processes import Entry
-from .servers import Monitor, Server
-from .turns import one_by_one
+from benchmarks.contestants import Contestant
+from benchmarks.environments import Environments
+from benchmarks.latency import GAP, SETTLE, WARM
+from benchmarks.processes import Entry
+from benchmarks.servers import Monitor, Server
+from benchmarks.turns import one_by_one
 
 
 def measure(

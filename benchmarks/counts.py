@@ -16,14 +16,13 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from benchmarks import situations_batches, situations_claims, situations_jobs, situations_lanes  # noqa: F401, each enters its own
+from benchmarks.report import table
+from benchmarks.servers import Server, started
+from benchmarks.situations import SITUATIONS, Situation
+from benchmarks.stage import Connection, Instants, Stage, instants
+from benchmarks.tally import spent
 from shampoo_queue import ShampooError
-
-from . import situations_batches, situations_claims, situations_jobs, situations_lanes  # noqa: F401, each enters its own
-from .report import table
-from .servers import Server, started
-from .situations import SITUATIONS, Situation
-from .stage import Connection, Instants, Stage, instants
-from .tally import spent
 
 KEPT = Path(__file__).with_name("commands.json")
 ENGINES = ("redis", "embedded")

@@ -9,12 +9,12 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from .contestants import Contestant
-from .environments import Environments
-from .load import Gauge, cost, drained, floor
-from .processes import Entry
-from .servers import Server
-from .turns import FAILURES
+from benchmarks.contestants import Contestant
+from benchmarks.environments import Environments
+from benchmarks.load import Gauge, cost, drained, floor
+from benchmarks.processes import Entry
+from benchmarks.servers import Server
+from benchmarks.turns import FAILURES
 
 
 def measure(

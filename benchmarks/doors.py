@@ -20,11 +20,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from benchmarks.environments import machine
+from benchmarks.report import table
+from benchmarks.servers import started
 from shampoo_queue import Shampoo
-
-from .environments import machine
-from .report import table
-from .servers import started
 
 COLUMNS = ("name", "rounds", "calls_a_second", "p50_ms", "p90_ms", "p99_ms", "x_bare", "p99_x_bare")
 MODULES = {"shampoo serve": "shampoo_queue.cli", "(bare route)": "benchmarks.sides.door_bare"}

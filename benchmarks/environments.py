@@ -15,7 +15,7 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
-from .servers import Server
+from benchmarks.servers import Server
 
 HERE = Path(__file__).parent
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from .report import table, tables
-from .tally import over
+from benchmarks.report import table, tables
+from benchmarks.tally import over
 
 MARKERS = ("<!-- figures: suite -->", "<!-- figures: end -->")
 COLUMNS = ("figure", "shampoo", "form", "aim", "reached", "best in Python", "which", "BullMQ on Node")

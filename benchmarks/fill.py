@@ -14,8 +14,8 @@ from itertools import islice
 from typing import Any, Self
 
 from shampoo_queue import Client, Shampoo, ToolError
-from shampoo_queue.batches import Ending
 from shampoo_queue.contract import limit
+from shampoo_queue.operations.batches import Ending
 
 BATCH = 500
 PARTS = 3  # processes; the server's own thread is busy before they are

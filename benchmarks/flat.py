@@ -19,13 +19,13 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
-from . import flat_claims, flat_lanes
-from .environments import machine
-from .flat_rows import Row, Run, Size
-from .pages import filled
-from .report import table
-from .servers import started
-from .tally import over
+from benchmarks import flat_claims, flat_lanes
+from benchmarks.environments import machine
+from benchmarks.flat_rows import Row, Run, Size
+from benchmarks.pages import filled
+from benchmarks.report import table
+from benchmarks.servers import started
+from benchmarks.tally import over
 
 KEPT, README = (Path(__file__).with_name(name) for name in ("flat.json", "README.md"))
 DEEP = 5_000_000

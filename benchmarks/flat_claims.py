@@ -10,11 +10,10 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
+from benchmarks.fill import HOUR, Filler, in_parts, open_profile
+from benchmarks.flat_rows import PROFILE, Run, Scene, available_mib
 from shampoo_queue import Shampoo
 from shampoo_queue.contract import JobClaimResult
-
-from .fill import HOUR, Filler, in_parts, open_profile
-from .flat_rows import PROFILE, Run, Scene, available_mib
 
 PROJECTS, KINDS, FOREIGN = 10, 2, 100  # of a thousand jobs each kind must have a whole batch
 PAYLOAD = 100  # bytes

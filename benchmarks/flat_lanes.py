@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
+from benchmarks.fill import Filler, Place, in_parts, open_profile
+from benchmarks.flat_rows import PROFILE, Run, Scene
 from shampoo_queue import AsyncShampoo, Client, Shampoo
-
-from .fill import Filler, Place, in_parts, open_profile
-from .flat_rows import PROFILE, Run, Scene
 
 PROJECTS = 10
 TOGETHER = 100  # calls on their way

@@ -12,9 +12,9 @@ from typing import Any
 
 from redis import Redis
 
-from .fill import Place
-from .servers import Server, started
-from .tally import SLOW_MS, Slow, longest_script, slow_scripts, spent, watch_scripts
+from benchmarks.fill import Place
+from benchmarks.servers import Server, started
+from benchmarks.tally import SLOW_MS, Slow, longest_script, slow_scripts, spent, watch_scripts
 
 PROFILE = "flat"
 TRIES = 3

@@ -13,11 +13,11 @@ from typing import Any
 
 import redis
 
-from .contestants import Contestant
-from .environments import Environments
-from .processes import Entry
-from .servers import Monitor, Server, started
-from .waiters import Herd
+from benchmarks.contestants import Contestant
+from benchmarks.environments import Environments
+from benchmarks.processes import Entry
+from benchmarks.servers import Monitor, Server, started
+from benchmarks.waiters import Herd
 
 
 @dataclass(frozen=True)

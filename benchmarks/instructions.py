@@ -18,12 +18,12 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from shampoo_queue import Ending, scripts
+from benchmarks.report import table
+from benchmarks.servers import Server, started
+from benchmarks.stage import Stage, instants, job
+from shampoo_queue import Ending
 from shampoo_queue.contract import JobClaimResult
-
-from .report import table
-from .servers import Server, started
-from .stage import Stage, instants, job
+from shampoo_queue.transport import scripts
 
 CALLS, TOGETHER = 400, 25
 PAYLOAD = "." * 100

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
-from .contestants import Contestant
-from .load import cost
+from benchmarks.contestants import Contestant
+from benchmarks.load import cost
 
 
 def summed_up(turns: Mapping[Contestant, Sequence[dict[str, Any]]]) -> dict[str, list[dict[str, Any]]]:

@@ -11,10 +11,10 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from .contestants import Contestant
-from .environments import Environments
-from .processes import Entry
-from .servers import Server, floor_ms
+from benchmarks.contestants import Contestant
+from benchmarks.environments import Environments
+from benchmarks.processes import Entry
+from benchmarks.servers import Server, floor_ms
 
 GAP = (0.02, 0.06)  # seconds between the start of a job and the creation of the next
 WARM = 3  # jobs of each turn that do not count

@@ -13,9 +13,9 @@ from typing import Any, Self
 
 import redis
 
-from .processes import Entry
-from .servers import Server, floor_ms
-from .tally import main_thread_us
+from benchmarks.processes import Entry
+from benchmarks.servers import Server, floor_ms
+from benchmarks.tally import main_thread_us
 
 COUNTERS = {
     "commands": "total_commands_processed",  # those that scripts call, too

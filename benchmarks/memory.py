@@ -9,14 +9,13 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from shampoo_queue.keys import prefix
-
-from .contestants import PROFILE, Contestant
-from .environments import Environments
-from .load import WARM, Gauge, worked_off
-from .processes import Entry
-from .servers import Server
-from .turns import one_by_one
+from benchmarks.contestants import PROFILE, Contestant
+from benchmarks.environments import Environments
+from benchmarks.load import WARM, Gauge, worked_off
+from benchmarks.processes import Entry
+from benchmarks.servers import Server
+from benchmarks.turns import one_by_one
+from shampoo_queue.storage.keys import prefix
 
 MEASURES = ("used_memory", "used_memory_dataset")
 SETTLE = 5.0  # seconds that the server gets to forget connections

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from . import doors, throughput, wake
-from .contestants import Contestant
+from benchmarks import doors, throughput, wake
+from benchmarks.contestants import Contestant
 
 SLOW_TO_START = ("arq", "dramatiq")  # they look now and then, so a few jobs show it
 

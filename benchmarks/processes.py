@@ -11,11 +11,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
 
+from benchmarks.contestants import PRODUCER, PROFILE, PROJECT, WORKER, Contestant
+from benchmarks.environments import HERE, Environments
+from benchmarks.servers import Server
 from shampoo_queue import Shampoo
-
-from .contestants import PRODUCER, PROFILE, PROJECT, WORKER, Contestant
-from .environments import HERE, Environments
-from .servers import Server
 
 SIDES = HERE / "sides"
 

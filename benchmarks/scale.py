@@ -18,14 +18,14 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
-from . import scale_callers, scale_cluster, scale_processes, scale_slots
-from .cluster import cluster, programs
-from .environments import machine
-from .scale_docs import documented, tables
-from .scale_processes import CASES, Case
-from .scale_slots import WAYS, Way
-from .servers import slow_noted, started
-from .tally import over
+from benchmarks import scale_callers, scale_cluster, scale_processes, scale_slots
+from benchmarks.cluster import cluster, programs
+from benchmarks.environments import machine
+from benchmarks.scale_docs import documented, tables
+from benchmarks.scale_processes import CASES, Case
+from benchmarks.scale_slots import WAYS, Way
+from benchmarks.servers import slow_noted, started
+from benchmarks.tally import over
 
 STEPS = ("processes", "callers", "cluster", "slots")
 MEASURED = Path(__file__).parent / "scale.json"

@@ -8,16 +8,15 @@ from typing import Any
 
 import redis
 
+from benchmarks.cluster import wait_until
+from benchmarks.contestants import KIND, PRODUCER, PROFILE, PROJECT, WORKER
+from benchmarks.environments import Environments
+from benchmarks.scale_gauge import Gauge, sides
+from benchmarks.scale_processes import created, peopled
+from benchmarks.scale_side import HOLD_LEASE, PLACES
+from benchmarks.servers import Server
+from benchmarks.waiters import Herd
 from shampoo_queue import Shampoo
-
-from .cluster import wait_until
-from .contestants import KIND, PRODUCER, PROFILE, PROJECT, WORKER
-from .environments import Environments
-from .scale_gauge import Gauge, sides
-from .scale_processes import created, peopled
-from .scale_side import HOLD_LEASE, PLACES
-from .servers import Server
-from .waiters import Herd
 
 FORMS = ("async", "thread", "process")
 RENEWED = 500  # leases

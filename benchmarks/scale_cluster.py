@@ -10,11 +10,10 @@ from contextlib import ExitStack
 from math import sqrt
 from typing import Any
 
-from shampoo_queue.keys import KEYS, spell
-
-from .cluster import NODES, SLOTS, Cluster, slot_of
-from .scale_gauge import Gauge, sides
-from .scale_processes import peopled
+from benchmarks.cluster import NODES, SLOTS, Cluster, slot_of
+from benchmarks.scale_gauge import Gauge, sides
+from benchmarks.scale_processes import peopled
+from shampoo_queue.storage.keys import KEYS, spell
 
 NAMES = 1_000
 RANGES = 64  # equal ranges of slots, among which the spread is judged too

@@ -7,9 +7,8 @@ from math import ceil, floor, log10, sqrt
 from statistics import median
 from typing import Any
 
+from benchmarks.pages import filled, markdown
 from shampoo_queue.contract import limit
-
-from .pages import filled, markdown
 
 Found = dict[str, Any]
 

@@ -11,11 +11,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Self
 
-from .contestants import Contestant
-from .environments import Environments
-from .processes import Entry, answered, ask
-from .servers import Server
-from .tally import main_thread_us
+from benchmarks.contestants import Contestant
+from benchmarks.environments import Environments
+from benchmarks.processes import Entry, answered, ask
+from benchmarks.servers import Server
+from benchmarks.tally import main_thread_us
 
 
 class Gauge:

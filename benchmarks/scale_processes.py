@@ -7,11 +7,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from benchmarks.contestants import KIND, PRODUCER, PROFILE, PROJECT, WORKER
+from benchmarks.scale_gauge import Gauge, sides
+from benchmarks.servers import Server
 from shampoo_queue import Shampoo
-
-from .contestants import KIND, PRODUCER, PROFILE, PROJECT, WORKER
-from .scale_gauge import Gauge, sides
-from .servers import Server
 
 BATCH = 200
 

@@ -16,11 +16,10 @@ from contextlib import ExitStack
 from importlib import import_module
 from typing import Any
 
+from benchmarks.contestants import KIND, PRODUCER, PROFILE, PROJECT, WORKER
 from shampoo_queue import Shampoo
-from shampoo_queue.errors import ToolError
+from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.worker import Ended, Job, Worker
-
-from .contestants import KIND, PRODUCER, PROFILE, PROJECT, WORKER
 
 URL = os.environ.get("BENCH_URL", "redis://127.0.0.1:6379/0")
 HOLD_SECONDS, HOLD_LEASE = 2.5, 3  # longer than a third of the lease, so that it is renewed

@@ -10,11 +10,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
+from benchmarks.cluster import NODES, Cluster, cluster, slot_of
+from benchmarks.scale_gauge import sides
+from benchmarks.scale_processes import peopled
 from shampoo_queue import Shampoo
-
-from .cluster import NODES, Cluster, cluster, slot_of
-from .scale_gauge import sides
-from .scale_processes import peopled
 
 PROCESSES = 2
 PAGE = 1_000  # events

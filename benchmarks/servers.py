@@ -18,10 +18,9 @@ from typing import Any, Self
 
 import redis
 
+from benchmarks.tally import slow_scripts, watch_scripts
 from shampoo_queue import Shampoo
-from shampoo_queue.embedded import EmbeddedServer
-
-from .tally import slow_scripts, watch_scripts
+from shampoo_queue.transport.embedded import EmbeddedServer
 
 HOST = "127.0.0.1"
 STARTUP = 20.0  # seconds

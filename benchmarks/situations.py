@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from benchmarks.stage import Stage
 from shampoo_queue import ToolError
-
-from .stage import Stage
 
 Call = Callable[[], object]
 Situation = Callable[[Stage], Call]

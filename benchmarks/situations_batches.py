@@ -6,12 +6,11 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from benchmarks.situations import SITUATIONS, Call, Situation
+from benchmarks.stage import KIND, LEASE, Stage, job
 from shampoo_queue import Client, ToolError
-from shampoo_queue.batches import Ending
 from shampoo_queue.contract import JobClaimResult
-
-from .situations import SITUATIONS, Call, Situation
-from .stage import KIND, LEASE, Stage, job
+from shampoo_queue.operations.batches import Ending
 
 SIZES, TURNS = (1, 10, 100), (1, 10, 25)
 PAYLOAD = "x" * 100

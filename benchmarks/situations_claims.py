@@ -5,12 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+from benchmarks.situations import MINE, SITUATIONS, Call, Situation, again, refused, situation
+from benchmarks.stage import KIND, LEASE, PROJECT, Stage, job
 from shampoo_queue import Client
-from shampoo_queue.claims import new_waiter
 from shampoo_queue.contract import JobClaimResult
-
-from .situations import MINE, SITUATIONS, Call, Situation, again, refused, situation
-from .stage import KIND, LEASE, PROJECT, Stage, job
+from shampoo_queue.operations.claims import new_waiter
 
 PAYLOAD = "x" * 100
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from .situations import MINE, MISSING, SITUATIONS, Call, Situation, again, refused, situation
-from .stage import KIND, LEASE, PROJECT, Stage, job
+from benchmarks.situations import MINE, MISSING, SITUATIONS, Call, Situation, again, refused, situation
+from benchmarks.stage import KIND, LEASE, PROJECT, Stage, job
 
 PAYLOAD = "x" * 100
 

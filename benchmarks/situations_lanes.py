@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from .situations import MINE, MISSING, SITUATIONS, Call, Situation, again, refused, situation
-from .stage import PROJECT, Stage
+from benchmarks.situations import MINE, MISSING, SITUATIONS, Call, Situation, again, refused, situation
+from benchmarks.stage import PROJECT, Stage
 
 LINKS = {"repo": "shop/website", "branch": "lane/1", "base_ref": "main", "worktree": "tree/1"}
 

@@ -12,17 +12,16 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from benchmarks.pages import filled, markdown
 from shampoo_queue.soak.faults import FAULTS
 from shampoo_queue.soak.report import COUNTS
-
-from .pages import filled, markdown
 
 Found = dict[str, Any]
 Runs = dict[str, Found]
 
 PAGE = Path(__file__).parents[1] / "docs" / "verification.md"
 RUNS, MUTANTS = PAGE.with_suffix("") / "runs", PAGE.with_suffix("") / "mutants.json"
-TIMES = PAGE.with_suffix("") / "times.json"  # by ``RECORD=1 pytest -m slow tests/security/test_times.py``
+TIMES = PAGE.with_suffix("") / "times.json"  # by ``RECORD=1 pytest -m slow tests/system/security/test_times.py``
 MIB = 2**20
 
 

@@ -11,12 +11,12 @@ from typing import Any
 
 import redis
 
-from shampoo_queue import Shampoo, scripts, tokens
-from shampoo_queue.contract import JobClaimResult, limit
-from shampoo_queue.facade import Client
-from shampoo_queue.tools import Caller
-
-from .servers import Server
+from benchmarks.servers import Server
+from shampoo_queue import Shampoo
+from shampoo_queue.client.facade import Client
+from shampoo_queue.contract import JobClaimResult, limit, tokens
+from shampoo_queue.operations.tools import Caller
+from shampoo_queue.transport import scripts
 
 PROFILE = "counts"
 BEGINNING = 1_800_000_000_000  # milliseconds

@@ -20,12 +20,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from . import doors, throughput, wake
-from .contestants import Contestant, choose, ours
-from .environments import Environments, machine
-from .figures import publish, summary, text, verdict
-from .plan import FULL, LONG, QUICK, SLOW_TO_START, Size, minutes, planned
-from .servers import slow_noted
+from benchmarks import doors, throughput, wake
+from benchmarks.contestants import Contestant, choose, ours
+from benchmarks.environments import Environments, machine
+from benchmarks.figures import publish, summary, text, verdict
+from benchmarks.plan import FULL, LONG, QUICK, SLOW_TO_START, Size, minutes, planned
+from benchmarks.servers import slow_noted
 
 HERE = Path(__file__).parent
 RESULTS, README = HERE / "results.json", HERE / "README.md"

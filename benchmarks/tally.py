@@ -9,7 +9,7 @@ from typing import Any
 
 from redis import Redis
 
-from shampoo_queue import scripts
+from shampoo_queue.transport import scripts
 
 # What a connection sends to introduce itself; none of it belongs to a move.
 GREETINGS = frozenset({"hello", "client|setinfo", "client|setname", "auth", "select", "ping"})

@@ -20,15 +20,15 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from . import depth, memory
-from .contestants import BARE, PEERS, Contestant, choose, ours_draining
-from .environments import Environments, machine, versions
-from .job_costs import summed_up
-from .load import Gauge, created, drained, floor
-from .processes import Entry
-from .report import tables
-from .servers import Server, started
-from .turns import in_turns
+from benchmarks import depth, memory
+from benchmarks.contestants import BARE, PEERS, Contestant, choose, ours_draining
+from benchmarks.environments import Environments, machine, versions
+from benchmarks.job_costs import summed_up
+from benchmarks.load import Gauge, created, drained, floor
+from benchmarks.processes import Entry
+from benchmarks.report import tables
+from benchmarks.servers import Server, started
+from benchmarks.turns import in_turns
 
 STEPS = ("create", "drain", "contract", "depth", "memory")
 

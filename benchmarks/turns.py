@@ -8,7 +8,7 @@ from typing import TypeVar
 
 import redis
 
-from .contestants import Contestant
+from benchmarks.contestants import Contestant
 
 FAILURES = (RuntimeError, redis.RedisError, ValueError)  # of one contestant, which is left out then
 T = TypeVar("T")

@@ -10,12 +10,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Self
 
+from benchmarks.contestants import KIND, PRODUCER, PROFILE, PROJECT, Contestant
+from benchmarks.environments import Environments
+from benchmarks.processes import Entry, answered, ask
+from benchmarks.servers import Server
 from shampoo_queue import Shampoo
-
-from .contestants import KIND, PRODUCER, PROFILE, PROJECT, Contestant
-from .environments import Environments
-from .processes import Entry, answered, ask
-from .servers import Server
 
 PROCESSES = 4  # among which the waiters are spread
 TICK = 0.05  # seconds between jobs created one by one

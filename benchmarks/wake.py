@@ -17,11 +17,11 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from . import cost, idle, latency, waiters
-from .contestants import BARE, Contestant, choose, ours
-from .environments import Environments, machine, versions
-from .report import tables
-from .servers import started
+from benchmarks import cost, idle, latency, waiters
+from benchmarks.contestants import BARE, Contestant, choose, ours
+from benchmarks.environments import Environments, machine, versions
+from benchmarks.report import tables
+from benchmarks.servers import started
 
 STEPS = ("latency", "cost", "waiters", "idle")
 

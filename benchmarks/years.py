@@ -21,10 +21,10 @@ from typing import Any
 
 from redis import Redis
 
-from .environments import machine
-from .fill import BATCH, Filler, Place, in_parts, open_profile
-from .servers import Server, started
-from .tally import longest_script, watch_scripts
+from benchmarks.environments import machine
+from benchmarks.fill import BATCH, Filler, Place, in_parts, open_profile
+from benchmarks.servers import Server, started
+from benchmarks.tally import longest_script, watch_scripts
 
 PROJECTS, KINDS = 200, 50
 PROFILE = "years"

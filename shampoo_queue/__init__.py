@@ -1,16 +1,22 @@
 """A distributed work queue on Redis for fleets of executors: nine tools, atomic moves, fenced leases, full history."""
 
-from . import contract, errors
-from .batches import Ending
-from .client import AsyncShampoo, Shampoo
-from .contract import Meta
-from .durability import NotDurable
-from .errors import ConfigurationError, EngineError, OperatorError, ShampooError, ToolError
-from .facade import AsyncClient, Client
-from .history import Event, replay
-from .registry import Principal, Quorum, Task
-from .tools import Answer
-from .version import __version__
+from shampoo_queue import contract
+from shampoo_queue.client import AsyncShampoo, Shampoo
+from shampoo_queue.client.facade import AsyncClient, Client
+from shampoo_queue.contract import Meta, errors
+from shampoo_queue.contract.errors import (
+    ConfigurationError,
+    EngineError,
+    NotDurable,
+    OperatorError,
+    ShampooError,
+    ToolError,
+)
+from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.history import Event, replay
+from shampoo_queue.operations.registry import Principal, Quorum, Task
+from shampoo_queue.operations.tools import Answer
+from shampoo_queue.version import __version__
 
 __all__ = [
     "Answer",

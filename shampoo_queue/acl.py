@@ -12,9 +12,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
 
-from . import keys, scripts
-from .contract import TOOLS
-from .tools import NOTHING
+from shampoo_queue.contract import TOOLS
+from shampoo_queue.operations.tools import NOTHING
+from shampoo_queue.storage import keys
+from shampoo_queue.transport import scripts
 
 # What stands in a file for the profile's name and for the SHA-256 of the user's password.
 PROFILE, PASSWORD = "PROFILE", "PASSWORD"

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
-from .keys import KEYS
-from .tools import text
+from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.keys import KEYS
 
 TYPES = {key.name: key.type for key in KEYS}
 PAGE = 500  # elements of one key in one sending

@@ -13,11 +13,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from . import acl, contract, errors, keys, reference, scripts
-from .claims import ClaimOperations
-from .ops import OpsOperations
-from .ops.settings import NONE, SETTINGS
-from .registry import RegistryOperations
+from shampoo_queue import acl, contract, reference
+from shampoo_queue.contract import errors
+from shampoo_queue.operations.claims import ClaimOperations
+from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.operations.settings import NONE, SETTINGS
+from shampoo_queue.ops import OpsOperations
+from shampoo_queue.storage import keys
+from shampoo_queue.transport import scripts
 
 ROOT = Path(__file__).parent.parent
 WIDTH = 120
@@ -107,7 +110,7 @@ def _client(asynchronous: bool) -> str:
 
 
 def _caller_call() -> Callable[..., Any]:
-    from .tools import Caller
+    from shampoo_queue.operations.tools import Caller
 
     return Caller.call
 

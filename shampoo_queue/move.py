@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any
 
-from .client import Shampoo
-from .elements import PAGE, TYPES, Part, Words, family, held, looking, page, reading, sizing, writing
-from .errors import ConfigurationError, ShampooError
-from .keys import OUTSIDE, prefix, spell
-from .moves import Command, Operation, Sent
-from .tools import text
+from shampoo_queue.client import Shampoo
+from shampoo_queue.contract.errors import ConfigurationError, ShampooError
+from shampoo_queue.elements import PAGE, TYPES, Part, Words, family, held, looking, page, reading, sizing, writing
+from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.commands import Command, Operation, Sent
+from shampoo_queue.storage.keys import OUTSIDE, prefix, spell
 
 # Of what is left behind nothing outlives a minute.
 LEFT_BEHIND = ("waiting", "waiter", "wake", "watched", "upkeep")

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
-from .clock import now
+from shampoo_queue.clock import now
 
 _NOTHING = nullcontext()
 _found: Any = None

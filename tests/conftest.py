@@ -17,8 +17,8 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from shampoo_queue import Shampoo
 from shampoo_queue import trace as spans
-from tests.queue import Clock, Engine, Queue, test_lua
-from tests.servers import Cluster, SentinelTrio, Server, redis, valkey
+from tests.support.queue import Clock, Engine, Queue, test_lua
+from tests.support.servers import Cluster, SentinelTrio, Server, redis, valkey
 
 ENGINES = ("memory", "embedded", "redis7", "cluster", "sentinel")
 REAL = ("embedded", "redis7")

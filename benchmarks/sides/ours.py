@@ -12,9 +12,9 @@ from side import URL, Puts, produce, stamp
 
 from benchmarks.contestants import KIND, PRODUCER, PROFILE, PROJECT, WORKER
 from shampoo_queue import AsyncShampoo, Shampoo, ToolError
-from shampoo_queue.batches import Ending
-from shampoo_queue.claims import new_waiter
 from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.claims import new_waiter
 
 IDLE = 0.01  # seconds between two looks of a loop that finds nothing
 

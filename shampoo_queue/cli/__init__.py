@@ -7,9 +7,9 @@ def main() -> int:
     """Run the program on this process's arguments and give its exit status."""
     try:
         # Here and not above, so that an interrupt while the modules load ends as quietly as any other.
-        from . import streams
-        from .program import run
-        from .settings import own_arguments
+        from shampoo_queue.cli import streams
+        from shampoo_queue.cli.program import run
+        from shampoo_queue.cli.settings import own_arguments
 
         streams.prepare()
         return run(own_arguments())

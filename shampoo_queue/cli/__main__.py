@@ -1,5 +1,5 @@
 """Run the command line as ``python -m shampoo_queue.cli``."""
 
-from . import main
+from shampoo_queue.cli import main
 
 raise SystemExit(main())

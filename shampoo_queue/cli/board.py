@@ -6,17 +6,17 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from . import streams
-from .fitting import GAP, Column, fitted
-from .terminal import width
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.fitting import GAP, Column, fitted
+from shampoo_queue.cli.terminal import width
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.table import Table
     from rich.text import Text
 
-    from ..ops.seen import Holders, Status
-    from .fitting import Cell
+    from shampoo_queue.cli.fitting import Cell
+    from shampoo_queue.operations.seen import Holders, Status
 
 COLOURS = {
     "queued": "cyan",

@@ -8,13 +8,12 @@ from typing import Any
 
 import click
 
-from .. import contract
-from ..durability import NotDurable
-from ..errors import InvalidArgument, Unavailable, UnknownTool
-from . import streams
-from .catalogue import is_whole, limits_of
-from .settings import Anywhere, Command, Group, Settings, current, whole
-from .terminal import answer
+from shampoo_queue import contract
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.catalogue import is_whole, limits_of
+from shampoo_queue.cli.settings import Anywhere, Command, Group, Settings, current, whole
+from shampoo_queue.cli.terminal import answer
+from shampoo_queue.contract.errors import InvalidArgument, NotDurable, Unavailable, UnknownTool
 
 # The arguments that may be large; as an option's value, "-" reads them from standard input.
 FROM_INPUT = tuple(name for name, limit in contract.LIMITS.items() if limit.unit == "UTF-8 bytes")

@@ -8,11 +8,11 @@ from typing import Any
 
 import click
 
-from .. import contract
-from ..errors import UnknownTool
-from . import streams
-from .settings import Command, current
-from .terminal import fields
+from shampoo_queue import contract
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.cli.terminal import fields
+from shampoo_queue.contract.errors import UnknownTool
 
 
 @click.command("tools", cls=Command)

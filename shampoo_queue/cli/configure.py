@@ -8,11 +8,11 @@ from typing import Any
 
 import click
 
-from ..facade import Ops
-from ..ops.settings import NONE, Value, check
-from . import streams
-from .settings import Command, current, whole
-from .terminal import for_people, printed
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Command, current, whole
+from shampoo_queue.cli.terminal import for_people, printed
+from shampoo_queue.client.facade import Ops
+from shampoo_queue.operations.settings import NONE, Value, check
 
 
 @click.command(cls=Command)
@@ -71,7 +71,7 @@ def _table(found: Mapping[str, Value]) -> str:
     """Lay the settings out, those that an operator set in colour."""
     from rich.text import Text
 
-    from .fitting import Column, fitted
+    from shampoo_queue.cli.fitting import Column, fitted
 
     columns = (
         *(Column("setting"), Column("value", right=True), Column("unit", leaves=1)),

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from .settings import Command
+from shampoo_queue.cli.settings import Command
 
 
 @click.command(cls=Command)
@@ -19,6 +19,6 @@ def demo(folder: Path | None, workers: int) -> int:
 
     A fleet of workers hashes the standard library on an embedded server; one is killed; the outcome is checked.
     """
-    from ..demo import main
+    from shampoo_queue.demo import main
 
     return main(folder, workers)

@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
-from .. import keys
-from ..clock import now
-from ..errors import InvalidArgument
-from . import streams
-from .progress import shown
-from .resuming import keep, kept
-from .settings import Command, current, whole
-from .terminal import answer, cell, printed
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.progress import shown
+from shampoo_queue.cli.resuming import keep, kept
+from shampoo_queue.cli.settings import Command, current, whole
+from shampoo_queue.cli.terminal import answer, cell, printed
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.storage import keys
 
 if TYPE_CHECKING:
-    from ..client import Shampoo
-    from ..ops.doctor import Drift
+    from shampoo_queue.admin.doctor import Drift
+    from shampoo_queue.client import Shampoo
 
 FOUND = 1
 WALKS = 6
@@ -85,7 +85,7 @@ def _walk(queue: Shampoo, repair: bool, dry_run: bool, resume: str | None) -> di
 
 def _patiently(step: Callable[[], Page]) -> Page:
     """Take a step, once whoever prunes or mends the profile just now is done with it."""
-    from ..ops.doctor.holding import Held
+    from shampoo_queue.admin.doctor.holding import Held
 
     until, said = now() + WAIT_SECONDS, False
     while True:

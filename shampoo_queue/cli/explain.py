@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from . import streams
-from .settings import Command, current, given
-from .terminal import for_people, printed
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Command, current, given
+from shampoo_queue.cli.terminal import for_people, printed
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from ..ops.seen import ClaimExplained, Explained
+    from shampoo_queue.operations.seen import ClaimExplained, Explained
 
 
 @click.command(cls=Command)
@@ -47,8 +47,8 @@ def _drawn(found: Explained | ClaimExplained) -> str:
     from rich.console import Group
     from rich.text import Text
 
-    from ..ops.seen import ClaimExplained
-    from .board import between
+    from shampoo_queue.cli.board import between
+    from shampoo_queue.operations.seen import ClaimExplained
 
     colour = "green" if found.claimable else "yellow"
     about = f"{'until'} {found.until}, {between(found.now, found.until)}" if found.until else ""
@@ -61,7 +61,7 @@ def _drawn(found: Explained | ClaimExplained) -> str:
 def _job(found: Explained) -> list[RenderableType]:
     from rich.text import Text
 
-    from .board import named, shown
+    from shampoo_queue.cli.board import named, shown
 
     lines = [
         f"kind {shown(found.kind)}, project {named(found.project)}, attempts {found.attempts} of {found.attempts_max}"
@@ -83,8 +83,8 @@ def _job(found: Explained) -> list[RenderableType]:
 def _claim(found: ClaimExplained) -> list[RenderableType]:
     from rich.text import Text
 
-    from .board import ROWS, named, shown
-    from .fitting import Column, fitted, moment
+    from shampoo_queue.cli.board import ROWS, named, shown
+    from shampoo_queue.cli.fitting import Column, fitted, moment
 
     counts = ("due", "later", "exhausted", "damaged")
     parts: list[RenderableType] = [

@@ -11,14 +11,14 @@ from typing import IO, TYPE_CHECKING, Any
 import click
 import orjson
 
-from ..errors import ConfigurationError, InvalidArgument
-from ..ops.export import PARTS, parse_cursor
-from . import streams
-from .progress import Show, shown
-from .settings import Command, current
+from shampoo_queue.admin.export import PARTS, parse_cursor
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.progress import Show, shown
+from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 if TYPE_CHECKING:
-    from ..client import Shampoo
+    from shampoo_queue.client import Shampoo
 
 _TAIL = 65_536
 _BEGINNING = b'{"cursor":"'  # of every line that an export or an archive holds

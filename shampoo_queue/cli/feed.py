@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from .. import contract
-from . import streams
-from .settings import Command, current, number
-from .terminal import cell, for_people, printed
+from shampoo_queue import contract
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Command, current, number
+from shampoo_queue.cli.terminal import cell, for_people, printed
 
 if TYPE_CHECKING:
-    from ..client import Shampoo
-    from ..history import Event
+    from shampoo_queue.client import Shampoo
+    from shampoo_queue.operations.history import Event
 
 PAGE = contract.limit("history_page")
 USUAL = 100

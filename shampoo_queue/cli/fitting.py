@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from .terminal import width
+from shampoo_queue.cli.terminal import width
 
 if TYPE_CHECKING:
     from rich.table import Table

@@ -7,12 +7,12 @@ from typing import Any
 
 import click
 
-from ..clock import now
-from ..errors import InvalidArgument
-from ..facade import Ops
-from . import streams
-from .settings import Command, current
-from .terminal import answer
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.cli.terminal import answer
+from shampoo_queue.client.facade import Ops
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import InvalidArgument
 
 _LOOK_SECONDS = 1.0
 

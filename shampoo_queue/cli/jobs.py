@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ..errors import JobNotFound
-from . import pages, progress
-from .settings import Command, Group, current, given
-from .terminal import answer
+from shampoo_queue.cli import pages, progress
+from shampoo_queue.cli.settings import Command, Group, current, given
+from shampoo_queue.cli.terminal import answer
+from shampoo_queue.contract.errors import JobNotFound
 
 if TYPE_CHECKING:
-    from ..client import Shampoo
-    from ..ops.seen import Bulk, Page
+    from shampoo_queue.client import Shampoo
+    from shampoo_queue.operations.seen import Bulk, Page
 
 COLUMNS = ("job_id", "standing", "kind", "project", "attempts", "owner", "changed_at")
 OPEN = frozenset({"queued", "delayed", "claimed", "lapsed", "exhausted", "damaged"})

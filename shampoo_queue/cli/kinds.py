@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from .settings import Group, current, number
-from .terminal import answer
+from shampoo_queue.cli.settings import Group, current, number
+from shampoo_queue.cli.terminal import answer
 
 
 @click.group(cls=Group)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
-from ..errors import UnknownLane
-from . import pages
-from .settings import Group, current, given
+from shampoo_queue.cli import pages
+from shampoo_queue.cli.settings import Group, current, given
+from shampoo_queue.contract.errors import UnknownLane
 
 COLUMNS = ("lane_id", "state", "review_state", "merge_state", "project", "assignee", "created_at")
 

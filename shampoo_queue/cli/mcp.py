@@ -8,9 +8,9 @@ from importlib.util import find_spec
 
 import click
 
-from ..errors import ConfigurationError
-from . import streams
-from .settings import DEFAULT_PROFILE, Anywhere, Command, current
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import DEFAULT_PROFILE, Anywhere, Command, current
+from shampoo_queue.contract.errors import ConfigurationError
 
 EXTRA = ("mcp", "starlette", "prometheus_client")
 
@@ -50,8 +50,8 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
         raise ConfigurationError("the MCP server needs more packages: pip install 'shampoo_queue[mcp]'")
     if streams.is_terminal():
         streams.note("waiting for an MCP client on standard input; an agent's program starts this command by itself")
-    from ..client import DEFAULT_URL
-    from ..server import stdio
+    from shampoo_queue.client import DEFAULT_URL
+    from shampoo_queue.server import stdio
 
     if remote is not None and token is not None:
         asyncio.run(stdio.over_http(remote, token, allow_http=allow_http, holder=holder))

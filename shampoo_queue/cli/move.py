@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ..errors import ConfigurationError
-from . import streams
-from .progress import shown
-from .settings import Command, current
-from .terminal import answer
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.progress import shown
+from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.cli.terminal import answer
+from shampoo_queue.contract.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from ..move import Transfer
+    from shampoo_queue.move import Transfer
 
 REFUSED = 1
 
@@ -43,7 +43,7 @@ def move(target: str, forget: bool, discard: bool) -> None:
 
 
 def _moved(transfer: Transfer) -> dict[str, object]:
-    from ..move import CopyDiffers
+    from shampoo_queue.move import CopyDiffers
 
     transfer.begin()
     count = _shown("copied", transfer, transfer.copy())
@@ -59,8 +59,8 @@ def _moved(transfer: Transfer) -> dict[str, object]:
 
 @contextmanager
 def _opened(target: str) -> Iterator[Transfer]:
-    from ..client import Shampoo
-    from ..move import Transfer
+    from shampoo_queue.client import Shampoo
+    from shampoo_queue.move import Transfer
 
     with current().open() as here:
         if target.startswith("memory:"):

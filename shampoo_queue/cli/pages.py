@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from .. import contract
-from . import streams
-from .fitting import Column, fits, fitted, moment
-from .settings import number
-from .terminal import answer, cell, fields, for_people, printed, width
+from shampoo_queue import contract
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.fitting import Column, fits, fitted, moment
+from shampoo_queue.cli.settings import number
+from shampoo_queue.cli.terminal import answer, cell, fields, for_people, printed, width
 
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from ..client import Shampoo
-    from ..history import Event
-    from ..ops.seen import Page, Shown
+    from shampoo_queue.client import Shampoo
+    from shampoo_queue.operations.history import Event
+    from shampoo_queue.operations.seen import Page, Shown
 
 PAGE = 100
 USUAL = 50
@@ -125,7 +125,7 @@ def entity(queue: Shampoo, entity_id: str, stored: Shown, with_history: bool) ->
         return
     streams.text(fields(stored))
     if events:
-        from .feed import line
+        from shampoo_queue.cli.feed import line
 
         streams.text("\n" + "".join(printed(cell(line(event))) for event in events))
 

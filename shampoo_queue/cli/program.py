@@ -15,10 +15,10 @@ from typing import Any, NoReturn
 
 import click
 
-from ..errors import ConfigurationError, EngineError, Refusal
-from ..version import __version__
-from . import streams
-from .settings import Group, Settings, everywhere, own_arguments
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Group, Settings, everywhere, own_arguments
+from shampoo_queue.contract.errors import ConfigurationError, EngineError, Refusal
+from shampoo_queue.version import __version__
 
 DONE, REFUSED, USAGE, UNAVAILABLE, INTERRUPTED = 0, 1, 2, 3, 130
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, Protocol
 
-from ..clock import now
-from . import streams
-from .settings import current
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import current
+from shampoo_queue.clock import now
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID

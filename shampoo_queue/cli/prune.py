@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ..clock import now
-from ..errors import Unavailable
-from ..ops.export import event_line, job_line
-from . import streams
-from .export import encoded, end_last_line, named, to_stdout
-from .progress import Show, shown
-from .settings import Command, current
-from .terminal import answer
+from shampoo_queue.admin.export import event_line, job_line
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.export import encoded, end_last_line, named, to_stdout
+from shampoo_queue.cli.progress import Show, shown
+from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.cli.terminal import answer
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import Unavailable
 
 if TYPE_CHECKING:
-    from ..client import Shampoo
-    from ..ops.prune import EventsPage, JobsPage
+    from shampoo_queue.client import Shampoo
+    from shampoo_queue.operations.retention import EventsPage, JobsPage
 
 DONE, FOUND = 0, 1
 LEASE_SECONDS = 60.0

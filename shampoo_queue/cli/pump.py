@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from .. import contract
-from ..errors import ConfigurationError
-from . import runs
-from .settings import Command, as_utf8, current
+from shampoo_queue import contract
+from shampoo_queue.cli import runs
+from shampoo_queue.cli.settings import Command, as_utf8, current
+from shampoo_queue.contract.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from ..pump import Pump
+    from shampoo_queue.pump import Pump
 
 EXTRA = ("anyio", "httpcore2", "standardwebhooks")
 
@@ -80,7 +80,7 @@ def _pump(kind: str, networks: tuple[str, ...], secrets: str, concurrency: int, 
     """Set the pump up; raise `ConfigurationError`."""
     if not all(find_spec(name) for name in EXTRA):
         raise ConfigurationError("the pump needs more packages: pip install 'shampoo_queue[pump]'")
-    from ..pump import Pump, Signer, parse_networks
+    from shampoo_queue.pump import Pump, Signer, parse_networks
 
     said = networks or [text for text in _variable("SHAMPOO_PUMP_ALLOW_NETWORKS").split(",") if text.strip()]
     signer = Signer.read(secrets) if secrets else Signer.none()

@@ -9,9 +9,9 @@ from typing import Any
 
 import click
 
-from ..facade import Registry
-from .settings import Group, current
-from .terminal import answer
+from shampoo_queue.cli.settings import Group, current
+from shampoo_queue.cli.terminal import answer
+from shampoo_queue.client.facade import Registry
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from typing import Any
 
 import orjson
 
-from ..errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 
 def kept(name: str) -> Any:

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ..client import Shampoo
-from ..contract import safe_name
-from ..errors import Unauthenticated
-from . import streams
-from .settings import Anywhere, current
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Anywhere, current
+from shampoo_queue.client import Shampoo
+from shampoo_queue.contract import safe_name
+from shampoo_queue.contract.errors import Unauthenticated
 
 if TYPE_CHECKING:
-    from ..worker import Stats
+    from shampoo_queue.worker import Stats
 
 DONE, ABANDONED, INTERRUPTED = 0, 1, 130
 LEAVE_SECONDS = 2.0
@@ -65,7 +65,7 @@ def unknown(error: Unauthenticated, client_id: str) -> Unauthenticated:
 @contextmanager
 def shown(stats: Callable[[], Stats], name: str) -> Iterator[Shampoo]:
     """Open the queue, with a live view on a terminal and log lines elsewhere."""
-    from .view import live
+    from shampoo_queue.cli.view import live
 
     watched = streams.is_terminal() and not current().json
     view = live(stats, name) if watched else nullcontext(streams.notes)

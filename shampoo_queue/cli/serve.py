@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ..errors import ConfigurationError
-from . import streams
-from .runs import INTERRUPTED, _Lines
-from .settings import Command, current
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.runs import INTERRUPTED, _Lines
+from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.contract.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from ..server.jwt import Verifier
+    from shampoo_queue.server.jwt import Verifier
 
 EXTRA = ("jinja2", "prometheus_client", "starlette", "uvicorn")
 LEVELS = ("debug", "info", "warning", "error")
@@ -120,15 +120,15 @@ def serve(
         raise ConfigurationError("the server needs more packages: pip install 'shampoo_queue[serve]'")
     if open_metrics and behind_proxy:
         raise ConfigurationError("--open-metrics does not go with --behind-proxy: every call would come from here")
-    from ..client import DEFAULT_URL
-    from ..server import serve
+    from shampoo_queue.client import DEFAULT_URL
+    from shampoo_queue.server import serve
 
     place = serve.Place(host, port, tls_cert, tls_key, behind_proxy, grace)
     target, durability = current().wanted_url(), current().wanted_durability()
     with closing(serve.bind(place)) as listening, _logged(log_level):
-        from ..server import app
-        from ..server.desk import Desk
-        from ..server.guard import Rules
+        from shampoo_queue.server import app
+        from shampoo_queue.server.desk import Desk
+        from shampoo_queue.server.guard import Rules
 
         desk = Desk(
             DEFAULT_URL if target is None else target,
@@ -155,14 +155,14 @@ def _verifiers(given: Mapping[str, str | None]) -> list[Verifier]:
         raise ConfigurationError("--jwt-issuer, --jwt-audience and --jwt-keys go together")
     if not (find_spec("jwt") and find_spec("cryptography")):
         raise ConfigurationError("JSON Web Tokens need more packages: pip install 'shampoo_queue[jwt]'")
-    from ..server.jwt import JwtVerifier
+    from shampoo_queue.server.jwt import JwtVerifier
 
     profile, claim = given["jwt_profile"] or "", given["jwt_client_claim"] or ""
     return [JwtVerifier(issuer, audience, keys, profile=profile, client_claim=claim)]
 
 
 def _announce(url: str) -> None:
-    from ..server.serve import speed
+    from shampoo_queue.server.serve import speed
 
     streams.note(f"serving {url} with {speed()}")
     if current().json:
@@ -177,7 +177,7 @@ def _end() -> None:
 @contextmanager
 def _logged(level: str) -> Iterator[None]:
     """Send the server's log to standard error, line by line, in the place of what other commands show there."""
-    from ..server.answers import hidden
+    from shampoo_queue.server.answers import hidden
 
     handler = _Lines(lambda lines: streams.notes(map(hidden, lines)))
     logs = [(logging.getLogger("shampoo_queue"), level), (logging.getLogger("uvicorn.error"), "warning")]

@@ -13,14 +13,14 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from ..errors import ConfigurationError, InvalidArgument
-from . import streams
+from shampoo_queue.cli import streams
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 if TYPE_CHECKING:
-    from ..client import Shampoo
-    from ..durability import NotDurable
-    from ..facade import Run
-    from ..moves import Operation, T
+    from shampoo_queue.client import Shampoo
+    from shampoo_queue.client.facade import Run
+    from shampoo_queue.contract.errors import NotDurable
+    from shampoo_queue.storage.commands import Operation, T
 
 DEFAULT_PROFILE = "default"
 
@@ -62,7 +62,7 @@ class Settings:
 
     def open(self) -> Shampoo:
         """Open the profile of the queue; raise `ConfigurationError` or `EngineError`."""
-        from ..client import DEFAULT_URL, Shampoo
+        from shampoo_queue.client import DEFAULT_URL, Shampoo
 
         url, profile = self.wanted_url(), self.wanted("profile")
         queue = Shampoo.connect(
@@ -77,7 +77,7 @@ class Settings:
 
     def _answered(self, run: Run, operation: Operation[T]) -> T:
         """Run an operation; give its answer also where it stands less safely than was asked."""
-        from ..durability import NotDurable
+        from shampoo_queue.contract.errors import NotDurable
 
         try:
             return run(operation)

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ..soak.faults import FAULTS
-from ..soak.report import Report
-from . import streams
-from .settings import Command
-from .terminal import answer, for_people
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Command
+from shampoo_queue.cli.terminal import answer, for_people
+from shampoo_queue.soak.faults import FAULTS
+from shampoo_queue.soak.report import Report
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -57,7 +57,7 @@ def soak(minutes: float, seed: int | None, faults: list[str], server: str | None
     A violation ends it with status 1, and is told by the smallest history that shows it. The same seed asks for the
     same again; what comes of it also depends on time.
     """
-    from ..soak.soak import Soak
+    from shampoo_queue.soak.soak import Soak
 
     seed = random.SystemRandom().randrange(2**32) if seed is None else seed
     report = Report(seed, _repeat(minutes, seed, faults, server))

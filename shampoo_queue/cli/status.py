@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ..errors import InvalidArgument
-from . import streams
-from .settings import Command, current, number
-from .terminal import for_people, printed
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Command, current, number
+from shampoo_queue.cli.terminal import for_people, printed
+from shampoo_queue.contract.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from ..client import Shampoo
-    from ..ops.seen import Holders, Status
+    from shampoo_queue.client import Shampoo
+    from shampoo_queue.operations.seen import Holders, Status
 
 SHORTEST = 0.2  # seconds between two looks of `top`
 
@@ -35,7 +35,7 @@ def status() -> None:
     with current().look() as queue:
         found = queue.ops.status()
     if for_people():
-        from . import board
+        from shampoo_queue.cli import board
 
         streams.text(printed(Group(*_apart(board.status(found)))))
     else:
@@ -57,7 +57,7 @@ def who() -> None:
     if for_people():
         from rich.console import Group
 
-        from . import board
+        from shampoo_queue.cli import board
 
         drawn = board.holders(found, rows=len(found.holders))
         streams.text(printed(Group(*drawn)) if drawn else "nobody holds a claim\n")
@@ -96,7 +96,7 @@ def _watch(queue: Shampoo, pause: float, looks: int | None) -> None:
     from rich.console import Console
     from rich.live import Live
 
-    from .board import ROWS
+    from shampoo_queue.cli.board import ROWS
 
     console = Console(highlight=False, markup=False, emoji=False)
     # A view without end has the screen for itself; one of so many looks leaves its last one standing.
@@ -118,7 +118,7 @@ def _watch(queue: Shampoo, pause: float, looks: int | None) -> None:
 def _board(found: Status, holders: Holders, rows: int) -> RenderableType:
     from rich.console import Group
 
-    from . import board
+    from shampoo_queue.cli import board
 
     return Group(*_apart([*board.status(found, rows=rows), *board.holders(holders, rows=rows)]))
 

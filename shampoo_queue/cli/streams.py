@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import IO, Any
 
-from ..errors import InvalidArgument
+from shampoo_queue.contract.errors import InvalidArgument
 
 # What a terminal would obey rather than show: controls, and characters that reorder or break a line.
 _OBEYED = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -134,7 +134,7 @@ def notes(lines: Iterable[str]) -> None:
 def _without_options(shown: str) -> str:
     if not _OPTION.search(shown):
         return shown
-    from ..engines import HARMLESS
+    from shampoo_queue.transport.topology import HARMLESS
 
     return _OPTION.sub(lambda one: one[0] if one[2] in HARMLESS else f"{one[1]}{one[2]}=***", shown)
 

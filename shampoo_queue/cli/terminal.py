@@ -9,8 +9,8 @@ import shutil
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from . import streams
-from .settings import current
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import current
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType

@@ -8,13 +8,13 @@ from dataclasses import asdict
 
 import click
 
-from ..errors import InvalidArgument, Refusal
-from ..facade import Registry
-from ..registry import IssuedToken
-from ..tokens import SCOPES
-from . import streams
-from .settings import Group, current
-from .terminal import answer
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.settings import Group, current
+from shampoo_queue.cli.terminal import answer
+from shampoo_queue.client.facade import Registry
+from shampoo_queue.contract.errors import InvalidArgument, Refusal
+from shampoo_queue.contract.tokens import SCOPES
+from shampoo_queue.operations.registry import IssuedToken
 
 _SECONDS = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 

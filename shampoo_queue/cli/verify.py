@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ..errors import InvalidArgument
-from . import streams
-from .progress import shown
-from .resuming import keep, kept
-from .settings import Command, current
-from .terminal import answer, cell, printed
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.progress import shown
+from shampoo_queue.cli.resuming import keep, kept
+from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.cli.terminal import answer, cell, printed
+from shampoo_queue.contract.errors import InvalidArgument
 
 if TYPE_CHECKING:
-    from ..client import Shampoo
-    from ..ops.verify import Difference, Verified
+    from shampoo_queue.admin.verify import Difference, Verified
+    from shampoo_queue.client import Shampoo
 
 FOUND = 1
 

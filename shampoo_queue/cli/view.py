@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from . import streams
+from shampoo_queue.cli import streams
 
 if TYPE_CHECKING:
     from rich.console import Console, RenderableType
     from rich.table import Table
     from rich.text import Text
 
-    from ..worker import Running, Stats
+    from shampoo_queue.worker import Running, Stats
 
 REFRESHES_A_SECOND = 4
 PACE_SECONDS = 10.0

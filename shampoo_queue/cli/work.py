@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ..contract import safe_name
-from ..errors import ConfigurationError
-from ..upkeep import beside
-from . import runs
-from .settings import Command, current
+from shampoo_queue.cli import runs
+from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.client.maintenance import beside
+from shampoo_queue.contract import safe_name
+from shampoo_queue.contract.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from ..worker import Worker
+    from shampoo_queue.worker import Worker
 
 
 @click.command(cls=Command, params=runs.who_works(), epilog=runs.STATUSES)
@@ -54,7 +54,7 @@ def work(worker: str, concurrency: int | None, burst: bool, no_upkeep: bool, gra
 
 def find(name: str) -> Worker:
     """Import the worker that MODULE:NAME names; raise `ConfigurationError` when there is none."""
-    from ..worker import Worker
+    from shampoo_queue.worker import Worker
 
     module, _, attribute = name.partition(":")
     if "/" in module or module.startswith(".") or module.endswith(".py"):

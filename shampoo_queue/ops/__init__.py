@@ -13,15 +13,15 @@
 ============ ==============================================================
 """
 
-from .bulk import BulkOperations
-from .doctor import DoctorOperations
-from .export import ExportOperations
-from .holding import HoldingOperations
-from .jobs import JobOperations
-from .prune import PruneOperations
-from .see import SeeOperations
-from .settings import SettingsOperations
-from .verify import VerifyOperations
+from shampoo_queue.admin.doctor import DoctorOperations
+from shampoo_queue.admin.export import ExportOperations
+from shampoo_queue.admin.verify import VerifyOperations
+from shampoo_queue.operations.bulk import BulkOperations
+from shampoo_queue.operations.controls import HoldingOperations
+from shampoo_queue.operations.job_controls import JobOperations
+from shampoo_queue.operations.retention import PruneOperations
+from shampoo_queue.operations.see import SeeOperations
+from shampoo_queue.operations.settings import SettingsOperations
 
 
 class OpsOperations(

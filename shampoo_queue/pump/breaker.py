@@ -16,8 +16,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from math import inf
 
-from ..contract import limit
-from .payload import Origin
+from shampoo_queue.contract import limit
+from shampoo_queue.pump.payload import Origin
 
 MOST_REMEMBERED = 1_024
 LATE_SECONDS = 0.5  # for a look, by which it shows that the whole process stood still

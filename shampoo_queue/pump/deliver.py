@@ -18,8 +18,8 @@ from typing import Any, Literal
 
 import httpcore2
 
-from .network import Connector, NotFound, Refused
-from .payload import Delivery
+from shampoo_queue.pump.network import Connector, NotFound, Refused
+from shampoo_queue.pump.payload import Delivery
 
 RETRIED = frozenset({408, 425, 429})
 RETRY_AFTER_MOST_SECONDS = 3600.0

@@ -16,7 +16,7 @@ from typing import Any
 
 import httpcore2
 
-from ..errors import ConfigurationError
+from shampoo_queue.contract.errors import ConfigurationError
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network

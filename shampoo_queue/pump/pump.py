@@ -15,17 +15,17 @@ from typing import Any, TypeVar
 
 import httpcore2
 
-from ..client import Shampoo
-from ..clock import now
-from ..errors import Unavailable
-from ..upkeep import beside
-from ..version import __version__
-from ..worker import Fail, Job, Release, Stats, Worker
-from .breaker import Crowded, Hosts, Patience, Stopping
-from .deliver import Limits, Verdict, deliver
-from .network import Connector, Network, Resolver
-from .payload import BadPayload, Delivery, parse
-from .signing import NoSecret, Signer
+from shampoo_queue.client import Shampoo
+from shampoo_queue.client.maintenance import beside
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.pump.breaker import Crowded, Hosts, Patience, Stopping
+from shampoo_queue.pump.deliver import Limits, Verdict, deliver
+from shampoo_queue.pump.network import Connector, Network, Resolver
+from shampoo_queue.pump.payload import BadPayload, Delivery, parse
+from shampoo_queue.pump.signing import NoSecret, Signer
+from shampoo_queue.version import __version__
+from shampoo_queue.worker import Fail, Job, Release, Stats, Worker
 
 KIND = "delivery"
 CONCURRENCY = 64

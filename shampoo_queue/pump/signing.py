@@ -14,9 +14,9 @@ from typing import Any, Literal
 
 from standardwebhooks import Webhook
 
-from ..contract import safe_name
-from ..errors import ConfigurationError
-from .payload import BadPayload, json_object
+from shampoo_queue.contract import safe_name
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.pump.payload import BadPayload, json_object
 
 EVERY_OTHER = "*"
 MOST_SECRETS = 2  # the one in use, and the one it is being replaced with

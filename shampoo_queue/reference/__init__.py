@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from . import commands, contract, library, server
+from shampoo_queue.reference import commands, contract, library, server
 
 FOLDER = "docs/reference"
 

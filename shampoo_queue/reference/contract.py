@@ -6,12 +6,15 @@ import inspect
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from .. import contract, errors, keys
-from ..extensions import EXTENSIONS
-from ..ops import reckoning, seen
-from ..ops.see import JOB_REASONS
-from ..ops.settings import NONE, OF_PROJECT, SETTINGS, Setting
-from .tables import code, listed, table
+from shampoo_queue import contract
+from shampoo_queue.admin import reckoning
+from shampoo_queue.contract import errors
+from shampoo_queue.operations import seen
+from shampoo_queue.operations.extensions import EXTENSIONS
+from shampoo_queue.operations.see import JOB_REASONS
+from shampoo_queue.operations.settings import NONE, OF_PROJECT, SETTINGS, Setting
+from shampoo_queue.reference.tables import code, listed, table
+from shampoo_queue.storage import keys
 
 
 def tools() -> str:

@@ -8,10 +8,11 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from .. import contract, errors, facade, worker
-from ..client import Shampoo
-from ..durability import NotDurable
-from .tables import code, listed, paragraphs, table
+from shampoo_queue import contract, worker
+from shampoo_queue.client import Shampoo, facade
+from shampoo_queue.contract import errors
+from shampoo_queue.contract.errors import NotDurable
+from shampoo_queue.reference.tables import code, listed, paragraphs, table
 
 WIDTH = 100
 _PACKAGE = __name__.partition(".")[0]

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from .. import contract
-from ..extensions import EXTENSIONS
-from ..server import metrics, openapi
-from .tables import listed, table
+from shampoo_queue import contract
+from shampoo_queue.operations.extensions import EXTENSIONS
+from shampoo_queue.reference.tables import listed, table
+from shampoo_queue.server import metrics, openapi
 
 
 def http() -> str:

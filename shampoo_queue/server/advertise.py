@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import mcp_types as t
 
-from .. import contract, errors
-from ..contract import Tool, argument_schema, result_schema
+from shampoo_queue import contract
+from shampoo_queue.contract import Tool, argument_schema, errors, result_schema
 
 INSTRUCTIONS = f"""\
 A work queue that many executors share. To work: call job_claim; when it answers claimed:true, do what kind and \

@@ -11,7 +11,7 @@ from typing import Any
 
 import orjson
 
-from ..errors import BadRequest, Refusal, TooLarge
+from shampoo_queue.contract.errors import BadRequest, Refusal, TooLarge
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]

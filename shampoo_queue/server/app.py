@@ -10,9 +10,9 @@ from importlib.util import find_spec
 
 from starlette.routing import Router
 
-from . import catalogue, health, jwt, rest, ui
-from .desk import Desk
-from .guard import Guard, Rules
+from shampoo_queue.server import catalogue, health, jwt, rest, ui
+from shampoo_queue.server.desk import Desk
+from shampoo_queue.server.guard import Guard, Rules
 
 log = logging.getLogger("shampoo_queue.server")
 
@@ -31,7 +31,7 @@ def build(desk: Desk, rules: Rules | None = None) -> Guard:
         log.warning("there is no /mcp: pip install 'shampoo_queue[mcp]'")
         return Guard(Router(routes, redirect_slashes=False), desk, rules)
 
-    from .mcp import Door
+    from shampoo_queue.server.mcp import Door
 
     door = Door(desk)
 

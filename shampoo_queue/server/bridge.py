@@ -17,10 +17,10 @@ from urllib.parse import urlsplit
 
 import httpx2
 
-from .. import contract, extensions
-from ..clock import now
-from ..contract import Meta, Tool, safe_name
-from ..errors import (
+from shampoo_queue import contract
+from shampoo_queue.clock import now
+from shampoo_queue.contract import Meta, Tool, safe_name
+from shampoo_queue.contract.errors import (
     DOOR_ERRORS,
     REFUSALS,
     ConfigurationError,
@@ -31,7 +31,8 @@ from ..errors import (
     Unavailable,
     UnknownTool,
 )
-from ..tools import Answer, RequestIds, check_fence, check_holder, check_request_id, own_holder
+from shampoo_queue.operations import extensions
+from shampoo_queue.operations.tools import Answer, RequestIds, check_fence, check_holder, check_request_id, own_holder
 
 KNOWN: dict[str, Tool] = {tool.name: tool for tool in (*contract.TOOLS, *extensions.EXTENSIONS)}
 

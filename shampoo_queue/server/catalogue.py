@@ -12,13 +12,13 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from .. import contract
-from ..contract import Tool, limit
-from ..errors import REFUSALS
-from .ui.door import HEADERS, environment
+from shampoo_queue import contract
+from shampoo_queue.contract import Tool, limit
+from shampoo_queue.contract.errors import REFUSALS
+from shampoo_queue.server.ui.door import HEADERS, environment
 
 if TYPE_CHECKING:
-    from .desk import Desk
+    from shampoo_queue.server.desk import Desk
 
 _SEARCH_CHARACTERS = 200
 

@@ -12,21 +12,24 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from .. import contract, extensions, keys, tokens
-from ..client import DURABILITY_SECONDS, AsyncShampoo
-from ..contract import Tool
-from ..durability import Level
-from ..engines import route
-from ..errors import EngineError, RateLimited, Unauthenticated, Unavailable
-from ..moves import Command, Move, Operation, Sent, T
-from ..tokens import Presented
-from ..tools import Caller, RequestIds, text
-from ..wire_asyncio import AsyncWire
-from .jwt import Claims, Verifier
-from .metrics import Metrics
-from .pace import Failures, Pace
-from .sessions import Sessions
-from .visitor import Visitor
+from shampoo_queue import contract
+from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
+from shampoo_queue.contract import Tool, tokens
+from shampoo_queue.contract.errors import EngineError, RateLimited, Unauthenticated, Unavailable
+from shampoo_queue.contract.tokens import Presented
+from shampoo_queue.operations import extensions
+from shampoo_queue.operations.tools import Caller, RequestIds
+from shampoo_queue.server.jwt import Claims, Verifier
+from shampoo_queue.server.metrics import Metrics
+from shampoo_queue.server.pace import Failures, Pace
+from shampoo_queue.server.sessions import Sessions
+from shampoo_queue.server.visitor import Visitor
+from shampoo_queue.storage import keys
+from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.commands import Command, Move, Operation, Sent, T
+from shampoo_queue.transport.async_io import AsyncWire
+from shampoo_queue.transport.durability import Level
+from shampoo_queue.transport.topology import route
 
 log = logging.getLogger("shampoo_queue.server")
 

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any
 
 from starlette.exceptions import HTTPException
 
-from ..errors import BadRequest, Denied, MethodNotAllowed, NotFound, Refusal, TooLarge, Unavailable
-from ..trace import continued
-from . import answers
-from .answers import App, ClientGone, Header, Message, Passage, Receive, Scope, Send
-from .rest import CALLS, ToolCalls
-from .visitor import internal
+from shampoo_queue.contract.errors import BadRequest, Denied, MethodNotAllowed, NotFound, Refusal, TooLarge, Unavailable
+from shampoo_queue.server import answers
+from shampoo_queue.server.answers import App, ClientGone, Header, Message, Passage, Receive, Scope, Send
+from shampoo_queue.server.rest import CALLS, ToolCalls
+from shampoo_queue.server.visitor import internal
+from shampoo_queue.trace import continued
 
 if TYPE_CHECKING:
-    from .desk import Desk
+    from shampoo_queue.server.desk import Desk
 
 log = logging.getLogger("shampoo_queue.server")
 access = logging.getLogger("shampoo_queue.server.access")

@@ -14,16 +14,16 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from ..errors import Denied, EngineError, Refusal
-from ..moves import Move
-from ..patience import LASTING, PASSING, error_word
-from ..version import __version__
-from . import answers
+from shampoo_queue.contract.errors import Denied, EngineError, Refusal
+from shampoo_queue.server import answers
+from shampoo_queue.storage.commands import Move
+from shampoo_queue.transport.retry import LASTING, PASSING, error_word
+from shampoo_queue.version import __version__
 
 if TYPE_CHECKING:
-    from ..client import AsyncShampoo
-    from .desk import Desk
-    from .visitor import Visitor
+    from shampoo_queue.client import AsyncShampoo
+    from shampoo_queue.server.desk import Desk
+    from shampoo_queue.server.visitor import Visitor
 
 PROBE_SECONDS = 2.0
 SCRAPE_SECONDS = 5.0

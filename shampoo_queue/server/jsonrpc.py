@@ -14,8 +14,8 @@ from mcp_types import INVALID_REQUEST, PARSE_ERROR, JSONRPCMessage, JSONRPCNotif
 from mcp_types.jsonrpc import jsonrpc_message_adapter
 from pydantic import ValidationError
 
-from ..errors import BadRequest
-from .answers import parse
+from shampoo_queue.contract.errors import BadRequest
+from shampoo_queue.server.answers import parse
 
 # What travels beside the arguments, and its name in _meta.
 BESIDE = {"request_id": "shampoo/request_id", "fence": "shampoo/fence", "holder": "shampoo/holder"}

@@ -26,12 +26,12 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from .. import keys
-from ..clock import now
-from ..contract import limit
-from ..errors import ConfigurationError, Unavailable
-from ..tokens import SCOPES
-from ..tools import is_unicode
+from shampoo_queue.clock import now
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import ConfigurationError, Unavailable
+from shampoo_queue.contract.tokens import SCOPES
+from shampoo_queue.operations.tools import is_unicode
+from shampoo_queue.storage import keys
 
 log = logging.getLogger("shampoo_queue.server")
 

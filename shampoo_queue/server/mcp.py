@@ -20,8 +20,8 @@ from mcp.shared.exceptions import MCPError
 from starlette.requests import Request
 from starlette.routing import Route
 
-from ..contract import Tool
-from ..errors import (
+from shampoo_queue.contract import Tool
+from shampoo_queue.contract.errors import (
     Internal,
     InvalidArgument,
     MethodNotAllowed,
@@ -31,10 +31,9 @@ from ..errors import (
     UnknownTool,
     UnsupportedMediaType,
 )
-from ..tools import Answer, check_request_id
-from ..version import __version__
-from .advertise import INSTRUCTIONS, advertised
-from .answers import (
+from shampoo_queue.operations.tools import Answer, check_request_id
+from shampoo_queue.server.advertise import INSTRUCTIONS, advertised
+from shampoo_queue.server.answers import (
     BODY_LIMIT,
     ClientGone,
     Message,
@@ -49,10 +48,11 @@ from .answers import (
     read_body,
     refuse,
 )
-from .jsonrpc import BESIDE, Malformed, Read, encode, read
+from shampoo_queue.server.jsonrpc import BESIDE, Malformed, Read, encode, read
+from shampoo_queue.version import __version__
 
 if TYPE_CHECKING:
-    from .desk import Desk
+    from shampoo_queue.server.desk import Desk
 
 log = logging.getLogger("shampoo_queue.server")
 

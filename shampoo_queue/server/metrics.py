@@ -14,18 +14,18 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from ..clock import now
-from ..contract import TOOLS
-from ..errors import DOOR_ERRORS, REFUSALS, ShampooError
-from ..extensions import EXTENSIONS
-from ..moves import Command, Operation
-from ..registry import Operator
-from ..sight import SightOperations
-from ..tools import text
-from ..version import __version__
+from shampoo_queue.clock import now
+from shampoo_queue.contract import TOOLS
+from shampoo_queue.contract.errors import DOOR_ERRORS, REFUSALS, ShampooError
+from shampoo_queue.operations.extensions import EXTENSIONS
+from shampoo_queue.operations.queries import SightOperations
+from shampoo_queue.operations.registry import Operator
+from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.commands import Command, Operation
+from shampoo_queue.version import __version__
 
 if TYPE_CHECKING:
-    from ..client import AsyncShampoo
+    from shampoo_queue.client import AsyncShampoo
 
 DOORS = ("http", "mcp", "stdio", "ui")
 LARGEST_KINDS = 20

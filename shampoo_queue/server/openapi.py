@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from .. import contract
-from ..contract import COMMON_REFUSALS, Tool, limit
-from ..errors import DOOR_ERRORS, TOOL_ERRORS, Refusal
-from ..version import __version__
+from shampoo_queue import contract
+from shampoo_queue.contract import COMMON_REFUSALS, Tool, limit
+from shampoo_queue.contract.errors import DOOR_ERRORS, TOOL_ERRORS, Refusal
+from shampoo_queue.version import __version__
 
 # What any operation can answer before it begins, and what a call of a tool can besides.
 _GUARD = ("bad_request", "denied", "method_not_allowed", "too_large", "unavailable", "internal")

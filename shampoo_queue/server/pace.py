@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from ..clock import now
+from shampoo_queue.clock import now
 
 _REMEMBERED = 10_000
 _WINDOW = 60.0

@@ -7,8 +7,8 @@ from typing import Any
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from ..errors import BadRequest
-from . import answers
+from shampoo_queue.contract.errors import BadRequest
+from shampoo_queue.server import answers
 
 _FRAMING = (b"content-length", b"transfer-encoding")
 _MOST_IN_HEAD = 512 * 1024  # bytes

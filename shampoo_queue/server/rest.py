@@ -14,16 +14,24 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from ..contract import limit
-from ..errors import BadRequest, Denied, InvalidArgument, MethodNotAllowed, Refusal, TooLarge, UnsupportedMediaType
-from ..tools import Answer
-from . import answers, openapi
-from .answers import ClientGone, Header, Receive, Scope, Send
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import (
+    BadRequest,
+    Denied,
+    InvalidArgument,
+    MethodNotAllowed,
+    Refusal,
+    TooLarge,
+    UnsupportedMediaType,
+)
+from shampoo_queue.operations.tools import Answer
+from shampoo_queue.server import answers, openapi
+from shampoo_queue.server.answers import ClientGone, Header, Receive, Scope, Send
 
 if TYPE_CHECKING:
-    from ..contract import Tool
-    from .desk import Desk
-    from .visitor import Visitor
+    from shampoo_queue.contract import Tool
+    from shampoo_queue.server.desk import Desk
+    from shampoo_queue.server.visitor import Visitor
 
 CALLS = "/v1/tools/"
 LONGEST_WAIT = 30  # seconds of `Prefer: wait=…`

@@ -17,14 +17,14 @@ from typing import TYPE_CHECKING, Any
 
 import uvicorn
 
-from .. import systemd
-from ..errors import ConfigurationError
-from ..upkeep import tend
-from . import protocols
-from .guard import Guard
+from shampoo_queue import systemd
+from shampoo_queue.client.maintenance import tend
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.server import protocols
+from shampoo_queue.server.guard import Guard
 
 if TYPE_CHECKING:
-    from .desk import Desk
+    from shampoo_queue.server.desk import Desk
 
 log = logging.getLogger("shampoo_queue.server")
 

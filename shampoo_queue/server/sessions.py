@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 
 import orjson
 
-from .. import keys
-from ..errors import Denied
-from ..tokens import Presented
-from ..tools import text
-from .visitor import Visitor
+from shampoo_queue.contract.errors import Denied
+from shampoo_queue.contract.tokens import Presented
+from shampoo_queue.server.visitor import Visitor
+from shampoo_queue.storage import keys
+from shampoo_queue.storage.codec import text
 
 if TYPE_CHECKING:
-    from .desk import Desk
+    from shampoo_queue.server.desk import Desk
 
 SESSION_SECONDS = 43_200
 _COOKIE = re.compile(r"[A-Za-z0-9_-]{43}")

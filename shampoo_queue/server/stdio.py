@@ -16,12 +16,12 @@ from mcp.server.lowlevel import Server
 from mcp.shared.message import ServerMessageMetadata, SessionMessage
 from mcp_types import INVALID_REQUEST
 
-from ..tools import own_holder
-from .answers import BODY_LIMIT
-from .bridge import Remote
-from .desk import Desk
-from .jsonrpc import Malformed, encode, is_answer, is_request, read
-from .mcp import Call, Visits, build, quiet_sdk
+from shampoo_queue.operations.tools import own_holder
+from shampoo_queue.server.answers import BODY_LIMIT
+from shampoo_queue.server.bridge import Remote
+from shampoo_queue.server.desk import Desk
+from shampoo_queue.server.jsonrpc import Malformed, encode, is_answer, is_request, read
+from shampoo_queue.server.mcp import Call, Visits, build, quiet_sdk
 
 # Seconds that calls under way get when the client closes its end.
 _LAST_ANSWERS = 10.0

@@ -12,11 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 from redis.exceptions import RedisError, ResponseError
 
-from .. import extensions
-from ..claims import ClaimOperations, new_waiter
-from ..clock import now
-from ..contract import BY_NAME, safe_name
-from ..errors import (
+from shampoo_queue.clock import now
+from shampoo_queue.contract import BY_NAME, safe_name
+from shampoo_queue.contract.errors import (
     ConfigurationError,
     Denied,
     Internal,
@@ -27,17 +25,20 @@ from ..errors import (
     Unavailable,
     UnknownTool,
 )
-from ..moves import Move, Operation, T
-from ..ops import OpsOperations
-from ..patience import error_word
-from ..registry import Operator, Principal, RegistryOperations, Token
-from ..tokens import SCOPES, Presented
-from ..tools import Answer, Caller, text
-from ..trace import span
+from shampoo_queue.contract.tokens import SCOPES, Presented
+from shampoo_queue.operations import extensions
+from shampoo_queue.operations.claims import ClaimOperations, new_waiter
+from shampoo_queue.operations.registry import Operator, Principal, RegistryOperations, Token
+from shampoo_queue.operations.tools import Answer, Caller
+from shampoo_queue.ops import OpsOperations
+from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.commands import Move, Operation, T
+from shampoo_queue.trace import span
+from shampoo_queue.transport.retry import error_word
 
 if TYPE_CHECKING:
-    from ..client import AsyncShampoo
-    from .desk import Desk
+    from shampoo_queue.client import AsyncShampoo
+    from shampoo_queue.server.desk import Desk
 
 log = logging.getLogger("shampoo_queue.server")
 

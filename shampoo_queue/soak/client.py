@@ -23,11 +23,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from ..batches import IN_A_SCRIPT, Ending
-from ..contract import LANE_STATES, JobClaimResult
-from ..errors import EngineError, ToolError
-from ..worker import Fail, Job, Release, Worker
-from .journal import Recorded
+from shampoo_queue.contract import LANE_STATES, JobClaimResult
+from shampoo_queue.contract.errors import EngineError, ToolError
+from shampoo_queue.operations.batches import IN_A_SCRIPT, Ending
+from shampoo_queue.soak.journal import Recorded
+from shampoo_queue.worker import Fail, Job, Release, Worker
 
 PROJECTS = ("p", "q")
 KINDS = ("many", "one", "run")
@@ -222,7 +222,7 @@ def run(this: Round, who: str) -> None:
 
 def pump(this: Round, who: str) -> None:
     """Deliver to the soak's own receiver."""
-    from ..pump import Pump, parse_networks
+    from shampoo_queue.pump import Pump, parse_networks
 
     made = Pump(allowed=parse_networks(["127.0.0.0/8"]), lease_seconds=2, backoff_seconds=(0.1,))
     _until_stopped(this, made.worker, lambda: made.run(this.shampoo, who, signals=False, grace_seconds=1))

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
-from .server import has_pump
+from shampoo_queue.soak.server import has_pump
 
 # Each process: its role, and the principal it acts as. Those of the same principal tell their claims apart by fences.
 LASTING = (("create", "boss-1"), ("turn", "w1"), ("run", "w3"), ("review", "boss-1"))  # they live through the soak

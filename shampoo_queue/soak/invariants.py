@@ -8,10 +8,10 @@ from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from math import inf
 
-from ..contract import limit
-from .judge import ENDED, Call
-from .parts import Event
-from .reading import History
+from shampoo_queue.contract import limit
+from shampoo_queue.soak.judge import ENDED, Call
+from shampoo_queue.soak.parts import Event
+from shampoo_queue.soak.reading import History
 
 _EVENT = {
     "create": "created",

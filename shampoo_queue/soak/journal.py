@@ -15,11 +15,11 @@ from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from ..client import Shampoo
-from ..errors import ShampooError, ToolError
-from ..facade import Client, Ops
-from ..moves import Move, Operation, Step, Stream, T
-from ..tools import Caller
+from shampoo_queue.client import Shampoo
+from shampoo_queue.client.facade import Client, Ops
+from shampoo_queue.contract.errors import ShampooError, ToolError
+from shampoo_queue.operations.tools import Caller
+from shampoo_queue.storage.commands import Move, Operation, Step, Stream, T
 
 SCRIPTS = frozenset(
     (

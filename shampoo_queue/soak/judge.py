@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
-from ..contract import LANE_MOVES, limit
+from shampoo_queue.contract import LANE_MOVES, limit
 
 ACCEPTED = ""
 UNKNOWN = None  # no answer came, or none that tells: any will do

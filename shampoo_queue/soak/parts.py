@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from ..tools import text
-from .journal import Made
-from .judge import ACCEPTED, UNKNOWN
+from shampoo_queue.soak.journal import Made
+from shampoo_queue.soak.judge import ACCEPTED, UNKNOWN
+from shampoo_queue.storage.codec import text
 
 
 class Event(NamedTuple):

@@ -8,8 +8,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from ..ops.seen import scripts_digest
-from ..version import __version__
+from shampoo_queue.operations.seen import scripts_digest
+from shampoo_queue.version import __version__
 
 COUNTS = ("calls", "singles", "events", "histories", "searched", "overlapping", "refusals", "unknown", "found_nothing")
 

@@ -16,9 +16,9 @@ from typing import Any
 from redis import Redis
 from redis.exceptions import RedisError, ResponseError
 
-from .. import keeper
-from ..embedded import _binary
-from ..errors import EngineError
+from shampoo_queue.contract.errors import EngineError
+from shampoo_queue.transport import supervisor
+from shampoo_queue.transport.embedded import _binary
 
 SOCKET = "soak.sock"
 # Each answer is on disk before it is given: whatever is killed, nothing that was answered may be missing.
@@ -59,7 +59,7 @@ class Server:
         with open(self._folder / "server.log", "ab") as log, open(self._folder / "server.lock", "wb") as lock:
             beside = (str(read_end), str(lock.fileno()))
             self._keeper = subprocess.Popen(
-                [sys.executable, "-I", "-S", keeper.__file__, *beside, str(self._program), *OPTIONS],
+                [sys.executable, "-I", "-S", supervisor.__file__, *beside, str(self._program), *OPTIONS],
                 cwd=self._folder,
                 stdin=subprocess.DEVNULL,
                 stdout=log,

@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..batches import IN_A_SCRIPT, Ending
-from ..client import Shampoo
-from ..replay import RUN_MOST
-from .journal import Recorded
+from shampoo_queue.client import Shampoo
+from shampoo_queue.operations.batches import IN_A_SCRIPT, Ending
+from shampoo_queue.operations.replay import RUN_MOST
+from shampoo_queue.soak.journal import Recorded
 
 DRAIN_SECONDS = 60.0  # longer than any lease or delay of the soak
 LAST = "last"  # the principal that ends what is left

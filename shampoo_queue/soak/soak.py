@@ -14,16 +14,16 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from ..client import Shampoo
-from ..errors import EngineError
-from ..keys import spell
-from .client import PROJECTS, STRANGER
-from .faults import Faults
-from .fleet import Fleet
-from .receiver import receiving
-from .report import COUNTS, Report
-from .server import Server, has_pump, memory_of
-from .settling import KEPT, LAST, checked, drained, pruned
+from shampoo_queue.client import Shampoo
+from shampoo_queue.contract.errors import EngineError
+from shampoo_queue.soak.client import PROJECTS, STRANGER
+from shampoo_queue.soak.faults import Faults
+from shampoo_queue.soak.fleet import Fleet
+from shampoo_queue.soak.receiver import receiving
+from shampoo_queue.soak.report import COUNTS, Report
+from shampoo_queue.soak.server import Server, has_pump, memory_of
+from shampoo_queue.soak.settling import KEPT, LAST, checked, drained, pruned
+from shampoo_queue.storage.keys import spell
 
 ROUND_SECONDS = 30.0
 PROFILE = "soak"

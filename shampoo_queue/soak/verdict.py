@@ -10,14 +10,14 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ..client import Shampoo
-from ..keys import spell
-from ..moves import Command, Operation
-from .invariants import Claimable, broken, untold
-from .journal import Made, read
-from .judge import ACCEPTED, UNKNOWN, Call, Unexplained, job, lane, unexplained
-from .parts import Event
-from .reading import History, Roles, events_of, history_of
+from shampoo_queue.client import Shampoo
+from shampoo_queue.soak.invariants import Claimable, broken, untold
+from shampoo_queue.soak.journal import Made, read
+from shampoo_queue.soak.judge import ACCEPTED, UNKNOWN, Call, Unexplained, job, lane, unexplained
+from shampoo_queue.soak.parts import Event
+from shampoo_queue.soak.reading import History, Roles, events_of, history_of
+from shampoo_queue.storage.commands import Command, Operation
+from shampoo_queue.storage.keys import spell
 
 PAGE = 5_000
 MOST_TOLD = 20

@@ -10,8 +10,8 @@
 ``shampoo_queue.worker``. A worker sees the queue through the facade, like any other program.
 """
 
-from .job import Fail, Job, Lost, Release
-from .observe import Ended, Running, Stats
-from .worker import Worker
+from shampoo_queue.worker.job import Fail, Job, Lost, Release
+from shampoo_queue.worker.observe import Ended, Running, Stats
+from shampoo_queue.worker.worker import Worker
 
 __all__ = ["Ended", "Fail", "Job", "Lost", "Release", "Running", "Stats", "Worker"]

@@ -8,25 +8,25 @@ from collections.abc import Sequence
 from math import inf
 from typing import Any
 
-from ..batches import Ending
-from ..clock import now
-from ..contract import JobClaimResult, JobCompleteResult, JobReleaseResult
-from ..durability import NotDurable
-from ..errors import (
+from shampoo_queue.client.facade import Client
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobReleaseResult
+from shampoo_queue.contract.errors import (
     Internal,
     JobAlreadyTerminal,
     JobNotClaimed,
     JobNotFound,
     LeaseExpired,
+    NotDurable,
     ToolError,
     Unauthenticated,
     Unavailable,
 )
-from ..facade import Client
-from .handlers import Handler
-from .held import Held
-from .observe import LOST, Spans, Teller, log_end
-from .outage import Outage
+from shampoo_queue.operations.batches import Ending
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.held import Held
+from shampoo_queue.worker.observe import LOST, Spans, Teller, log_end
+from shampoo_queue.worker.outage import Outage
 
 log = logging.getLogger("shampoo_queue.worker")
 

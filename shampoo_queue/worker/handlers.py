@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from random import uniform
 from typing import Any, Literal
 
-from .. import contract
-from ..errors import ConfigurationError, InvalidArgument
+from shampoo_queue import contract
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 RunsIn = Literal["async", "thread", "process"]
 Function = Callable[..., Any]

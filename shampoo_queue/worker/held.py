@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import Any
 
-from ..clock import now
-from ..contract import JobClaimResult
-from .handlers import Handler
-from .job import Job, Link
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.job import Job, Link
 
 MARGIN_SECONDS = 0.5
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ..contract import limit
+from shampoo_queue.contract import limit
 
 if TYPE_CHECKING:
-    from ..facade import Client
+    from shampoo_queue.client.facade import Client
 
 
 class Fail(Exception):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from ..facade import Client
-from .held import Held
+from shampoo_queue.client.facade import Client
+from shampoo_queue.worker.held import Held
 
 
 class InProcess:

@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from queue import SimpleQueue
 from typing import Any
 
-from ..batches import Ending
-from ..clock import now
-from .held import Held
-from .job import Job
-from .outcome import Verdict, trace_of
+from shampoo_queue.clock import now
+from shampoo_queue.operations.batches import Ending
+from shampoo_queue.worker.held import Held
+from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.outcome import Verdict, trace_of
 
 log = logging.getLogger("shampoo_queue.worker")
 

@@ -7,8 +7,8 @@ import threading
 from collections.abc import Callable
 from random import uniform
 
-from ..clock import now
-from ..errors import ToolError
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import ToolError
 
 log = logging.getLogger("shampoo_queue.worker")
 

@@ -8,10 +8,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
-from ..batches import Ending
-from ..contract import JobClaimResult, limit
-from .handlers import Handler
-from .job import Fail, Job, Release
+from shampoo_queue.contract import JobClaimResult, limit
+from shampoo_queue.operations.batches import Ending
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.job import Fail, Job, Release
 
 DRAINED = "drained"
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 
-from ..contract import JobClaimResult
-from ..facade import Client
-from .handlers import Handler
-from .held import Held
-from .scout import Kinds
-from .slots import Slots
+from shampoo_queue.client.facade import Client
+from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.held import Held
+from shampoo_queue.worker.scout import Kinds
+from shampoo_queue.worker.slots import Slots
 
 SCOUTED_LEASE_SECONDS = 30
 

@@ -15,9 +15,9 @@ from multiprocessing.connection import Connection, wait
 from types import FrameType
 from typing import Any
 
-from ..clock import now
-from .job import Job, Lost, Unbound
-from .outcome import Verdict, of_call, portable, raised
+from shampoo_queue.clock import now
+from shampoo_queue.worker.job import Job, Lost, Unbound
+from shampoo_queue.worker.outcome import Verdict, of_call, portable, raised
 
 PARENT_LOOK_SECONDS = 0.2
 

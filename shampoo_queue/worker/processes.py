@@ -14,14 +14,14 @@ from multiprocessing.connection import Connection, wait
 from multiprocessing.context import SpawnProcess
 from typing import Any
 
-from ..errors import ToolError
-from . import process_child
-from .handlers import Handler
-from .held import Held
-from .job import Lost
-from .observe import Spans
-from .outcome import Verdict, raised
-from .slots import Call, Over, ThreadSlots
+from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.worker import process_child
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.held import Held
+from shampoo_queue.worker.job import Lost
+from shampoo_queue.worker.observe import Spans
+from shampoo_queue.worker.outcome import Verdict, raised
+from shampoo_queue.worker.slots import Call, Over, ThreadSlots
 
 log = logging.getLogger("shampoo_queue.worker")
 

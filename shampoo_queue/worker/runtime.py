@@ -17,27 +17,26 @@ from functools import partial
 from math import inf
 from queue import Empty, SimpleQueue
 
-from .. import systemd
-from ..batches import BatchOperations, Ending, claims_unheard
-from ..client import Shampoo
-from ..clock import now
-from ..contract import JobClaimResult, limit
-from ..durability import NotDurable
-from ..errors import Internal, ToolError, Unavailable
-from .endings import Endings
-from .handlers import Handler
-from .held import Held, Leases
-from .job import Lost
-from .link import InProcess
-from .observe import Hooks, Spans, Stats, Teller, log_failure, running
-from .outage import Outage
-from .outcome import Verdict, drained, ending, timed_out
-from .places import Kind, Places
-from .processes import ProcessSlots
-from .scout import Kinds, Scout
-from .slots import AsyncSlots, Slots, ThreadSlots
-from .stopping import Step, Stop
-from .watch import Deadlines, Renewals
+from shampoo_queue import systemd
+from shampoo_queue.client import Shampoo
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult, limit
+from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.operations.batches import BatchOperations, Ending, claims_unheard
+from shampoo_queue.worker.endings import Endings
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.held import Held, Leases
+from shampoo_queue.worker.job import Lost
+from shampoo_queue.worker.link import InProcess
+from shampoo_queue.worker.observe import Hooks, Spans, Stats, Teller, log_failure, running
+from shampoo_queue.worker.outage import Outage
+from shampoo_queue.worker.outcome import Verdict, drained, ending, timed_out
+from shampoo_queue.worker.places import Kind, Places
+from shampoo_queue.worker.processes import ProcessSlots
+from shampoo_queue.worker.scout import Kinds, Scout
+from shampoo_queue.worker.slots import AsyncSlots, Slots, ThreadSlots
+from shampoo_queue.worker.stopping import Step, Stop
+from shampoo_queue.worker.watch import Deadlines, Renewals
 
 log = logging.getLogger("shampoo_queue.worker")
 

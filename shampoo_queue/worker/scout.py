@@ -11,13 +11,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from random import uniform
 
-from ..claims import claim_unheard, claiming, new_waiter, wait_and_claim
-from ..clock import now
-from ..contract import JobClaimResult
-from ..durability import NotDurable
-from ..errors import Internal, ToolError, Unavailable
-from ..facade import Client
-from .outage import Outage
+from shampoo_queue.client.facade import Client
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.operations.claims import claim_unheard, claiming, new_waiter, wait_and_claim
+from shampoo_queue.worker.outage import Outage
 
 log = logging.getLogger("shampoo_queue.worker")
 

@@ -12,10 +12,10 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Protocol
 
-from .handlers import Handler
-from .held import Held
-from .observe import Spans
-from .outcome import Verdict, of_call, raised, returned
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.held import Held
+from shampoo_queue.worker.observe import Spans
+from shampoo_queue.worker.outcome import Verdict, of_call, raised, returned
 
 Over = Callable[[Held, Verdict], None]
 Call = Callable[[Held], Verdict]

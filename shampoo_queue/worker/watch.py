@@ -12,12 +12,11 @@ from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from random import uniform
 
-from ..clock import now
-from ..contract import JobClaimResult, JobRenewResult
-from ..durability import NotDurable
-from ..errors import Internal, ShampooError, ToolError, Unavailable
-from .held import Held, Leases
-from .outage import Outage
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult, JobRenewResult
+from shampoo_queue.contract.errors import Internal, NotDurable, ShampooError, ToolError, Unavailable
+from shampoo_queue.worker.held import Held, Leases
+from shampoo_queue.worker.outage import Outage
 
 log = logging.getLogger("shampoo_queue.worker")
 

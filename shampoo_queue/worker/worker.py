@@ -9,14 +9,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from ..client import Shampoo
-from ..contract import limit, safe_name
-from ..errors import ConfigurationError
-from .handlers import BACKOFF_SECONDS, CONCURRENCY, Handler, RunsIn, handler_of
-from .job import Job
-from .observe import Ended, Hooks, Stats
-from .runtime import Options, Runtime
-from .surroundings import attentive, event_loop, stopped_by_signals
+from shampoo_queue.client import Shampoo
+from shampoo_queue.contract import limit, safe_name
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.worker.handlers import BACKOFF_SECONDS, CONCURRENCY, Handler, RunsIn, handler_of
+from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.observe import Ended, Hooks, Stats
+from shampoo_queue.worker.runtime import Options, Runtime
+from shampoo_queue.worker.surroundings import attentive, event_loop, stopped_by_signals
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=Callable[[Job], Any])

@@ -16,7 +16,7 @@ from click.testing import CliRunner
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli.program import shampoo
-from tests.queue import Engine, Queue
+from tests.support.queue import Engine, Queue
 
 PROGRAM = [sys.executable, "-m", "shampoo_queue.cli"]
 UNSET = dict.fromkeys(f"SHAMPOO_{name}" for name in ("URL", "PROFILE", "OPERATOR", "CLIENT", "HOLDER"))

@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue import NotDurable
 from tests.cli.conftest import Cli
-from tests.queue import Queue
+from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 

@@ -15,9 +15,9 @@ from urllib.parse import quote
 import pytest
 
 from shampoo_queue.cli.program import _status
-from tests import servers
 from tests.cli.conftest import Cli
-from tests.servers import Server, free_port
+from tests.support import servers
+from tests.support.servers import Server, free_port
 
 SECRET = "s3cr€t/päss@wörd"
 SPELLED = quote(SECRET, safe="")

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.facade import Ops
-from shampoo_queue.ops.seen import Bulk
+from shampoo_queue.client.facade import Ops
+from shampoo_queue.operations.seen import Bulk
 from tests.cli.conftest import Cli
 
 NOWHERE = str(uuid.UUID(int=0))

@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client, tokens
-from shampoo_queue.errors import Unauthenticated
+from shampoo_queue import Client
+from shampoo_queue.contract import tokens
+from shampoo_queue.contract.errors import Unauthenticated
 from tests.cli.conftest import Cli
 from tests.cli.test_terminal import on_terminal, plain
 

@@ -13,9 +13,9 @@ from shampoo_queue.cli import holding
 from shampoo_queue.cli.fitting import Column, fitted, moment
 from shampoo_queue.cli.terminal import printed
 from shampoo_queue.contract import limit
-from shampoo_queue.engines import redacted
-from shampoo_queue.errors import InvalidArgument
-from shampoo_queue.tools import iso
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.storage.codec import iso
+from shampoo_queue.transport.topology import redacted
 from tests.cli.conftest import PROGRAM, Cli
 from tests.cli.test_terminal import on_terminal, plain
 

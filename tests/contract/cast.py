@@ -9,8 +9,8 @@ from typing import Any, ParamSpec
 import pytest
 
 from shampoo_queue import Answer, Client, ToolError
-from shampoo_queue.errors import REFUSALS, Refusal
-from tests.queue import Queue
+from shampoo_queue.contract.errors import REFUSALS, Refusal
+from tests.support.queue import Queue
 
 P = ParamSpec("P")
 

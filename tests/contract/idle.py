@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.queue import Queue
+from tests.support.queue import Queue
 
 LOOK, STAY = 8_000, 60_000
 """Milliseconds between two looks of an idle caller, and for which it stays registered."""

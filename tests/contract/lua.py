@@ -7,9 +7,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
-from shampoo_queue import keys, scripts
-from shampoo_queue.errors import REFUSALS
-from shampoo_queue.patience import PASSING
+from shampoo_queue.contract.errors import REFUSALS
+from shampoo_queue.storage import keys
+from shampoo_queue.transport import scripts
+from shampoo_queue.transport.retry import PASSING
 
 HEAD = ("Request", "Reply", "Refuses", "Touches", "Cost", "Again", "Pieces")
 # What lets a paused profile run again, and what looks for that by itself where the profile may be broken.

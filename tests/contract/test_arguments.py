@@ -9,9 +9,9 @@ import pytest
 
 from shampoo_queue import contract
 from shampoo_queue.contract import BY_NAME, check
-from shampoo_queue.errors import InvalidArgument
+from shampoo_queue.contract.errors import InvalidArgument
 from tests.contract.cast import MISSING, PROJECT, cast, lane, quorum_with, refused, refused_alike
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 # What is refused here never reaches an engine, so that one of them stands for all.
 on_one_engine = pytest.mark.parametrize("engine", ["memory"], indirect=True)

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.keys import BY_NAME, KEYS
-from tests import audit
+from shampoo_queue.storage.keys import BY_NAME, KEYS
 from tests.contract.cast import PROJECT, lane, quorum_with
-from tests.queue import Clock, Queue
+from tests.support import audit
+from tests.support.queue import Clock, Queue
 
 on_two_engines = pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
 on_one_engine = pytest.mark.parametrize("engine", ["memory"], indirect=True)

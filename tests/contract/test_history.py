@@ -9,7 +9,7 @@ import pytest
 from shampoo_queue import Event, replay
 from shampoo_queue.contract import EVENT_FACTS, TOOLS
 from tests.contract.cast import MISSING, PROJECT, lane, quorum_with, refused
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 FIELDS = ("event", "entity_id", "project", "actor", "holder", "at", "from", "to", "attempts", "fence", "request_id")
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.errors import InvalidArgument, LimitReached, ProfileMoved, Unavailable, UnknownPrincipal
+from shampoo_queue.contract.errors import InvalidArgument, LimitReached, ProfileMoved, Unavailable, UnknownPrincipal
 from tests.contract.cast import PROJECT, quorum_with
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 
 def claimed(client: object, kind: str | None = None) -> str | None:

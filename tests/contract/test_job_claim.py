@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.tools import iso
+from shampoo_queue.storage.codec import iso
 from tests.contract.cast import PROJECT, cast, everybody, last_event, outcome, raw, refused, repeats
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 
 def claims(client: Client, count: int = 100, kind: str | None = None) -> list[str]:

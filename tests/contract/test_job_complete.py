@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.batches import Ending
+from shampoo_queue.operations.batches import Ending
 from tests.contract.cast import (
     MISSING,
     PROJECT,
@@ -21,7 +21,7 @@ from tests.contract.cast import (
     refused,
     refused_alike,
 )
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 
 @pytest.mark.parametrize("state", ["completed", "failed"])

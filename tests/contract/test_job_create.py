@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.tools import immutable, iso
+from shampoo_queue.operations.tools import immutable
+from shampoo_queue.storage.codec import iso
 from tests.contract.cast import (
     MISSING,
     PROJECT,
@@ -23,7 +24,7 @@ from tests.contract.cast import (
     refused_alike,
     repeats,
 )
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 PAYLOADS = (
     "{}",

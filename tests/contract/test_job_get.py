@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.errors import Internal
-from shampoo_queue.tools import iso
+from shampoo_queue.contract.errors import Internal
+from shampoo_queue.storage.codec import iso
 from tests.contract.cast import MISSING, PROJECT, cast, everybody, face, lane, odd_ids, outcome, raw, refused
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 
 def test_a_job_is_followed_from_its_creation_to_its_end(queue: Queue, clock: Clock) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.tools import iso
+from shampoo_queue.storage.codec import iso
 from tests.contract.cast import (
     MISSING,
     PROJECT,
@@ -22,7 +22,7 @@ from tests.contract.cast import (
     refused_alike,
     repeats,
 )
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 
 def test_an_owner_gives_its_job_back_and_keeps_the_attempts(queue: Queue, clock: Clock) -> None:

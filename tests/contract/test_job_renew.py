@@ -8,9 +8,9 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.tools import iso
+from shampoo_queue.storage.codec import iso
 from tests.contract.cast import MISSING, PROJECT, cast, odd_ids, outcome, raw, refused
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 Pair = tuple[Client, Client]
 

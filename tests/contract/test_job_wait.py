@@ -7,10 +7,10 @@ from collections.abc import Callable
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.batches import Ending
+from shampoo_queue.operations.batches import Ending
 from tests.contract.cast import PROJECT, raw, refused
 from tests.contract.idle import LOOK, STAY, Idle
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 
 @pytest.fixture

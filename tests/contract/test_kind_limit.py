@@ -9,10 +9,10 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.moves import Operation
+from shampoo_queue.storage.commands import Operation
 from tests.contract.cast import PROJECT, last_event, raw, refused
 from tests.contract.idle import Idle
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 BY_HAND = ("operator", "host/1", "~abcdefghijkl.0.1", "abcdefghijkl.0", "0123456789abcdef01234567", "")
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.tools import immutable
+from shampoo_queue.operations.tools import immutable
 from tests.contract.cast import (
     MISSING,
     PROJECT,
@@ -22,7 +22,7 @@ from tests.contract.cast import (
     refused_alike,
     repeats,
 )
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 
 def test_a_lane_is_created_open_and_inherits_the_project(queue: Queue, clock: Clock) -> None:

@@ -19,7 +19,7 @@ from tests.contract.cast import (
     raw,
     refused,
 )
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 FACTS = (
     "lane_id",

@@ -19,7 +19,7 @@ from tests.contract.cast import (
     refused_alike,
     repeats,
 )
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 REVIEWS = ("", "pending", "approved", "changes_requested")
 LEGAL = {

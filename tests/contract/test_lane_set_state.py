@@ -17,7 +17,7 @@ from tests.contract.cast import (
     refused_alike,
     repeats,
 )
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 STATES = ("open", "in_progress", "done", "failed", "cancelled")
 LEGAL = {

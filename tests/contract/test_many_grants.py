@@ -6,7 +6,7 @@ import pytest
 
 from tests.conftest import REAL
 from tests.contract.test_job_claim import claims
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 PROJECTS = [f"p{n:02}" for n in range(20)]
 

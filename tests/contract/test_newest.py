@@ -14,12 +14,13 @@ from typing import Any
 import pytest
 from redis import Redis
 
-from shampoo_queue import Client, Shampoo, acl, scripts
+from shampoo_queue import Client, Shampoo, acl
 from shampoo_queue.contract import LANE_STATES
-from shampoo_queue.keys import prefix
+from shampoo_queue.storage.keys import prefix
+from shampoo_queue.transport import scripts
 from tests.conftest import REAL
 from tests.contract.cast import PROJECT, lane, quorum_with
-from tests.queue import Queue
+from tests.support.queue import Queue
 
 every_engine = pytest.mark.parametrize("engine", ["memory", *REAL], indirect=True)
 MANY = 12  # quorums, more than are opened without a look at the key

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Client
 from tests.contract.cast import MISSING, PROJECT, lane, last_event, odd_ids, raw, refused
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 BY_HAND = ("operator", "host/1", "~abcdefghijkl.0.1", "abcdefghijkl.0", "0123456789abcdef01234567", "")
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 import pytest
 
-from shampoo_queue import scripts
-from shampoo_queue.errors import REFUSALS
+from shampoo_queue.contract.errors import REFUSALS
+from shampoo_queue.transport import scripts
 from tests.contract.cast import MISSING, PROJECT, lane, quorum_with
 from tests.contract.test_scripts import move
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 on_real_servers = pytest.mark.parametrize("engine", ["embedded", "redis7"], indirect=True)
 

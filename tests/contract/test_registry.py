@@ -6,11 +6,12 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Principal, Quorum, Task, scripts
+from shampoo_queue import Principal, Quorum, Task
 from shampoo_queue.contract import limit
-from shampoo_queue.tools import immutable
+from shampoo_queue.operations.tools import immutable
+from shampoo_queue.transport import scripts
 from tests.contract.cast import MISSING, PROJECT, lane, last_event, odd_ids, quorum_with, raw, refused
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 NOW = "2027-01-15T08:00:00.000Z"
 WIDE = "\U0001f600"

@@ -9,9 +9,9 @@ import pytest
 
 from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import TOOLS, limit
-from shampoo_queue.tools import slot_of
+from shampoo_queue.operations.tools import slot_of
 from tests.contract.cast import MISSING, PROJECT, lane, quorum_with, refused
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 CREATE: dict[str, Any] = {"kind": "k", "project": PROJECT}
 

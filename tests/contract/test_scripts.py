@@ -7,8 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
-from shampoo_queue import contract, scripts
-from shampoo_queue.errors import REFUSALS, TOOL_ERRORS
+from shampoo_queue import contract
+from shampoo_queue.contract.errors import REFUSALS, TOOL_ERRORS
+from shampoo_queue.transport import scripts
 from tests.contract import lua
 
 NAMES = scripts.names()

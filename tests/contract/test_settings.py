@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.errors import InvalidArgument, QuotaExceeded
-from shampoo_queue.ops.settings import SETTINGS
+from shampoo_queue.contract.errors import InvalidArgument, QuotaExceeded
+from shampoo_queue.operations.settings import SETTINGS
 from tests.contract.cast import PROJECT
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 
 def test_every_setting_has_a_default_and_can_be_changed_and_given_back(queue: Queue) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from shampoo_queue import AsyncShampoo
 from tests.contract.cast import refused
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 
 def test_a_job_is_created_claimed_and_completed(queue: Queue, clock: Clock) -> None:

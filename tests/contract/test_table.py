@@ -12,12 +12,13 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import AsyncClient, Client, contract, scripts
+from shampoo_queue import AsyncClient, Client, contract
 from shampoo_queue.contract import BY_NAME, TOOLS, argument_schema, check, result_schema
+from shampoo_queue.transport import scripts
 from tests.contract.cast import MISSING, PROJECT, quorum_with, refused
 from tests.contract.schema import faults
 from tests.contract.test_arguments import REQUIRED, TABLE
-from tests.queue import Clock, Queue
+from tests.support.queue import Clock, Queue
 
 HERE = Path(__file__).parent
 CATALOGUE = (HERE / "tool-catalogue.txt").read_text("utf-8")

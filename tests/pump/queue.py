@@ -13,7 +13,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract import JobStanding
 from shampoo_queue.pump import Patience, Pump, Signer
 from tests.pump.core import EASY, LOOPBACK
-from tests.queue import Queue
+from tests.support.queue import Queue
 
 # As patient with hosts as usual, but quick in all that a test would wait for.
 QUICK_PATIENCE = replace(Patience(), first_pause_seconds=0.1, most_pause_seconds=0.4)

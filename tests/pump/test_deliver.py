@@ -16,7 +16,7 @@ import pytest
 from shampoo_queue.pump.deliver import Verdict, judge, retry_after
 from tests.pump.core import EASY, QUICK, send
 from tests.pump.sink import Behaviour, Sink, after, endless, nobody, raw, silence, status
-from tests.servers import quickly
+from tests.support.servers import quickly
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"

@@ -20,7 +20,7 @@ from tests.conftest import REAL
 from tests.pump.core import EASY, LOOPBACK, QUICK
 from tests.pump.queue import QUICK_PATIENCE, Sender, pump, pumping
 from tests.pump.sink import Behaviour, Received, Sink, endless, raw, silence, status
-from tests.queue import Queue
+from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 

@@ -11,12 +11,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from shampoo_queue.errors import ConfigurationError
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.deliver import Verdict
 from shampoo_queue.pump.network import Address, NotFound, SystemResolver, parse_networks, why_not
 from tests.pump.core import QUICK, send
 from tests.pump.sink import Sink
-from tests.servers import wait_until
+from tests.support.servers import wait_until
 
 INNER = [
     "0.0.0.0",

@@ -16,7 +16,7 @@ from tests.cli.conftest import PROGRAM, Cli
 from tests.conftest import REAL
 from tests.pump.queue import Sender
 from tests.pump.sink import Sink, silence
-from tests.queue import Queue
+from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 

@@ -11,16 +11,16 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import scripts
-from shampoo_queue.errors import Unavailable
+from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.pump import Limits
+from shampoo_queue.transport import scripts
 from shampoo_queue.worker.held import Held
 from shampoo_queue.worker.runtime import Runtime
 from tests.conftest import REAL
 from tests.pump.queue import QUICK_PATIENCE, Sender, pump, pumping
 from tests.pump.sink import Sink, after, silence
-from tests.queue import Queue
-from tests.servers import wait_until
+from tests.support.queue import Queue
+from tests.support.servers import wait_until
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 

@@ -25,7 +25,7 @@ from shampoo_queue import Shampoo
 from tests.cli.conftest import Cli
 from tests.conftest import REAL
 from tests.pump.queue import Sender
-from tests.queue import Queue
+from tests.support.queue import Queue
 
 ROOT = Path(__file__).parents[2]
 SECRET = "whsec_" + base64.b64encode(b"a secret, a secret, a secret").decode()

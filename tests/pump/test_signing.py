@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from shampoo_queue.errors import ConfigurationError
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump import signing
 from shampoo_queue.pump.signing import NoSecret, Signer
 

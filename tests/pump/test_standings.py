@@ -10,7 +10,7 @@ from tests.conftest import REAL
 from tests.pump.core import QUICK
 from tests.pump.queue import Sender, pump, pumping
 from tests.pump.sink import Behaviour, Sink, after, endless, nobody, raw, silence, status
-from tests.queue import Queue
+from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 

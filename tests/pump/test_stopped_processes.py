@@ -14,7 +14,7 @@ from tests.conftest import REAL
 from tests.pump.child import LEASE_SECONDS, process, wait_for_line
 from tests.pump.queue import Sender
 from tests.pump.sink import Received, Sink, after, say
-from tests.queue import Queue
+from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.queue import Engine, Queue
 from tests.server.door import Door
+from tests.support.queue import Engine, Queue
 
 
 @pytest.fixture(scope="session")

@@ -7,11 +7,11 @@ import socket
 import pytest
 
 from shampoo_queue.server import answers
-from tests.queue import Queue
 from tests.server.conftest import token
 from tests.server.door import Door, answer
 from tests.server.door import answers as several
-from tests.servers import wait_until
+from tests.support.queue import Queue
+from tests.support.servers import wait_until
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 

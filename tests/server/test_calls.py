@@ -8,9 +8,9 @@ import httpx2
 import pytest
 
 from shampoo_queue import contract
-from tests.queue import Queue
 from tests.server.conftest import token
 from tests.server.door import Door
+from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded", "redis7"], indirect=True)
 

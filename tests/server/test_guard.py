@@ -15,14 +15,14 @@ from typing import Any
 import pytest
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from shampoo_queue import tokens
+from shampoo_queue.contract import tokens
 from shampoo_queue.server import answers
 from shampoo_queue.server.guard import Guard, Rules
 from shampoo_queue.server.serve import SLOWEST, Place
 from tests.conftest import IN_CI
-from tests.queue import Queue
 from tests.server.door import SECONDS, Door, answer
-from tests.servers import quickly, wait_until
+from tests.support.queue import Queue
+from tests.support.servers import quickly, wait_until
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 

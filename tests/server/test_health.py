@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import __version__
-from shampoo_queue.errors import EngineError
+from shampoo_queue.contract.errors import EngineError
 from shampoo_queue.server.desk import Desk
 from shampoo_queue.server.guard import Rules
 from shampoo_queue.server.serve import Place
-from tests.queue import Engine, Queue
 from tests.server.conftest import token
 from tests.server.door import Door, Reply, answer
-from tests.servers import Server, quickly, sent, valkey, wait_until
+from tests.support.queue import Engine, Queue
+from tests.support.servers import Server, quickly, sent, valkey, wait_until
 
 CHECKS = {"redis", "primary", "memory", "scripts", "draining"}
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shampoo_queue.errors import BadRequest
+from shampoo_queue.contract.errors import BadRequest
 from shampoo_queue.server import answers
 
 VALUES = st.recursive(

@@ -9,11 +9,11 @@ import pytest
 from jsonschema import Draft202012Validator  # type: ignore[import-untyped]
 
 from shampoo_queue import contract
-from shampoo_queue.errors import DOOR_ERRORS, TOOL_ERRORS
-from shampoo_queue.extensions import EXTENSIONS
+from shampoo_queue.contract.errors import DOOR_ERRORS, TOOL_ERRORS
+from shampoo_queue.operations.extensions import EXTENSIONS
 from shampoo_queue.server import openapi
-from tests.queue import Queue
 from tests.server.door import Door
+from tests.support.queue import Queue
 
 ALL = (*contract.TOOLS, *EXTENSIONS)
 STATUSES = {"200", "400", "401", "403", "404", "405", "409", "413", "415", "422", "429", "500", "503"}

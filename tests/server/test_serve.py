@@ -16,11 +16,11 @@ import httpx2
 import pytest
 
 from shampoo_queue.cli.program import run
-from shampoo_queue.errors import ConfigurationError
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.server.serve import Place, bind, url
-from tests.queue import Queue
 from tests.server.conftest import token
-from tests.servers import wait_until
+from tests.support.queue import Queue
+from tests.support.servers import wait_until
 
 PROGRAM = [sys.executable, "-m", "shampoo_queue.cli"]
 

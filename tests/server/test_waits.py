@@ -12,10 +12,10 @@ import pytest
 from shampoo_queue.contract import limit
 from shampoo_queue.server.answers import Passage
 from shampoo_queue.server.guard import Rules
-from tests.queue import Queue
 from tests.server.conftest import token
 from tests.server.door import Door, Reply, answer
-from tests.servers import quickly, wait_until
+from tests.support.queue import Queue
+from tests.support.servers import quickly, wait_until
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded", "redis7"], indirect=True)
 

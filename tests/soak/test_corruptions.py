@@ -15,7 +15,7 @@ from shampoo_queue.soak.journal import Made, Recorded
 from shampoo_queue.soak.reading import Roles, events_of, history_of
 from shampoo_queue.soak.settling import drained
 from shampoo_queue.soak.verdict import Judged, judge, recorded
-from tests.servers import wait_until
+from tests.support.servers import wait_until
 
 ROLES = Roles(frozenset(soak.CONDUCTORS), frozenset([client.STRANGER]), "operator")
 CROWD = (("create", "boss-1"), ("turn", "w1"), ("single", "w1"), ("review", "boss-1"), ("review", "boss-2"))

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Shampoo, sight
+from shampoo_queue import Shampoo
+from shampoo_queue.operations import queries as sight
 from shampoo_queue.soak import settling, soak
-from tests.sight.looks import spend
+from tests.operations.queries.looks import spend
 
 
 def test_a_job_without_attempts_is_ended_behind_thousands_that_ended_since(

@@ -18,9 +18,9 @@ from shampoo_queue.soak.faults import FAULTS
 from shampoo_queue.soak.server import Server
 from shampoo_queue.soak.verdict import judge
 from tests.conftest import no_redis
-from tests.servers import redis
 from tests.soak.story import Story
 from tests.soak.test_invariants import recorded
+from tests.support.servers import redis
 
 MINUTES = float(os.environ.get("SOAK_MINUTES", "10"))
 

@@ -7,11 +7,12 @@ from concurrent.futures import ThreadPoolExecutor as Threads
 import pytest
 import redis
 
-from shampoo_queue import Shampoo, keys
-from shampoo_queue.errors import ToolError
+from shampoo_queue import Shampoo
+from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.storage import keys
 from tests.conftest import REAL
-from tests.queue import Queue
-from tests.servers import wait_until
+from tests.support.queue import Queue
+from tests.support.servers import wait_until
 from tests.upgrade.test_side_by_side import walk
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)

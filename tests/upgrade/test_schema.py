@@ -7,12 +7,13 @@ import logging
 
 import pytest
 
-from shampoo_queue import AsyncShampoo, EngineError, Shampoo, keys
+from shampoo_queue import AsyncShampoo, EngineError, Shampoo
+from shampoo_queue.storage import keys
 from tests.cli.conftest import Cli
 from tests.conftest import REAL
-from tests.queue import Queue
 from tests.server.conftest import token
 from tests.server.door import Door
+from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import keys
-from shampoo_queue.history import Event
-from tests.queue import Engine, Queue
-from tests.servers import wait_until
+from shampoo_queue.operations.history import Event
+from shampoo_queue.storage import keys
+from tests.support.queue import Engine, Queue
+from tests.support.servers import wait_until
 from tests.upgrade.parties import ROOT, Party, unpack
 
 # In the fast tier one profile of each birth, on one engine each.

@@ -18,7 +18,7 @@ from typing import Any, Self
 from shampoo_queue import Shampoo
 from shampoo_queue.contract import JobStanding
 from shampoo_queue.worker import Stats, Worker
-from tests.queue import Queue
+from tests.support.queue import Queue
 from tests.worker import handlers
 
 ROOT = Path(__file__).parent.parent.parent

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.conftest import _start
-from tests.queue import Engine, Queue
+from tests.support.queue import Engine, Queue
 from tests.worker.bench import Bench
 
 

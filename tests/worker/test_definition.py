@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.errors import ConfigurationError
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Fail, Job, Worker
 
 

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.errors import Unavailable
+from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.worker import Job, Worker
-from tests.faults.proxy import Kind, Proxy
+from tests.support.proxy import Kind, Proxy
 from tests.worker.bench import Bench, Running
 
 pytestmark = pytest.mark.parametrize("engine", ["redis7"], indirect=True)

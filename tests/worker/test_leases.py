@@ -12,7 +12,7 @@ import pytest
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, JobRenewResult
-from shampoo_queue.errors import JobAlreadyTerminal, ToolError
+from shampoo_queue.contract.errors import JobAlreadyTerminal, ToolError
 from shampoo_queue.worker import Job, Lost, Worker
 from shampoo_queue.worker.handlers import handler_of
 from shampoo_queue.worker.held import Held, Leases

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract import limit
-from shampoo_queue.errors import ConfigurationError
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.conftest import REAL
 from tests.worker import handlers

@@ -12,8 +12,8 @@ import pytest
 from shampoo_queue import Shampoo
 from shampoo_queue.worker import Job, Worker
 from tests.conftest import no_redis
-from tests.queue import Engine, Queue
-from tests.servers import Server, redis, valkey, wait_until
+from tests.support.queue import Engine, Queue
+from tests.support.servers import Server, redis, valkey, wait_until
 from tests.worker.bench import Bench
 
 AWAY = [pytest.param(2.0, id="2 s"), pytest.param(15.0, id="15 s", marks=pytest.mark.slow)]

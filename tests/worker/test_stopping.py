@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.errors import ConfigurationError, Unauthenticated
+from shampoo_queue.contract.errors import ConfigurationError, Unauthenticated
 from shampoo_queue.worker import Job, Worker
 from tests.worker.bench import RUNS_IN, Bench, Program, wait_for, worker_in
 from tests.worker.test_leases import lines

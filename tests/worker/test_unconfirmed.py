@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.batches import Ending
 from shampoo_queue.contract import JobClaimResult, JobReleaseResult
-from shampoo_queue.errors import Unavailable
+from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.operations.batches import Ending
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.endings import Endings
 from shampoo_queue.worker.observe import Hooks, Spans, Teller
 from shampoo_queue.worker.outage import Outage
-from tests.faults.conftest import address
-from tests.faults.proxy import Kind, Proxy
+from tests.support.proxy import Kind, Proxy
+from tests.system.faults.conftest import address
 from tests.worker.bench import Bench, worker_in
 from tests.worker.test_scouting import until_idle
 

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 
 from starlette.routing import BaseRoute, Route
 
-from . import actions, pages, signing, static
-from .door import Door, lead_to
+from shampoo_queue.server.ui import actions, pages, signing, static
+from shampoo_queue.server.ui.door import Door, lead_to
 
 if TYPE_CHECKING:
-    from ..desk import Desk
+    from shampoo_queue.server.desk import Desk
 
 
 def routes(desk: Desk) -> list[BaseRoute]:

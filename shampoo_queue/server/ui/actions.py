@@ -8,12 +8,12 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
-from ...errors import InvalidArgument, NotFound, Refusal
-from . import words
-from .door import Door, Form, back, lead_to
+from shampoo_queue.contract.errors import InvalidArgument, NotFound, Refusal
+from shampoo_queue.server.ui import words
+from shampoo_queue.server.ui.door import Door, Form, back, lead_to
 
 if TYPE_CHECKING:
-    from ..sessions import Session
+    from shampoo_queue.server.sessions import Session
 
 JOB_MOVES = ("release", "fail", "requeue")
 LANE_MOVES = ("state", "review", "merge")

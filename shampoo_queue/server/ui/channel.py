@@ -7,8 +7,8 @@ from urllib.parse import parse_qsl, urlsplit
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ...errors import BadRequest, Denied
-from .. import answers
+from shampoo_queue.contract.errors import BadRequest, Denied
+from shampoo_queue.server import answers
 
 FORM_LIMIT = 64 * 1024  # bytes; a result_ref of 2,048 bytes is 6,144 in a form
 FIELDS_LIMIT = 20

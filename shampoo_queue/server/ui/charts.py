@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from . import words
+from shampoo_queue.server.ui import words
 
 WIDTH, HEIGHT = 600, 120  # of the drawing's own units; the page stretches it
 _ENDS = {"wait_ms": ("claimed",), "run_ms": ("completed", "failed")}  # the moves that end each length

@@ -14,17 +14,17 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
-from ...contract import limit
-from ...errors import REFUSALS, Denied, NotFound, Refusal, Unauthenticated
-from .. import answers
-from ..answers import ClientGone
-from ..visitor import internal
-from . import words
-from .channel import address_of, check_site, cookie_of, keep_cookie, read_form
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import REFUSALS, Denied, NotFound, Refusal, Unauthenticated
+from shampoo_queue.server import answers
+from shampoo_queue.server.answers import ClientGone
+from shampoo_queue.server.ui import words
+from shampoo_queue.server.ui.channel import address_of, check_site, cookie_of, keep_cookie, read_form
+from shampoo_queue.server.visitor import internal
 
 if TYPE_CHECKING:
-    from ..desk import Desk
-    from ..sessions import Session
+    from shampoo_queue.server.desk import Desk
+    from shampoo_queue.server.sessions import Session
 
 HERE = Path(__file__).parent
 HEADERS = {

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...clock import now
-from ...moves import Command, Operation
-from ...tools import text
+from shampoo_queue.clock import now
+from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.commands import Command, Operation
 
 
 def redis_health() -> Operation[dict[str, Any]]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from ... import keys
-from ...moves import Command, Operation
-from ...tools import text
+from shampoo_queue.storage import keys
+from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.commands import Command, Operation
 
 if TYPE_CHECKING:
-    from ..visitor import Visitor
+    from shampoo_queue.server.visitor import Visitor
 
 _MOST = 10_000
 

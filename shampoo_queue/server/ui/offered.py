@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ...contract import LANE_MOVES
+from shampoo_queue.contract import LANE_MOVES
 
 if TYPE_CHECKING:
-    from ...registry import Token
-    from ..visitor import Role, Visitor
+    from shampoo_queue.operations.registry import Token
+    from shampoo_queue.server.visitor import Role, Visitor
 
 _VERDICTS = {"": ("submit",), "changes_requested": ("submit",), "pending": ("approve", "request-changes")}
 

@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ...contract import LANE_STATES, limit
-from ...sight import STANDINGS, SightOperations
-from ...tools import iso
-from . import charts, offered
-from .door import Door
-from .health import redis_health
-from .names import Names
-from .words import PAYLOAD_BYTES
+from shampoo_queue.contract import LANE_STATES, limit
+from shampoo_queue.operations.queries import STANDINGS, SightOperations
+from shampoo_queue.server.ui import charts, offered
+from shampoo_queue.server.ui.door import Door
+from shampoo_queue.server.ui.health import redis_health
+from shampoo_queue.server.ui.names import Names
+from shampoo_queue.server.ui.words import PAYLOAD_BYTES
+from shampoo_queue.storage.codec import iso
 
 if TYPE_CHECKING:
-    from ...registry import Token
-    from ..sessions import Session
+    from shampoo_queue.operations.registry import Token
+    from shampoo_queue.server.sessions import Session
 
 JOBS = 50
 EVENTS = 50

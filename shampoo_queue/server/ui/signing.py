@@ -8,10 +8,10 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from ...errors import Denied, Refusal
-from ..sessions import SESSION_SECONDS
-from . import channel
-from .door import HEADERS, SIGN_IN, Door
+from shampoo_queue.contract.errors import Denied, Refusal
+from shampoo_queue.server.sessions import SESSION_SECONDS
+from shampoo_queue.server.ui import channel
+from shampoo_queue.server.ui.door import HEADERS, SIGN_IN, Door
 
 # A pasted token brings line ends and blanks along; nothing else is forgiven.
 _AROUND = " \t\r\n"

@@ -1,0 +1,1 @@
+"""Full scans of a profile: check, repair and export."""

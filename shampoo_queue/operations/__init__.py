@@ -1,0 +1,1 @@
+"""Build script calls and parse their replies, without I/O."""

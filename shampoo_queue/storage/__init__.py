@@ -1,0 +1,1 @@
+"""Key names, command types and reply decoding."""

@@ -1,0 +1,471 @@
+"""Each role's access list lets its own work pass, and stops everything else before it has written anything."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import itertools
+import re
+import subprocess
+import uuid
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from redis import Redis
+from redis.exceptions import NoPermissionError, RedisError
+
+from shampoo_queue import Shampoo, acl
+from shampoo_queue.client.maintenance import Upkeep
+from shampoo_queue.contract import errors, tokens
+from shampoo_queue.operations.tools import NOTHING
+from shampoo_queue.storage import keys
+from shampoo_queue.transport import scripts
+from shampoo_queue.transport.retry import error_word
+from tests.cli.conftest import Cli
+from tests.conftest import no_redis
+from tests.contract import lua
+from tests.project.deploy.load import opened
+from tests.server.door import Door
+from tests.support.queue import Queue
+from tests.support.servers import Server, redis, valkey
+from tests.system.faults.cases import Stage, call_every_tool, clear, nothing
+from tests.system.faults.flavours import Blocking
+
+ROLES = {role.name: role for role in acl.ROLES}
+WRITING = [name for name in scripts.names() if not acl.reading(name)]
+FILES = Path(__file__).parents[3] / "deploy" / "redis"
+README = FILES.parent / "README.md"
+SHELL = re.compile(r"```sh\n(.*?)```", re.DOTALL)
+PIECES = {path.stem[1:]: path.read_text("utf-8") for path in sorted(scripts.folder().glob("_*.lua"))}
+PROFILE = "lists"
+
+
+# By reading the scripts -----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("role", ROLES.values(), ids=ROLES.keys())
+def test_a_role_has_what_its_scripts_touch(role: acl.Role) -> None:
+    """What a role goes without is asked for only of others: it presents no token, for instance."""
+    has = role.families()
+    for name in role.scripts:
+        touched = acl.touched(name)
+        assert touched.keys() - has.keys() <= role.without, name
+        assert all(has[family] or not writes for family, writes in touched.items() if family in has) or role.whole, name
+        assert acl.outspoken(name) or role.whole, name
+
+
+@pytest.mark.parametrize("role", ROLES.values(), ids=ROLES.keys())
+@pytest.mark.parametrize("name", WRITING)
+def test_a_script_of_others_meets_a_forbidden_key_above_its_first_write(role: acl.Role, name: str) -> None:
+    if name in role.scripts or role.name == "read":  # which has no command that writes
+        return
+    body = (scripts.folder() / f"{name}.lua").read_text("utf-8")
+    move = lua.Move(name, body, PIECES)
+    above = "\n".join((*(lua.statements(piece) for piece in move.pieces.values()), move.checks))
+    met = set(re.findall(r"\bkey_(\w+)", lua.without_strings(move.reached(above))))
+    assert met - role.families().keys(), (
+        f"{name} would be stopped in its middle: nothing it reads is kept from {role.name}"
+    )
+
+
+def test_the_files_are_what_would_be_generated() -> None:
+    for name, text in acl.rules().items():
+        assert (FILES / name).read_text("utf-8") == text
+
+
+# On real servers ------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module", params=["redis", "valkey"])
+def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A server with the users of all roles, from the files as an operator writes them."""
+    program = redis() if request.param == "redis" else valkey()
+    if program is None:
+        no_redis()
+    folder = tmp_path_factory.mktemp("lists")
+    (folder / "deploy").symlink_to(FILES.parent)
+    block = next(part for part in SHELL.findall(README.read_text("utf-8")) if "users.acl" in part)
+    assert "s/PROFILE/default/" in block
+    block = block.replace("s/PROFILE/default/", f"s/PROFILE/{PROFILE}/")
+    subprocess.run(["bash", "-euc", block], cwd=folder, check=True, timeout=30)
+    lists = (folder / "users.acl").read_text("utf-8")
+    assert lists.startswith("user default off\n") and acl.PASSWORD not in lists and acl.PROFILE not in lists
+    # The test itself needs somebody without a password.
+    (folder / "users.acl").write_text(lists.replace("default off", "default on nopass ~* &* +@all"), "utf-8")
+    with Server(program, folder, "--aclfile", str(folder / "users.acl")) as server:
+        for role in ROLES:
+            _PASSWORDS[role] = (folder / f"{role}.password").read_text("utf-8").strip()
+        yield server
+
+
+_PASSWORDS: dict[str, str] = {}
+
+
+@pytest.fixture
+def queue(server: Server) -> Iterator[Queue]:
+    queue = opened(server.url, PROFILE)
+    yield queue
+    queue.close()
+    server.call("DEL", *server.call("KEYS", f"{keys.prefix(keys.OUTSIDE)}*"), "none")
+
+
+@pytest.fixture
+def stage(queue: Queue) -> Stage:
+    return Stage(queue)
+
+
+def url_of(server: Server, role: str) -> str:
+    return server.url.replace("redis://", f"redis://{role}-{PROFILE}:{_PASSWORDS[role]}@")
+
+
+def client_of(server: Server, role: str) -> Redis:
+    return server.client(username=f"{role}-{PROFILE}", password=_PASSWORDS[role], decode_responses=True)
+
+
+_numbers = itertools.count(1)
+_NOBODYS = str(uuid.UUID(int=0))
+_TOKEN = "AAAAAAAAAAAA"
+_OF_NOTHING = hashlib.sha1(b"", usedforsecurity=False).hexdigest()
+
+
+def opened_quorum(stage: Stage) -> None:
+    stage.quorum = stage.queue.shampoo.registry.open_quorum("p", ["w"])
+
+
+def issued(stage: Stage) -> None:
+    stage.task = stage.queue.shampoo.registry.issue_token("w").token_id
+
+
+def added_task(stage: Stage) -> None:
+    stage.task = stage.queue.shampoo.registry.add_task()
+
+
+def people(stage: Stage) -> None:
+    """Let everybody be as a move of the registry wants to change it."""
+    registry = stage.queue.shampoo.registry
+    registry.grant("w", "q")
+    registry.set_conductor("w2", False)
+    registry.enable_principal("w2")
+
+
+def mistyped(stage: Stage) -> None:
+    """Put a key of another type where a hash must be."""
+    stage.queue.command("SET", stage.queue.key("kind", "x"), "1")
+
+
+def not_kept_up(stage: Stage) -> None:
+    stage.queue.command("DEL", stage.queue.key("upkeep"))
+
+
+def kept_up(stage: Stage) -> None:
+    stage.queue.command("SET", stage.queue.key("upkeep"), "u", "PX", "60000")
+
+
+def set_aside(stage: Stage) -> None:
+    """Lose an index entry, so that there is something to put back."""
+    stage.queued()
+    stage.queue.command("DEL", stage.queue.key("ready", "p", "k"))
+
+
+def unmeasured(stage: Stage) -> None:
+    """Make a job as an older version did."""
+    stage.job = stage.conductor.job_create(kind="k", project="p", payload="x").job_id
+    stage.queue.command("HDEL", stage.queue.key("job", stage.job), "bytes")
+
+
+def migrating(stage: Stage) -> list[str]:
+    asked = ("schema", "pruned", "checkpoint", "last_event")
+    schema, *still = stage.queue.command("HMGET", stage.queue.key("profile"), *asked)
+    return [schema.decode(), schema.decode(), *((one or b"").decode() for one in still), "backlog", "jobs:p", "0"]
+
+
+def pruned(stage: Stage) -> list[str]:
+    return [str(stage.queue.command("HGET", stage.queue.key("profile"), "pruned") or b"0", "ascii")]
+
+
+def oldest(stage: Stage) -> list[str]:
+    """Trim the oldest event."""
+    queue = stage.queue
+    (entry,) = queue.command("XRANGE", queue.key("history"), "-", "+", "COUNT", "1")
+    number = entry[0].decode().partition("-")[0]
+    return [(queue.command("HGET", queue.key("profile"), "checkpoint") or b"0").decode(), number, number, "", "0"]
+
+
+Prepare = Callable[[Stage], None]
+Arguments = Callable[[Stage], list[str]]
+
+# Every script that writes: what there must be, and arguments with which it writes something.
+RUNS: dict[str, tuple[Prepare, Arguments]] = {
+    "doctor_clear": (mistyped, lambda _: ["kind:x", "hash"]),
+    "doctor_mend": (nothing, lambda _: ["0", _OF_NOTHING, "said", "1", "2", "HSET", "turns", "q", str(next(_numbers))]),
+    "drain_set": (nothing, lambda _: ["holder", f"host-{next(_numbers)}", "drained"]),
+    "history_trim": (nothing, oldest),
+    "job_cancel": (Stage.queued, lambda stage: [stage.job, "why"]),
+    "job_claim": (Stage.queued, lambda _: ["", "60000"]),
+    "job_complete": (Stage.claimed, lambda stage: [stage.job, "completed", ""]),
+    "job_create": (nothing, lambda _: [str(uuid.uuid4()), "k", "x", "p", "", "d"]),
+    "job_expire": (set_aside, lambda stage: [stage.job]),
+    "job_hand_back": (Stage.claimed, lambda stage: [stage.job, ""]),
+    "job_measure": (unmeasured, lambda stage: [stage.job]),
+    "job_prune": (nothing, lambda stage: [*pruned(stage), str(int(pruned(stage)[0]) + 1)]),
+    "job_release": (Stage.claimed, lambda stage: [stage.job]),
+    "job_renew": (Stage.claimed, lambda stage: [stage.job, "90000"]),
+    "job_requeue": (Stage.failed, lambda stage: [stage.job]),
+    "call_close": (nothing, lambda _: []),
+    "job_wait": (nothing, lambda _: [f"waiter-{next(_numbers)}", "60000", "none"]),
+    "jobs_create": (nothing, lambda _: [str(uuid.uuid4()), "k", "x", "p", "", "d", "0", "c"]),
+    "jobs_turn": (
+        Stage.claimed,
+        lambda stage: ["k", "60000", "1", stage.job, "completed", str(stage.fence), "", "", "0"],
+    ),
+    "kind_limit": (nothing, lambda _: ["k", str(next(_numbers))]),
+    "kind_pause": (nothing, lambda _: [f"k{next(_numbers)}", "paused"]),
+    "lane_create": (nothing, lambda stage: [str(uuid.uuid4()), stage.quorum, *[""] * 7, "d"]),
+    "lane_merge": (Stage.in_progress, lambda stage: [stage.lane, "conflicted", ""]),
+    "lane_review": (Stage.in_progress, lambda stage: [stage.lane, "submit"]),
+    "lane_set_state": (Stage.opened, lambda stage: [stage.lane, "in_progress"]),
+    "principal_add": (nothing, lambda _: [f"p{next(_numbers)}", "0", "p"]),
+    "principal_grant": (nothing, lambda _: ["w", f"p{next(_numbers)}"]),
+    "principal_revoke": (people, lambda _: ["w", "q"]),
+    "principal_set_conductor": (people, lambda _: ["w2", "1"]),
+    "principal_set_standing": (people, lambda _: ["w2", "disabled"]),
+    "profile_migrate": (nothing, migrating),
+    "profile_pause": (nothing, lambda _: ["paused", "why"]),
+    "profile_set": (nothing, lambda _: ["max_jobs", str(next(_numbers))]),
+    "project_limit": (nothing, lambda _: ["p", "max_jobs", str(1_000 + next(_numbers))]),
+    "quorum_add_participant": (opened_quorum, lambda stage: [stage.quorum, "w2"]),
+    "quorum_close": (opened_quorum, lambda stage: [stage.quorum]),
+    "quorum_open": (nothing, lambda _: [str(uuid.uuid4()), "p", "d", "w"]),
+    "quorum_remove_participant": (opened_quorum, lambda stage: [stage.quorum, "w"]),
+    "task_add": (nothing, lambda _: [f"t{next(_numbers)}"]),
+    "task_close": (added_task, lambda stage: [stage.task]),
+    "token_issue": (nothing, lambda _: [f"{next(_numbers):012d}", "w", "tools", "d" * 64, "", "", "0"]),
+    "token_revoke": (issued, lambda stage: [stage.task]),
+    "upkeep_end": (kept_up, lambda _: ["u", "1", "1"]),
+    "upkeep_leave": (kept_up, lambda _: ["u"]),
+    "upkeep_take": (not_kept_up, lambda _: ["u", "60000"]),
+}
+BY_CONDUCTORS = ("job_create", "jobs_create", "lane_create", "lane_merge", "lane_set_state")
+WITH_A_FENCE = ("job_hand_back", "job_renew")
+
+
+# What the doors run for whoever presents a token, and only so.
+FOR_TOKENS = ("job_requeue", "token_revoke")
+
+
+def run(client: Redis, name: str, stage: Stage, arguments: list[str], token: str = "") -> Any:
+    """Run a script as the Redis user of a client."""
+    sha = client.script_load(scripts.script(name).text)
+    caller = str(tokens.read(token)) if token else "c" if name in BY_CONDUCTORS else "w"
+    fence = str(stage.fence) if name in WITH_A_FENCE else ""
+    known_as = f"~{uuid.uuid4().hex[:12]}.0.1"
+    head = (caller, "h", known_as, known_as[1:].rpartition(".")[0], "0" * 24, fence)
+    return client.evalsha(sha, 1, keys.spell(PROFILE, "profile"), *head, *arguments)
+
+
+@pytest.mark.parametrize("name", WRITING)
+def test_a_script_runs_wholly_in_its_roles_and_leaves_nothing_in_others(
+    server: Server, stage: Stage, name: str
+) -> None:
+    prepare, arguments = RUNS[name]
+    registry = stage.queue.shampoo.registry
+    for role in ROLES.values():
+        clear(stage)
+        prepare(stage)
+        token = registry.issue_token("w" if name == "token_revoke" else "c").token
+        before, given = stage.queue.facts(), arguments(stage)
+        with client_of(server, role.name) as client:
+            presented = token if name in FOR_TOKENS and role.name == "door" else ""
+            if presented or name not in role.scripts or role.name == "read":
+                with pytest.raises(RedisError) as refusal:
+                    run(client, name, stage, given)
+                assert error_word(refusal.value) == "NOPERM", refusal.value
+                assert stage.queue.facts() == before
+            if name in role.scripts and role.name != "read":
+                run(client, name, stage, given, presented)
+                assert stage.queue.facts() != before
+                stage.queue.shampoo.ops.resume_profile()
+
+
+@pytest.mark.parametrize("role", ROLES)
+def test_a_role_may_name_the_keys_that_scripts_name_in_a_cluster(server: Server, role: str) -> None:
+    for profile in (PROFILE, keys.OUTSIDE) if role == "door" else (PROFILE,):
+        named = (keys.spell(profile, "profile"), keys.spell(profile, "job", NOTHING))
+        assert server.call("ACL", "DRYRUN", f"{role}-{PROFILE}", "EVALSHA", _OF_NOTHING, 2, *named) == "OK"
+
+
+@pytest.mark.parametrize("role", ["client", "door", "operator"])
+def test_every_tool_works(server: Server, stage: Stage, role: str) -> None:
+    flavour = Blocking(stage.queue, url_of(server, role))
+    call_every_tool(flavour, stage)
+    assert not flavour.client("w").claim_wait(timeout=0.05)
+    flavour.close()
+    assert stage.queue.problems() == []
+
+
+def test_a_client_may_not_administer_nor_read_beside_its_work(server: Server, stage: Stage) -> None:
+    stage.claimed()
+    with Shampoo.connect(url_of(server, "client"), profile=PROFILE) as shampoo:
+        before = stage.queue.facts()
+        for act in (
+            lambda: shampoo.registry.add_principal("x"),
+            lambda: shampoo.ops.requeue(stage.job),
+            lambda: shampoo.ops.cancel(stage.job, "why"),
+            lambda: shampoo.ops.pause_profile(),
+            lambda: shampoo.ops.expire(),
+            lambda: shampoo.registry.tokens(),
+        ):
+            with pytest.raises(errors.Unavailable, match="lacks a permission"):
+                act()
+        assert stage.queue.facts() == before
+    with (
+        Shampoo.connect(url_of(server, "client"), profile="another") as shampoo,
+        pytest.raises(errors.Unavailable, match="lacks a permission"),
+    ):
+        shampoo.client("c").job_create(kind="k")
+    with client_of(server, "client") as client:
+        for command in (
+            ("CONFIG", "GET", "*"),
+            ("FLUSHALL",),
+            ("KEYS", "*"),
+            ("SCAN", "0"),
+            ("SHUTDOWN",),
+            ("ACL", "LIST"),
+        ):
+            with pytest.raises(NoPermissionError):
+                client.execute_command(*command)
+    assert server.call("KEYS", "shampoo:{another}:*") == []
+
+
+def test_a_reader_reads_everything_and_writes_nothing(server: Server, stage: Stage) -> None:
+    stage.claimed()
+    before = stage.queue.facts()
+    with Shampoo.connect(url_of(server, "read"), profile=PROFILE) as shampoo:
+        assert [event["event"] for event in shampoo.history(stage.job)] == ["job.created", "job.claimed"]
+        assert (shampoo.ops.job(stage.job) or {})["owner"] == "w"
+        assert [principal.client_id for principal in shampoo.registry.principals()] == ["c", "w", "w2"]
+        with pytest.raises(errors.Unavailable, match="lacks a permission"):
+            shampoo.client("c").job_create(kind="k", project="p")
+    with client_of(server, "read") as client:
+        assert client.hget(stage.queue.key("job", stage.job), "owner") == "w"
+        assert client.memory_usage(stage.queue.key("history")) > 0
+        writing = {str(name) for name in server.call("ACL", "CAT", "write")}
+        may = set(re.findall(r"\+([a-z|]+)", ROLES["read"].rule()))
+        assert not writing & may
+        for command in (
+            ("DEL", stage.queue.key("history")),
+            ("HSET", stage.queue.key("profile"), "seq", "1"),
+            ("FLUSHDB",),
+        ):
+            with pytest.raises(NoPermissionError):
+                client.execute_command(*command)
+    assert stage.queue.facts() == before
+
+
+LOOKS = (
+    *(
+        ("status",),
+        ("who",),
+        ("job", "list"),
+        ("lane", "list"),
+        ("principal", "list"),
+        ("kind", "list"),
+        ("settings",),
+    ),
+    *(("history",), ("export",), ("verify",), ("doctor",), ("explain", "--claim", "w"), ("drain", "--list")),
+)
+
+
+@pytest.mark.parametrize("role", ["read", "operator"])
+def test_the_command_line_looks_at_everything(server: Server, stage: Stage, role: str) -> None:
+    stage.claimed()
+    for line in (*LOOKS, ("job", "show", stage.job), ("explain", stage.job), ("history", stage.job)):
+        ended = Cli(stage.queue).run(*line, env={"SHAMPOO_URL": url_of(server, role)})
+        assert (ended.status, "permission" in ended.err) == (0, False), (line, ended.err)
+
+
+def test_the_command_line_keeps_a_profile_as_an_operator(server: Server, stage: Stage) -> None:
+    stage.failed()
+    stage.queue.shampoo.ops.change_setting("keep_jobs", 0)
+    for line in (
+        ("doctor", "--repair"),
+        ("prune",),
+        ("expire",),
+        ("pause", "--whole-profile"),
+        ("resume", "--whole-profile"),
+    ):
+        ended = Cli(stage.queue).run(*line, env={"SHAMPOO_URL": url_of(server, "operator")})
+        assert ended.status == 0, (line, ended.err)
+    assert stage.queue.problems() == []
+    # To another database of the server and back, with its tokens.
+    stage.queue.shampoo.registry.issue_token("w")
+    here, there = url_of(server, "operator"), url_of(server, "operator").removesuffix("0") + "1"
+    for source, target in ((here, there), (there, here)):
+        for more in (("pause", "--whole-profile"), ("move", "--to", target), ("move", "--to", target, "--forget")):
+            ended = Cli(stage.queue).run(*more, env={"SHAMPOO_URL": source})
+            assert ended.status == 0, (more, ended.err)
+    assert stage.queue.problems() == []
+
+
+def test_a_server_for_others_needs_no_more_than_the_doors_have(server: Server, stage: Stage) -> None:
+    registry = stage.queue.shampoo.registry
+    registry.grant("c", "*")
+    tool, own, scrape = (registry.issue_token("c", scope=scope) for scope in ("tools", "ops:write", "metrics"))
+    stage.failed()
+    with Door(url_of(server, "door")) as door:
+
+        async def pages() -> None:
+            visitor = await door.desk.admit(own.token)
+            await visitor.requeue(stage.job)
+            assert len((await visitor.tokens())[0]) == 3
+            cookie, _ = await door.desk.sessions.begin(own.token)
+            assert await door.desk.sessions.find(cookie) is not None
+            await visitor.revoke_token(tool.token_id)
+
+        assert door.ask("GET", "/readyz").status == 200
+        assert door.call("job_create", {"kind": "k", "project": "p"}, tool.token).status == 200
+        assert b"shampoo_jobs" in door.ask("GET", "/metrics", token=scrape.token).body
+        asyncio.run_coroutine_threadsafe(pages(), door.loop).result(60)
+        assert door.call("job_claim", {}, tool.token).status == 401
+    stage.queue.shampoo.ops.change_setting("keep_jobs", 0)
+    stage.worker.job_complete(job_id=stage.worker.job_claim().job_id, outcome="completed")
+    with Shampoo.connect(url_of(server, "door"), profile=PROFILE) as shampoo:
+        shampoo._wire.run(Upkeep(PROFILE).once())
+        assert stage.queue.events()[-1] == "profile.pruned"
+    with (
+        Shampoo.connect(url_of(server, "client"), profile=PROFILE) as shampoo,
+        pytest.raises(errors.Unavailable, match="lacks a permission"),
+    ):
+        shampoo._wire.run(Upkeep(PROFILE).once())
+    assert stage.queue.problems() == []
+
+
+def test_an_operator_does_all_of_an_operators_work(server: Server, stage: Stage) -> None:
+    stage.failed()
+    with Shampoo.connect(url_of(server, "operator"), profile=PROFILE, operator="o") as shampoo:
+        ops, registry = shampoo.ops, shampoo.registry
+        ops.requeue(stage.job)
+        ops.pause_kind("k")
+        ops.resume_kind("k")
+        ops.drain("project", "p")
+        ops.resume("project", "p")
+        ops.pause_profile()
+        ops.resume_profile()
+        ops.expire()
+        ops.change_setting("max_jobs", 10_000)
+        token = registry.issue_token("w")
+        registry.revoke_token(token.token_id)
+        assert shampoo.history(stage.job)
+    with client_of(server, "operator") as client:
+        for command in (
+            ("CONFIG", "GET", "*"),
+            ("FLUSHALL",),
+            ("SHUTDOWN",),
+            ("DEL", "another"),
+            ("EVAL", "return 1", "0"),
+        ):
+            with pytest.raises(NoPermissionError):
+                client.execute_command(*command)
+    assert stage.queue.problems() == []

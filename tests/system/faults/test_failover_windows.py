@@ -1,0 +1,300 @@
+"""What each durability keeps when a server is lost in the worst moment, and that a queue which went back is noticed."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import shutil
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from shampoo_queue.contract.errors import JobNotFound, NotDurable, ToolError
+from shampoo_queue.transport import rollback
+from tests.support.proxy import Proxy
+from tests.support.queue import Engine, Queue
+from tests.support.servers import HOST, Server, wait_until
+from tests.system.faults.conftest import Open, Start
+from tests.system.faults.flavours import Asyncio, Blocking
+from tests.system.faults.test_failover import await_replica, follow
+
+Connect = Callable[..., Blocking | Asyncio]
+
+AOF = ("--appendonly", "yes", "--appendfsync")
+JOB: dict[str, Any] = {"kind": "k", "project": "p"}
+
+
+class Pair:
+    """A primary behind an address that can move to its replica, which follows it."""
+
+    def __init__(self, start: Start) -> None:
+        self.primary, self.replica = start(), start()
+        self.proxy = Proxy((HOST, self.primary.port))
+        self.queue = Queue(Engine("own", self.proxy.url, lambda: None))
+        self.queue.principal("c", "p", conductor=True)
+        follow(self.replica, self.primary)
+
+    def seal(self) -> None:
+        """Let the replica know all so far, and hear nothing from now on."""
+        await_replica(self.replica, self.primary)
+        self.replica.call("REPLICAOF", "NO", "ONE")
+
+    def fall_over(self) -> None:
+        """Lose the primary, and let the address lead to the replica as it stands."""
+        self.replica.call("REPLICAOF", "NO", "ONE")
+        self.proxy.target = (HOST, self.replica.port)
+        self.primary.kill()
+        self.proxy.cut()
+
+
+@pytest.fixture
+def pair(start: Start) -> Iterator[Pair]:
+    pair = Pair(start)
+    yield pair
+    found = pair.queue.problems()
+    pair.queue.shampoo.close()
+    pair.proxy.close()
+    assert not found, "\n".join(found)
+
+
+def settle(flavour: Any) -> None:
+    """Let an event loop that stands still between two calls put its connections back."""
+    if isinstance(flavour, Asyncio):
+        flavour.run(asyncio.sleep, 0.05)
+
+
+def one_of_each(flavour: Blocking | Asyncio, confirmed: dict[str, list[str]]) -> None:
+    """Create, claim, and complete or release a job; note what each job is known to have come to."""
+    created = flavour.tool("c", "job_create", **JOB)
+    confirmed[created["job_id"]] = ["job.created"]
+    claim = flavour.tool("c", "job_claim", kind="k")
+    confirmed[claim["job_id"]] = [*confirmed[claim["job_id"]], "job.claimed"]
+    given = {"job_id": claim["job_id"], "fence": claim.meta.fence}
+    if random.random() < 0.5:
+        flavour.tool("c", "job_complete", outcome="completed", **given)
+        confirmed[claim["job_id"]].append("job.completed")
+    else:
+        flavour.tool("c", "job_release", **given)
+        confirmed[claim["job_id"]].append("job.released")
+
+
+# Replicated -----------------------------------------------------------------------------------------------------
+
+
+def test_what_was_replicated_survives_a_failover_and_nothing_else_was_promised(pair: Pair, connect: Connect) -> None:
+    """Field report 23: replication stops in the middle; then each write says that it is not safe."""
+    flavour: Any = connect(pair.queue, pair.proxy.url, durability="replicated:1", durability_seconds=30)
+    hasty: Any = connect(pair.queue, pair.proxy.url, durability="replicated:1", durability_seconds=0.3)
+    confirmed: dict[str, list[str]] = {}
+    for _ in range(8):
+        one_of_each(flavour, confirmed)
+    claims = [flavour.tool("c", "job_claim", kind="k") for _ in range(2)]
+    held = [claim for claim in claims if claim["claimed"]]
+    if not held:
+        created = flavour.tool("c", "job_create", **JOB)
+        confirmed[created["job_id"]] = ["job.created"]
+        held = [flavour.tool("c", "job_claim", kind="k")]
+    for claim in held:
+        confirmed[claim["job_id"]].append("job.claimed")
+    ended = flavour.tool("c", "job_create", **JOB)["job_id"]
+    confirmed[ended] = ["job.created"]
+    await_replica(pair.replica, pair.primary)
+    pair.replica.pause()
+    given = {"job_id": held[0]["job_id"], "fence": held[0].meta.fence}
+    lost = []
+    for name, arguments in (
+        ("job_create", JOB),
+        ("job_claim", {"kind": "k"}),
+        ("job_complete", {"outcome": "completed", **given}),
+    ):
+        with pytest.raises(NotDurable, match="0 of 1 replicas") as failed:
+            hasty.tool("c", name, **arguments)
+        lost.append(failed.value.result["job_id"])
+    # The link goes before the replica wakes, so that what it was sent meanwhile does not arrive.
+    pair.primary.kill()
+    pair.replica.resume()
+    wait_until(lambda: bool(pair.replica.call("PING")), "the replica answers")
+    pair.fall_over()
+    for job_id, events in confirmed.items():
+        assert pair.queue.events(job_id)[: len(events)] == events
+    assert pair.queue.events(held[0]["job_id"])[: len(confirmed[held[0]["job_id"]])] == confirmed[held[0]["job_id"]]
+
+
+def test_a_failover_that_lost_events_is_noticed_with_their_number(
+    pair: Pair, connect: Connect, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Field report 23: acknowledged, and gone; once, with what was seen, what is there, and both epochs."""
+    flavour: Any = connect(pair.queue, pair.proxy.url, retry_seconds=20)
+    for _ in range(3):
+        flavour.tool("c", "job_create", **JOB)
+    pair.seal()
+    kept = len(pair.queue.events())
+    lost = [flavour.tool("c", "job_create", **JOB)["job_id"] for _ in range(5)]
+    flavour.shampoo._wire.assurance.watch.soon()
+    lost.append(flavour.tool("c", "job_create", **JOB)["job_id"])  # the look goes ahead of it
+    assert flavour.shampoo.rollbacks == []
+    settle(flavour)
+    pair.fall_over()
+    with caplog.at_level(logging.WARNING, "shampoo_queue"):
+        flavour.tool("c", "job_create", **JOB)
+        flavour.tool("c", "job_create", **JOB)
+    (found,) = flavour.shampoo.rollbacks
+    assert (found.profile, found.seen, found.found, found.lost) == (pair.queue.profile, kept + 5, kept, 5)
+    assert found.epoch_before
+    assert found.epoch_after not in ("", found.epoch_before)
+    said = [record.getMessage() for record in caplog.records if "the queue went back" in record.getMessage()]
+    assert len(said) == 1
+    assert f"seen={kept + 5} found={kept} lost=5" in said[0]
+    for job_id in lost:
+        with pytest.raises(JobNotFound):
+            flavour.tool("c", "job_release", job_id=job_id)
+
+
+def test_each_write_that_is_waited_for_brings_the_newest_number(pair: Pair, connect: Connect) -> None:
+    """So that with a durability asked for, not one event can be lost unnoticed."""
+    flavour: Any = connect(
+        pair.queue, pair.proxy.url, durability="replicated:1", durability_seconds=0.2, retry_seconds=20
+    )
+    with suppress(NotDurable):
+        flavour.tool("c", "job_create", **JOB)
+    pair.seal()
+    kept = len(pair.queue.events())
+    with pytest.raises(NotDurable):
+        flavour.tool("c", "job_create", **JOB)
+    pair.fall_over()
+    with pytest.raises(NotDurable):  # the new primary has no replica
+        flavour.tool("c", "job_create", **JOB)
+    (found,) = flavour.shampoo.rollbacks
+    assert (found.seen, found.found, found.lost) == (kept + 1, kept, 1)
+
+
+# On disk --------------------------------------------------------------------------------------------------------
+
+
+def test_a_server_killed_while_a_write_is_waited_for_makes_it_once_and_then_it_is_safe(
+    start: Start, opened: Open
+) -> None:
+    """Field report 23: kill -9 inside the fsync window; the call goes on under its request id."""
+    server = start(*AOF, "always")
+    queue = opened(server.url)
+    queue.principal("c", "p", conductor=True)
+    shampoo = queue.connect(durability="fsynced", retry_seconds=20)
+    client = shampoo.client("c")
+    with ThreadPoolExecutor(8) as pool:
+        answers = [pool.submit(client.job_create, **JOB) for _ in range(240)]
+        for wait_for in (20, 120):
+            answers[wait_for].result(60)
+            server.kill()
+            server.revive()
+        created = [answer.result(60) for answer in answers]
+    server.kill()
+    server.revive()
+    assert {answer.meta.durability for answer in created} == {"fsynced"}
+    assert len({answer.job_id for answer in created}) == queue.events().count("job.created") == 240
+    assert shampoo.rollbacks == []
+    shampoo.close()
+
+
+def keep(server: Server) -> Callable[[], None]:
+    """Back the server's files up; what this gives puts them back, with the server stopped in between."""
+    copy = server.folder.with_name(f"{server.port}-copy")
+    shutil.copytree(server.folder / "appendonlydir", copy)
+
+    def restore() -> None:
+        server.kill()
+        shutil.rmtree(server.folder / "appendonlydir")
+        shutil.copytree(copy, server.folder / "appendonlydir")
+        server.start()
+
+    return restore
+
+
+def test_a_restored_backup_is_noticed_also_when_the_queue_has_grown_past_it(
+    start: Start, opened: Open, connect: Connect
+) -> None:
+    """Others have taken the numbers again; the event under a number that was seen is another."""
+    server = start(*AOF, "always")
+    queue = opened(server.url)
+    queue.principal("c", "p", conductor=True)
+    flavour: Any = connect(queue, server.url, retry_seconds=20)
+    restore = keep(server)
+    for _ in range(3):
+        flavour.tool("c", "job_create", **JOB)
+    flavour.shampoo._wire.assurance.watch.soon()
+    flavour.tool("c", "job_create", **JOB)
+    seen = flavour.shampoo._wire.assurance.watch.place.number
+    settle(flavour)
+    restore()
+    other = queue.connect()
+    for _ in range(10):
+        other.client("c").job_create(**JOB)
+    other.close()
+    flavour.tool("c", "job_create", **JOB)
+    (found,) = flavour.shampoo.rollbacks
+    assert (found.seen, found.lost) == (seen, None)
+    assert found.found > seen
+
+
+def test_nothing_is_noticed_where_nothing_went_back(
+    start: Start, opened: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Many threads look at once, while the server is killed and keeps all; and history may be trimmed."""
+    monkeypatch.setattr(rollback, "LOOK_SECONDS", 0.0)
+    server = start(*AOF, "always")
+    queue = opened(server.url)
+    queue.principal("c", "p", conductor=True)
+    shampoo = queue.connect(retry_seconds=20)
+
+    def story(n: int) -> None:
+        client = shampoo.client("c", holder=str(n))
+        for _ in range(30):
+            client.job_create(**JOB)
+            client.job_claim()
+
+    with ThreadPoolExecutor(6) as pool:
+        running = [pool.submit(story, n) for n in range(6)]
+        for _ in range(2):
+            wait_until(lambda: bool(shampoo.history(limit=1)), "it has begun")
+            server.kill()
+            server.start()
+        for one in running:
+            one.result(60)
+    assert shampoo.rollbacks == []
+    assert shampoo._wire.assurance.watch.place.number > 300
+    shampoo.close()
+
+
+def test_a_trimmed_history_is_no_rollback(start: Start, opened: Open, connect: Connect) -> None:
+    server = start()
+    queue = Queue(Engine("own", server.url, lambda: None))
+    queue.principal("c", "p", conductor=True)
+    flavour: Any = connect(queue, server.url)
+    watch = flavour.shampoo._wire.assurance.watch
+    for keep_events in (2, 1, 0):
+        watch.soon()
+        flavour.tool("c", "job_create", **JOB)
+        queue.command("XTRIM", queue.key("history"), "MAXLEN", keep_events)
+    watch.soon()
+    flavour.tool("c", "job_create", **JOB)
+    assert flavour.shampoo.rollbacks == []
+    queue.close()
+
+
+def test_a_user_who_may_not_look_is_told_once_and_works_on(
+    start: Start, opened: Open, connect: Connect, caplog: pytest.LogCaptureFixture
+) -> None:
+    server = start()
+    queue = opened(server.url)
+    queue.principal("c", "p", conductor=True)
+    server.call("ACL", "SETUSER", "few", "on", ">pw", "~*", "+@all", "-xrevrange")
+    flavour: Any = connect(queue, server.url.replace("redis://", "redis://few:pw@"))
+    for _ in range(3):
+        with pytest.raises(ToolError):
+            flavour.tool("c", "job_release", job_id="none")
+    said = [record for record in caplog.records if "may not look" in record.getMessage()]
+    assert len(said) == 1
+    assert flavour.shampoo.rollbacks == []

@@ -1,0 +1,47 @@
+"""What callers write comes back as text, and as nothing else: on a terminal, in metrics, in exports.
+
+Pages, logs and deliveries have such tests of their own, in tests/server/ui, tests/server, tests/worker and tests/pump.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+
+import pytest
+
+from shampoo_queue.cli import streams
+from shampoo_queue.server.metrics import Metrics
+from tests.cli.conftest import Cli
+from tests.cli.test_terminal import NASTY, plain
+from tests.operations.queries.test_metrics import named, scrape
+from tests.support.queue import Queue
+from tests.system.security.living import live, read
+
+pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
+
+NAME = '=1+1,"} 1 #\\n{[bold]</pre>\u2028\u202eevil'
+OBEYED = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e]")
+
+
+def test_no_command_lets_text_command_the_terminal(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    ids = live(queue, NAME, NASTY)
+    monkeypatch.setattr(streams, "is_terminal", lambda: True)
+    told = ""
+    for line, ended in read(Cli(queue), ids):
+        shown = plain(ended.out.decode())
+        assert ended.status in (0, 1) and shown, (line, ended.err)
+        assert not OBEYED.search(shown), (line, OBEYED.findall(shown))
+        told += shown
+    assert "owned" in told and "[bold]</pre>" in told
+
+
+def test_metrics_and_exports_read_back_as_they_were_written(queue: Queue) -> None:
+    live(queue, NAME, NASTY)
+    text = asyncio.run(scrape(Metrics(), queue))
+    assert {labels["kind"] for labels, _ in named(text, "shampoo_jobs")} == {NAME}
+    lines = [json.loads(line) for line in Cli(queue).run("export").out.split(b"\n")[:-1]]
+    assert {line["payload"] for line in lines if "job_id" in line} == {NASTY}
+    assert {line["kind"] for line in lines if "job_id" in line} == {NAME}
+    assert len(lines) == 4 + len(queue.events())
