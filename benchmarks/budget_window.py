@@ -20,7 +20,7 @@ from benchmarks.processes import Entry, answered, ask
 from benchmarks.scale_processes import created
 from benchmarks.servers import Server
 from benchmarks.tally import GREETINGS, main_thread_us
-from shampoo_queue.storage.keys import spell
+from shampoo_queue.storage.keys import build_key
 
 PATIENCE = 20.0  # seconds until a process must have begun
 LOOK = 0.01
@@ -84,7 +84,7 @@ class Look:
     def take(self) -> Reading:
         # In one transaction, so that all of it is of one instant.
         with self._client.pipeline(transaction=True) as asked:
-            asked.hget(spell(PROFILE, "backlog"), f"jobs:{PROJECT}")
+            asked.hget(build_key(PROFILE, "backlog"), f"jobs:{PROJECT}")
             for section in ("cpu", "stats", "commandstats"):
                 asked.info(section)
             backlog, cpu, stats, commands = asked.execute()

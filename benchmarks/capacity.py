@@ -21,7 +21,7 @@ from benchmarks.environments import machine
 from benchmarks.pages import filled, markdown
 from benchmarks.servers import Server, started
 from shampoo_queue import Client, Shampoo
-from shampoo_queue.storage.keys import spell
+from shampoo_queue.storage.keys import build_key
 
 README = Path(__file__).parent.parent / "deploy" / "README.md"
 PROFILE = "capacity"
@@ -34,7 +34,7 @@ EVENT = "one event of the history"
 OWN = {"info", "config|resetstat", "script|load", "evalsha", "hello", "client|setinfo", "select", "auth", "ping"}
 T = TypeVar("T")
 R = TypeVar("R")
-REPLAY = spell(PROFILE, "replay", "*", "*")
+REPLAY = build_key(PROFILE, "replay", "*", "*")
 
 
 @dataclass
@@ -123,7 +123,7 @@ def _pages(names: Iterable[str]) -> Iterator[list[str]]:
 
 def _history(client: redis.Redis) -> tuple[int, int]:
     """Give how many events there are, and their bytes."""
-    key = spell(PROFILE, "history")
+    key = build_key(PROFILE, "history")
     return client.xlen(key), client.memory_usage(key, samples=0) or 0
 
 

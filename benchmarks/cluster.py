@@ -18,7 +18,7 @@ from redis.cluster import key_slot  # type: ignore[attr-defined]
 
 from benchmarks.servers import HOST, STARTUP, Server, note_slow
 from benchmarks.tally import watch_scripts
-from shampoo_queue.storage.keys import spell
+from shampoo_queue.storage.keys import build_key
 
 NODES = 3
 SLOTS = 16_384
@@ -86,7 +86,7 @@ def _call(link: redis.Redis, *command: str | int) -> Any:
 
 def slot_of(profile: str) -> int:
     """Give the one slot in which a profile lives."""
-    return int(key_slot(spell(profile, "profile").encode()))
+    return int(key_slot(build_key(profile, "profile").encode()))
 
 
 def programs() -> dict[str, str]:

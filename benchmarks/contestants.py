@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from benchmarks.environments import Environments
-from shampoo_queue.storage.keys import spell
+from shampoo_queue.storage.keys import build_key
 
 PROFILE, PROJECT, KIND = "bench", "p", "k"
 PRODUCER, WORKER = "producer", "worker"
@@ -79,7 +79,7 @@ def ours_draining(engine: str) -> list[Contestant]:
 
 
 def _ours(form: str, engine: str, work: str = "", **more: Any) -> Contestant:
-    left = (f"HGET {spell(PROFILE, 'backlog')} jobs:{PROJECT}",)
+    left = (f"HGET {build_key(PROFILE, 'backlog')} jobs:{PROJECT}",)
     return Contestant(f"shampoo {form}", "", work, "{bin}/python ours.py produce", engine, left=left, bulk=True, **more)
 
 

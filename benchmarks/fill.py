@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from shampoo_queue import Client, Shampoo, ToolError
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 
 BATCH = 500
 PARTS = 3  # processes; the server's own thread is busy before they are
@@ -61,7 +61,7 @@ class Filler:
         """Claim so many jobs and let them fail."""
 
         def fail(claims: list[Any]) -> list[Any]:
-            return self.worker.end_many(Ending(claim, "failed", reason="as it happens") for claim in claims)
+            return self.worker.end_many(JobOutcome(claim, "failed", reason="as it happens") for claim in claims)
 
         return self._claimed(most, fail)
 
@@ -73,7 +73,7 @@ class Filler:
         """Claim and give back the jobs of a kind until none is claimable; give how many have no attempt left then."""
         spent = 0
         while claims := self.worker.claim_many(BATCH, kind=kind, lease_seconds=HOUR):
-            spent += len(_sound(self.worker.end_many(Ending(claim, "released") for claim in claims)))
+            spent += len(_sound(self.worker.end_many(JobOutcome(claim, "released") for claim in claims)))
         return spent // limit("attempts")
 
     def _claimed(self, most: int, then: Callable[[list[Any]], list[Any]], seconds: int = HOUR) -> int:

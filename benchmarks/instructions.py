@@ -21,7 +21,7 @@ from pathlib import Path
 from benchmarks.report import table
 from benchmarks.servers import Server, started
 from benchmarks.stage import Stage, instants, job
-from shampoo_queue import Ending
+from shampoo_queue import JobOutcome
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.transport import scripts
 
@@ -50,7 +50,7 @@ class Work:
         self._conductor.create_many([self._job] * TOGETHER)
 
     def turn(self) -> None:
-        endings = [Ending(claim, "completed") for claim in self._held]
+        endings = [JobOutcome(claim, "completed") for claim in self._held]
         self._held = self._worker.turn(endings, TOGETHER)[1]
 
 
@@ -73,7 +73,7 @@ def count(lua: Path) -> dict[str, float]:
         under = ("valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={counted}")
         with started("redis", under) as server:
             stage = Stage(server, at)
-            stage.queue._wire._lua = lua
+            stage.queue._transport._lua = lua
             work = Work(stage)
             for name, move in MOVES.items():
                 stage.rest()

@@ -13,7 +13,7 @@ from typing import Any
 from benchmarks.cluster import NODES, SLOTS, Cluster, slot_of
 from benchmarks.scale_gauge import Gauge, sides
 from benchmarks.scale_processes import peopled
-from shampoo_queue.storage.keys import KEYS, spell
+from shampoo_queue.storage.keys import KEYS, build_key
 
 NAMES = 1_000
 RANGES = 64  # equal ranges of slots, among which the spread is judged too
@@ -68,7 +68,7 @@ def _owners(cluster: Cluster, slots: Iterable[int]) -> list[int]:
 def _in_one_slot(cluster: Cluster, profile: str) -> None:
     """Hold every family of keys to the slot of the profile; raise RuntimeError for one that lives elsewhere."""
     wanted = slot_of(profile)
-    spelled = [spell(profile, key.name, *(HOSTILE for _ in key.parts)) for key in KEYS]
+    spelled = [build_key(profile, key.name, *(HOSTILE for _ in key.parts)) for key in KEYS]
     for key, slot in zip(KEYS, cluster.slots(spelled), strict=True):
         if slot != wanted:
             raise RuntimeError(f"{key.pattern()} of {profile} is in slot {slot}, the profile in {wanted}")
@@ -122,6 +122,6 @@ def _events(cluster: Cluster, names: Sequence[str]) -> dict[str, int]:
     """Give the number of the newest event of each profile."""
     owners = _owners(cluster, map(slot_of, names))
     return {
-        name: int(cluster.call(node, "HGET", spell(name, "profile"), "seq") or 0)
+        name: int(cluster.call(node, "HGET", build_key(name, "profile"), "seq") or 0)
         for name, node in zip(names, owners, strict=True)
     }

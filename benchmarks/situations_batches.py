@@ -10,7 +10,7 @@ from benchmarks.situations import SITUATIONS, Call, Situation
 from benchmarks.stage import KIND, LEASE, Stage, job
 from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 
 SIZES, TURNS = (1, 10, 100), (1, 10, 25)
 PAYLOAD = "x" * 100
@@ -55,7 +55,7 @@ def _turn(stage: Stage, count: int, kind: str | None = None) -> Call:
     """End so many claims and claim as many of the jobs behind."""
     claims = stage.claims(count)
     stage.create(count + 1, payload=PAYLOAD)
-    endings = [Ending(claim, "completed") for claim in claims]
+    endings = [JobOutcome(claim, "completed") for claim in claims]
 
     def turn() -> None:
         for results in stage.worker.turn(endings, count, kind=kind, lease_seconds=LEASE):
@@ -71,9 +71,11 @@ _BATCHES: dict[str, Callable[[Stage, int], Call]] = {
     "claim_many, after a full one": _claim_many_again,
     "complete_many": _of_claims(lambda worker, claims: worker.complete_many((claim, "verdict:1") for claim in claims)),
     "end_many, released": _of_claims(
-        lambda worker, claims: worker.end_many(Ending(claim, "released") for claim in claims)
+        lambda worker, claims: worker.end_many(JobOutcome(claim, "released") for claim in claims)
     ),
-    "end_many, failed": _of_claims(lambda worker, claims: worker.end_many(Ending(claim, "failed") for claim in claims)),
+    "end_many, failed": _of_claims(
+        lambda worker, claims: worker.end_many(JobOutcome(claim, "failed") for claim in claims)
+    ),
     "renew_many": _of_claims(lambda worker, claims: worker.renew_many(claims)),
 }
 _TURNS: dict[str, Callable[[Stage, int], Call]] = {"turn": _turn, "turn, a kind given": partial(_turn, kind=KIND)}

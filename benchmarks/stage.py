@@ -109,15 +109,15 @@ class Stage:
     def advance(self, seconds: float) -> None:
         """Move the clock."""
         self._now += round(seconds * 1000)
-        self.queue._wire._lua = self._at.load(self.server, self._now)
+        self.queue._transport._lua = self._at.load(self.server, self._now)
 
     def rest(self) -> None:
         """Put off the look whether the queue went back, which a write every two seconds takes along."""
-        self.queue._wire.assurance.watch.rest()
+        self.queue._transport.assurance.watch.rest()
 
     def look(self) -> None:
         """Let the next write take that look along."""
-        self.queue._wire.assurance.watch.soon()
+        self.queue._transport.assurance.watch.soon()
 
     # What situations begin with ---------------------------------------------------------------------------------
 
@@ -128,7 +128,7 @@ class Stage:
     def presented(self, name: str) -> Client:
         """Give a client who shows a token of this principal instead of its name, as a door does."""
         issued = self.queue.registry.issue_token(name)
-        return Client(Caller(tokens.read(issued.token), HOLDER), self.queue._wire.run)
+        return Client(Caller(tokens.read(issued.token), HOLDER), self.queue.execute)
 
     def create(self, count: int = 1, **facts: Any) -> list[str]:
         """Create jobs of the one project and kind, unless told otherwise; give their ids."""
@@ -154,7 +154,7 @@ class Stage:
     def waits(self, client: Client, *kinds: str) -> None:
         """Let an idle caller wait, as if it slept already."""
         move = client._caller.move("job_wait", f"waiter-{client.client_id}", "60000", *(kinds or ("",)))
-        self.queue._wire.run(move)
+        self.queue.execute(move)
 
     def quorum(self, *participants: str) -> str:
         return self.queue.registry.open_quorum(PROJECT, participants)

@@ -10,7 +10,7 @@ import os
 import sys
 from zlib import crc32
 
-from shampoo_queue import Client, Ending, Shampoo, ShampooError, ToolError
+from shampoo_queue import Client, JobOutcome, Shampoo, ShampooError, ToolError
 
 MANY = 25  # jobs in hand at a time: no more than are worked off well within their leases
 
@@ -26,13 +26,13 @@ def create(conductor: Client, count: int) -> None:
 def work_off(worker: Client) -> int:
     """Work until nothing is left to claim; give how many jobs were ended."""
     done = 0
-    endings: list[Ending] = []
+    endings: list[JobOutcome] = []
     while True:
         ended, claims = worker.turn(endings, MANY, kind="checksum", lease_seconds=60)
         done += sum(not isinstance(answer, ToolError) for answer in ended)  # a job that is another's by now, for one
         if not claims:
             return done
-        endings = [Ending(claim, "completed", f"{crc32(claim.payload.encode()):08x}") for claim in claims]
+        endings = [JobOutcome(claim, "completed", f"{crc32(claim.payload.encode()):08x}") for claim in claims]
 
 
 def main(arguments: list[str]) -> int:

@@ -12,21 +12,21 @@ from shampoo_queue.contract.errors import (
     ShampooError,
     ToolError,
 )
-from shampoo_queue.operations.batches import Ending
-from shampoo_queue.operations.history import Event, replay
+from shampoo_queue.operations.batches import JobOutcome
+from shampoo_queue.operations.history import Event
 from shampoo_queue.operations.registry import Principal, Quorum, Task
-from shampoo_queue.operations.tools import Answer
+from shampoo_queue.operations.replay import replay
+from shampoo_queue.operations.tools import ToolResult
 from shampoo_queue.version import __version__
 
 __all__ = [
-    "Answer",
     "AsyncClient",
     "AsyncShampoo",
     "Client",
     "ConfigurationError",
-    "Ending",
     "EngineError",
     "Event",
+    "JobOutcome",
     "Meta",
     "NotDurable",
     "OperatorError",
@@ -36,6 +36,7 @@ __all__ = [
     "ShampooError",
     "Task",
     "ToolError",
+    "ToolResult",
     "__version__",
     "contract",
     "errors",

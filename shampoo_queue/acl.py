@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cache
 
 from shampoo_queue.contract import TOOLS
-from shampoo_queue.operations.tools import NOTHING
+from shampoo_queue.operations.tools import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 
@@ -125,8 +125,8 @@ _UPKEEP = (*(name for name in _ALL if name.startswith("upkeep_")), "job_prune", 
 _DOORS = (*_CALLERS, "job_requeue", "token_revoke", *_UPKEEP)
 # What scripts write with, and what the directory of tokens takes; @write as a whole holds MOVE, FUNCTION and others.
 _WRITES = {command.lower() for name in _ALL for command in sent(name) - READS} - {"time"} | {*_BESIDE, "sadd", "srem"}
-_OUTSIDE = keys.prefix(keys.OUTSIDE)
-_MISSING = f"job:{NOTHING}"  # what every script names in a cluster
+_OUTSIDE = keys.prefix(keys.GLOBAL_PROFILE)
+_MISSING = f"job:{INVALID_ID}"  # what every script names in a cluster
 
 ROLES = (
     # Brings its name instead of a token.

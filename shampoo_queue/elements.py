@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.keys import KEYS
 
 TYPES = {key.name: key.type for key in KEYS}
@@ -36,7 +36,7 @@ class Part:
 
 def family(key: bytes) -> str:
     """Give the family of a key of a profile, as the table of keys names it."""
-    return text(key).partition("}:")[2].partition(":")[0]
+    return decode_text(key).partition("}:")[2].partition(":")[0]
 
 
 def sizing(key: bytes) -> Words:
@@ -65,7 +65,7 @@ def page(key: bytes, place: Any, reply: Any, size: int) -> Part:
             return Part(key, [] if reply is None else [(reply,)], None, size)
         case "hash":
             following, flat = reply
-            return Part(key, _pairs(flat), None if text(following) == "0" else following, size)
+            return Part(key, _pairs(flat), None if decode_text(following) == "0" else following, size)
         case "zset":
             elements = [(member, _score(score)) for member, score in _pairs(reply)]
             return Part(key, elements, (place or 0) + PAGE if len(elements) == PAGE else None, size)

@@ -35,7 +35,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
-from . import contract
+from shampoo_queue import contract
 {imports}
 
 T = TypeVar("T")
@@ -97,7 +97,7 @@ def _client(asynchronous: bool) -> str:
         "        request_id: str | None = None,",
         "        fence: int | None = None,",
         "        holder: str | None = None,",
-        "    ) -> Answer:",
+        "    ) -> ToolResult:",
         *_docstring(inspect.getdoc(_caller_call()) or ""),
         "        operation = self._caller.call(tool, arguments, request_id=request_id, fence=fence, holder=holder)",
         f"        return {wait}self._run(operation)",
@@ -130,7 +130,9 @@ def _tool(tool: contract.Tool, word: str, wait: str) -> Iterator[str]:
         yield f"        {argument},"
     yield f"    ) -> contract.{tool.result.__name__}:"
     delays = tool.name == "job_create"
-    raised = ", ".join(f"`{errors.REFUSALS[code].__name__}`" for code in (*contract.COMMON_REFUSALS, *tool.refusals))
+    raised = ", ".join(
+        f"`{errors.ERRORS_BY_CODE[code].__name__}`" for code in (*contract.COMMON_ERRORS, *tool.refusals)
+    )
     facts = "\n".join(
         f"{name}: {field.description}." for name, field in tool.arguments.model_fields.items() if field.description
     )
@@ -182,7 +184,11 @@ def _public(operations: type) -> Iterator[tuple[str, Callable[..., Any]]]:
 
 def _imports() -> str:
     """Render the imports of what the surfaces name: our classes, each from the module that has it."""
-    of_module = {"claims": {"delayed"}, "moves": {"Operation"}, "tools": {"Answer", "Caller"}}
+    of_module = {
+        "operations.claims": {"delayed"},
+        "storage.commands": {"Operation"},
+        "operations.tools": {"ToolResult", "Caller"},
+    }
     for operations in (ClaimOperations, RegistryOperations, OpsOperations):
         of_module.setdefault(_module(operations), set()).add(operations.__name__)
         for _, function in _public(operations):
@@ -190,7 +196,9 @@ def _imports() -> str:
             for found in (function.__globals__.get(word) for word in words):
                 if inspect.isclass(found) and found.__module__.startswith(f"{__package__}."):
                     of_module.setdefault(_module(found), set()).add(found.__name__)
-    return "\n".join(f"from .{module} import {', '.join(sorted(names))}" for module, names in sorted(of_module.items()))
+    return "\n".join(
+        f"from shampoo_queue.{module} import {', '.join(sorted(names))}" for module, names in sorted(of_module.items())
+    )
 
 
 def _module(of: type) -> str:
@@ -308,7 +316,7 @@ def derived() -> dict[Path, str]:
     """Give every derived file with what it should hold."""
     with_marks = [path for path in (ROOT / "README.md", ROOT / "docs" / "redis-cli.md") if path.exists()]
     return {
-        ROOT / "shampoo_queue" / "facade.py": _formatted(facade()),
+        ROOT / "shampoo_queue" / "client" / "facade.py": _formatted(facade()),
         **{path: with_tables(path.read_text("utf-8")) for path in with_marks},
         **{ROOT / path: text for path, text in reference.pages().items()},
         **{ROOT / "deploy" / "redis" / name: text for name, text in acl.rules().items()},
@@ -324,7 +332,7 @@ def _formatted(source: str) -> str:
         "ruff",
         "format",
         "--stdin-filename",
-        str(ROOT / "shampoo_queue" / "facade.py"),
+        str(ROOT / "shampoo_queue" / "client" / "facade.py"),
         "-",
     ]
     return subprocess.run(command, input=source, text=True, capture_output=True, check=True, cwd=ROOT).stdout

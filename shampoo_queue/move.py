@@ -13,9 +13,9 @@ from typing import Any
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.elements import PAGE, TYPES, Part, Words, family, held, looking, page, reading, sizing, writing
-from shampoo_queue.storage.codec import text
-from shampoo_queue.storage.commands import Command, Operation, Sent
-from shampoo_queue.storage.keys import OUTSIDE, prefix, spell
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Command, Operation, RedisRequest
+from shampoo_queue.storage.keys import GLOBAL_PROFILE, build_key, prefix
 
 # Of what is left behind nothing outlives a minute.
 LEFT_BEHIND = ("waiting", "waiter", "wake", "watched", "upkeep")
@@ -39,7 +39,7 @@ class Transfer:
             raise ConfigurationError("a profile keeps its name")
         self._source, self._target = source, target
         self.profile = source.profile
-        self._hash = spell(source.profile, "profile")
+        self._hash = build_key(source.profile, "profile")
 
     def most_keys(self) -> int:
         """Give how many keys the source's server holds in all, at least as many as the profile has."""
@@ -111,11 +111,11 @@ class Transfer:
         """Let the tokens of the profile lead to it at the target too; give how many there are."""
         count = 0
         for token_id in self._token_ids():
-            way = spell(OUTSIDE, "token", token_id)
+            way = build_key(GLOBAL_PROFILE, "token", token_id)
             leads = _ask(self._source, "GET", way, outside=True)
             if leads is not None:
                 _ask(self._target, "SET", way, leads, outside=True)
-                _ask(self._target, "SADD", spell(OUTSIDE, "profiles"), self.profile, outside=True)
+                _ask(self._target, "SADD", build_key(GLOBAL_PROFILE, "profiles"), self.profile, outside=True)
                 count += 1
         return count
 
@@ -131,14 +131,14 @@ class Transfer:
         here, there = self._facts(self._source), self._facts(self._target)
         number, came = here.get(b"seq", b"0"), there.get(CAME.encode()) == _mark(here)
         if not came:  # versions before 0.5.0 left no such field, only the history
-            events = _ask(self._target, "XRANGE", spell(self.profile, "history"), number, number)
+            events = _ask(self._target, "XRANGE", build_key(self.profile, "history"), number, number)
             came = bool(events) and here.get(b"head") in events[0][1]
         goes_on = int(there.get(b"seq", b"0")) > int(number) and MARK.encode() not in there
         if b"paused" not in here or not came or not goes_on:
             raise ConfigurationError(f"profile {self.profile} does not go on at the target: nothing was deleted")
         for token_id in self._token_ids():
-            _ask(self._source, "DEL", spell(OUTSIDE, "token", token_id), outside=True)
-        _ask(self._source, "SREM", spell(OUTSIDE, "profiles"), self.profile, outside=True)
+            _ask(self._source, "DEL", build_key(GLOBAL_PROFILE, "token", token_id), outside=True)
+        _ask(self._source, "SREM", build_key(GLOBAL_PROFILE, "profiles"), self.profile, outside=True)
         yield from self._delete(self._source)
 
     def discard(self) -> Iterator[int]:
@@ -190,8 +190,8 @@ class Transfer:
 
     def _token_ids(self) -> Iterator[str]:
         first = 0
-        while some := _ask(self._source, "ZRANGE", spell(self.profile, "tokens"), first, first + PAGE - 1):
-            yield from map(text, some)
+        while some := _ask(self._source, "ZRANGE", build_key(self.profile, "tokens"), first, first + PAGE - 1):
+            yield from map(decode_text, some)
             first += len(some)
 
 
@@ -207,24 +207,24 @@ def _passes(key: bytes) -> bool:
 
 def _shown(found: list[bytes]) -> str:
     more = f" and {len(found) - 3} more" if len(found) > 3 else ""
-    return ", ".join(map(text, found[:3])) + more
+    return ", ".join(map(decode_text, found[:3])) + more
 
 
 # Commands -------------------------------------------------------------------------------------------------------
 
 
-def _sent(step: Sent | list[Sent]) -> Operation[Any]:
+def _sent(step: RedisRequest | list[RedisRequest]) -> Operation[Any]:
     return (yield step)
 
 
 def _ask(queue: Shampoo, *words: str | bytes | int, outside: bool = False) -> Any:
-    return queue._wire.run(_sent(Command(words, outside=outside)))
+    return queue.execute(_sent(Command(words, outside=outside)))
 
 
 def _ask_all(queue: Shampoo, commands: list[Words]) -> list[Any]:
     if not commands:
         return []
-    replies: list[Any] = queue._wire.run(_sent([Command(words) for words in commands]))
+    replies: list[Any] = queue.execute(_sent([Command(words) for words in commands]))
     for reply in replies:
         if isinstance(reply, Exception):
             raise reply
@@ -243,7 +243,7 @@ def _scanned(queue: Shampoo, all_of_them: bool = False) -> Iterator[list[bytes]]
         moved = [key for key in found if all_of_them or family(key) not in LEFT_BEHIND]
         if moved:
             yield moved
-        if text(cursor) == "0":
+        if decode_text(cursor) == "0":
             return
 
 

@@ -13,7 +13,7 @@ from side import URL, Puts, produce, stamp
 from benchmarks.contestants import KIND, PRODUCER, PROFILE, PROJECT, WORKER
 from shampoo_queue import AsyncShampoo, Shampoo, ToolError
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.operations.claims import new_waiter
 
 IDLE = 0.01  # seconds between two looks of a loop that finds nothing
@@ -73,7 +73,7 @@ def work_batch(count: int) -> None:
         while True:
             for claim in claims:
                 stamp(claim.payload)
-            endings = [Ending(claim, "completed") for claim in claims]
+            endings = [JobOutcome(claim, "completed") for claim in claims]
             ended, claims = client.turn(endings, count, kind=KIND, lease_seconds=60)
             raise_any(ended)
             if not claims:

@@ -17,7 +17,7 @@ from shampoo_queue.operations.operating import Operating
 from shampoo_queue.operations.replay import Stored, read_entry
 from shampoo_queue.operations.retention import WalkedJob, walk_jobs
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import number, stamp, text
+from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Command, Operation
 
 PARTS = ("jobs", "history")
@@ -51,15 +51,15 @@ class ExportOperations(Operating):
         if part == "jobs":
             _, upto, more, jobs = yield from walk_jobs(self._operator.operator, "", after, whole=True)
             return ExportPage(tuple(map(job_line, jobs)), f"jobs:{upto}", more)
-        key = keys.spell(self._profile, "history")
+        key = keys.build_key(self._profile, "history")
         entries = yield Command(("XRANGE", key, f"({after}-0", "+", "COUNT", str(EVENTS_TOGETHER)))
         lines = tuple(event_line(read_entry(entry)) for entry in entries)
         return ExportPage(lines, lines[-1]["cursor"] if lines else cursor, len(entries) == EVENTS_TOGETHER)
 
     def export_end(self) -> Operation[int]:
         """Give the number of the newest event, where an export of this moment ends."""
-        reply = yield Command(("HGET", keys.spell(self._profile, "profile"), "seq"))
-        return number(text(reply or b"0"))
+        reply = yield Command(("HGET", keys.build_key(self._profile, "profile"), "seq"))
+        return decode_int(decode_text(reply or b"0"))
 
 
 def parse_cursor(cursor: Any) -> tuple[str, int]:
@@ -75,9 +75,9 @@ def job_line(job: WalkedJob) -> Line:
     line: Line = {"cursor": f"jobs:{job.event}", "job_id": job.job_id}
     for name, fact in job.facts.items():
         if name in _INSTANTS:
-            line[name] = stamp(fact) or fact
+            line[name] = decode_timestamp(fact) or fact
         else:
-            line[name] = number(fact) if name in _COUNTS else fact
+            line[name] = decode_int(fact) if name in _COUNTS else fact
     return line | {"payload": job.payload}
 
 

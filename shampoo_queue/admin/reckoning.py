@@ -12,7 +12,7 @@ from typing import Any
 
 import orjson
 
-from shampoo_queue.contract import EVENT_FACTS, EVENT_FIELDS
+from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
 from shampoo_queue.operations.replay import (
     LANE_LINKS,
     RUN_MOST,
@@ -24,8 +24,8 @@ from shampoo_queue.operations.replay import (
     misfits,
     read_entry,
 )
-from shampoo_queue.operations.tools import immutable
-from shampoo_queue.storage.codec import number, text
+from shampoo_queue.operations.tools import creation_digest
+from shampoo_queue.storage.codec import decode_int, decode_text
 
 AT_ONCE = 500  # events read together
 _REMEMBERED = 2_000  # entities whose facts are kept at hand; those of others are read back
@@ -111,8 +111,8 @@ class Walk:
 
 def unsound(name: str, stored: Any, newest: int) -> str:
     """Say what is wrong with a number up to which the profile says that things are gone; '' when nothing is."""
-    value = number(text(stored or b""))
-    if stored is not None and text(stored) != str(value):
+    value = decode_int(decode_text(stored or b""))
+    if stored is not None and decode_text(stored) != str(value):
         return f"the profile's `{name}` is not a number"
     return f"the profile's `{name}` is beyond its newest event" if value > newest else ""
 
@@ -207,8 +207,8 @@ class Page:
         try:
             told = [value.decode() for value in values]
         except UnicodeDecodeError:
-            told = [text(value) for value in values]
-        if told[0] not in EVENT_FACTS:
+            told = [decode_text(value) for value in values]
+        if told[0] not in FIELDS_BY_EVENT:
             self.tell("history", n, "malformed", f"event {n} has no event's name")
             return None
         if told[0] == "profile.migrated":
@@ -274,7 +274,7 @@ class Page:
         for event in events:
             key = (event["event"].partition(".")[0], event["entity_id"])
             if key not in met and key not in self.known and (prev := event["prev"]):
-                if 0 < number(prev) < int(event["number"]):
+                if 0 < decode_int(prev) < int(event["number"]):
                     asked[int(event["number"])] = key, prev
                 else:
                     self._lost[key] = prev
@@ -290,7 +290,7 @@ class Page:
         facts: Facts | None = None
         if missing:
             facts = facts_of(kept)
-            if facts is None or int(facts["last_event"]) < number(missing):
+            if facts is None or int(facts["last_event"]) < decode_int(missing):
                 self._lost[key] = "" if chain else missing
                 return
         for event in map(read_entry, reversed(chain)):
@@ -306,7 +306,7 @@ class Page:
             key = (event["event"].partition(".")[0], event["entity_id"])
             last[key] = event
             if self._gone and event["prev"]:
-                self._gone.discard(number(event["prev"]))
+                self._gone.discard(decode_int(event["prev"]))
             if key in self._lost:
                 continue
             facts = self.known.pop(key, None)
@@ -314,7 +314,7 @@ class Page:
                 if int(facts["last_event"]) >= int(event["number"]):
                     self.known[key] = facts  # trimmed since it was read, and told already
                     continue
-                if self._is_missing(number(event["prev"])):
+                if self._is_missing(decode_int(event["prev"])):
                     self._lost[key] = ""
                     continue
             for sentence in misfits(facts, event):
@@ -328,7 +328,7 @@ class Page:
         Those are left out of which it was said already that events are missing.
         """
         lost, self._lost = self._lost, {}
-        return [(key, at) for key, at in lost.items() if at and not self._is_missing(number(at))]
+        return [(key, at) for key, at in lost.items() if at and not self._is_missing(decode_int(at))]
 
     def forget(self) -> None:
         """Keep only the entities met last at hand; not while events wait to be folded that count on one of them."""
@@ -350,7 +350,7 @@ class Page:
         self.walk.entities += 1
         for name, has, due in compare(family, facts, stored):
             self.tell(key, at, "stored", f"its {name} is {has[:100]!r}, and history tells {due[:100]!r}")
-        if family == "lane" and facts.get("digest") != immutable(
+        if family == "lane" and facts.get("digest") != creation_digest(
             entity_id, *(stored.get(name, "") for name in LANE_LINKS)
         ):
             self.tell(key, at, "digest", "its links are not those that it was created with")

@@ -15,10 +15,10 @@ from shampoo_queue.admin.reckoning import AT_ONCE, CODES, Difference, Key, Page,
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.operating import Operating
 from shampoo_queue.operations.replay import FAMILIES, LANE_LINKS, RUN_MOST, Facts, head_at, read_entry, told_fields
-from shampoo_queue.operations.tools import immutable
+from shampoo_queue.operations.tools import creation_digest
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import number, text
-from shampoo_queue.storage.commands import Command, Move, Operation, Sent
+from shampoo_queue.storage.codec import decode_int, decode_text
+from shampoo_queue.storage.commands import Command, Operation, RedisRequest, ScriptCall
 
 __all__ = ["CODES", "Difference", "Verified", "VerifyOperations"]
 
@@ -110,16 +110,16 @@ class VerifyOperations(Operating):
     # The feed ----------------------------------------------------------------------------------------------------
 
     def _key(self, name: str, *parts: str) -> str:
-        return keys.spell(self._profile, name, *parts)
+        return keys.build_key(self._profile, name, *parts)
 
     def _first(self, payloads: bool, expect_number: int, expect_link: str) -> Operation[Page]:
         """Begin a walk; where one of the keys that it needs is of another type, it ends with that."""
         walk = Walk(0, 0, "0-0", "", 0, None, "", payloads, expect_number, expect_link)
         page = Page(walk, {})
-        types: list[Sent] = [Command(("TYPE", self._key(name))) for name in _OWN]
+        types: list[RedisRequest] = [Command(("TYPE", self._key(name))) for name in _OWN]
         for name, type_ in zip(_OWN, _checked((yield types)), strict=True):
-            if text(type_) not in ("none", keys.BY_NAME[name].type):
-                page.tell(name, 0, "key", f"the key {name} is a {text(type_)}")
+            if decode_text(type_) not in ("none", keys.BY_NAME[name].type):
+                page.tell(name, 0, "key", f"the key {name} is a {decode_text(type_)}")
                 walk.phase = "done"
         if walk.phase == "feed":
             yield from self._begun(page)
@@ -131,11 +131,11 @@ class VerifyOperations(Operating):
         newest = yield Command(("XREVRANGE", self._key("history"), "+", "-", "COUNT", "1"))
         asked = ("seq", "head", "checkpoint_link", "schema")
         *found, pruned, checkpoint = yield Command(("HMGET", self._key("profile"), *asked, "pruned", "checkpoint"))
-        seq, head, link, walk.schema = (text(value or b"") for value in found)
-        last = number(text(newest[0][0]).partition("-")[0]) if newest else 0
+        seq, head, link, walk.schema = (decode_text(value or b"") for value in found)
+        last = decode_int(decode_text(newest[0][0]).partition("-")[0]) if newest else 0
         # The counter was read after the feed: on a sound queue it has the same number, or a later one.
-        if number(seq) >= last:
-            walk.until, walk.head = number(seq), head
+        if decode_int(seq) >= last:
+            walk.until, walk.head = decode_int(seq), head
         else:
             walk.until = last
         if not newest and not seq:
@@ -147,10 +147,10 @@ class VerifyOperations(Operating):
 
     def _trimmed(self, page: Page, checkpoint: Any, link: str | None) -> Operation[None]:
         """Begin behind what was trimmed; where that is told wrongly, with the first event that stands."""
-        walk, upto = page.walk, number(text(checkpoint or b""))
+        walk, upto = page.walk, decode_int(decode_text(checkpoint or b""))
         # Read after the checkpoint: what was trimmed meanwhile stands no more, and an event that stands was not.
         stands = yield Command(("XRANGE", self._key("history"), "-", "+", "COUNT", "1"))
-        oldest = number(text(stands[0][0]).partition("-")[0]) if stands else 0
+        oldest = decode_int(decode_text(stands[0][0]).partition("-")[0]) if stands else 0
         if why := unsound("checkpoint", checkpoint, walk.until):
             page.tell("profile", walk.until, "bound", why)
         elif 0 < oldest <= upto:
@@ -205,7 +205,7 @@ class VerifyOperations(Operating):
         asked = page.unknown(events)
         looks = _looks_for(events)
         chains = list(_parts(list(asked.values()), _LOOKS))
-        sent: list[Sent] = [
+        sent: list[RedisRequest] = [
             self._ahead(page, last),
             *map(self._chains, chains),
             *(self._looks(family, part) for family, part in looks),
@@ -225,7 +225,11 @@ class VerifyOperations(Operating):
     def _broken_off(self, page: Page, key: Key, missing: str, at: str) -> Operation[None]:
         """Name an entity whose history is broken off, unless what was kept of it went with a job that was pruned."""
         _, trimmed, ((stands, *_),) = yield self._looks(key[0], [(key[1], at)])
-        if key[0] == "job" and text(stands) == "missing" and 0 < number(missing) <= number(text(trimmed)):
+        if (
+            key[0] == "job"
+            and decode_text(stands) == "missing"
+            and 0 < decode_int(missing) <= decode_int(decode_text(trimmed))
+        ):
             return
         page.tell(key, int(at), "broken_chain", f"event {missing}, which stood before one of its events, is not there")
 
@@ -233,20 +237,20 @@ class VerifyOperations(Operating):
         """Go past what was trimmed while the walk went on."""
         walk = page.walk
         found = yield Command(("HMGET", self._key("profile"), "checkpoint", "checkpoint_link"))
-        checkpoint, link = (text(value or b"") for value in found)
-        if number(checkpoint) > walk.after:
-            page.jump(number(checkpoint), link)
+        checkpoint, link = (decode_text(value or b"") for value in found)
+        if decode_int(checkpoint) > walk.after:
+            page.jump(decode_int(checkpoint), link)
             walk.linked = walk.linked or (yield from self._was_migrated())
             page.known.clear()  # what is known is older than what was passed
 
-    def _chains(self, part: Sequence[tuple[Key, str]]) -> Move:
+    def _chains(self, part: Sequence[tuple[Key, str]]) -> ScriptCall:
         return self._read("verify_chain", *(word for key, prev in part for word in (*key, prev)))
 
-    def _looks(self, family: str, part: Sequence[Named]) -> Move:
+    def _looks(self, family: str, part: Sequence[Named]) -> ScriptCall:
         return self._read("verify_look", family, " ".join(_ASKED[family]), *(word for pair in part for word in pair))
 
-    def _read(self, script: str, *arguments: str) -> Move:
-        return Move(script, (self._operator.operator, "", "", "", "", "", *arguments))
+    def _read(self, script: str, *arguments: str) -> ScriptCall:
+        return ScriptCall(script, (self._operator.operator, "", "", "", "", "", *arguments))
 
     def _learn(self, page: Page, asked: list[tuple[Key, str]], rows: list[Any]) -> Operation[None]:
         """Learn what history told of entities before; a chain is walked back as far as it goes."""
@@ -256,11 +260,11 @@ class VerifyOperations(Operating):
             ahead: list[tuple[Key, str]] = []
             for (key, chain), (events, following, gone, kept) in zip(todo, rows, strict=True):
                 chain += events
-                if text(following) and not text(gone):
+                if decode_text(following) and not decode_text(gone):
                     further.append((key, chain))
-                    ahead.append((key, text(following)))
+                    ahead.append((key, decode_text(following)))
                 else:
-                    page.learn(key, chain, text(following), kept)
+                    page.learn(key, chain, decode_text(following), kept)
             todo, rows = further, []
             for part in _parts(ahead, _LOOKS):
                 rows += yield self._chains(part)
@@ -273,7 +277,7 @@ class VerifyOperations(Operating):
         pruned_to = self._pruned(page.walk, pruned)
         jobs: list[tuple[str, int, tuple[str, str], str]] = []
         for (entity_id, at), row in zip(part, rows, strict=True):
-            word = text(row[0])
+            word = decode_text(row[0])
             if word == "here":
                 stored = _hash(family, row[1])
                 facts = page.compare((family, entity_id), int(at), stored)
@@ -284,23 +288,23 @@ class VerifyOperations(Operating):
                     what = (stored.get("kind", ""), stored.get("lane_id", ""))
                     jobs.append((entity_id, int(at), what, facts.get("digest", "")))
             elif word != "later":
-                said = text(row[1]) if len(row) > 1 else ""
+                said = decode_text(row[1]) if len(row) > 1 else ""
                 page.amiss((family, entity_id), int(at), word, said, at in ended, pruned_to)
         for few in _parts(jobs, _PAYLOADS):
             yield from self._payloads(page, few)
 
     def _pruned(self, walk: Walk, stored: Any) -> int:
         """Give the number up to which jobs that ended may be gone: any, when that cannot be believed."""
-        return number(text(stored)) if walk.believes else walk.until
+        return decode_int(decode_text(stored)) if walk.believes else walk.until
 
     def _payloads(self, page: Page, jobs: Sequence[tuple[str, int, tuple[str, str], str]]) -> Operation[None]:
         # MGET gives nothing where a key is of another type, and goes on.
         found = yield Command(("MGET", *(self._key("payload", job_id) for job_id, *_ in jobs)))
         for (job_id, at, (kind, lane_id), digest), payload in zip(jobs, found, strict=True):
-            if immutable(job_id, kind, lane_id, text(payload or b"")) == digest:
+            if creation_digest(job_id, kind, lane_id, decode_text(payload or b"")) == digest:
                 continue
             if (yield Command(("EXISTS", self._key("job", job_id)))):  # it was not pruned meanwhile
-                type_ = text((yield Command(("TYPE", self._key("payload", job_id)))))
+                type_ = decode_text((yield Command(("TYPE", self._key("payload", job_id)))))
                 sound = type_ in ("none", keys.BY_NAME["payload"].type)
                 told = "its kind, lane or payload is not that of its creation"
                 page.tell(("job", job_id), at, "digest", told if sound else f"its payload is a {type_}, and no text")
@@ -308,7 +312,7 @@ class VerifyOperations(Operating):
     def _gone(self, page: Page) -> Operation[None]:
         """Name the entities that have no hash, though no event after the last one met says why."""
         for few in _parts(page.gone(), _LOOKS):
-            ranges: list[Sent] = [self._range(f"{at - 1}-0", at, 1) for at in few]
+            ranges: list[RedisRequest] = [self._range(f"{at - 1}-0", at, 1) for at in few]
             events = [read_entry(entries[0]) for entries in _checked((yield ranges)) if entries]
             for family, part in _looks_for(events):
                 pruned, _, rows = yield self._looks(family, part)
@@ -317,7 +321,7 @@ class VerifyOperations(Operating):
                     pruned_to = self._pruned(page.walk, pruned)
                     # What went on and was pruned, both after the walk began, is none of this walk's.
                     excused = pruned_to > page.walk.until or (at in ended and int(at) <= pruned_to)
-                    if text(row[0]) == "missing" and not excused:
+                    if decode_text(row[0]) == "missing" and not excused:
                         page.tell((family, entity_id), int(at), "missing", "it is gone, and history does not say why")
         page.judged()
 
@@ -365,7 +369,7 @@ class VerifyOperations(Operating):
     def _count_kept(self, page: Page) -> Operation[None]:
         """Hold the number of entities with trimmed events against the number of those of which something is kept."""
         for _ in range(_TRIES):
-            counts: list[Sent] = [
+            counts: list[RedisRequest] = [
                 Command(("ZCARD", self._key("carried"))),
                 Command(("HLEN", self._key("checkpoint"))),
             ]
@@ -406,7 +410,7 @@ def _in_row(entries: list[Any], page: Page) -> bool:
     after, until = page.walk.after, page.walk.until
     if not entries:
         return after >= until
-    first, last = (number(text(entry[0]).partition("-")[0]) for entry in (entries[0], entries[-1]))
+    first, last = (decode_int(decode_text(entry[0]).partition("-")[0]) for entry in (entries[0], entries[-1]))
     ends = len(entries) == page.asked or last == until
     return ends and first == after + 1 and last - after == len(entries)
 
@@ -434,11 +438,11 @@ def _checked(replies: list[Any]) -> list[Any]:
 def _hash(family: str, values: Any) -> dict[str, str]:
     names: Iterable[str] = _ASKED[family]
     if not names:
-        names, values = map(text, values[::2]), values[1::2]
-    return {name: text(value) for name, value in zip(names, values, strict=True) if value is not None}
+        names, values = map(decode_text, values[::2]), values[1::2]
+    return {name: decode_text(value) for name, value in zip(names, values, strict=True) if value is not None}
 
 
 def _scored(reply: list[Any]) -> list[tuple[str, int]]:
     """Read members and their scores: a flat list, or pairs where the connection speaks RESP3."""
     flat = reply if not reply or not isinstance(reply[0], list | tuple) else [part for pair in reply for part in pair]
-    return [(text(member), int(float(score))) for member, score in zip(flat[::2], flat[1::2], strict=True)]
+    return [(decode_text(member), int(float(score))) for member, score in zip(flat[::2], flat[1::2], strict=True)]

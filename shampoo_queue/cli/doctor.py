@@ -91,11 +91,11 @@ def _patiently(step: Callable[[], Page]) -> Page:
     while True:
         try:
             return step()
-        except Held as refusal:
+        except Held as error:
             if now() > until:
                 raise
             if not said:
-                streams.note(f"waiting: {refusal.message}")
+                streams.note(f"waiting: {error.message}")
             said = True
             time.sleep(0.2)
 

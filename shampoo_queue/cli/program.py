@@ -17,7 +17,7 @@ import click
 
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.settings import Group, Settings, everywhere, own_arguments
-from shampoo_queue.contract.errors import ConfigurationError, EngineError, Refusal
+from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError
 from shampoo_queue.version import __version__
 
 DONE, REFUSED, USAGE, UNAVAILABLE, INTERRUPTED = 0, 1, 2, 3, 130
@@ -129,7 +129,7 @@ def _status(ended: BaseException, defects: list[str]) -> int:
             ended.show(shown)
             streams.notes(shown.getvalue().splitlines())
             return USAGE
-        case Refusal():
+        case CallError():
             streams.note(": ".join([ended.code, ended.message, *defects]))
             return UNAVAILABLE if ended.code == "unavailable" else REFUSED
         case EngineError():

@@ -12,7 +12,7 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.settings import Group, current
 from shampoo_queue.cli.terminal import answer
 from shampoo_queue.client.facade import Registry
-from shampoo_queue.contract.errors import InvalidArgument, Refusal
+from shampoo_queue.contract.errors import CallError, InvalidArgument
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.registry import IssuedToken
 
@@ -92,7 +92,7 @@ def _show(issued: IssuedToken, registry: Registry, also: str = "") -> None:
         streams.text(facts.pop("token") + "\n")
     except (streams.ReaderGone, streams.AnswerLost):
         ended = "must be revoked"
-        with suppress(Refusal):
+        with suppress(CallError):
             registry.revoke_token(issued.token_id)
             ended = "is revoked"
         said = f"token {issued.token_id} could not be shown and {ended}{also}"

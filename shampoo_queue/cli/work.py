@@ -14,7 +14,7 @@ import click
 
 from shampoo_queue.cli import runs
 from shampoo_queue.cli.settings import Command, current
-from shampoo_queue.client.maintenance import beside
+from shampoo_queue.client.maintenance import maintenance_thread
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 
@@ -39,7 +39,7 @@ def work(worker: str, concurrency: int | None, burst: bool, no_upkeep: bool, gra
     by itself, its job is given back nevertheless and the process leaves without it.
     """
     found, client_id = find(worker), runs.caller()
-    with runs.shown(found.stats, worker) as queue, nullcontext() if no_upkeep else beside(queue):
+    with runs.shown(found.stats, worker) as queue, nullcontext() if no_upkeep else maintenance_thread(queue):
         ended = found.run(
             queue,
             client_id,

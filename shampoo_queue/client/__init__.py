@@ -15,10 +15,10 @@ from shampoo_queue.operations.tools import Caller
 from shampoo_queue.ops import OpsOperations
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Operation, T
-from shampoo_queue.transport.async_io import AsyncWire
-from shampoo_queue.transport.durability import Level, to_the_end
+from shampoo_queue.transport.async_io import AsyncTransport
+from shampoo_queue.transport.durability import DurabilityLevel, to_the_end
 from shampoo_queue.transport.rollback import Rollback
-from shampoo_queue.transport.sync_io import Wire
+from shampoo_queue.transport.sync_io import SyncTransport
 from shampoo_queue.transport.topology import Route, route
 
 DEFAULT_URL = "embedded://"
@@ -28,7 +28,7 @@ DURABILITY_SECONDS = 3.0
 class _Opened:
     """What both flavours hold: the operations of one profile."""
 
-    _wire: Wire | AsyncWire
+    _transport: SyncTransport | AsyncTransport
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class _Opened:
             # Requests of the library are remembered for 60 seconds; a later repeat could act twice.
             raise ConfigurationError("retry_seconds must be from 0 to 45")
         self.profile = profile
-        self._level = Level.read(durability, durability_seconds)
+        self._level = DurabilityLevel.read(durability, durability_seconds)
         self._target = target
         self._retry_seconds = retry_seconds
         self._route: Route = route(target, profile)
@@ -57,7 +57,7 @@ class _Opened:
     @property
     def warnings(self) -> list[str]:
         """What the start-up check found unsafe about the server."""
-        return list(self._wire.warnings)
+        return list(self._transport.warnings)
 
     @property
     def rollbacks(self) -> list[Rollback]:
@@ -65,7 +65,7 @@ class _Opened:
 
         It is looked for with the first write after a failed try, and otherwise with a write every two seconds.
         """
-        return list(self._wire.assurance.watch.rollbacks)
+        return list(self._transport.assurance.watch.rollbacks)
 
     @property
     def url(self) -> str:
@@ -86,7 +86,7 @@ class Shampoo(_Opened):
     ``registry`` keeps principals, quorums and tasks; ``ops`` makes operators' moves; `client` calls the tools.
     """
 
-    _wire: Wire
+    _transport: SyncTransport
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class Shampoo(_Opened):
         durability_seconds: float = DURABILITY_SECONDS,
     ) -> None:
         super().__init__(target, profile, operator, retry_seconds, durability, durability_seconds)
-        self._wire = Wire(self._route, profile, retry_seconds, level=self._level)
+        self._transport = SyncTransport(self._route, profile, retry_seconds, level=self._level)
         self.registry = Registry(self._registry, self._operate)
         self.ops = Ops(self._ops, self._operate)
 
@@ -124,7 +124,7 @@ class Shampoo(_Opened):
         """
         opened = cls(target, profile, operator, retry_seconds, durability, durability_seconds)
         try:
-            opened._wire.start(target)
+            opened._transport.start(target)
         except BaseException:
             opened.close()
             raise
@@ -132,21 +132,25 @@ class Shampoo(_Opened):
 
     def client(self, client_id: str, *, holder: str | None = None) -> Client:
         """Call the tools as this principal. ``holder`` names the process in history; host/pid unless given."""
-        return Client(Caller(client_id, holder), self._wire.run)
+        return Client(Caller(client_id, holder), self.execute)
 
     def history(self, entity_id: str | None = None, after: int | str | None = None, limit: int = 100) -> list[Event]:
         """Read events, oldest first: of the whole profile, or of the job, lane, principal, quorum or task named.
 
         ``after`` is the ``id`` of the last event already read; ``limit`` is at most 1,000.
         """
-        return self._wire.run(self._history.history(entity_id, after, limit))
+        return self.execute(self._history.history(entity_id, after, limit))
+
+    def execute(self, operation: Operation[T]) -> T:
+        """Run a low-level operation from `shampoo_queue.operations` and return its result."""
+        return self._transport.run(operation)
 
     def _operate(self, operation: Operation[T]) -> T:
-        return self._wire.run(to_the_end(operation))
+        return self.execute(to_the_end(operation))
 
     def close(self) -> None:
         """Close the connections; an embedded server that this process started goes down with its last user here."""
-        self._wire.close()
+        self._transport.close()
 
     def __enter__(self) -> Self:
         return self
@@ -160,7 +164,7 @@ class Shampoo(_Opened):
 class AsyncShampoo(_Opened):
     """One profile of a queue, for asyncio. `connect` is a plain function; the server is reached at first use."""
 
-    _wire: AsyncWire
+    _transport: AsyncTransport
 
     def __init__(
         self,
@@ -172,7 +176,7 @@ class AsyncShampoo(_Opened):
         durability_seconds: float = DURABILITY_SECONDS,
     ) -> None:
         super().__init__(target, profile, operator, retry_seconds, durability, durability_seconds)
-        self._wire = AsyncWire(self._route, profile, retry_seconds, level=self._level)
+        self._transport = AsyncTransport(self._route, profile, retry_seconds, level=self._level)
         self.registry = AsyncRegistry(self._registry, self._operate)
         self.ops = AsyncOps(self._ops, self._operate)
 
@@ -195,7 +199,7 @@ class AsyncShampoo(_Opened):
 
     def client(self, client_id: str, *, holder: str | None = None) -> AsyncClient:
         """Call the tools as this principal. ``holder`` names the process in history; host/pid unless given."""
-        return AsyncClient(Caller(client_id, holder), self._run)
+        return AsyncClient(Caller(client_id, holder), self.execute)
 
     async def history(
         self, entity_id: str | None = None, after: int | str | None = None, limit: int = 100
@@ -204,22 +208,23 @@ class AsyncShampoo(_Opened):
 
         ``after`` is the ``id`` of the last event already read; ``limit`` is at most 1,000.
         """
-        return await self._run(self._history.history(entity_id, after, limit))
+        return await self.execute(self._history.history(entity_id, after, limit))
 
-    async def _run(self, operation: Operation[T]) -> T:
-        await self._wire.start(self._target)
-        return await self._wire.run(operation)
+    async def execute(self, operation: Operation[T]) -> T:
+        """Run a low-level operation from `shampoo_queue.operations` and return its result."""
+        await self._transport.start(self._target)
+        return await self.execute(operation)
 
     async def _operate(self, operation: Operation[T]) -> T:
-        return await self._run(to_the_end(operation))
+        return await self.execute(to_the_end(operation))
 
     async def close(self) -> None:
         """Close the connections; an embedded server that this process started goes down with its last user here."""
-        await self._wire.close()
+        await self._transport.close()
 
     async def __aenter__(self) -> Self:
         try:
-            await self._wire.start(self._target)
+            await self._transport.start(self._target)
         except BaseException:
             await self.close()
             raise

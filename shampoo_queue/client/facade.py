@@ -17,19 +17,19 @@ from shampoo_queue.contract import (
     JobClaimResult,
     JobCompleteResult,
     JobCreateResult,
+    JobInfo,
     JobReleaseResult,
     JobRenewResult,
-    JobStanding,
 )
 from shampoo_queue.contract.errors import ToolError
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.operations.claims import ClaimOperations, delayed
 from shampoo_queue.operations.job_controls import Expired
 from shampoo_queue.operations.registry import IssuedToken, Principal, Quorum, RegistryOperations, Task, Token
 from shampoo_queue.operations.retention import EventsPage, Gone, JobsPage, Keeping
 from shampoo_queue.operations.seen import Bulk, ClaimExplained, Explained, Holders, Page, Status
 from shampoo_queue.operations.settings import Value
-from shampoo_queue.operations.tools import Answer, Caller
+from shampoo_queue.operations.tools import Caller, ToolResult
 from shampoo_queue.ops import OpsOperations
 from shampoo_queue.storage.commands import Operation
 
@@ -74,7 +74,7 @@ class Client:
         request_id: str | None = None,
         fence: int | None = None,
         holder: str | None = None,
-    ) -> Answer:
+    ) -> ToolResult:
         """Call a tool by name: a plain dict in, the contract's result object out.
 
         ``None`` beside the arguments means not given. Raises `ToolError`, always with ``request_id``: for
@@ -363,11 +363,11 @@ class Client:
         """Take back what `wait_for_work` registered, and end one that waits in another thread or loop."""
         self._run(self._operations.leave(waiter))
 
-    def job(self, job_id: str) -> JobStanding:
+    def job(self, job_id: str) -> JobInfo:
         """Tell how a job stands. Raises `JobNotFound` also when the caller does not cover its project."""
         return self._run(self._operations.job(job_id))
 
-    def wait(self, job_id: str, *, timeout: float | None = None) -> JobStanding:
+    def wait(self, job_id: str, *, timeout: float | None = None) -> JobInfo:
         """Wait until a job has ended, looking at least once a second, and tell how.
 
         Raises `TimeoutError` when ``timeout`` seconds are over, and otherwise as `job`.
@@ -394,7 +394,7 @@ class Client:
         """
         return self._run(self._operations.claim_many(count, kind=kind, lease_seconds=lease_seconds))
 
-    def end_many(self, endings: Iterable[Ending]) -> list[JobCompleteResult | JobReleaseResult | ToolError]:
+    def end_many(self, endings: Iterable[JobOutcome]) -> list[JobCompleteResult | JobReleaseResult | ToolError]:
         """Let go of claims; give in order the result of each, or the error that it alone met."""
         return self._run(self._operations.end_many(endings))
 
@@ -403,7 +403,7 @@ class Client:
         return self._run(self._operations.complete_many(done))
 
     def turn(
-        self, endings: Iterable[Ending], count: int, *, kind: str | None = None, lease_seconds: int | None = None
+        self, endings: Iterable[JobOutcome], count: int, *, kind: str | None = None, lease_seconds: int | None = None
     ) -> tuple[list[JobCompleteResult | JobReleaseResult | ToolError], list[JobClaimResult]]:
         """Let go of claims and claim up to ``count`` jobs, at most 25, in their place: in one round trip.
 
@@ -892,7 +892,7 @@ class AsyncClient:
         request_id: str | None = None,
         fence: int | None = None,
         holder: str | None = None,
-    ) -> Answer:
+    ) -> ToolResult:
         """Call a tool by name: a plain dict in, the contract's result object out.
 
         ``None`` beside the arguments means not given. Raises `ToolError`, always with ``request_id``: for
@@ -1183,11 +1183,11 @@ class AsyncClient:
         """Take back what `wait_for_work` registered, and end one that waits in another thread or loop."""
         await self._run(self._operations.leave(waiter))
 
-    async def job(self, job_id: str) -> JobStanding:
+    async def job(self, job_id: str) -> JobInfo:
         """Tell how a job stands. Raises `JobNotFound` also when the caller does not cover its project."""
         return await self._run(self._operations.job(job_id))
 
-    async def wait(self, job_id: str, *, timeout: float | None = None) -> JobStanding:
+    async def wait(self, job_id: str, *, timeout: float | None = None) -> JobInfo:
         """Wait until a job has ended, looking at least once a second, and tell how.
 
         Raises `TimeoutError` when ``timeout`` seconds are over, and otherwise as `job`.
@@ -1214,7 +1214,7 @@ class AsyncClient:
         """
         return await self._run(self._operations.claim_many(count, kind=kind, lease_seconds=lease_seconds))
 
-    async def end_many(self, endings: Iterable[Ending]) -> list[JobCompleteResult | JobReleaseResult | ToolError]:
+    async def end_many(self, endings: Iterable[JobOutcome]) -> list[JobCompleteResult | JobReleaseResult | ToolError]:
         """Let go of claims; give in order the result of each, or the error that it alone met."""
         return await self._run(self._operations.end_many(endings))
 
@@ -1225,7 +1225,7 @@ class AsyncClient:
         return await self._run(self._operations.complete_many(done))
 
     async def turn(
-        self, endings: Iterable[Ending], count: int, *, kind: str | None = None, lease_seconds: int | None = None
+        self, endings: Iterable[JobOutcome], count: int, *, kind: str | None = None, lease_seconds: int | None = None
     ) -> tuple[list[JobCompleteResult | JobReleaseResult | ToolError], list[JobClaimResult]]:
         """Let go of claims and claim up to ``count`` jobs, at most 25, in their place: in one round trip.
 

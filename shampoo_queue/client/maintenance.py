@@ -19,7 +19,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import NotDurable, ShampooError
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.retention import PruneOperations
-from shampoo_queue.storage.commands import Abandoned, Operation, Pause
+from shampoo_queue.storage.commands import Operation, OperationCancelled, Sleep
 from shampoo_queue.transport.durability import to_the_end
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def _never() -> bool:
     return False
 
 
-class Upkeep:
+class Maintenance:
     """The upkeep of one profile by this process."""
 
     def __init__(self, profile: str) -> None:
@@ -60,7 +60,7 @@ class Upkeep:
             return
         try:
             yield from self._prune(stopped, now() + PASS_SECONDS)
-        except Abandoned:
+        except OperationCancelled:
             yield from self._end()
             raise
         yield from self._end()
@@ -82,7 +82,7 @@ class Upkeep:
                 begun = now()
                 more, why = yield from batch()
                 broken = broken or why
-                yield Pause(max(LEAST_PAUSE_SECONDS, (now() - begun) * (1 - SHARE) / SHARE))
+                yield Sleep(max(LEAST_PAUSE_SECONDS, (now() - begun) * (1 - SHARE) / SHARE))
         self._say("broken" if broken else "", broken)
 
     def _jobs_batch(self) -> Operation[tuple[bool, str]]:
@@ -107,9 +107,9 @@ class Upkeep:
 # Beside asyncio ---------------------------------------------------------------------------------------------------
 
 
-async def tend(profiles: Callable[[], Awaitable[Mapping[str, AsyncShampoo]]]) -> None:
+async def run_maintenance(profiles: Callable[[], Awaitable[Mapping[str, AsyncShampoo]]]) -> None:
     """Keep up every profile that there is, until cancelled."""
-    kept: dict[str, Upkeep] = {}
+    kept: dict[str, Maintenance] = {}
     said = ""
     while True:
         await asyncio.sleep(_soon())
@@ -121,9 +121,9 @@ async def tend(profiles: Callable[[], Awaitable[Mapping[str, AsyncShampoo]]]) ->
                 log.warning("no profile is pruned: %s", error)
             continue
         for profile, queue in found.items():
-            upkeep = kept.setdefault(profile, Upkeep(profile))
+            upkeep = kept.setdefault(profile, Maintenance(profile))
             try:
-                await queue._run(upkeep.once())
+                await queue.execute(upkeep.once())
             except Exception as error:  # whatever it is, the doors go on
                 upkeep.failed(error)
 
@@ -132,7 +132,7 @@ async def tend(profiles: Callable[[], Awaitable[Mapping[str, AsyncShampoo]]]) ->
 
 
 @contextmanager
-def beside(shampoo: Shampoo) -> Iterator[None]:
+def maintenance_thread(shampoo: Shampoo) -> Iterator[None]:
     """Keep up a profile from a thread of its own while something else runs."""
     stop = threading.Event()
     thread = threading.Thread(target=_tend_one, args=(shampoo, stop), name="upkeep", daemon=True)
@@ -145,10 +145,10 @@ def beside(shampoo: Shampoo) -> Iterator[None]:
 
 
 def _tend_one(shampoo: Shampoo, stop: threading.Event) -> None:
-    upkeep = Upkeep(shampoo.profile)
+    upkeep = Maintenance(shampoo.profile)
     while not stop.wait(_soon()):
         try:
-            shampoo._wire.run(upkeep.once(stop.is_set))
+            shampoo.execute(upkeep.once(stop.is_set))
         except Exception as error:  # whatever it is, the work goes on
             if not stop.is_set():
                 upkeep.failed(error)

@@ -348,7 +348,7 @@ class JobRenewResult(Result):
     lease_until: str
 
 
-class JobStanding(Result):
+class JobInfo(Result):
     """How one job stands; not a tool's answer, but the library's. What is unset is an empty string.
 
     ``reason`` is why a job failed, ``due_at`` from when on a delayed job is claimable. Times are ISO-8601 UTC.
@@ -376,11 +376,11 @@ class JobStanding(Result):
 
 LANE_STATES = ("open", "in_progress", "done", "failed", "cancelled")
 JOB_STATES = ("queued", "claimed", "completed", "failed")
-LANE_MOVES = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
+LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
 REVIEW_STATES = {"submit": "pending", "approve": "approved", "request-changes": "changes_requested"}
 
 # Any tool can answer these, so the tools' own lists leave them out.
-COMMON_REFUSALS = ("unauthenticated", "invalid_argument", "unavailable", "internal")
+COMMON_ERRORS = ("unauthenticated", "invalid_argument", "unavailable", "internal")
 
 
 @dataclass(frozen=True, slots=True)
@@ -618,7 +618,7 @@ EVENT_FIELDS = (
 
 # What an event of each name always carries beside event, entity_id, actor and at; an empty text there is a value.
 # Everything else is left out when empty.
-EVENT_FACTS: dict[str, tuple[str, ...]] = {
+FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "job.created": ("project", "to", "digest"),
     "job.claimed": ("project", "from", "to", "attempts", "fence"),
     "job.reclaimed": ("project", "reason"),
@@ -667,7 +667,7 @@ EVENT_FACTS: dict[str, tuple[str, ...]] = {
 # Checking arguments -------------------------------------------------------------------------------------------
 
 
-def check(tool: Tool, arguments: Mapping[str, Any]) -> Arguments:
+def validate_arguments(tool: Tool, arguments: Mapping[str, Any]) -> Arguments:
     """Check one call's arguments, or raise `InvalidArgument` with a sentence that says what is wrong.
 
     The sentence names the argument and the rule, never the value. Nothing here depends on what exists.
@@ -774,4 +774,4 @@ def _plain(schema: Any) -> Any:
     }
 
 
-assert set(COMMON_REFUSALS) <= set(errors.TOOL_ERRORS), "the common refusals are refusals"
+assert set(COMMON_ERRORS) <= set(errors.TOOL_ERRORS), "the common refusals are refusals"

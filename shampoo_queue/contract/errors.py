@@ -30,7 +30,7 @@ class ShampooError(Exception):
     """Whatever this package raises on purpose."""
 
 
-class Refusal(ShampooError):
+class CallError(ShampooError):
     """A call that was refused or failed.
 
     ``code`` is for programs, ``message`` for people; ``message`` begins with the contract's own words and may
@@ -61,14 +61,14 @@ class Refusal(ShampooError):
         return _rebuild, (type(self), self.message, self.request_id, self.outcome_unknown, self.retryable)
 
 
-def _rebuild(kind: type[Refusal], message: str, request_id: str | None, unknown: bool, retryable: bool) -> Refusal:
+def _rebuild(kind: type[CallError], message: str, request_id: str | None, unknown: bool, retryable: bool) -> CallError:
     """Rebuild a refusal that travelled between processes."""
-    refusal = kind(request_id=request_id, outcome_unknown=unknown)
-    refusal.message, refusal.args, refusal.retryable = message, (message,), retryable
-    return refusal
+    error = kind(request_id=request_id, outcome_unknown=unknown)
+    error.message, error.args, error.retryable = message, (message,), retryable
+    return error
 
 
-class ToolError(Refusal):
+class ToolError(CallError):
     """A tool call that was refused or failed; every subclass is one code of the contract's closed set."""
 
 
@@ -168,14 +168,14 @@ class Unavailable(ToolError, code="unavailable", words="queue unavailable", http
     """Redis is away, read-only, loading, busy, out of memory or moving."""
 
     retryable = True
-    call: Any = None  # of many moves, as it was sent, for `batches.claims_unheard`
+    call: Any = None  # of many moves, as it was sent, for `batches.recover_claims`
 
 
 class Internal(ToolError, code="internal", words="internal error", http=500):
     """A defect: the caller gets a fixed sentence and an id, the log gets the rest."""
 
 
-class OperatorError(Refusal):
+class OperatorError(CallError):
     """A refusal of the registry or of an operator's move."""
 
 
@@ -217,31 +217,31 @@ class ProfileMoved(OperatorError, code="profile_moved", words="the profile was m
     """What goes on elsewhere must not go on here too; who knows that it does not can resume it anyway."""
 
 
-class DoorError(Refusal):
+class RequestError(CallError):
     """What a door refuses before a call reaches a tool."""
 
 
-class BadRequest(DoorError, code="bad_request", words="bad request", http=400):
+class BadRequest(RequestError, code="bad_request", words="bad request", http=400):
     """The body is no JSON object, or a header cannot be read."""
 
 
-class NotFound(DoorError, code="not_found", words="not found", http=404):
+class NotFound(RequestError, code="not_found", words="not found", http=404):
     """There is no such route."""
 
 
-class MethodNotAllowed(DoorError, code="method_not_allowed", words="method not allowed", http=405):
+class MethodNotAllowed(RequestError, code="method_not_allowed", words="method not allowed", http=405):
     """The route does not take this method."""
 
 
-class TooLarge(DoorError, code="too_large", words="too large", http=413):
+class TooLarge(RequestError, code="too_large", words="too large", http=413):
     """The body is larger than 8 MiB."""
 
 
-class UnsupportedMediaType(DoorError, code="unsupported_media_type", words="unsupported media type", http=415):
+class UnsupportedMediaType(RequestError, code="unsupported_media_type", words="unsupported media type", http=415):
     """The body is not sent as application/json."""
 
 
-class RateLimited(DoorError, code="rate_limited", words="rate limited", http=429):
+class RateLimited(RequestError, code="rate_limited", words="rate limited", http=429):
     """Too many calls of one principal, or too many failed logins from one address: wait a little."""
 
     retryable = True
@@ -255,14 +255,14 @@ class EngineError(ConfigurationError):
     """The server behind the URL cannot serve this queue; the message says why, without secrets."""
 
 
-def _by_code(base: type[Refusal]) -> dict[str, type[Refusal]]:
+def _by_code(base: type[CallError]) -> dict[str, type[CallError]]:
     return {kind.code: kind for kind in base.__subclasses__()}
 
 
-TOOL_ERRORS: dict[str, type[Refusal]] = _by_code(ToolError)
-OPERATOR_ERRORS: dict[str, type[Refusal]] = _by_code(OperatorError)
-DOOR_ERRORS: dict[str, type[Refusal]] = _by_code(DoorError)
-REFUSALS: dict[str, type[Refusal]] = TOOL_ERRORS | OPERATOR_ERRORS
+TOOL_ERRORS: dict[str, type[CallError]] = _by_code(ToolError)
+OPERATOR_ERRORS: dict[str, type[CallError]] = _by_code(OperatorError)
+REQUEST_ERRORS: dict[str, type[CallError]] = _by_code(RequestError)
+ERRORS_BY_CODE: dict[str, type[CallError]] = TOOL_ERRORS | OPERATOR_ERRORS
 
 
 class NotDurable(Unavailable):

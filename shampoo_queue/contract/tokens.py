@@ -23,7 +23,7 @@ SCOPES: dict[str, tuple[str, ...]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Presented:
+class TokenCredential:
     """A token that somebody presents: its id, and the digest to hold against the stored one. Never the secret."""
 
     token_id: str
@@ -40,13 +40,13 @@ def mint() -> str:
     return body + _check(body.encode())
 
 
-def read(token: str | bytes) -> Presented | None:
+def read(token: str | bytes) -> TokenCredential | None:
     """Read a token as it was presented; None when it cannot be one, whatever bytes it holds."""
     raw = token.encode("utf-8", "replace") if isinstance(token, str) else token
     found = _TOKEN.fullmatch(raw)
     if found is None or _check(raw[:-6]) != found[3].decode():
         return None
-    return Presented(found[1].decode(), hashlib.sha256(raw).hexdigest())
+    return TokenCredential(found[1].decode(), hashlib.sha256(raw).hexdigest())
 
 
 def _random(length: int) -> str:

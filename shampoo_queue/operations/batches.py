@@ -20,9 +20,9 @@ from shampoo_queue.contract import (
     JobReleaseResult,
     Meta,
     Result,
-    check,
     limit,
     made,
+    validate_arguments,
 )
 from shampoo_queue.contract.errors import (
     InvalidArgument,
@@ -33,9 +33,9 @@ from shampoo_queue.contract.errors import (
     Unavailable,
 )
 from shampoo_queue.operations.tools import (
-    NOTHING,
+    INVALID_ID,
     Caller,
-    Spelled,
+    ScriptArgs,
     Taken,
     _id,
     close,
@@ -45,19 +45,19 @@ from shampoo_queue.operations.tools import (
     noted_as_damaged,
     short_reason,
 )
-from shampoo_queue.storage.codec import iso, text
-from shampoo_queue.storage.commands import Confirmed, Move, Operation, Stream, cut, weight
-from shampoo_queue.transport.retry import refusal_in
+from shampoo_queue.storage.codec import decode_text, format_timestamp
+from shampoo_queue.storage.commands import DurableReply, Operation, ScriptCall, Stream, encoded_size, split_batches
+from shampoo_queue.transport.retry import parse_item_error
 
 R = TypeVar("R", bound=Result)
 
-IN_A_SCRIPT = 25  # jobs that are made, ended or claimed, so that no script holds the server up for long
+MAX_JOBS_PER_SCRIPT = 25  # jobs that are made, ended or claimed, so that no script holds the server up for long
 _PARTS_OF_A_CLAIM = 6
 _CLAIM, _COMPLETE, _CREATE = BY_NAME["job_claim"], BY_NAME["job_complete"], BY_NAME["job_create"]
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
+class JobOutcome:
     """How the holder of a claim lets go of it: ``completed``, ``failed``, or ``released`` for another attempt.
 
     ``result_ref`` goes with the first two, ``reason`` with the last two, ``delay_seconds`` with the last.
@@ -75,7 +75,7 @@ class _Batch:
     """One script's worth: its items' places among all, its move, and the request ids that it holds."""
 
     places: Sequence[int]
-    move: Move
+    move: ScriptCall
     taken: Taken
     wanted: _Wanted | None = None
     said: Any = None  # what the script answered, if it did
@@ -90,7 +90,7 @@ class _Batch:
             return False  # it is raised when all were heard
         else:
             self.said, self.error = reply, None
-            self.durability = reply.durability if isinstance(reply, Confirmed) else "memory"
+            self.durability = reply.durability if isinstance(reply, DurableReply) else "memory"
         return self.error is None or not (self.error.outcome_unknown or isinstance(self.error, NotDurable))
 
     def outcome(self, n: int, answers: Sequence[bytes], result: type[R], **fields: Any) -> R | ToolError:
@@ -102,7 +102,7 @@ class _Batch:
         if answer == b"idempotent":
             fields["idempotent"] = True
         elif b" " in answer:
-            refused = refusal_in(self.move.script, text(answer), known_as)
+            refused = parse_item_error(self.move.script, decode_text(answer), known_as)
             assert isinstance(refused, ToolError)
             return refused
         meta = Meta(known_as, replayed=answer != b"", durability=self.durability)
@@ -125,7 +125,7 @@ class _Batch:
         for at in range(0, len(flat), _PARTS_OF_A_CLAIM):
             job_id, kind, payload, until, attempts, fence = flat[at : at + _PARTS_OF_A_CLAIM]
             if until != last_until:
-                last_until, lease_until = until, iso(int(until))
+                last_until, lease_until = until, format_timestamp(int(until))
             known_as = self.taken.of_move(len(self.places) + len(won) + 1)
             left = more or at + _PARTS_OF_A_CLAIM < len(flat)
             won.append(
@@ -133,9 +133,9 @@ class _Batch:
                     JobClaimResult,
                     Meta(known_as, int(fence), replayed, aside, self.wanted.lease_seconds, left, self.durability),
                     claimed=True,
-                    job_id=text(job_id),
-                    kind=text(kind),
-                    payload=text(payload),
+                    job_id=decode_text(job_id),
+                    kind=decode_text(kind),
+                    payload=decode_text(payload),
                     lease_until=lease_until,
                     attempts=int(attempts),
                 )
@@ -159,7 +159,7 @@ class _Batch:
 class BatchOperations:
     """The operations behind a client's methods that take many jobs at a time."""
 
-    together = IN_A_SCRIPT
+    together = MAX_JOBS_PER_SCRIPT
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -174,7 +174,7 @@ class BatchOperations:
         # One that cannot be given, or read, must stop the call before the first is sent.
         jobs = [dict(job) if isinstance(job, Mapping) else job for job in jobs]
         answers: dict[int, JobCreateResult | ToolError] = {}
-        spelled: dict[int, Spelled] = {}
+        spelled: dict[int, ScriptArgs] = {}
         batches: list[_Batch] = []
 
         def sound() -> Iterator[int]:
@@ -186,26 +186,26 @@ class BatchOperations:
                 else:
                     yield place
 
-        def moves() -> Iterator[Move]:
-            for places in cut(sound(), lambda place: weight(spelled[place]), self.together):
+        def moves() -> Iterator[ScriptCall]:
+            for places in split_batches(sound(), lambda place: encoded_size(spelled[place]), self.together):
                 batches.append(self._batch("jobs_create", None, places, spelled, 0))
                 yield batches[-1].move
 
         yield from _hear(batches, (yield Stream(moves())))
         for batch in batches:
             for n, place in enumerate(batch.places):
-                job_id = (batch.said and text(batch.said[n])) or spelled[place][0]
+                job_id = (batch.said and decode_text(batch.said[n])) or spelled[place][0]
                 answers[place] = batch.outcome(n, batch.said, JobCreateResult, job_id=job_id, state="queued")
         return [answers[n] for n in range(len(jobs))]
 
-    def _to_create(self, job: Any) -> Spelled:
+    def _to_create(self, job: Any) -> ScriptArgs:
         if not isinstance(job, Mapping):
             raise InvalidArgument("a job must be an object of arguments")
         delay = "0"
         if "delay_seconds" in job:
             delay = milliseconds(job["delay_seconds"])
             job = {name: value for name, value in job.items() if name != "delay_seconds"}
-        given = check(_CREATE, job).given()
+        given = validate_arguments(_CREATE, job).given()
         also = () if delay == "0" else (delay,)
         return (*created_job(given), delay, self._caller.digest("job_create", given, *also))
 
@@ -231,7 +231,9 @@ class BatchOperations:
             won += fresh
         return won
 
-    def end_many(self, endings: Iterable[Ending]) -> Operation[list[JobCompleteResult | JobReleaseResult | ToolError]]:
+    def end_many(
+        self, endings: Iterable[JobOutcome]
+    ) -> Operation[list[JobCompleteResult | JobReleaseResult | ToolError]]:
         """Let go of claims; give in order the result of each, or the error that it alone met."""
         ended, _ = yield from self.turn(endings, 0)
         return ended
@@ -244,28 +246,30 @@ class BatchOperations:
         return ended
 
     def turn(
-        self, endings: Iterable[Ending], count: int, *, kind: str | None = None, lease_seconds: int | None = None
+        self, endings: Iterable[JobOutcome], count: int, *, kind: str | None = None, lease_seconds: int | None = None
     ) -> Operation[tuple[list[JobCompleteResult | JobReleaseResult | ToolError], list[JobClaimResult]]]:
         """Let go of claims and claim up to ``count`` jobs, at most 25, in their place: in one round trip.
 
         Gives as `end_many` and `claim_many`. Raises as ``job_claim`` only where there is nothing to end: otherwise the
         endings tell what went wrong, and there are no claims.
         """
-        _check_count(count, IN_A_SCRIPT)
+        _check_count(count, MAX_JOBS_PER_SCRIPT)
         return (yield from self._turn(endings, _to_end, _Wanted.read(kind, lease_seconds), count))
 
     def _turn(
-        self, endings: Iterable[Any], spell: Callable[[Any], Spelled], wanted: _Wanted, count: int
+        self, endings: Iterable[Any], spell: Callable[[Any], ScriptArgs], wanted: _Wanted, count: int
     ) -> Operation[tuple[list[Any], list[JobClaimResult]]]:
         answers: dict[int, Any] = {}
-        spelled: dict[int, Spelled] = {}
+        spelled: dict[int, ScriptArgs] = {}
         place = -1
         for place, ending in enumerate(endings):
             try:
                 spelled[place] = spell(ending)
             except ToolError as error:
                 answers[place] = error
-        parts = list(cut(spelled, lambda place: weight(spelled[place]), self.together)) or ([[]] if count else [])
+        parts = list(split_batches(spelled, lambda place: encoded_size(spelled[place]), self.together)) or (
+            [[]] if count else []
+        )
         batches = [
             self._batch("jobs_turn", wanted, places, spelled, count if n == len(parts) else 0)
             for n, places in enumerate(parts, 1)
@@ -287,17 +291,17 @@ class BatchOperations:
         return [answers[n] for n in range(place + 1)], claims
 
     def _batch(
-        self, script: str, wanted: _Wanted | None, places: Sequence[int], spelled: Mapping[int, Spelled], claims: int
+        self, script: str, wanted: _Wanted | None, places: Sequence[int], spelled: Mapping[int, ScriptArgs], claims: int
     ) -> _Batch:
         """Make one script's move; it has a request id for each of its items and claims."""
         taken = self._caller.take_ids(len(places) + claims)
         items = tuple(chain.from_iterable(spelled[place] for place in places))
         counted = (*wanted.spelled, str(claims)) if wanted else ()
-        digest = self._caller.digest("job_claim", wanted.given) if wanted and claims else NOTHING
+        digest = self._caller.digest("job_claim", wanted.given) if wanted and claims else INVALID_ID
         return _Batch(places, self._caller.many(script, taken, digest, counted + items), taken, wanted)
 
 
-def claims_unheard(error: Unavailable) -> Operation[list[JobClaimResult]]:
+def recover_claims(error: Unavailable) -> Operation[list[JobClaimResult]]:
     """Send a call of many claims that got no answer once more, as it was; give those that are live.
 
     The server must still remember it: see the limit ``replay_library``. Raises as ``job_claim``.
@@ -334,11 +338,11 @@ class _Wanted:
 
     @classmethod
     def read(cls, kind: Any, lease_seconds: Any) -> _Wanted:
-        given = check(_CLAIM, {"kind": kind, "lease_seconds": lease_seconds}).given()
+        given = validate_arguments(_CLAIM, {"kind": kind, "lease_seconds": lease_seconds}).given()
         return cls(given, given.get("lease_seconds", limit("lease_default")))
 
     @property
-    def spelled(self) -> Spelled:
+    def spelled(self) -> ScriptArgs:
         return (self.given.get("kind", ""), str(self.lease_seconds * 1000))
 
 
@@ -347,8 +351,8 @@ def _check_count(count: Any, most: int) -> None:
         raise InvalidArgument(f"count must be a whole number from 0 to {most:,}")
 
 
-def _to_end(ending: Any) -> Spelled:
-    if not isinstance(ending, Ending):
+def _to_end(ending: Any) -> ScriptArgs:
+    if not isinstance(ending, JobOutcome):
         raise InvalidArgument("endings must be Ending objects")
     claim, outcome = ending.claim, ending.outcome
     fence = str(fence_of(claim))
@@ -356,12 +360,12 @@ def _to_end(ending: Any) -> Spelled:
         also = ("", short_reason(ending.reason), milliseconds(ending.delay_seconds))
     else:
         if ending.result_ref is not None or outcome not in ("completed", "failed"):
-            check(_COMPLETE, {"job_id": "", "outcome": outcome, "result_ref": ending.result_ref})
+            validate_arguments(_COMPLETE, {"job_id": "", "outcome": outcome, "result_ref": ending.result_ref})
         also = (ending.result_ref or "", short_reason(ending.reason) if outcome == "failed" else "", "0")
     return (_id(claim.job_id), outcome, fence, *also)
 
 
-def _to_complete(pair: Any) -> Spelled:
+def _to_complete(pair: Any) -> ScriptArgs:
     if not isinstance(pair, Sequence) or len(pair) != 2:
         raise InvalidArgument("what is done must be pairs of a claim and its result_ref")
-    return _to_end(Ending(pair[0], "completed", pair[1]))
+    return _to_end(JobOutcome(pair[0], "completed", pair[1]))

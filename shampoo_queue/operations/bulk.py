@@ -6,12 +6,12 @@ from collections.abc import Generator, Iterable
 from typing import Any
 
 from shampoo_queue.contract import limit
-from shampoo_queue.contract.errors import InvalidArgument, Refusal, Unavailable
+from shampoo_queue.contract.errors import CallError, InvalidArgument, Unavailable
 from shampoo_queue.operations.claims import gather
 from shampoo_queue.operations.operating import Operating
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.seen import Bulk
-from shampoo_queue.operations.tools import _UUID, NOTHING, is_unicode
+from shampoo_queue.operations.tools import _UUID, INVALID_ID, is_unicode
 from shampoo_queue.storage.commands import Operation, Step
 
 _MOST = 1_000
@@ -39,7 +39,7 @@ class BulkOperations(Operating):
 
 
 def _each(operator: Operator, script: str, job_ids: Iterable[str], *arguments: str) -> Operation[Bulk]:
-    known = [job_id if isinstance(job_id, str) and _UUID.fullmatch(job_id) else NOTHING for job_id in job_ids]
+    known = [job_id if isinstance(job_id, str) and _UUID.fullmatch(job_id) else INVALID_ID for job_id in job_ids]
     if len(known) > _MOST:
         raise InvalidArgument(f"at most {_MOST:,} jobs are moved at a time")
     ends = yield from gather(_try(operator, script, job_id, *arguments) for job_id in known)
@@ -52,10 +52,10 @@ def _each(operator: Operator, script: str, job_ids: Iterable[str], *arguments: s
     )
 
 
-def _try(operator: Operator, script: str, job_id: str, *arguments: str) -> Generator[Step, Any, Refusal | None]:
+def _try(operator: Operator, script: str, job_id: str, *arguments: str) -> Generator[Step, Any, CallError | None]:
     """Make one move; give its refusal instead of raising it, for the others go on."""
     try:
         yield from operator.move(script, job_id, *arguments)
-    except Refusal as refusal:
-        return refusal
+    except CallError as error:
+        return error
     return None

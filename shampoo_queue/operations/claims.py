@@ -18,21 +18,21 @@ from shampoo_queue.contract import (
     JOB_STATES,
     JobClaimResult,
     JobCompleteResult,
+    JobInfo,
     JobReleaseResult,
     JobRenewResult,
-    JobStanding,
-    check,
     limit,
     safe_name,
+    validate_arguments,
 )
 from shampoo_queue.contract.errors import Internal, InvalidArgument, NotDurable, ShampooError, ToolError
 from shampoo_queue.operations.batches import BatchOperations
-from shampoo_queue.operations.tools import NOTHING, _id, fence_of, is_unicode, milliseconds, short_reason
-from shampoo_queue.storage.codec import iso, number, stamp, text
-from shampoo_queue.storage.commands import Abandoned, Block, Operation, Pause
+from shampoo_queue.operations.tools import INVALID_ID, _id, fence_of, is_unicode, milliseconds, short_reason
+from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp, format_timestamp
+from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep
 
 T = TypeVar("T")
-Sleep = Callable[[float], Operation[JobClaimResult | bool]]  # until an instant, or a sign
+WaitStep = Callable[[float], Operation[JobClaimResult | bool]]  # until an instant, or a sign
 
 _LONGEST_PAUSE = 1.0  # seconds between two looks of `wait`
 _CLAIMS = "+"  # begins the name of a waiter whose claim lies behind its sleep; see _waiter.lua
@@ -88,7 +88,7 @@ class ClaimOperations(BatchOperations):
         ):
             raise InvalidArgument("lease_seconds must be a whole number from 1 to 3600")
         reply = yield from self._caller.move("job_renew", _id(claim.job_id), str(seconds * 1000), fence=fence)
-        return JobRenewResult(job_id=claim.job_id, lease_until=iso(int(reply[0])))
+        return JobRenewResult(job_id=claim.job_id, lease_until=format_timestamp(int(reply[0])))
 
     def complete(self, claim: JobClaimResult, *, result_ref: str | None = None) -> Operation[JobCompleteResult]:
         """End the claimed job as completed, under the fence of this claim. Raises as ``job_complete``."""
@@ -157,7 +157,7 @@ class ClaimOperations(BatchOperations):
             if time.monotonic() >= until:
                 return claim
             if pause:
-                yield Pause(max(0.0, min(pause, until - time.monotonic())))
+                yield Sleep(max(0.0, min(pause, until - time.monotonic())))
             # What woke this caller may be gone, or of a kind beyond those it can wait for: no hot loop over that.
             woken = yield from wait_and_claim(self, waiter, kinds, until - time.monotonic(), lease_seconds)
             if isinstance(woken, JobClaimResult):
@@ -176,17 +176,17 @@ class ClaimOperations(BatchOperations):
         return bool((yield from self._wait(waiter, kinds, timeout, partial(_signed, waiter))))
 
     def _wait(
-        self, waiter: str, kinds: Sequence[str], timeout: float, sleep: Sleep
+        self, waiter: str, kinds: Sequence[str], timeout: float, sleep: WaitStep
     ) -> Operation[JobClaimResult | bool]:
         asked = tuple(kinds) if 0 < len(kinds) <= limit("waiter_kinds") else ("",)
         try:
             return (yield from self._wait_registered(waiter, asked, _until(timeout), sleep))
-        except Abandoned:
+        except OperationCancelled:
             yield from self._caller.move("job_wait", waiter, "0")
             raise
 
     def _wait_registered(
-        self, waiter: str, asked: Sequence[str], until: float, sleep: Sleep
+        self, waiter: str, asked: Sequence[str], until: float, sleep: WaitStep
     ) -> Operation[JobClaimResult | bool]:
         registered_until = -math.inf
         while True:
@@ -197,7 +197,7 @@ class ClaimOperations(BatchOperations):
             register = now >= registered_until
             stay = str(limit("wait_stay")) if register else ""
             reply = yield from self._caller.move("job_wait", waiter, stay, *asked)
-            if text(reply[0]) == "now":
+            if decode_text(reply[0]) == "now":
                 return True
             answered = time.monotonic()  # the server counts from before this instant, so nobody looks too early
             if register:
@@ -215,7 +215,7 @@ class ClaimOperations(BatchOperations):
     ) -> Operation[JobClaimResult | bool]:
         """Sleep as `_signed`, and claim in the same packet."""
         while (left := until - time.monotonic()) > 0:
-            claiming = claim_unheard(self, waiter, lease_seconds, request_id)
+            claiming = recover_claim(self, waiter, lease_seconds, request_id)
             sending()
             both: list[Operation[JobClaimResult | bool]] = [_slept(waiter, left), claiming]
             for answer in reversed((yield from gather(both))):  # a claim counts, whatever became of the sleep
@@ -233,29 +233,29 @@ class ClaimOperations(BatchOperations):
 
     # One job -------------------------------------------------------------------------------------------------
 
-    def job(self, job_id: str) -> Operation[JobStanding]:
+    def job(self, job_id: str) -> Operation[JobInfo]:
         """Tell how a job stands. Raises `JobNotFound` also when the caller does not cover its project."""
-        found = [text(part) for part in (yield from self._caller.move("job_get", _known_id(job_id)))]
+        found = [decode_text(part) for part in (yield from self._caller.move("job_get", _known_id(job_id)))]
         kind, project, lane_id, state, attempts, result_ref, reason, created_at, changed_at, due_at = found
         if state not in JOB_STATES:
             raise Internal("the job was edited beyond use")
-        return JobStanding.model_validate(
+        return JobInfo.model_validate(
             {
                 "job_id": job_id,
                 "kind": kind,
                 "project": project,
                 "lane_id": lane_id,
                 "state": state,
-                "attempts": number(attempts),
+                "attempts": decode_int(attempts),
                 "result_ref": result_ref,
                 "reason": reason,
-                "created_at": stamp(created_at),
-                "changed_at": stamp(changed_at),
-                "due_at": stamp(due_at),
+                "created_at": decode_timestamp(created_at),
+                "changed_at": decode_timestamp(changed_at),
+                "due_at": decode_timestamp(due_at),
             }
         )
 
-    def wait(self, job_id: str, *, timeout: float | None = None) -> Operation[JobStanding]:
+    def wait(self, job_id: str, *, timeout: float | None = None) -> Operation[JobInfo]:
         """Wait until a job has ended, looking at least once a second, and tell how.
 
         Raises `TimeoutError` when ``timeout`` seconds are over, and otherwise as `job`.
@@ -268,7 +268,7 @@ class ClaimOperations(BatchOperations):
                 return found
             if left <= 0:
                 raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds")
-            yield Pause(min(pause, left))
+            yield Sleep(min(pause, left))
             pause = min(pause * 1.5, _LONGEST_PAUSE)
 
 
@@ -290,7 +290,7 @@ def wait_and_claim(
         return (yield from operations._wait(waiter, kinds, timeout, partial(_signed, waiter)))
     # One request id for the whole wait: what a line that was thought dead claims is found when it is asked for next.
     taken = operations._caller.take_ids(1)
-    sleep: Sleep = partial(operations._signed_to_claim, waiter, lease_seconds, sending, taken.request_id)
+    sleep: WaitStep = partial(operations._signed_to_claim, waiter, lease_seconds, sending, taken.request_id)
     try:
         found = yield from operations._wait(waiter, kinds, timeout, sleep)
     except ToolError as error:
@@ -301,7 +301,7 @@ def wait_and_claim(
     return found
 
 
-def claim_unheard(
+def recover_claim(
     operations: ClaimOperations, waiter: str, lease_seconds: int | None, request_id: str
 ) -> Operation[JobClaimResult]:
     """Ask again for the claim of `wait_and_claim` that got no answer; false where there was none."""
@@ -318,7 +318,7 @@ def _signed(waiter: str, until: float) -> Operation[bool]:
 
 
 def _slept(waiter: str, seconds: float) -> Operation[bool]:
-    return bool((yield Block("wake", waiter, seconds)))
+    return bool((yield BlockingPop("wake", waiter, seconds)))
 
 
 def delayed(delay_seconds: float) -> tuple[str, ...]:
@@ -350,8 +350,8 @@ def _kinds(kind: Any) -> tuple[str, ...]:
 def _check_kind(kind: Any) -> None:
     if not isinstance(kind, str):
         raise InvalidArgument("each kind must be text")  # None among several would ask for any
-    check(BY_NAME["job_claim"], {"kind": kind})
+    validate_arguments(BY_NAME["job_claim"], {"kind": kind})
 
 
 def _known_id(job_id: Any) -> str:
-    return _id(job_id) if isinstance(job_id, str) else NOTHING
+    return _id(job_id) if isinstance(job_id, str) else INVALID_ID

@@ -15,8 +15,8 @@ from shampoo_queue.operations.operating import Operating
 from shampoo_queue.operations.registry import _name
 from shampoo_queue.operations.tools import is_unicode
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import number, pairs, stamp, text
-from shampoo_queue.storage.commands import Command, Move, Operation
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
+from shampoo_queue.storage.commands import Command, Operation, ScriptCall
 
 DRAINABLE = ("principal", "holder", "project")
 _MOST_RUNNING = 1_000_000
@@ -42,8 +42,8 @@ class HoldingOperations(Operating):
 
     def kind_limits(self) -> Operation[dict[str, int]]:
         """Give the kinds that have a limit of running jobs, by name; those that are paused left out."""
-        reply = yield Command(("HGETALL", keys.spell(self._profile, "limits")))
-        return {kind: number(most) for kind, most in sorted(pairs(reply).items()) if most != "0"}
+        reply = yield Command(("HGETALL", keys.build_key(self._profile, "limits")))
+        return {kind: decode_int(most) for kind, most in sorted(decode_hash(reply).items()) if most != "0"}
 
     def pause_kind(self, kind: str) -> Operation[bool]:
         """Let no job of a kind be claimed; give whether that changed anything.
@@ -86,14 +86,14 @@ class HoldingOperations(Operating):
 
     def drained(self) -> Operation[list[tuple[str, str]]]:
         """Give what is drained: pairs of ``principal``, ``holder`` or ``project`` and its name."""
-        reply = yield Command(("HKEYS", keys.spell(self._profile, "drained")))
-        names = (text(name).partition(":") for name in reply)
+        reply = yield Command(("HKEYS", keys.build_key(self._profile, "drained")))
+        names = (decode_text(name).partition(":") for name in reply)
         return sorted((what, name) for what, _, name in names)
 
     def paused_kinds(self) -> Operation[list[str]]:
         """Give the kinds that are paused."""
-        reply = yield Command(("HGETALL", keys.spell(self._profile, "limits")))
-        return sorted(kind for kind, most in pairs(reply).items() if most == "0")
+        reply = yield Command(("HGETALL", keys.build_key(self._profile, "limits")))
+        return sorted(kind for kind, most in decode_hash(reply).items() if most == "0")
 
     def held_by(self, what: str, name: str) -> Operation[tuple[list[tuple[str, int]], bool]]:
         """Give jobs that a principal, a holder or a project holds, each with its fence; and whether there may be more.
@@ -101,7 +101,7 @@ class HoldingOperations(Operating):
         Those whose lease is over are among them. There may be more where over 100 kinds have jobs.
         """
         rows, more = yield from self._claims_of(what, name, "")
-        return [(row[_JOB_ID], number(row[_FENCE])) for row in rows], more
+        return [(row[_JOB_ID], decode_int(row[_FENCE])) for row in rows], more
 
     def leases_of(self, what: str, name: str) -> Operation[tuple[list[str], bool]]:
         """Give when each live lease of a principal, a holder or a project ends; and whether there may be more.
@@ -110,7 +110,7 @@ class HoldingOperations(Operating):
         jobs.
         """
         rows, more = yield from self._claims_of(what, name, "claimed")
-        return sorted(stamp(row[_LEASE_UNTIL]) for row in rows), more
+        return sorted(decode_timestamp(row[_LEASE_UNTIL]) for row in rows), more
 
     def _claims_of(self, what: str, name: str, standing: str) -> Operation[tuple[list[list[str]], bool]]:
         checked = _drainable(what, name)[1]
@@ -118,11 +118,11 @@ class HoldingOperations(Operating):
         told = ""
         while True:
             asked = ("operator", standing, "", str(_SHOWN), told, _FACTS[what], checked)
-            reply = yield Move("claims_list", (self._operator.operator, "", "", "", "", "", *asked))
+            reply = yield ScriptCall("claims_list", (self._operator.operator, "", "", "", "", "", *asked))
             for row in reply[2]:  # one that was renewed meanwhile comes again
-                facts = [text(fact) for fact in row]
+                facts = [decode_text(fact) for fact in row]
                 rows[facts[_JOB_ID]] = facts
-            told = text(reply[3])
+            told = decode_text(reply[3])
             if not told:
                 return list(rows.values()), bool(reply[1])
 

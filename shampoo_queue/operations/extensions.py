@@ -15,8 +15,8 @@ from shampoo_queue.contract import (
     AnyProject,
     Arguments,
     Id,
+    JobInfo,
     JobRenewResult,
-    JobStanding,
     Kind,
     LeaseSeconds,
     Link,
@@ -25,15 +25,15 @@ from shampoo_queue.contract import (
     Result,
     Text,
     Tool,
-    check,
     limit,
     safe_name,
+    validate_arguments,
 )
 from shampoo_queue.contract.errors import InvalidArgument, UnknownTool
 from shampoo_queue.operations.claims import ClaimOperations
 from shampoo_queue.operations.queries import SightOperations
-from shampoo_queue.operations.tools import Answer, Caller, _id
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.operations.tools import Caller, ToolResult, _id
+from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 
 Standing = Literal["queued", "delayed", "claimed", "lapsed", "exhausted", "completed", "failed", "damaged"]
@@ -235,7 +235,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         access="Read · Basic",
         summary="Tell how one job stands.",
         arguments=JobGetArguments,
-        result=JobStanding,
+        result=JobInfo,
         boundaries=_SCOPE,
         lifecycle=_READS,
         refusals=("job_not_found",),
@@ -384,7 +384,7 @@ def _renew(caller: Caller, given: Given, fence: int | None) -> Operation[Mapping
         raise InvalidArgument("job_renew needs the fence of the claim beside its arguments")
     lease = given.get("lease_seconds", limit("lease_default")) * 1000
     reply = yield from caller.move("job_renew", _id(given["job_id"]), str(lease), fence=fence)
-    return {"job_id": given["job_id"], "lease_until": iso(int(reply[0]))}
+    return {"job_id": given["job_id"], "lease_until": format_timestamp(int(reply[0]))}
 
 
 def _get(caller: Caller, given: Given, fence: int | None) -> Operation[Mapping[str, Any]]:
@@ -407,7 +407,7 @@ _RUN: dict[str, Callable[[Caller, Given, int | None], Operation[Mapping[str, Any
 
 def operation(
     caller: Caller, name: str, arguments: Any, *, fence: int | None = None, request_id: str | None = None
-) -> Operation[Answer]:
+) -> Operation[ToolResult]:
     """Run one extension tool in the caller's name: a plain dict in, a plain dict out.
 
     Only ``job_renew`` looks at ``fence``, and needs it. ``request_id`` goes into the answer's ``meta``; a repeat does
@@ -419,6 +419,6 @@ def operation(
         raise UnknownTool(f"there is no tool {safe_name(name)}")
     if not isinstance(arguments, Mapping):
         raise InvalidArgument("arguments must be an object")
-    answer = Answer((yield from _RUN[tool.name](caller, check(tool, arguments).given(), fence)))
+    answer = ToolResult((yield from _RUN[tool.name](caller, validate_arguments(tool, arguments).given(), fence)))
     answer.meta = Meta(request_id)
     return answer

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from shampoo_queue.contract import EVENT_FACTS, EVENT_FIELDS, limit
+from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.tools import is_unicode
-from shampoo_queue.storage.codec import number, stamp, text
-from shampoo_queue.storage.commands import Move, Operation
+from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
+from shampoo_queue.storage.commands import Operation, ScriptCall
 
 _ALWAYS = ("event", "entity_id", "actor", "at")
 _NUMBERS = ("attempts", "fence")
@@ -36,15 +36,15 @@ class Event(dict[str, Any]):
 def read_event(entry: Any) -> Event:
     """Read one entry of the stream; empty facts are left out unless an event of this name always has them."""
     entry_id, fields = entry
-    flat = [text(field) for field in fields]
+    flat = [decode_text(field) for field in fields]
     stored = dict(zip(flat[::2], flat[1::2], strict=True))
-    always = (*_ALWAYS, *EVENT_FACTS.get(stored.get("event", ""), ()))
-    event = Event(id=number(text(entry_id).partition("-")[0]))
+    always = (*_ALWAYS, *FIELDS_BY_EVENT.get(stored.get("event", ""), ()))
+    event = Event(id=decode_int(decode_text(entry_id).partition("-")[0]))
     for name in EVENT_FIELDS:
         value = stored.get(name, "")
         if name not in ("prev", "link") and (value or name in always):
-            event[name] = number(value) if name in _NUMBERS else value
-    event["at"] = stamp(event["at"])
+            event[name] = decode_int(value) if name in _NUMBERS else value
+    event["at"] = decode_timestamp(event["at"])
     return event
 
 
@@ -64,7 +64,7 @@ class HistoryOperations:
         """
         cursor, most = _cursor(after), _page(limit)
         if entity_id is None:
-            page = yield Move("history_read", (*self._caller, "", cursor, str(most), ""))
+            page = yield ScriptCall("history_read", (*self._caller, "", cursor, str(most), ""))
             return [read_event(entry) for entry in page]
         if not isinstance(entity_id, str) or not entity_id or not is_unicode(entity_id):
             raise InvalidArgument("entity_id must be a text")
@@ -76,9 +76,9 @@ class HistoryOperations:
         heads: list[str] = []
         while True:
             walk = ("1", *heads) if heads else ("",)
-            entries, left = yield Move("history_read", (*self._caller, entity_id, cursor, "1000", *walk))
+            entries, left = yield ScriptCall("history_read", (*self._caller, entity_id, cursor, "1000", *walk))
             found += [read_event(entry) for entry in entries]
-            heads = [text(head) for head in left]
+            heads = [decode_text(head) for head in left]
             if not heads:
                 found.sort(key=lambda event: int(event["id"]))
                 return found[:most]

@@ -8,9 +8,9 @@ from typing import Any
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.operating import Operating
-from shampoo_queue.operations.tools import _UUID, NOTHING, is_unicode
+from shampoo_queue.operations.tools import _UUID, INVALID_ID, is_unicode
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import number, pairs, stamp, text
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Command, Operation
 
 _BATCH = 500
@@ -28,7 +28,7 @@ class Expired:
 
 
 def _job_id(job_id: Any) -> str:
-    return job_id if isinstance(job_id, str) and _UUID.fullmatch(job_id) else NOTHING
+    return job_id if isinstance(job_id, str) and _UUID.fullmatch(job_id) else INVALID_ID
 
 
 class JobOperations(Operating):
@@ -59,16 +59,16 @@ class JobOperations(Operating):
         """
         lapsed, exhausted, put_back = 0, 0, 0
         damaged: set[str] = set()
-        start = keys.spell(self._profile, "job", "")
+        start = keys.build_key(self._profile, "job", "")
         cursor: Any = b"0"
         while True:
             cursor, found = yield Command(("SCAN", cursor, "MATCH", _glob(start) + "*", "COUNT", str(_BATCH)))
-            job_ids = [text(key)[len(start) :] for key in found]
+            job_ids = [decode_text(key)[len(start) :] for key in found]
             for n in range(0, len(job_ids), _BATCH):
                 reply = yield from self._operator.move("job_expire", *job_ids[n : n + _BATCH])
                 lapsed, exhausted, put_back = lapsed + reply[0], exhausted + reply[1], put_back + reply[2]
-                damaged |= set(text(reply[3]).split())
-            if text(cursor) == "0":
+                damaged |= set(decode_text(reply[3]).split())
+            if decode_text(cursor) == "0":
                 return Expired(lapsed, exhausted, put_back, tuple(sorted(damaged)))
 
     def job(self, job_id: str) -> Operation[dict[str, Any] | None]:
@@ -82,11 +82,11 @@ class JobOperations(Operating):
     def payload(self, job_id: str) -> Operation[str]:
         """Give a job's payload; empty when it has none."""
         # Unlike GET, this gives nothing where an edit put a key of another type; `verify --payloads` names that.
-        (payload,) = yield Command(("MGET", keys.spell(self._profile, "payload", _job_id(job_id))))
-        return "" if payload is None else text(payload)
+        (payload,) = yield Command(("MGET", keys.build_key(self._profile, "payload", _job_id(job_id))))
+        return "" if payload is None else decode_text(payload)
 
     def _stored(self, family: str, entity_id: str) -> Operation[dict[str, Any] | None]:
-        stored = pairs((yield Command(("HGETALL", keys.spell(self._profile, family, _job_id(entity_id))))))
+        stored = decode_hash((yield Command(("HGETALL", keys.build_key(self._profile, family, _job_id(entity_id))))))
         return {f"{family}_id": entity_id, **_readable(stored)} if stored else None
 
 
@@ -95,9 +95,9 @@ def _readable(stored: dict[str, str]) -> dict[str, Any]:
     shown: dict[str, Any] = {}
     for name, value in stored.items():
         if name in ("created_at", "changed_at", "lease_until", "due_at"):
-            shown[name] = stamp(value) or value
+            shown[name] = decode_timestamp(value) or value
         elif name in ("attempts", "fence", "bytes"):
-            shown[name] = number(value) or (0 if value == "0" else value)
+            shown[name] = decode_int(value) or (0 if value == "0" else value)
         elif name not in ("seq", "last_event"):
             shown[name] = value
     return shown

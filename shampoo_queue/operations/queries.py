@@ -19,9 +19,9 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.history import Event, read_event
 from shampoo_queue.operations.rates import KEPT, Kept, last_minutes
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.tools import _UUID, NOTHING, Caller, is_unicode
-from shampoo_queue.storage.codec import iso, number, stamp, text
-from shampoo_queue.storage.commands import Move, Operation
+from shampoo_queue.operations.tools import _UUID, INVALID_ID, Caller, is_unicode
+from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp, format_timestamp
+from shampoo_queue.storage.commands import Operation, ScriptCall
 
 STANDINGS = ("queued", "delayed", "claimed", "lapsed", "exhausted", "completed", "failed", "damaged")
 """How a job stands, more finely than it is stored: a job that is stored as queued may be delayed or exhausted, one
@@ -77,7 +77,7 @@ class SightOperations:
 
     def _look(self, script: str, *arguments: str) -> Operation[Any]:
         if isinstance(self._caller, Operator):
-            return (yield Move(script, (self._caller.operator, "", "", "", "", "", "operator", *arguments)))
+            return (yield ScriptCall(script, (self._caller.operator, "", "", "", "", "", "operator", *arguments)))
         return (yield from self._caller.move(script, "", *arguments))
 
     # Jobs ----------------------------------------------------------------------------------------------------
@@ -114,13 +114,13 @@ class SightOperations:
         while True:
             # One more than is asked for tells whether there is a next page.
             reply = yield from self._look("job_list", before, str(most + 1 - len(rows)), *filters)
-            now, before = text(reply[0]), text(reply[1])
+            now, before = decode_text(reply[0]), decode_text(reply[1])
             rows += reply[2]
             if not before or len(rows) > most or clock.now() >= until:
                 break
         if len(rows) > most:
-            rows, before = rows[:most], text(rows[most - 1][-1])
-        return {"jobs": list(map(_job, rows)), "cursor": before, "now": stamp(now)}
+            rows, before = rows[:most], decode_text(rows[most - 1][-1])
+        return {"jobs": list(map(_job, rows)), "cursor": before, "now": decode_timestamp(now)}
 
     def job_look(self, job_id: str, *, payload_bytes: int = PAYLOAD_BYTES) -> Operation[Shown]:
         """Show one job: ``{"job": job, "payload": text, "payload_bytes": length, "truncated": bool, …}``.
@@ -132,7 +132,7 @@ class SightOperations:
             raise InvalidArgument("payload_bytes must be a whole number, 0 or more")
         wanted = str(min(payload_bytes, limit("payload")))
         reply = yield from self._look("job_look", _known(job_id), wanted)
-        begun, length = reply[2], number(text(reply[3]))
+        begun, length = reply[2], decode_int(decode_text(reply[3]))
         shown = begun if isinstance(begun, bytes) else str(begun).encode()
         truncated = len(shown) < length
         return {
@@ -141,7 +141,7 @@ class SightOperations:
             "payload_bytes": length,
             "truncated": truncated,
             "attempts_max": limit("attempts"),
-            "now": stamp(text(reply[0])),
+            "now": decode_timestamp(decode_text(reply[0])),
         }
 
     def job_explain(self, job_id: str) -> Operation[Shown]:
@@ -152,20 +152,20 @@ class SightOperations:
         it, ``kind_limit`` (None without), ``attempts`` and ``attempts_max``. Raises `JobNotFound`.
         """
         reply = yield from self._look("job_explain", _known(job_id))
-        now, reason, until, since, before, most, attempts, kind = map(text, reply)
+        now, reason, until, since, before, most, attempts, kind = map(decode_text, reply)
         return {
             "job_id": job_id,
             "claimable": reason == "claimable",
             "reason": reason,
             "message": REASONS[reason],
-            "until": stamp(until),
-            "since": stamp(since),
-            "before": number(before),
+            "until": decode_timestamp(until),
+            "since": decode_timestamp(since),
+            "before": decode_int(before),
             "kind": kind,
-            "kind_limit": number(most) if most else None,
-            "attempts": number(attempts),
+            "kind_limit": decode_int(most) if most else None,
+            "attempts": decode_int(attempts),
             "attempts_max": limit("attempts"),
-            "now": stamp(now),
+            "now": decode_timestamp(now),
         }
 
     def claims_list(
@@ -180,7 +180,11 @@ class SightOperations:
             raise InvalidArgument("standing must be claimed or lapsed")
         most = str(_most("limit", limit, 100))
         reply = yield from self._look("claims_list", standing or "", _filter("kind", kind), most)
-        return {"claims": [_job(row) for row in reply[2]], "more": bool(reply[1]), "now": stamp(text(reply[0]))}
+        return {
+            "claims": [_job(row) for row in reply[2]],
+            "more": bool(reply[1]),
+            "now": decode_timestamp(decode_text(reply[0])),
+        }
 
     # The whole queue -----------------------------------------------------------------------------------------
 
@@ -194,7 +198,7 @@ class SightOperations:
         as queued or delayed. ``damaged`` is how many jobs were set aside, None unless the caller covers all projects.
         """
         reply = yield from self._look("queue_status")
-        now, damaged = int(reply[0]), text(reply[2])
+        now, damaged = int(reply[0]), decode_text(reply[2])
         kinds = [_counts(row, now) for row in reply[3]]
         kinds.sort(key=lambda row: (-sum(row[name] for name in _COUNTS), row["kind"]))
         total: Shown = {name: sum(row[name] for row in kinds) for name in _COUNTS}
@@ -204,8 +208,8 @@ class SightOperations:
             "kinds": kinds,
             "total": total,
             "partial": bool(reply[1]),
-            "damaged": number(damaged) if damaged else None,
-            "now": iso(now),
+            "damaged": decode_int(damaged) if damaged else None,
+            "now": format_timestamp(now),
         }
 
     def queue_rates(self, *, minutes: int = 60) -> Operation[Shown]:
@@ -252,11 +256,11 @@ class SightOperations:
         until = clock.now() + _PAGE_SECONDS
         while True:
             reply = yield from self._look("feed_read", direction, last, str(most - len(found)), *filters)
-            now, last, more = text(reply[0]), text(reply[1]), bool(reply[2])
+            now, last, more = decode_text(reply[0]), decode_text(reply[1]), bool(reply[2])
             found += map(read_event, reply[3])
             if not more or len(found) == most or clock.now() >= until:
                 break
-        return {"events": found, "cursor": last, "more": more, "now": stamp(now)}
+        return {"events": found, "cursor": last, "more": more, "now": decode_timestamp(now)}
 
     def job_history(self, job_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[Shown]:
         """Read the events of one job, newest first: ``{"events": [event…], "cursor": text, "now": instant}``.
@@ -273,17 +277,17 @@ class SightOperations:
         left, after, found = _most("limit", most, 1_000), _cursor(cursor), list[Event]()
         while True:
             reply = yield from self._look("chain_read", family, _known(entity_id), after, str(left - len(found)))
-            now, after = text(reply[0]), text(reply[1])
+            now, after = decode_text(reply[0]), decode_text(reply[1])
             found += map(read_event, reply[2])
             if not after or len(found) == left:
-                return {"events": found, "cursor": after, "now": stamp(now)}
+                return {"events": found, "cursor": after, "now": decode_timestamp(now)}
 
     # Lanes ---------------------------------------------------------------------------------------------------
 
     def lane_look(self, lane_id: str) -> Operation[Shown]:
         """Show one lane with all its facts: ``{"lane": lane, "now": instant}``. Raises `UnknownLane`."""
         now, facts = yield from self._look("lane_look", _known(lane_id))
-        return {"lane": {"lane_id": lane_id, **_named(_LANE, facts)}, "now": stamp(text(now))}
+        return {"lane": {"lane_id": lane_id, **_named(_LANE, facts)}, "now": decode_timestamp(decode_text(now))}
 
 
 # Reading replies -------------------------------------------------------------------------------------------------
@@ -291,11 +295,11 @@ class SightOperations:
 
 def _named(names: Sequence[str], facts: Iterable[Any]) -> Shown:
     shown: Shown = {}
-    for name, fact in zip(names, map(text, facts), strict=False):
+    for name, fact in zip(names, map(decode_text, facts), strict=False):
         if name in _NUMBERS:
-            shown[name] = number(fact)
+            shown[name] = decode_int(fact)
         else:
-            shown[name] = stamp(fact) if name in _INSTANTS else fact
+            shown[name] = decode_timestamp(fact) if name in _INSTANTS else fact
     return shown
 
 
@@ -305,13 +309,13 @@ def _job(row: Iterable[Any]) -> Shown:
 
 def _counts(row: Sequence[Any], now: int) -> Shown:
     """Read what is counted of one kind."""
-    kind, *counts, since, most = map(text, row)
+    kind, *counts, since, most = map(decode_text, row)
     return {
         "kind": kind,
-        **dict(zip(_COUNTS, map(number, counts), strict=True)),
-        "oldest_since": stamp(since),
+        **dict(zip(_COUNTS, map(decode_int, counts), strict=True)),
+        "oldest_since": decode_timestamp(since),
         "oldest_seconds": max(0, now - int(since)) / 1000 if since else 0.0,
-        "limit": number(most) if most else None,
+        "limit": decode_int(most) if most else None,
     }
 
 
@@ -320,7 +324,7 @@ def _counts(row: Sequence[Any], now: int) -> Shown:
 
 def _known(entity_id: Any) -> str:
     """Give an id, or one that names nothing for whatever was not made here."""
-    return entity_id if isinstance(entity_id, str) and _UUID.fullmatch(entity_id) else NOTHING
+    return entity_id if isinstance(entity_id, str) and _UUID.fullmatch(entity_id) else INVALID_ID
 
 
 def _link(lane_id: Any) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from shampoo_queue.storage.codec import iso, number, text
+from shampoo_queue.storage.codec import decode_int, decode_text, format_timestamp
 from shampoo_queue.storage.commands import Operation
 
 Shown = dict[str, Any]
@@ -122,7 +122,7 @@ def last_minutes(look: Look, many: int, kept: Kept, *, spare: int = _SPARE_RUNS)
     now, profile, after, begun = yield from look("queue_rates", str(many))
     now = int(now)
     present, counting, rows = now // 60_000, Counting(look, kept, spare), list[Shown]()
-    end = number(text(after))
+    end = decode_int(decode_text(after))
     try:
         # The newest first, for these are looked at again and again.
         for n, (first, mark) in enumerate(reversed(begun)):
@@ -133,7 +133,7 @@ def last_minutes(look: Look, many: int, kept: Kept, *, spare: int = _SPARE_RUNS)
             end = begin
     except NotCovered:
         rows.clear()
-    return {"minutes": rows[::-1], "available": bool(rows), "now": iso(now)}
+    return {"minutes": rows[::-1], "available": bool(rows), "now": format_timestamp(now)}
 
 
 def _shown(minute: int, events: int, tally: Tally) -> Shown:
@@ -142,7 +142,7 @@ def _shown(minute: int, events: int, tally: Tally) -> Shown:
     share = events / sampled if sampled else 0.0
     names = ("created", "claimed", "completed", "failed")
     return {
-        "at": iso(minute * 60_000),
+        "at": format_timestamp(minute * 60_000),
         "events": events,
         "sampled": sampled,
         **{name: moved * share for name, moved in zip(names, moves, strict=True)},

@@ -13,23 +13,23 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shampoo_queue.contract import limit, tokens
-from shampoo_queue.contract.errors import Denied, InvalidArgument, NotDurable, Refusal, UnknownToken
-from shampoo_queue.contract.tokens import Presented
+from shampoo_queue.contract.errors import CallError, Denied, InvalidArgument, NotDurable, UnknownToken
+from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.tools import (
     _UUID,
-    NOTHING,
+    INVALID_ID,
     RequestIds,
     answered,
     check_fence,
+    creation_digest,
+    default_holder,
     digest_of,
-    immutable,
     is_unicode,
-    own_holder,
     slot_of,
 )
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import stamp, text
-from shampoo_queue.storage.commands import Command, Move, Operation
+from shampoo_queue.storage.codec import decode_text, decode_timestamp
+from shampoo_queue.storage.commands import Command, Operation, ScriptCall
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,9 +100,9 @@ class Operator:
     An operator behind a door is a token that somebody presents; its principal's grants bind it then.
     """
 
-    def __init__(self, operator: str | Presented) -> None:
-        self.operator = str(operator) if isinstance(operator, Presented) else _name("operator", operator)
-        self._presented = isinstance(operator, Presented)
+    def __init__(self, operator: str | TokenCredential) -> None:
+        self.operator = str(operator) if isinstance(operator, TokenCredential) else _name("operator", operator)
+        self._presented = isinstance(operator, TokenCredential)
         self._ids = RequestIds()
 
     def move(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
@@ -112,12 +112,12 @@ class Operator:
         taken = self._ids.take()
         known_as = taken.request_id
         # Behind a door no process is the holder, as any of a service may carry the call.
-        holder, seen = "" if self._presented else own_holder(), check_fence(fence)
+        holder, seen = "" if self._presented else default_holder(), check_fence(fence)
         beside = (self.operator, holder, known_as, slot_of(known_as), digest_of(script, arguments, seen), seen)
         try:
-            reply = yield from answered(Move(script, (*beside, *arguments), known_as))
-        except Refusal as refusal:
-            if not refusal.outcome_unknown:
+            reply = yield from answered(ScriptCall(script, (*beside, *arguments), known_as))
+        except CallError as error:
+            if not error.outcome_unknown:
                 taken.give_back()
             raise
         taken.give_back()
@@ -147,7 +147,7 @@ def _names(what: str, values: Iterable[str], most: int, empty: bool = False) -> 
 
 
 def _token_id(token_id: Any) -> str:
-    return token_id if isinstance(token_id, str) and tokens.TOKEN_ID.fullmatch(token_id) else NOTHING
+    return token_id if isinstance(token_id, str) and tokens.TOKEN_ID.fullmatch(token_id) else INVALID_ID
 
 
 def _stay(seconds: Any) -> str:
@@ -161,7 +161,7 @@ def _stay(seconds: Any) -> str:
 
 
 def _quorum_id(quorum_id: Any) -> str:
-    return quorum_id if isinstance(quorum_id, str) and _UUID.fullmatch(quorum_id) else NOTHING
+    return quorum_id if isinstance(quorum_id, str) and _UUID.fullmatch(quorum_id) else INVALID_ID
 
 
 class RegistryOperations:
@@ -233,7 +233,7 @@ class RegistryOperations:
             raise InvalidArgument("project must not be '*'")
         quorum_id = str(uuid.uuid4())
         given = _names("participant", participants, limit("participants"))
-        yield from self._operator.move("quorum_open", quorum_id, project, immutable(quorum_id, project), *given)
+        yield from self._operator.move("quorum_open", quorum_id, project, creation_digest(quorum_id, project), *given)
         return quorum_id
 
     def close_quorum(self, quorum_id: str) -> Operation[bool]:
@@ -261,7 +261,7 @@ class RegistryOperations:
                 tuple(
                     sorted(field.removeprefix("participant:") for field in facts if field.startswith("participant:"))
                 ),
-                stamp(facts.get("created_at", "")),
+                decode_timestamp(facts.get("created_at", "")),
             )
             for name, facts in found
         ]
@@ -280,7 +280,8 @@ class RegistryOperations:
         """List every task, in the order in which they were added."""
         found = yield from self._listed("tasks")
         return [
-            Task(name, facts.get("standing") == "live", stamp(facts.get("created_at", ""))) for name, facts in found
+            Task(name, facts.get("standing") == "live", decode_timestamp(facts.get("created_at", "")))
+            for name, facts in found
         ]
 
     def issue_token(
@@ -306,10 +307,12 @@ class RegistryOperations:
         if isinstance(overlap_seconds, bool) or not isinstance(overlap_seconds, int) or overlap_seconds < 0:
             raise InvalidArgument("overlap_seconds must be a whole number, 0 or more")
         overlap, stay = min(overlap_seconds, limit("token_stay")), _stay(expires_seconds)
-        facts = yield Command(("HMGET", keys.spell(self._profile, "token", _token_id(token_id)), "client_id", "scope"))
+        facts = yield Command(
+            ("HMGET", keys.build_key(self._profile, "token", _token_id(token_id)), "client_id", "scope")
+        )
         if facts[0] is None or facts[1] is None:
             raise UnknownToken
-        return (yield from self._issue(text(facts[0]), text(facts[1]), stay, token_id, overlap))
+        return (yield from self._issue(decode_text(facts[0]), decode_text(facts[1]), stay, token_id, overlap))
 
     def revoke_token(self, token_id: str) -> Operation[bool]:
         """Revoke a token from the very next call on; give whether it was not revoked before. Raises `UnknownToken`."""
@@ -330,17 +333,17 @@ class RegistryOperations:
         assert presented is not None
         token_id = presented.token_id
         # The way from the id to the profile comes first: without its record in the profile it leads nowhere.
-        way = keys.spell(keys.OUTSIDE, "token", token_id)
+        way = keys.build_key(keys.GLOBAL_PROFILE, "token", token_id)
         yield Command(("SET", way, f"{scope} {self._profile} {client_id}"), outside=True)
-        yield Command(("SADD", keys.spell(keys.OUTSIDE, "profiles"), self._profile), outside=True)
+        yield Command(("SADD", keys.build_key(keys.GLOBAL_PROFILE, "profiles"), self._profile), outside=True)
         facts = (token_id, client_id, scope, presented.digest, stay, replaces, str(overlap * 1000))
         try:
             reply = yield from self._operator.move("token_issue", *facts)
-        except Refusal as refusal:
-            if not refusal.outcome_unknown and not isinstance(refusal, NotDurable):
+        except CallError as error:
+            if not error.outcome_unknown and not isinstance(error, NotDurable):
                 yield Command(("DEL", way), outside=True)
             raise
-        return IssuedToken(token, token_id, client_id, scope, stamp(text(reply[0])))
+        return IssuedToken(token, token_id, client_id, scope, decode_timestamp(decode_text(reply[0])))
 
     def _listed(self, which: str) -> Operation[list[Entry]]:
         """Read every page of one family."""
@@ -351,12 +354,14 @@ class RegistryOperations:
         return found
 
     def _page(self, which: str, after: str) -> Operation[tuple[list[Entry], str]]:
-        page = yield Move("registry_list", (self._operator.operator, "", "", "", "", "", which, after, str(_PAGE)))
+        page = yield ScriptCall(
+            "registry_list", (self._operator.operator, "", "", "", "", "", which, after, str(_PAGE))
+        )
         found = []
         for _, name, fields in page:
-            flat = [text(field) for field in fields]
-            found.append((text(name), dict(zip(flat[::2], flat[1::2], strict=True))))
-        return found, text(page[-1][0]) if len(page) == _PAGE else ""
+            flat = [decode_text(field) for field in fields]
+            found.append((decode_text(name), dict(zip(flat[::2], flat[1::2], strict=True))))
+        return found, decode_text(page[-1][0]) if len(page) == _PAGE else ""
 
 
 def _cursor(after: str | None) -> str:
@@ -373,7 +378,7 @@ def _principal(name: str, facts: dict[str, str]) -> Principal:
         facts.get("standing") == "live",
         facts.get("conductor") == "1",
         tuple(sorted(field.removeprefix("grant:") for field in facts if field.startswith("grant:"))),
-        stamp(facts.get("created_at", "")),
+        decode_timestamp(facts.get("created_at", "")),
     )
 
 
@@ -383,6 +388,6 @@ def _token(name: str, facts: dict[str, str]) -> Token:
         facts.get("client_id", ""),
         facts.get("scope", ""),
         facts.get("standing") == "live",
-        stamp(facts.get("created_at", "")),
-        stamp(facts.get("expires_at", "")),
+        decode_timestamp(facts.get("created_at", "")),
+        decode_timestamp(facts.get("expires_at", "")),
     )

@@ -14,9 +14,9 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from shampoo_queue.contract import EVENT_FACTS, EVENT_FIELDS, JOB_STATES, LANE_MOVES
-from shampoo_queue.operations.tools import immutable
-from shampoo_queue.storage.codec import text
+from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, JOB_STATES, LANE_TRANSITIONS
+from shampoo_queue.operations.tools import creation_digest
+from shampoo_queue.storage.codec import decode_text
 
 Facts = dict[str, str]
 # An event as it is stored, every value as text, and its ``number``.
@@ -73,8 +73,8 @@ RUN_MOST = 200
 def read_entry(entry: Any) -> Stored:
     """Read one entry of the stream as it stands there, `prev` and `link` too."""
     entry_id, fields = entry
-    flat = [text(field) for field in fields]
-    return dict(zip(flat[::2], flat[1::2], strict=True)) | {"number": text(entry_id).partition("-")[0]}
+    flat = [decode_text(field) for field in fields]
+    return dict(zip(flat[::2], flat[1::2], strict=True)) | {"number": decode_text(entry_id).partition("-")[0]}
 
 
 _NETSTRINGS = b"%b\n%b\n" + b"%d:%b," * 14
@@ -329,7 +329,7 @@ _FOLDS: dict[str, Callable[[Facts, str, Stored], None]] = {
 def misfits(facts: Facts | None, event: Stored) -> list[str]:
     """Say, a sentence each, in what an event contradicts the facts that it meets; nothing when it fits."""
     family, _, what = event["event"].partition(".")
-    if event["event"] not in EVENT_FACTS:
+    if event["event"] not in FIELDS_BY_EVENT:
         return ["is an event of no known name"]
     birth = BIRTHS.get(family)
     if facts is None and birth and what != birth:
@@ -345,7 +345,7 @@ def misfits(facts: Facts | None, event: Stored) -> list[str]:
     ]
     if family == "job":
         wrong += _job_misfits(met, what, event)
-    elif what == "state_changed" and event["to"] not in LANE_MOVES.get(met.get("state", ""), ()):
+    elif what == "state_changed" and event["to"] not in LANE_TRANSITIONS.get(met.get("state", ""), ()):
         wrong.append(f"moves a lane from {met.get('state', '')!r} to {event['to']!r}")
     elif not event["actor"]:
         wrong.append("names no actor")
@@ -408,7 +408,7 @@ def _due_principal(principal: Facts, what: str, event: Stored) -> Facts:
 
 def _due_quorum(quorum: Facts, what: str, event: Stored) -> Facts:
     if what == "opened":
-        return {"to": "open", "digest": immutable(event["entity_id"], event["project"])}
+        return {"to": "open", "digest": creation_digest(event["entity_id"], event["project"])}
     due = {"project": quorum.get("project", "")}
     return due | {"from": quorum.get("standing", ""), "to": "closed"} if what == "closed" else due
 

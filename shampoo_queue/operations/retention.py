@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue.admin.reckoning import facts_of, unsound
-from shampoo_queue.contract import EVENT_FACTS, EVENT_FIELDS
+from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
 from shampoo_queue.operations.operating import Operating
 from shampoo_queue.operations.replay import Chain, Facts, Stored, family_of, fold
 from shampoo_queue.operations.settings import SETTINGS, _value
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import number, text
-from shampoo_queue.storage.commands import Command, Move, Operation
+from shampoo_queue.storage.codec import decode_int, decode_text
+from shampoo_queue.storage.commands import Command, Operation, ScriptCall
 
 JOBS_TOGETHER = 200
 EVENTS_TOGETHER = 200  # few enough for an event loop that has other things to do
@@ -133,13 +133,13 @@ class PruneOperations(Operating):
     def keeping(self) -> Operation[Keeping]:
         """Tell what the profile has, and what its settings let it keep."""
         names = (*_COUNTS, "checkpoint_link", *_KEEPS)
-        reply = yield Command(("HMGET", keys.spell(self._profile, "profile"), *names))
+        reply = yield Command(("HMGET", keys.build_key(self._profile, "profile"), *names))
         found = dict(zip(names, reply, strict=True))
-        newest = number(text(found["seq"] or b"0"))
+        newest = decode_int(decode_text(found["seq"] or b"0"))
         wrong = [unsound(name, found[name], newest) for name in ("seq", "pruned", "checkpoint")]
         return Keeping(
-            **{name: number(text(found[name] or b"0")) for name in _COUNTS},
-            checkpoint_link=text(found["checkpoint_link"] or b""),
+            **{name: decode_int(decode_text(found[name] or b"0")) for name in _COUNTS},
+            checkpoint_link=decode_text(found["checkpoint_link"] or b""),
             settings={name: _value(SETTINGS[name], found[name]).value for name in _KEEPS},
             broken=next((f"{why}: shampoo doctor --repair" for why in wrong if why), ""),
         )
@@ -206,7 +206,7 @@ class PruneOperations(Operating):
                 due.breaks(state.broken)
                 return due
             begin = f"({ahead.upto}-0" if ahead else "-"
-            key = keys.spell(self._profile, "history")
+            key = keys.build_key(self._profile, "history")
             due.read((yield Command(("XRANGE", key, begin, "+", "COUNT", str(EVENTS_TOGETHER + 1)))))
             before, state = state, (yield from self.keeping()) if due.broken else state
             if state.checkpoint == before.checkpoint:
@@ -217,7 +217,7 @@ class PruneOperations(Operating):
         members = list(dict.fromkeys(map(_member, due.events)))
         if not members:
             return ()
-        stored = yield Command(("HMGET", keys.spell(self._profile, "checkpoint"), *members))
+        stored = yield Command(("HMGET", keys.build_key(self._profile, "checkpoint"), *members))
         try:
             known = {member: _facts(facts) for member, facts in zip(members, stored, strict=True)}
         except (ValueError, AttributeError):
@@ -239,16 +239,18 @@ def walk_jobs(
     """
     caller = (operator, "", "", "", "", "")
     request = (which, "whole" if whole else "", str(after), str(most))
-    now, upto, more, rows = yield Move("job_walk", (*caller, *request))
-    return int(now), number(text(upto)), bool(more), [_walked(row, whole) for row in rows]
+    now, upto, more, rows = yield ScriptCall("job_walk", (*caller, *request))
+    return int(now), decode_int(decode_text(upto)), bool(more), [_walked(row, whole) for row in rows]
 
 
 def _walked(row: Iterable[Any], whole: bool) -> WalkedJob:
-    event, job_id, carried, *facts = map(text, row)
+    event, job_id, carried, *facts = map(decode_text, row)
     standing, changed_at, size = facts[:3]
     named = {name: fact for name, fact in zip(_WHOLE, facts, strict=False) if fact} if whole else {}
     payload = facts[-1] if whole else ""
-    return WalkedJob(job_id, number(event), carried, standing, number(changed_at), number(size), named, payload)
+    return WalkedJob(
+        job_id, decode_int(event), carried, standing, decode_int(changed_at), decode_int(size), named, payload
+    )
 
 
 def _is_told_ended(job: WalkedJob) -> bool:
@@ -294,7 +296,7 @@ class _DueEvents:
             if goes_on and event.get("link") != "":
                 self._link = chain.head or ""
                 whole = self._come()
-            held = event["event"] in EVENT_FACTS and _follows(chain, event, values)
+            held = event["event"] in FIELDS_BY_EVENT and _follows(chain, event, values)
             if not held or int(event["number"]) <= self._after:
                 self.breaks(f"event {event['number']} or one before it was altered or taken out")
                 return
@@ -310,7 +312,7 @@ class _DueEvents:
             self.events.clear()
 
     def _is_due(self, event: Stored) -> bool:
-        aged = self._until is not None and number(event["at"] or "0") <= self._until
+        aged = self._until is not None and decode_int(event["at"] or "0") <= self._until
         many = self._most is not None and self._left > self._most
         return aged or many or (self._largest is not None and self._left_bytes > self._largest)
 
@@ -346,10 +348,10 @@ def _read(entry: Any) -> tuple[Stored, list[bytes]]:
     """Read an event, and its facts as they are stored, without its link; of a foreign entry only the number."""
     entry_id, fields = entry
     found = [part if isinstance(part, bytes) else str(part).encode() for part in fields]
-    stored: Stored = {"number": text(entry_id).partition("-")[0], "event": ""}
+    stored: Stored = {"number": decode_text(entry_id).partition("-")[0], "event": ""}
     if found[: 2 * _VALUES : 2] != _NAMES:
         return stored, []
-    return stored | dict(zip(EVENT_FIELDS, map(text, found[1::2]), strict=False)), found[1 : 2 * _VALUES : 2]
+    return stored | dict(zip(EVENT_FIELDS, map(decode_text, found[1::2]), strict=False)), found[1 : 2 * _VALUES : 2]
 
 
 def _length(values: Iterable[bytes]) -> int:
@@ -373,7 +375,7 @@ def _facts(stored: Any) -> Facts | None:
     """Read what the checkpoint carries of one entity; raise an error when that cannot be read."""
     if stored is None:
         return None
-    facts = json.loads(text(stored))
+    facts = json.loads(decode_text(stored))
     return {str(name): str(fact) for name, fact in facts.items()}
 
 

@@ -20,8 +20,8 @@ from shampoo_queue.operations.registry import _name
 from shampoo_queue.operations.seen import CLAIM_REASONS, ClaimExplained, Explained, Holders, Page, Shown, Status
 from shampoo_queue.operations.stats import Stock
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import number, pairs, stamp, text
-from shampoo_queue.storage.commands import Command, Move, Operation
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
+from shampoo_queue.storage.commands import Command, Operation, ScriptCall
 
 JOB_REASONS = {
     **REASONS,
@@ -43,7 +43,7 @@ class SeeOperations(Operating):
 
     def _see(self, script: str, *arguments: str) -> Operation[Any]:
         """Run a script that only reads, in the operator's name."""
-        return (yield Move(script, (self._operator.operator, "", "", "", "", "", *arguments)))
+        return (yield ScriptCall(script, (self._operator.operator, "", "", "", "", "", *arguments)))
 
     # Jobs ----------------------------------------------------------------------------------------------------
 
@@ -87,26 +87,28 @@ class SeeOperations(Operating):
         `JobNotFound`.
         """
         *told, partial, besides = yield from self._see("job_explain", "operator", _known(job_id), "more")
-        now, reason, until, since, before, most, attempts, kind, project, owner, holder, claimer = map(text, told)
+        now, reason, until, since, before, most, attempts, kind, project, owner, holder, claimer = map(
+            decode_text, told
+        )
         return Explained(
             job_id=job_id,
             claimable=reason == "claimable",
             reason=reason,
             message=JOB_REASONS[reason],
-            until=stamp(until),
-            since=stamp(since),
-            besides=tuple(map(text, besides)),
-            before=number(before),
+            until=decode_timestamp(until),
+            since=decode_timestamp(since),
+            besides=tuple(map(decode_text, besides)),
+            before=decode_int(before),
             kind=kind,
-            kind_limit=number(most) if most else None,
+            kind_limit=decode_int(most) if most else None,
             project=project,
-            attempts=number(attempts),
+            attempts=decode_int(attempts),
             attempts_max=limit("attempts"),
             owner=owner,
             holder=holder,
             claimable_by=claimer,
             partial=bool(partial),
-            now=stamp(now),
+            now=decode_timestamp(now),
         )
 
     def explain_claim(
@@ -121,12 +123,12 @@ class SeeOperations(Operating):
         name = _name("client_id", client_id)
         process = "" if holder is None else _name("holder", holder)
         asked = (name, process, "", "", "", "", _filter("kind", kind))
-        reply = further = yield Move("claim_explain", asked)
-        while text(further[1]) != "claimable" and further[11]:  # as the claim itself goes on
-            further = yield Move("claim_explain", (*asked, further[11]))
-        if text(further[1]) == "claimable":
+        reply = further = yield ScriptCall("claim_explain", asked)
+        while decode_text(further[1]) != "claimable" and further[11]:  # as the claim itself goes on
+            further = yield ScriptCall("claim_explain", (*asked, further[11]))
+        if decode_text(further[1]) == "claimable":
             reply = further
-        now, reason, until, job_id, partial, due, later, exhausted, damaged = map(text, reply[:9])
+        now, reason, until, job_id, partial, due, later, exhausted, damaged = map(decode_text, reply[:9])
         if reason == "nothing_queued" and kind is None and reply[10] and (yield from self._something_counted()):
             reason = "unindexed"  # a star covers all that is counted
         return ClaimExplained(
@@ -136,27 +138,27 @@ class SeeOperations(Operating):
             claimable=reason == "claimable",
             reason=reason,
             message=CLAIM_REASONS[reason],
-            until=stamp(until),
+            until=decode_timestamp(until),
             job_id=job_id,
-            due=number(due),
-            later=number(later),
-            exhausted=number(exhausted),
-            damaged=number(damaged),
+            due=decode_int(due),
+            later=decode_int(later),
+            exhausted=decode_int(exhausted),
+            damaged=decode_int(damaged),
             pairs=tuple(map(seen.pair_row, reply[9])),
             partial=bool(partial),
-            now=stamp(now),
+            now=decode_timestamp(now),
         )
 
     def _something_counted(self) -> Operation[bool]:
         """Tell whether the counters know of a job without an outcome, as far as one reading of them shows."""
-        _, page = yield Command(("HSCAN", keys.spell(self._profile, "backlog"), "0", "COUNT", "1000"))
-        return any(name.startswith("jobs:") and number(count) for name, count in pairs(page).items())
+        _, page = yield Command(("HSCAN", keys.build_key(self._profile, "backlog"), "0", "COUNT", "1000"))
+        return any(name.startswith("jobs:") and decode_int(count) for name, count in decode_hash(page).items())
 
     def who(self) -> Operation[Holders]:
         """Tell who holds claims: at most 1,800 claims are looked at, and ``more`` tells that there are others."""
         now, more, rows = yield from self._see("holders_list", "operator")
         holders = sorted(map(seen.holder_row, rows), key=lambda row: (-row["claimed"], row["client_id"], row["holder"]))
-        return Holders(tuple(holders), bool(more), stamp(text(now)))
+        return Holders(tuple(holders), bool(more), decode_timestamp(decode_text(now)))
 
     # Lanes and history ---------------------------------------------------------------------------------------
 
@@ -186,10 +188,10 @@ class SeeOperations(Operating):
         lanes: list[Shown] = []
         while True:
             reply = yield from self._see("lanes_page", before, str(most - len(lanes)), *filters)
-            before = text(reply[1])
+            before = decode_text(reply[1])
             lanes += map(_lane, reply[2])
             if not before or len(lanes) == most or clock.now() >= until:
-                return Page(tuple(lanes), before, stamp(text(reply[0])))
+                return Page(tuple(lanes), before, decode_timestamp(decode_text(reply[0])))
 
     def event_before(self, since: str) -> Operation[str]:
         """Give the id of the last event before an instant, for ``history(after=…)``; "0" when there is none.
@@ -198,11 +200,11 @@ class SeeOperations(Operating):
         UTC where it names no zone, or ``0`` for the beginning of time. Raises `InvalidArgument` for any other text.
         """
         reply = yield from self._see("history_since", *_instant(since))
-        return text(reply[1])
+        return decode_text(reply[1])
 
     def has_begun(self) -> Operation[bool]:
         """Tell whether anything ever happened in the profile: one that nobody has used is as good as none."""
-        return bool((yield Command(("HEXISTS", keys.spell(self._profile, "profile"), "seq"))))
+        return bool((yield Command(("HEXISTS", keys.build_key(self._profile, "profile"), "seq"))))
 
     # The whole ------------------------------------------------------------------------------------------------
 
@@ -219,8 +221,12 @@ class SeeOperations(Operating):
 
 
 def _lane(row: Sequence[Any]) -> Shown:
-    facts = dict(zip(_LANE, map(text, row[1:]), strict=True))
-    return {**facts, "created_at": stamp(facts["created_at"]), "changed_at": stamp(facts["changed_at"])}
+    facts = dict(zip(_LANE, map(decode_text, row[1:]), strict=True))
+    return {
+        **facts,
+        "created_at": decode_timestamp(facts["created_at"]),
+        "changed_at": decode_timestamp(facts["changed_at"]),
+    }
 
 
 def _not_empty(**filters: Any) -> None:

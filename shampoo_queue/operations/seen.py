@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from shampoo_queue.storage.codec import number, stamp, text
+from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.transport import scripts
 from shampoo_queue.version import __version__
 
@@ -168,33 +168,33 @@ def version() -> str:
 
 def info(reply: Any) -> dict[str, str]:
     """Read INFO."""
-    return dict(line.split(":", 1) for line in text(reply).splitlines() if ":" in line)
+    return dict(line.split(":", 1) for line in decode_text(reply).splitlines() if ":" in line)
 
 
 def holder_row(row: Sequence[Any]) -> Shown:
     """Read one row of ``holders_list``."""
-    client_id, holder, claimed, lapsed, ends, job_id = map(text, row[:6])
+    client_id, holder, claimed, lapsed, ends, job_id = map(decode_text, row[:6])
     return {
         "client_id": client_id,
         "holder": holder,
-        "claimed": number(claimed),
-        "lapsed": number(lapsed),
-        "kinds": sorted(map(text, row[6])),
-        "earliest_lease_until": stamp(ends),
+        "claimed": decode_int(claimed),
+        "lapsed": decode_int(lapsed),
+        "kinds": sorted(map(decode_text, row[6])),
+        "earliest_lease_until": decode_timestamp(ends),
         "earliest_job_id": job_id,
     }
 
 
 def pair_row(row: Iterable[Any]) -> Shown:
     """Read one row of ``claim_explain``."""
-    project, kind, due, later, word, until = map(text, row)
+    project, kind, due, later, word, until = map(decode_text, row)
     return {
         "project": project,
         "kind": kind,
-        "due": number(due),
-        "later": number(later),
+        "due": decode_int(due),
+        "later": decode_int(later),
         "reason": word,
-        "until": stamp(until),
+        "until": decode_timestamp(until),
     }
 
 
@@ -232,7 +232,7 @@ def persistence(facts: Mapping[str, str], settings: Mapping[str, str]) -> Shown:
         "aof": None if "aof_enabled" not in facts else facts["aof_enabled"] == "1",
         "appendfsync": settings.get("appendfsync"),
         "save": settings.get("save"),
-        "last_save_at": stamp(f"{saved}000") if saved else "",
+        "last_save_at": decode_timestamp(f"{saved}000") if saved else "",
         "changes_since_save": _int(facts, "rdb_changes_since_last_save"),
         "writes_ok": None
         if not facts
@@ -263,4 +263,4 @@ def memory(facts: Mapping[str, str], settings: Mapping[str, str], sizes: Sequenc
 
 
 def _int(facts: Mapping[str, str], name: str) -> int | None:
-    return number(facts[name]) if name in facts else None
+    return decode_int(facts[name]) if name in facts else None

@@ -13,7 +13,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.operating import Operating
 from shampoo_queue.operations.registry import _name
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 
 # Spells a setting that bounds nothing.
@@ -79,7 +79,7 @@ class SettingsOperations(Operating):
 
     def settings(self) -> Operation[dict[str, Value]]:
         """Give every setting by name, as it is now."""
-        reply = yield Command(("HMGET", keys.spell(self._profile, "profile"), *SETTINGS))
+        reply = yield Command(("HMGET", keys.build_key(self._profile, "profile"), *SETTINGS))
         return {name: _value(SETTINGS[name], stored) for name, stored in zip(SETTINGS, reply, strict=True)}
 
     def change_setting(self, name: str, value: int | None) -> Operation[bool]:
@@ -92,7 +92,7 @@ class SettingsOperations(Operating):
 
     def project_settings(self, project: str) -> Operation[dict[str, Value]]:
         """Give what bounds one project: its own settings, or else the profile's."""
-        key = keys.spell(self._profile, "project", _name("project", project, empty=True))
+        key = keys.build_key(self._profile, "project", _name("project", project, empty=True))
         own = yield Command(("HMGET", key, *OF_PROJECT))
         of_all = yield from self.settings()
         found = dict(zip(OF_PROJECT, own, strict=True))
@@ -152,5 +152,5 @@ def _value(setting: Setting, stored: Any) -> Value:
     if stored is None:
         value = setting.default
     else:
-        value = int(text(stored)) if text(stored).isdigit() else None
+        value = int(decode_text(stored)) if decode_text(stored).isdigit() else None
     return Value(setting.name, value, setting.unit, stored is not None, setting.default, setting.meaning)

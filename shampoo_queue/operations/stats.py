@@ -12,8 +12,8 @@ from shampoo_queue.operations.operating import Operating
 from shampoo_queue.operations.queries import SightOperations
 from shampoo_queue.operations.seen import Shown, Status
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import iso, number, pairs, stamp, text
-from shampoo_queue.storage.commands import Command, Move, Operation, Sent
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp, format_timestamp
+from shampoo_queue.storage.commands import Command, Operation, RedisRequest, ScriptCall
 
 _PROFILE = (
     *("seq", "head", "history_bytes", "ended", "ended_bytes", "schema", "paused", "pruned", "checkpoint"),
@@ -32,10 +32,10 @@ class Stock(Operating):
     """One taking of stock. Its parts are read one after the other, while the queue moves on."""
 
     def _ask(self, script: str, *arguments: str) -> Operation[Any]:
-        return (yield Move(script, (self._operator.operator, "", "", "", "", "", *arguments)))
+        return (yield ScriptCall(script, (self._operator.operator, "", "", "", "", "", *arguments)))
 
     def _key(self, name: str, *parts: str) -> str:
-        return keys.spell(self._profile, name, *parts)
+        return keys.build_key(self._profile, name, *parts)
 
     def status(self, thorough: bool) -> Operation[Status]:
         """Tell how the profile and its server stand, from so many pairs of project and kind as that means."""
@@ -49,11 +49,11 @@ class Stock(Operating):
             Command(("ZCARD", self._key("damaged"))),
             Command(("XLEN", self._key("history"))),
         )
-        stored = {name: text(value) for name, value in zip(_PROFILE, set_, strict=True) if value is not None}
+        stored = {name: decode_text(value) for name, value in zip(_PROFILE, set_, strict=True) if value is not None}
         projects, beyond = yield from self._count_projects()
-        names = _drained_names(pairs(drained))
+        names = _drained_names(decode_hash(drained))
         jobs: Shown = {name: sum(row[name] for row in kinds) for name in seen.STANDING_COUNTS}
-        jobs |= {"damaged": int(damaged), "ended": number(stored["ended"]) if "ended" in stored else None}
+        jobs |= {"damaged": int(damaged), "ended": decode_int(stored["ended"]) if "ended" in stored else None}
         oldest = min((row["oldest_since"] for row in kinds if row["oldest_since"]), default="")
         rates = yield from sight.queue_rates(minutes=60)
         facts, settings, sizes, weighed = yield from self._look_at_server(sight)
@@ -66,11 +66,11 @@ class Stock(Operating):
             kinds=tuple(kinds[:_SHOWN]),
             projects=tuple({**row, "drained": row["project"] in names["projects"]} for row in projects[:_SHOWN]),
             throughput=seen.throughput(rates),
-            held=_held(stored, pairs(limits), names),
+            held=_held(stored, decode_hash(limits), names),
             history={
                 "events": int(events),
-                "newest": number(stored.get("seq", "")),
-                "bytes": number(stored.get("history_bytes", "")),
+                "newest": decode_int(stored.get("seq", "")),
+                "bytes": decode_int(stored.get("history_bytes", "")),
                 "head": stored.get("head", ""),
                 "checkpoint": stored.get("checkpoint", ""),
                 "pruned": stored.get("pruned", ""),
@@ -82,14 +82,14 @@ class Stock(Operating):
             scripts=seen.scripts_digest(),
             version=seen.version(),
             schema=stored.get("schema", ""),
-            now=iso(counts.now),
+            now=format_timestamp(counts.now),
         )
 
     def _count_kinds(self, runs: int) -> Operation[tuple[KindCounts, bool]]:
         counts, rank, kind_rank, partial = KindCounts(), "0", "0", False
         while rank and runs:
             _, rank, kind_rank, rows = yield from self._ask("kinds_count", rank, kind_rank, str(_PAIRS))
-            rank, kind_rank, runs = text(rank), text(kind_rank), runs - 1
+            rank, kind_rank, runs = decode_text(rank), decode_text(kind_rank), runs - 1
             counts.add_standing(rows)
         for asked in _cut(list(counts.of) or [""], _KINDS):
             now, short, rows, spent = yield from self._ask("kinds_running", *asked)
@@ -97,7 +97,7 @@ class Stock(Operating):
             counts.add_running(asked, rows)
         counts.add_spent(spent)
         # What has only jobs with no attempt left was not asked for above.
-        if unasked := [text(kind) for kind, *_ in spent if counts.of[text(kind)]["last_leases"]]:
+        if unasked := [decode_text(kind) for kind, *_ in spent if counts.of[decode_text(kind)]["last_leases"]]:
             for asked in _cut(unasked, _KINDS):
                 _, _, rows, _ = yield from self._ask("kinds_running", *asked)
                 counts.add_running(asked, rows)
@@ -110,16 +110,20 @@ class Stock(Operating):
         cursor: Any = "0"
         for _ in range(_SCANS):
             cursor, page = yield Command(("HSCAN", self._key("backlog"), cursor, "COUNT", "1000"))
-            found |= pairs(page)
-            if text(cursor) == "0":
+            found |= decode_hash(page)
+            if decode_text(cursor) == "0":
                 break
-        jobs = {name.removeprefix("jobs:"): number(count) for name, count in found.items() if name.startswith("jobs:")}
+        jobs = {
+            name.removeprefix("jobs:"): decode_int(count) for name, count in found.items() if name.startswith("jobs:")
+        }
         rows = [
-            {"project": project, "jobs": count, "bytes": number(found.get(f"bytes:{project}", ""))}
+            {"project": project, "jobs": count, "bytes": decode_int(found.get(f"bytes:{project}", ""))}
             for project, count in jobs.items()
             if count
         ]
-        return sorted(rows, key=lambda row: (-number(str(row["jobs"])), str(row["project"]))), text(cursor) != "0"
+        return sorted(rows, key=lambda row: (-decode_int(str(row["jobs"])), str(row["project"]))), decode_text(
+            cursor
+        ) != "0"
 
     def _look_at_server(
         self, sight: SightOperations
@@ -132,7 +136,7 @@ class Stock(Operating):
             facts = seen.info((yield from self._if_let(("INFO",))) or b"")
         if can["config|get"]:
             wanted = ("CONFIG", "GET", "save", "appendfsync", "maxmemory-policy")
-            settings = pairs((yield from self._if_let(wanted)) or [])
+            settings = decode_hash((yield from self._if_let(wanted)) or [])
         jobs: list[Shown] = []
         if can["memory|usage"]:
             jobs = (yield from sight.job_list(limit=_SAMPLE))["jobs"]
@@ -148,7 +152,7 @@ class Stock(Operating):
         except ShampooError:
             return None
 
-    def _together(self, *commands: Sent) -> Operation[list[Any]]:
+    def _together(self, *commands: RedisRequest) -> Operation[list[Any]]:
         replies: list[Any] = yield list(commands)
         for reply in replies:
             if isinstance(reply, ShampooError):
@@ -175,9 +179,11 @@ def _held(stored: dict[str, str], limits: dict[str, str], drained: dict[str, lis
     return {
         "paused": stored.get("paused"),
         "paused_kinds": sorted(kind for kind, most in limits.items() if most == "0"),
-        "limited_kinds": {kind: number(most) for kind, most in sorted(limits.items()) if most != "0"},
+        "limited_kinds": {kind: decode_int(most) for kind, most in sorted(limits.items()) if most != "0"},
         "drained": drained,
-        "quotas": {name: number(stored[name]) for name in ("payload_max", "max_jobs", "max_bytes") if name in stored},
+        "quotas": {
+            name: decode_int(stored[name]) for name in ("payload_max", "max_jobs", "max_bytes") if name in stored
+        },
     }
 
 
@@ -200,25 +206,25 @@ class KindCounts:
 
     def add_standing(self, rows: Iterable[Sequence[Any]]) -> None:
         """Take the rows of one run of ``kinds_count``."""
-        for kind, due, later, since in (map(text, row) for row in rows):
+        for kind, due, later, since in (map(decode_text, row) for row in rows):
             row = self._row(kind)
-            row["due"] += number(due)
-            row["later"] += number(later)
-            row["since"] = min(filter(None, (row["since"], number(since))), default=0)
+            row["due"] += decode_int(due)
+            row["later"] += decode_int(later)
+            row["since"] = min(filter(None, (row["since"], decode_int(since))), default=0)
 
     def add_spent(self, rows: Iterable[Sequence[Any]]) -> None:
         """Take what ``kinds_running`` tells of jobs with no attempt left."""
         for kind, *counts in rows:
-            row = self._row(text(kind))
+            row = self._row(decode_text(kind))
             row["spent"], row["spent_claimed"], row["last_leases"] = map(int, counts)
 
     def add_running(self, kinds: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
         """Take what ``kinds_running`` tells of the kinds asked for."""
         for kind, (live, lapsed, most, paused) in zip(kinds, rows, strict=True):
-            limit = text(most)
+            limit = decode_text(most)
             row = self._row(kind)
             row |= {"live": int(live), "lapsed": int(lapsed), "paused": bool(paused)}
-            row["limit"] = number(limit) if limit else None
+            row["limit"] = decode_int(limit) if limit else None
 
     def shown(self) -> list[Shown]:
         """Give one dict a kind, the largest first. Claimed jobs stand among the due and later ones: taken out there."""
@@ -234,7 +240,7 @@ class KindCounts:
             "claimed": row["live"],
             "lapsed": lapsed,
             "exhausted": row["spent"],
-            "oldest_since": stamp(str(row["since"])) if row["since"] else "",
+            "oldest_since": decode_timestamp(str(row["since"])) if row["since"] else "",
             "limit": row["limit"],
             "paused": row["paused"],
         }

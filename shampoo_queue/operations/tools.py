@@ -23,11 +23,18 @@ from typing import Any, TypeVar
 import orjson
 
 from shampoo_queue import contract
-from shampoo_queue.contract import BY_NAME, Meta, Tool, check, limit, made, safe_name
-from shampoo_queue.contract.errors import InvalidArgument, NotDurable, Refusal, ToolError, Unauthenticated, UnknownTool
-from shampoo_queue.contract.tokens import Presented
-from shampoo_queue.storage.codec import iso, stamp, text
-from shampoo_queue.storage.commands import Confirmed, Move, Operation
+from shampoo_queue.contract import BY_NAME, Meta, Tool, limit, made, safe_name, validate_arguments
+from shampoo_queue.contract.errors import (
+    CallError,
+    InvalidArgument,
+    NotDurable,
+    ToolError,
+    Unauthenticated,
+    UnknownTool,
+)
+from shampoo_queue.contract.tokens import TokenCredential
+from shampoo_queue.storage.codec import decode_text, decode_timestamp, format_timestamp
+from shampoo_queue.storage.commands import DurableReply, Operation, ScriptCall
 
 log = logging.getLogger("shampoo_queue")
 
@@ -35,14 +42,14 @@ R = TypeVar("R", bound=contract.Result)
 
 # An id of any other form names nothing, and is not sent: a key that can never exist stands for all of them.
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
-NOTHING = "-"
+INVALID_ID = "-"
 
 _REQUEST_ID = re.compile(r"[\x21-\x7e]{1,128}")
 _LIBRARY_ID = re.compile(r"~([A-Za-z0-9_-]{12}\.\d{1,9})\.\d{1,15}")
 _SHELVES = 4_096
 
 
-class Answer(dict[str, Any]):
+class ToolResult(dict[str, Any]):
     """The contract's result object. What stands beside it is in ``meta``: fence, replayed, request_id, durability."""
 
     meta: Meta = Meta()
@@ -169,7 +176,7 @@ def is_unicode(text: str) -> bool:
     return True
 
 
-def own_holder() -> str:
+def default_holder() -> str:
     """Name this process: host/pid."""
     return f"{socket.gethostname()[:100]}/{os.getpid()}"
 
@@ -185,11 +192,11 @@ def new_id() -> str:
 
 
 def _id(value: str) -> str:
-    return value if _UUID.fullmatch(value) else NOTHING
+    return value if _UUID.fullmatch(value) else INVALID_ID
 
 
 Given = Mapping[str, Any]
-Spelled = tuple[str, ...]
+ScriptArgs = tuple[str, ...]
 Read = Callable[[Given, list[Any]], dict[str, Any]]
 
 
@@ -197,17 +204,17 @@ Read = Callable[[Given, list[Any]], dict[str, Any]]
 class Spelling:
     """How one tool's arguments go into its script, and how the script's reply comes out."""
 
-    arguments: Callable[[Given], Spelled]
+    arguments: Callable[[Given], ScriptArgs]
     answer: Read
     replayed: Callable[[list[Any]], bool]
 
 
 def _last_is(word: bytes | str) -> Callable[[list[Any]], bool]:
-    return lambda reply: text(reply[-1]) == word
+    return lambda reply: decode_text(reply[-1]) == word
 
 
 def _claim(given: Given, reply: list[Any]) -> dict[str, Any]:
-    job_id, kind, payload, lease_until, attempts = map(text, reply[:5])
+    job_id, kind, payload, lease_until, attempts = map(decode_text, reply[:5])
     if not job_id:
         return {"claimed": False}
     return {
@@ -215,17 +222,17 @@ def _claim(given: Given, reply: list[Any]) -> dict[str, Any]:
         "job_id": job_id,
         "kind": kind,
         "payload": payload,
-        "lease_until": iso(int(lease_until)),
+        "lease_until": format_timestamp(int(lease_until)),
         "attempts": int(attempts),
     }
 
 
 def _complete(given: Given, reply: list[Any]) -> dict[str, Any]:
-    answer = {"job_id": given["job_id"], "state": text(reply[0])}
+    answer = {"job_id": given["job_id"], "state": decode_text(reply[0])}
     return answer | {"idempotent": True} if len(reply) > 1 else answer
 
 
-def immutable(*facts: str) -> str:
+def creation_digest(*facts: str) -> str:
     """Give the digest of an entry's immutable facts that its creation event carries: 32 hex digits of SHA-256 over
     the JSON list of them. A job's are job_id, kind, lane_id, payload; a lane's lane_id, quorum_id, assignee, task_id,
     depends_on, repo, branch, base_ref, worktree; a quorum's quorum_id, project. The event names the project itself.
@@ -233,13 +240,13 @@ def immutable(*facts: str) -> str:
     return hashlib.sha256(orjson.dumps(facts)).hexdigest()[:32]
 
 
-def created_job(given: Given) -> Spelled:
+def created_job(given: Given) -> ScriptArgs:
     job_id, kind, payload = new_id(), given["kind"], given.get("payload", "")
     lane_id = _id(given["lane_id"]) if "lane_id" in given else ""
-    return (job_id, kind, payload, given.get("project", ""), lane_id, immutable(job_id, kind, lane_id, payload))
+    return (job_id, kind, payload, given.get("project", ""), lane_id, creation_digest(job_id, kind, lane_id, payload))
 
 
-def _created_lane(given: Given) -> Spelled:
+def _created_lane(given: Given) -> ScriptArgs:
     facts = (
         new_id(),
         _id(given["quorum_id"]),
@@ -248,14 +255,14 @@ def _created_lane(given: Given) -> Spelled:
         _id(given["depends_on"]) if "depends_on" in given else "",
         *(given.get(name, "") for name in ("repo", "branch", "base_ref", "worktree")),
     )
-    return (*facts, immutable(*facts))
+    return (*facts, creation_digest(*facts))
 
 
-def _listed(given: Given) -> Spelled:
+def _listed(given: Given) -> ScriptArgs:
     quorum, project, state = given.get("quorum_id"), given.get("project"), given.get("state")
     return (
         "" if quorum is None else "quorum_id",
-        NOTHING if quorum is None else _id(quorum),
+        INVALID_ID if quorum is None else _id(quorum),
         "" if project is None else "project",
         (project or "") if len(project or "") <= limit("project") else "*",
         "" if state is None else "state",
@@ -266,9 +273,9 @@ def _listed(given: Given) -> Spelled:
 
 def _lanes(given: Given, reply: list[Any]) -> dict[str, Any]:
     names = list(contract.LaneEntry.model_fields)
-    lanes = [dict(zip(names, map(text, lane), strict=True)) for lane in reply]
+    lanes = [dict(zip(names, map(decode_text, lane), strict=True)) for lane in reply]
     for lane in lanes:
-        lane |= {name: stamp(lane[name]) for name in ("created_at", "changed_at")}
+        lane |= {name: decode_timestamp(lane[name]) for name in ("created_at", "changed_at")}
     return {"lanes": lanes, "count": len(lanes)}
 
 
@@ -276,7 +283,7 @@ SPELLINGS: dict[str, Spelling] = {
     "job_claim": Spelling(
         lambda given: (given.get("kind", ""), str(given.get("lease_seconds", limit("lease_default")) * 1000)),
         _claim,
-        lambda reply: text(reply[6]) == "replay",
+        lambda reply: decode_text(reply[6]) == "replay",
     ),
     "job_complete": Spelling(
         lambda given: (_id(given["job_id"]), given["outcome"], given.get("result_ref", "")),
@@ -285,7 +292,7 @@ SPELLINGS: dict[str, Spelling] = {
     ),
     "job_create": Spelling(
         created_job,
-        lambda given, reply: {"job_id": text(reply[0]), "state": "queued"},
+        lambda given, reply: {"job_id": decode_text(reply[0]), "state": "queued"},
         _last_is("replay"),
     ),
     "job_release": Spelling(
@@ -295,26 +302,26 @@ SPELLINGS: dict[str, Spelling] = {
     ),
     "lane_create": Spelling(
         _created_lane,
-        lambda given, reply: {"lane_id": text(reply[0]), "project": text(reply[1]), "state": "open"},
+        lambda given, reply: {"lane_id": decode_text(reply[0]), "project": decode_text(reply[1]), "state": "open"},
         lambda reply: len(reply) == 3,
     ),
     "lane_list": Spelling(_listed, _lanes, lambda reply: False),
     "lane_merge": Spelling(
         lambda given: (_id(given["lane_id"]), given["outcome"], given.get("result_commit", "")),
-        lambda given, reply: {"lane_id": given["lane_id"], "merge_state": text(reply[0])},
+        lambda given, reply: {"lane_id": given["lane_id"], "merge_state": decode_text(reply[0])},
         _last_is("replay"),
     ),
     "lane_review": Spelling(
         lambda given: (_id(given["lane_id"]), given["decision"]),
-        lambda given, reply: {"lane_id": given["lane_id"], "review_state": text(reply[0])},
+        lambda given, reply: {"lane_id": given["lane_id"], "review_state": decode_text(reply[0])},
         _last_is("replay"),
     ),
     "lane_set_state": Spelling(
         lambda given: (
             _id(given["lane_id"]),
-            given["state"] if given["state"] in contract.LANE_STATES else NOTHING,
+            given["state"] if given["state"] in contract.LANE_STATES else INVALID_ID,
         ),
-        lambda given, reply: {"lane_id": given["lane_id"], "state": text(reply[0])},
+        lambda given, reply: {"lane_id": given["lane_id"], "state": decode_text(reply[0])},
         _last_is("replay"),
     ),
 }
@@ -325,7 +332,7 @@ def replayed(script: str, reply: list[Any]) -> bool:
     if script == "jobs_create":
         return any(answer and not _is_refusal(answer) for answer in reply)
     if script == "jobs_turn":
-        return text(reply[4]) == "replay" or b"idempotent" in reply[0]
+        return decode_text(reply[4]) == "replay" or b"idempotent" in reply[0]
     return script in SPELLINGS and SPELLINGS[script].replayed(reply)
 
 
@@ -345,7 +352,7 @@ def _is_refusal(answer: bytes) -> bool:
 _AFTER = "after "  # begins what a claim says that could not see all, before the place where it ended
 
 
-def _claimed(move: Move) -> Operation[Any]:
+def _claimed(move: ScriptCall) -> Operation[Any]:
     """Carry a claim. One that found nothing in as much as one script looks at goes on from there."""
     arguments, aside, short = move.arguments, tuple[str, ...](), None
     while True:
@@ -354,7 +361,7 @@ def _claimed(move: Move) -> Operation[Any]:
         except NotDurable as error:
             reply, short = error.result, error
         aside += noted_as_damaged(reply[7])
-        if short or not text(reply[8]).startswith(_AFTER):
+        if short or not decode_text(reply[8]).startswith(_AFTER):
             break
         move.arguments = (*arguments, "", reply[8][len(_AFTER) :])
     reply[7] = " ".join(aside)
@@ -363,11 +370,11 @@ def _claimed(move: Move) -> Operation[Any]:
     return reply
 
 
-def _carried(move: Move) -> Operation[Any]:
+def _carried(move: ScriptCall) -> Operation[Any]:
     return (yield from _claimed(move)) if move.script == "job_claim" else (yield move)
 
 
-def answered(move: Move) -> Operation[Any]:
+def answered(move: ScriptCall) -> Operation[Any]:
     """Carry a call under an id of the library's own, to an answer that is the last.
 
     Where an earlier try got none, a copy of it may still be on its way. If this answer left nothing to remember, that
@@ -375,7 +382,7 @@ def answered(move: Move) -> Operation[Any]:
     """
     try:
         reply = yield from _carried(move)
-    except Refusal as refusal:
+    except CallError as refusal:
         if not (refusal.outcome_unknown or isinstance(refusal, NotDurable | Unauthenticated)):
             yield from close(move)
         raise
@@ -383,11 +390,11 @@ def answered(move: Move) -> Operation[Any]:
     return reply
 
 
-def close(move: Move) -> Operation[None]:
+def close(move: ScriptCall) -> Operation[None]:
     """Let no late copy of a call act, if there may be one. The answer counts, whether or not the server hears this."""
     if move.unanswered and move.arguments[3]:
-        with suppress(Refusal):
-            yield Move("call_close", move.arguments[:6], move.request_id)
+        with suppress(CallError):
+            yield ScriptCall("call_close", move.arguments[:6], move.request_id)
 
 
 class Caller:
@@ -399,7 +406,7 @@ class Caller:
     def __init__(self, client_id: Any, holder: str | None = None, ids: RequestIds | None = None) -> None:
         self.client_id = client_id
         self._given_holder = None if holder is None else check_holder(holder)
-        self._holder = (os.getpid(), own_holder() if holder is None else holder)
+        self._holder = (os.getpid(), default_holder() if holder is None else holder)
         self._ids = ids or RequestIds()
 
     @property
@@ -408,7 +415,7 @@ class Caller:
         pid, holder = self._holder
         if pid != os.getpid():
             pid, given = os.getpid(), self._given_holder
-            holder = own_holder() if given is None else f"{given[: limit('project') - 12]}+{pid}"
+            holder = default_holder() if given is None else f"{given[: limit('project') - 12]}+{pid}"
             self._holder = (pid, holder)
         return holder
 
@@ -420,8 +427,8 @@ class Caller:
         request_id: str | None = None,
         fence: int | None = None,
         holder: str | None = None,
-        also: Spelled = (),
-    ) -> Operation[Answer]:
+        also: ScriptArgs = (),
+    ) -> Operation[ToolResult]:
         """Call a tool by name: a plain dict in, the contract's result object out.
 
         ``None`` beside the arguments means not given. Raises `ToolError`, always with ``request_id``: for
@@ -452,7 +459,7 @@ class Caller:
         *,
         request_id: str | None = None,
         fence: int | None = None,
-        also: Spelled = (),
+        also: ScriptArgs = (),
     ) -> Operation[R]:
         """Call a tool and give its typed result."""
         try:
@@ -466,10 +473,10 @@ class Caller:
         """Take request ids for a call of so many moves; they are given back by the taker."""
         return self._ids.take(moves)
 
-    def many(self, script: str, taken: Taken, digest: str, arguments: Spelled) -> Move:
+    def many(self, script: str, taken: Taken, digest: str, arguments: ScriptArgs) -> ScriptCall:
         """Spell a call of many moves, under request ids that were taken for them."""
         beside = (self._known(), self.holder, taken.request_id, taken.slot_name(), digest, "")
-        return Move(script, (*beside, *arguments), taken.request_id)
+        return ScriptCall(script, (*beside, *arguments), taken.request_id)
 
     def digest(self, tool: str, given: Given, *also: str) -> str:
         """Give the digest under which a call of a tool without a fence is remembered."""
@@ -478,11 +485,11 @@ class Caller:
     def move(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
         """Run a script that is no tool's in the principal's name. It needs no request id: a repeat does no harm."""
         beside = (self._known(), self.holder, "", "", "", check_fence(fence))
-        return (yield Move(script, (*beside, *arguments)))
+        return (yield ScriptCall(script, (*beside, *arguments)))
 
     def _known(self) -> str:
         """Give the client_id, unless no principal can have it; or a token as the piece `token` reads it."""
-        if isinstance(self.client_id, Presented):
+        if isinstance(self.client_id, TokenCredential):
             return str(self.client_id)
         if not isinstance(self.client_id, str) or len(self.client_id) > limit("project"):
             raise Unauthenticated
@@ -493,14 +500,14 @@ class Caller:
         return self.client_id
 
     def _called(
-        self, name: Any, arguments: Any, request_id: Any, slot: str | None, fence: Any, holder: Any, also: Spelled
-    ) -> Operation[Answer]:
+        self, name: Any, arguments: Any, request_id: Any, slot: str | None, fence: Any, holder: Any, also: ScriptArgs
+    ) -> Operation[ToolResult]:
         tool = BY_NAME.get(name) if isinstance(name, str) else None
         if tool is None:
             raise UnknownTool(f"there is no tool {safe_name(name)}")
         if not isinstance(arguments, Mapping):
             raise InvalidArgument("arguments must be an object")
-        given = check(tool, arguments).given()
+        given = validate_arguments(tool, arguments).given()
         own = slot is not None
         slot = slot or slot_of(check_request_id(request_id))
         fence = check_fence(fence)
@@ -509,7 +516,7 @@ class Caller:
         digest = digest_of(tool.name, holder, fence, _normal(tool, given), *also) if tool.writes else ""
         known_as = (request_id, slot, digest) if tool.writes else ("", "", "")
         arguments = (client_id, holder, *known_as, fence, *SPELLINGS[tool.name].arguments(given), *also)
-        move = Move(tool.name, arguments, request_id)
+        move = ScriptCall(tool.name, arguments, request_id)
         try:
             reply = yield from (answered(move) if own else _carried(move))
         except NotDurable as short:
@@ -518,24 +525,24 @@ class Caller:
         return _answer(tool, given, request_id, reply)
 
 
-def _answer(tool: Tool, given: Given, request_id: str, reply: list[Any]) -> Answer:
+def _answer(tool: Tool, given: Given, request_id: str, reply: list[Any]) -> ToolResult:
     spelling = SPELLINGS[tool.name]
-    answer = Answer(spelling.answer(given, reply))
+    answer = ToolResult(spelling.answer(given, reply))
     won = tool.name == "job_claim" and answer["claimed"]
-    aside = tuple(text(reply[7]).split()) if tool.name == "job_claim" else ()
+    aside = tuple(decode_text(reply[7]).split()) if tool.name == "job_claim" else ()
     answer.meta = Meta(
         request_id,
         int(reply[5]) if won else None,
         spelling.replayed(reply),
         aside,
         given.get("lease_seconds", limit("lease_default")) if won else None,
-        not won or text(reply[8]) == "more",
-        reply.durability if isinstance(reply, Confirmed) else "memory",
+        not won or decode_text(reply[8]) == "more",
+        reply.durability if isinstance(reply, DurableReply) else "memory",
     )
     return answer
 
 
-def _typed(result: type[R], answer: Answer) -> R:
+def _typed(result: type[R], answer: ToolResult) -> R:
     if result is not contract.LaneListResult:
         return made(result, answer.meta, **answer)
     found = result.model_validate(answer)  # it holds other models
@@ -545,7 +552,7 @@ def _typed(result: type[R], answer: Answer) -> R:
 
 def noted_as_damaged(ids: bytes | str) -> tuple[str, ...]:
     """Take note of the jobs that a claim set aside, given as ids between blanks."""
-    aside = tuple(text(ids).split())
+    aside = tuple(decode_text(ids).split())
     for job_id in aside:
         log.warning("job %s was edited beyond use; a claim set it aside (see `shampoo job show`)", job_id)
     return aside

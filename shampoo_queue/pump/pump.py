@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import httpcore2
 
 from shampoo_queue.client import Shampoo
-from shampoo_queue.client.maintenance import beside
+from shampoo_queue.client.maintenance import maintenance_thread
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.pump.breaker import Crowded, Hosts, Patience, Stopping
@@ -88,7 +88,7 @@ class Pump:
         self._begin()
         watch = asyncio.create_task(self._watch_stop())
         try:
-            with beside(shampoo) if self._keeps_up else nullcontext():
+            with maintenance_thread(shampoo) if self._keeps_up else nullcontext():
                 return await self.worker.run_async(shampoo, client_id, **options)
         finally:
             watch.cancel()

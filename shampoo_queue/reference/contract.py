@@ -21,7 +21,7 @@ def tools() -> str:
     """Render the nine tools, and those that are offered beside them."""
     parts = [
         "# Tools\n\nNine tools are the contract, the same in Python, on the command line, over HTTP and over MCP. "
-        f"Any of them can also answer {listed(contract.COMMON_REFUSALS)}; those are left out below. "
+        f"Any of them can also answer {listed(contract.COMMON_ERRORS)}; those are left out below. "
         "An optional argument that is `null` counts as absent.\n",
         "## The nine\n",
         *map(_tool, contract.TOOLS),
@@ -67,7 +67,7 @@ def refusals() -> str:
     for title, about, kinds in (
         ("Of the tools", "In Python each is a subclass of `ToolError`.", errors.TOOL_ERRORS),
         ("Of operators' moves", "In Python each is a subclass of `OperatorError`.", errors.OPERATOR_ERRORS),
-        ("Of the doors", "What a call over HTTP can hear before it reaches a tool.", errors.DOOR_ERRORS),
+        ("Of the doors", "What a call over HTTP can hear before it reaches a tool.", errors.REQUEST_ERRORS),
     ):
         rows = (
             (f"`{code}`", kind.words, f"`{kind.__name__}`", kind.http_status, _paragraph(kind))
@@ -122,7 +122,7 @@ def events() -> str:
         "\n\n"
         + table(
             ("event", "always carries, beside `event`, `entity_id`, `actor` and `at`"),
-            ((f"`{name}`", listed(facts, "nothing more")) for name, facts in contract.EVENT_FACTS.items()),
+            ((f"`{name}`", listed(facts, "nothing more")) for name, facts in contract.FIELDS_BY_EVENT.items()),
         )
     )
 
@@ -130,7 +130,7 @@ def events() -> str:
 def dictionary() -> str:
     """Render the key dictionary."""
     own = ((f"`{key.pattern()}`", key.type, key.meaning) for key in keys.KEYS)
-    outside = ((f"`{key.pattern()}`", key.type, key.meaning) for key in keys.OUTSIDE_KEYS)
+    outside = ((f"`{key.pattern()}`", key.type, key.meaning) for key in keys.GLOBAL_KEYS)
     head = ("key", "type", "what it holds")
     return (
         "# Keys\n\nEvery key of a profile begins with `shampoo:{profile}:`; hashes hold plain text. How to look at "

@@ -18,7 +18,7 @@ WIDTH = 100
 _PACKAGE = __name__.partition(".")[0]
 _ERRORS = (
     errors.ShampooError,
-    errors.Refusal,
+    errors.CallError,
     errors.ToolError,
     NotDurable,
     errors.OperatorError,

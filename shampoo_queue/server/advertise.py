@@ -50,8 +50,8 @@ def advertised(tool: Tool) -> t.Tool:
 
 def described(tool: Tool) -> str:
     """Write what a model needs in order to use a tool well."""
-    refusals = "; ".join(f"{code} ({errors.REFUSALS[code].words})" for code in tool.refusals)
-    common = ", ".join(contract.COMMON_REFUSALS)
+    refusals = "; ".join(f"{code} ({errors.ERRORS_BY_CODE[code].words})" for code in tool.refusals)
+    common = ", ".join(contract.COMMON_ERRORS)
     return "\n".join(
         (
             tool.summary,

@@ -11,7 +11,7 @@ from typing import Any
 
 import orjson
 
-from shampoo_queue.contract.errors import BadRequest, Refusal, TooLarge
+from shampoo_queue.contract.errors import BadRequest, CallError, TooLarge
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -78,14 +78,14 @@ def hidden(text: str) -> str:
 # Out ------------------------------------------------------------------------------------------------------------
 
 
-def error_body(refusal: Refusal) -> bytes:
+def error_body(error: CallError) -> bytes:
     """Spell a refusal as every door does."""
-    return orjson.dumps({"error": {"code": refusal.code, "message": refusal.message}})
+    return orjson.dumps({"error": {"code": error.code, "message": error.message}})
 
 
-def error_headers(refusal: Refusal) -> list[Header]:
+def error_headers(error: CallError) -> list[Header]:
     """Give the headers that go with a refusal's status."""
-    status = refusal.http_status
+    status = error.http_status
     if status == 401:
         return [(b"www-authenticate", b"Bearer")]
     if status in _RETRY_AFTER:
@@ -102,9 +102,9 @@ async def answer(send: Send, body: bytes, headers: Iterable[Header] = (), status
     await send({"type": "http.response.body", "body": body})
 
 
-async def refuse(send: Send, refusal: Refusal, headers: Iterable[Header] = ()) -> None:
+async def refuse(send: Send, error: CallError, headers: Iterable[Header] = ()) -> None:
     """Send a refusal."""
-    await answer(send, error_body(refusal), [*error_headers(refusal), *headers], refusal.http_status)
+    await answer(send, error_body(error), [*error_headers(error), *headers], error.http_status)
 
 
 # In -------------------------------------------------------------------------------------------------------------

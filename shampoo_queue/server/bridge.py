@@ -21,18 +21,25 @@ from shampoo_queue import contract
 from shampoo_queue.clock import now
 from shampoo_queue.contract import Meta, Tool, safe_name
 from shampoo_queue.contract.errors import (
-    DOOR_ERRORS,
-    REFUSALS,
+    ERRORS_BY_CODE,
+    REQUEST_ERRORS,
+    CallError,
     ConfigurationError,
     Internal,
     InvalidArgument,
     QuotaExceeded,
-    Refusal,
     Unavailable,
     UnknownTool,
 )
 from shampoo_queue.operations import extensions
-from shampoo_queue.operations.tools import Answer, RequestIds, check_fence, check_holder, check_request_id, own_holder
+from shampoo_queue.operations.tools import (
+    RequestIds,
+    ToolResult,
+    check_fence,
+    check_holder,
+    check_request_id,
+    default_holder,
+)
 
 KNOWN: dict[str, Tool] = {tool.name: tool for tool in (*contract.TOOLS, *extensions.EXTENSIONS)}
 
@@ -94,7 +101,7 @@ class Remote:
         fence: Any = None,
         holder: Any = None,
         door: str,
-    ) -> Answer:
+    ) -> ToolResult:
         """Call a tool of the remote server; raises what that server refuses with, or `Unavailable`."""
         if tool not in KNOWN:
             await self.prove()
@@ -103,7 +110,7 @@ class Remote:
         known_as = taken.request_id if taken else request_id
         try:
             answer = await self._call(tool, arguments, await self._beside(arguments, known_as, fence, holder))
-        except Refusal as refusal:
+        except CallError as refusal:
             if taken and not refusal.outcome_unknown:
                 taken.give_back()
             refusal.request_id = known_as if isinstance(known_as, str) else None
@@ -120,14 +127,14 @@ class Remote:
             await self.prove()  # a bad token is refused before anything else
             raise
 
-    async def _call(self, tool: str, arguments: dict[str, Any], headers: dict[str, bytes]) -> Answer:
+    async def _call(self, tool: str, arguments: dict[str, Any], headers: dict[str, bytes]) -> ToolResult:
         # ASCII alone: a lone surrogate travels as an escape, and is refused in the contract's words.
         content = json.dumps(arguments).encode()
         headers = {"content-type": b"application/json", **headers}
         status, body, beside = await self._answered("POST", f"v1/tools/{tool}", content=content, headers=headers)
         if status != 200:
             raise _refusal(status, body)
-        answer = Answer(body)
+        answer = ToolResult(body)
         fence = beside.get("shampoo-fence", "")
         answer.meta = Meta(
             fence=int(fence) if fence.isascii() and fence.isdigit() else None,
@@ -144,7 +151,7 @@ class Remote:
                 response = await self._http.request(method, path, **request)
             except httpx2.TransportError as error:
                 lost = lost or not isinstance(error, httpx2.ConnectError | httpx2.ConnectTimeout | httpx2.PoolTimeout)
-                failure: Refusal = Unavailable(_reason(error), outcome_unknown=lost)
+                failure: CallError = Unavailable(_reason(error), outcome_unknown=lost)
                 wait = pause
                 if _is_lasting(error):
                     raise failure from None
@@ -173,7 +180,7 @@ def _headers(arguments: Any, request_id: Any, fence: Any, holder: Any) -> dict[s
     headers = {"idempotency-key": check_request_id(request_id).encode()}
     if spelled := check_fence(fence):
         headers["shampoo-fence"] = spelled.encode()
-    named = own_holder() if holder is None else check_holder(holder)
+    named = default_holder() if holder is None else check_holder(holder)
     if _CONTROL.search(named):
         raise InvalidArgument("holder must not hold control characters")
     return headers | {"shampoo-holder": named.encode()}
@@ -216,11 +223,11 @@ def _retry_after(response: httpx2.Response) -> float:
     return float(text) if re.fullmatch("[0-9]{1,4}", text) else 0.0
 
 
-def _refusal(status: int, body: dict[str, Any]) -> Refusal:
+def _refusal(status: int, body: dict[str, Any]) -> CallError:
     """Give the refusal that a remote server spelled, in its own words."""
     error = body.get("error")
     error = error if isinstance(error, dict) else {}
-    kind = (REFUSALS | DOOR_ERRORS).get(str(error.get("code")))
+    kind = (ERRORS_BY_CODE | REQUEST_ERRORS).get(str(error.get("code")))
     if kind is None:
         return (
             Internal() if status == 500 and error else Unavailable(f"the remote server answered with status {status}")

@@ -14,7 +14,7 @@ from starlette.routing import BaseRoute, Route
 
 from shampoo_queue import contract
 from shampoo_queue.contract import Tool, limit
-from shampoo_queue.contract.errors import REFUSALS
+from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from shampoo_queue.server.ui.door import HEADERS, environment
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class Entry:
 def routes(_desk: Desk | None = None) -> list[BaseRoute]:
     """Give the route of the catalogue; it needs no token and no desk, for it tells nothing of what a queue holds."""
     template = environment().get_template("catalogue.html")
-    common = tuple(map(_error, contract.COMMON_REFUSALS))
+    common = tuple(map(_error, contract.COMMON_ERRORS))
 
     async def catalogue(request: Request) -> Response:
         asked = request.query_params.get("q", "")[:_SEARCH_CHARACTERS]
@@ -146,7 +146,7 @@ def _limits(name: str, schema: dict[str, Any]) -> str:
 
 
 def _error(code: str) -> Error:
-    kind = REFUSALS[code]
+    kind = ERRORS_BY_CODE[code]
     return Error(code, kind.http_status, kind.words, (kind.__doc__ or "").split("\n\n")[0])
 
 

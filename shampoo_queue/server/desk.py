@@ -16,7 +16,7 @@ from shampoo_queue import contract
 from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
 from shampoo_queue.contract import Tool, tokens
 from shampoo_queue.contract.errors import EngineError, RateLimited, Unauthenticated, Unavailable
-from shampoo_queue.contract.tokens import Presented
+from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations import extensions
 from shampoo_queue.operations.tools import Caller, RequestIds
 from shampoo_queue.server.jwt import Claims, Verifier
@@ -25,10 +25,10 @@ from shampoo_queue.server.pace import Failures, Pace
 from shampoo_queue.server.sessions import Sessions
 from shampoo_queue.server.visitor import Visitor
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import text
-from shampoo_queue.storage.commands import Command, Move, Operation, Sent, T
-from shampoo_queue.transport.async_io import AsyncWire
-from shampoo_queue.transport.durability import Level
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Command, Operation, RedisRequest, ScriptCall, T
+from shampoo_queue.transport.async_io import AsyncTransport
+from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.topology import route
 
 log = logging.getLogger("shampoo_queue.server")
@@ -70,16 +70,16 @@ class Served(AsyncShampoo):
 
     _said = False
 
-    async def _run(self, operation: Operation[T]) -> T:
+    async def execute(self, operation: Operation[T]) -> T:
         try:
-            return await super()._run(operation)
+            return await super().execute(operation)
         except EngineError as error:
-            if self._wire.schema <= keys.SCHEMA:
+            if self._transport.schema <= keys.SCHEMA:
                 raise
             if not self._said:
                 self._said = True
                 log.warning("%s", error)
-            reason = f"the profile's keys are of schema {self._wire.schema}, newer than this server knows"
+            reason = f"the profile's keys are of schema {self._transport.schema}, newer than this server knows"
             raise Unavailable(f"{reason} ({keys.SCHEMA})") from None
 
 
@@ -122,8 +122,10 @@ class Desk:
         self.verifiers = verifiers
         self._failures = Failures(failed_per_minute)
         asked = {"durability": "memory", "durability_seconds": DURABILITY_SECONDS, **(durability or {})}
-        level = Level.read(asked["durability"], asked["durability_seconds"])
-        self._outside = AsyncWire(route(target, keys.OUTSIDE), keys.OUTSIDE, retry_seconds, level=level)
+        level = DurabilityLevel.read(asked["durability"], asked["durability_seconds"])
+        self._outside = AsyncTransport(
+            route(target, keys.GLOBAL_PROFILE), keys.GLOBAL_PROFILE, retry_seconds, level=level
+        )
         self._known: Recent[str, Facts] = Recent(_REMEMBERED)
         self._queues: Recent[str, AsyncShampoo] = Recent(_PROFILES)
         self._ids: Recent[tuple[str, str], RequestIds] = Recent(_REMEMBERED)
@@ -169,7 +171,7 @@ class Desk:
             facts = await self.facts(presented.token_id)
             return self.visitor(presented, facts, address) if facts else None
         for verifier in self.verifiers if credential else ():
-            claims = await verifier.visitor_of(text(credential))
+            claims = await verifier.visitor_of(decode_text(credential))
             if claims is not None:
                 return Visitor(self, self._caller(claims.client_id, claims), claims.scope, claims.profile, "", address)
         return None
@@ -178,13 +180,13 @@ class Desk:
         """Give a visitor who is whom it says to be: somebody with access to Redis needs no token."""
         return Visitor(self, Caller(client_id, holder, self._ids_of(profile, client_id)), "tools", profile, "", "")
 
-    def visitor(self, presented: Presented, facts: Facts, address: str) -> Visitor:
+    def visitor(self, presented: TokenCredential, facts: Facts, address: str) -> Visitor:
         """Give the visitor behind a token that is presented."""
         visitor = Visitor(self, self._caller(presented, facts), facts.scope, facts.profile, presented.token_id, address)
         visitor.client_id = facts.client_id
         return visitor
 
-    def _caller(self, client_id: str | Presented, who: Facts | Claims) -> Caller:
+    def _caller(self, client_id: str | TokenCredential, who: Facts | Claims) -> Caller:
         # A call may be repeated through another process of the same service: none of them is its holder.
         return Caller(client_id, "", self._ids_of(who.profile, who.client_id))
 
@@ -200,8 +202,8 @@ class Desk:
         """Look up what never changes of a token; None for an id that was never given."""
         facts = self._known.get(token_id)
         if facts is None:
-            stored = await self.outside("GET", keys.spell(keys.OUTSIDE, "token", token_id))
-            scope, _, rest = text(stored or b"").partition(" ")
+            stored = await self.outside("GET", keys.build_key(keys.GLOBAL_PROFILE, "token", token_id))
+            scope, _, rest = decode_text(stored or b"").partition(" ")
             profile, _, client_id = rest.partition(" ")
             if scope not in tokens.SCOPES or not keys.PROFILE.fullmatch(profile):
                 return None
@@ -213,7 +215,7 @@ class Desk:
         """Send one command about what belongs to no profile."""
         return await self._outside.run(_one(Command(command)))
 
-    async def once(self, move: Move) -> Any:
+    async def once(self, move: ScriptCall) -> Any:
         """Send one move of no profile, as a probe: no failure is waited out."""
         await self._outside.start(None)
         return await self._outside.once(move)
@@ -236,13 +238,13 @@ class Desk:
 
     async def queues(self) -> dict[str, AsyncShampoo]:
         """Give the profiles in which tokens were issued, or to which a JWT leads, by name; the first 256 of them."""
-        found = await self.outside("SMEMBERS", keys.spell(keys.OUTSIDE, "profiles"))
-        named = {name for name in map(text, found) if keys.PROFILE.fullmatch(name)}
+        found = await self.outside("SMEMBERS", keys.build_key(keys.GLOBAL_PROFILE, "profiles"))
+        named = {name for name in map(decode_text, found) if keys.PROFILE.fullmatch(name)}
         names = sorted(named | {verifier.profile for verifier in self.verifiers})
         return {name: self.queue(name) for name in names[:_PROFILES]}
 
 
-def _one(step: Sent) -> Operation[Any]:
+def _one(step: RedisRequest) -> Operation[Any]:
     return (yield step)
 
 

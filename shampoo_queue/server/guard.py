@@ -14,7 +14,15 @@ from typing import TYPE_CHECKING, Any
 
 from starlette.exceptions import HTTPException
 
-from shampoo_queue.contract.errors import BadRequest, Denied, MethodNotAllowed, NotFound, Refusal, TooLarge, Unavailable
+from shampoo_queue.contract.errors import (
+    BadRequest,
+    CallError,
+    Denied,
+    MethodNotAllowed,
+    NotFound,
+    TooLarge,
+    Unavailable,
+)
 from shampoo_queue.server import answers
 from shampoo_queue.server.answers import App, ClientGone, Header, Message, Passage, Receive, Scope, Send
 from shampoo_queue.server.rest import CALLS, ToolCalls
@@ -113,7 +121,7 @@ class Guard:
                 raise
             # Its time is over, and nobody else answers in the doors' own form.
             await self._refuse(sending, Unavailable("this server went down; the call may have been carried out"))
-        except Refusal as refusal:
+        except CallError as refusal:
             await self._refuse(sending, refusal)
         except HTTPException as error:
             await self._refuse(sending, *_translated(error))
@@ -126,12 +134,12 @@ class Guard:
             return self._calls
         return self._app
 
-    async def _refuse(self, sending: _Sending, refusal: Refusal, headers: Sequence[Header] = ()) -> None:
+    async def _refuse(self, sending: _Sending, refusal: CallError, headers: Sequence[Header] = ()) -> None:
         if sending.passage.status:
             raise ClientGone  # half an answer is out: the server below closes the connection
         await answers.refuse(sending.send, refusal, headers)
 
-    def _refusal(self, scope: Scope, given: _Given, probe: bool) -> Refusal | None:
+    def _refusal(self, scope: Scope, given: _Given, probe: bool) -> CallError | None:
         """Give the reason to refuse a request before it goes anywhere."""
         if given.size > HEADERS_LIMIT or given.count > HEADERS_COUNT:
             return BadRequest(f"the headers are more than {HEADERS_COUNT}, or larger than {HEADERS_LIMIT:,} bytes")
@@ -302,7 +310,7 @@ async def _preflight(sending: _Sending) -> None:
     await sending.send({"type": "http.response.body", "body": b""})
 
 
-def _translated(error: HTTPException) -> tuple[Refusal, list[Header]]:
+def _translated(error: HTTPException) -> tuple[CallError, list[Header]]:
     """Give a framework's refusal the words of the doors."""
     if error.status_code == 405:
         allowed = sorted(dict(error.headers or {}).get("Allow", "").split(", "))

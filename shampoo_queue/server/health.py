@@ -14,10 +14,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from shampoo_queue.contract.errors import Denied, EngineError, Refusal
+from shampoo_queue.contract.errors import CallError, Denied, EngineError
 from shampoo_queue.server import answers
-from shampoo_queue.storage.commands import Move
-from shampoo_queue.transport.retry import LASTING, PASSING, error_word
+from shampoo_queue.storage.commands import ScriptCall
+from shampoo_queue.transport.retry import PERSISTENT_ERRORS, TRANSIENT_ERRORS, error_word
 from shampoo_queue.version import __version__
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ _PLAIN = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
 
 # A script that grows the queue, so that the server holds it back exactly when it would hold back real work; without a
 # caller it is refused by its own first check and writes nothing.
-_PROBE = Move("job_create", ("", "", "", "", "", "", "-", "-", "", "", "", ""))
+_PROBE = ScriptCall("job_create", ("", "", "", "", "", "", "-", "-", "", "", "", ""))
 _CHECK_OF = {"LOADING": "redis", "READONLY": "primary", "MASTERDOWN": "primary", "OOM": "memory"}
 
 
@@ -77,7 +77,7 @@ class _Health:
 
     async def _every_queue(self) -> Mapping[str, AsyncShampoo]:
         """Give the queues of all profiles; those of the last time when their list cannot be read now."""
-        with suppress(Refusal, EngineError, TimeoutError):
+        with suppress(CallError, EngineError, TimeoutError):
             async with asyncio.timeout(SCRAPE_SECONDS):
                 self._queues = await self._desk.queues()
         return self._queues
@@ -120,7 +120,11 @@ async def _probe(desk: Desk) -> dict[str, str]:
             return dict.fromkeys(CHECKS, "ok")
         # redis-py counts some answers of a server, that it is loading for one, as failures of the connection.
         answered = isinstance(error, ResponseError)
-        why = PASSING.get(word) or LASTING.get(word) or ("the script failed" if answered else "it is away")
+        why = (
+            TRANSIENT_ERRORS.get(word)
+            or PERSISTENT_ERRORS.get(word)
+            or ("the script failed" if answered else "it is away")
+        )
         return _found(_CHECK_OF.get(word, "scripts" if answered else "redis"), why)
     return _found("scripts", "the script answered what it cannot answer")
 

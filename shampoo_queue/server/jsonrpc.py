@@ -52,8 +52,8 @@ def read(raw: bytes) -> Read:
     """Read one message strictly; raise `Malformed`."""
     try:
         found = parse(raw)
-    except BadRequest as refusal:
-        raise Malformed(PARSE_ERROR, refusal.message) from None
+    except BadRequest as error:
+        raise Malformed(PARSE_ERROR, error.message) from None
     body, arguments, beside = _taken_apart(found)
     try:
         encode(body)

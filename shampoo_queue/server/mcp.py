@@ -22,16 +22,16 @@ from starlette.routing import Route
 
 from shampoo_queue.contract import Tool
 from shampoo_queue.contract.errors import (
+    CallError,
     Internal,
     InvalidArgument,
     MethodNotAllowed,
-    Refusal,
     TooLarge,
     Unauthenticated,
     UnknownTool,
     UnsupportedMediaType,
 )
-from shampoo_queue.operations.tools import Answer, check_request_id
+from shampoo_queue.operations.tools import ToolResult, check_request_id
 from shampoo_queue.server.advertise import INSTRUCTIONS, advertised
 from shampoo_queue.server.answers import (
     BODY_LIMIT,
@@ -73,7 +73,7 @@ class Visits(Protocol):
         fence: Any = None,
         holder: Any = None,
         door: str,
-    ) -> Answer: ...
+    ) -> ToolResult: ...
 
 
 @dataclass(slots=True)
@@ -138,15 +138,15 @@ async def _called(call: Call, name: str) -> t.CallToolResult:
     arguments = {} if call.arguments is None else call.arguments
     try:
         answered = await call.visitor.call(name, arguments, **call.beside, door="mcp")
-    except UnknownTool as refusal:
+    except UnknownTool as error:
         call.heard = True
-        raise MCPError(code=t.INVALID_PARAMS, message=refusal.message) from None
-    except Unauthenticated as refusal:
-        call.heard, call.refused = True, refusal
-        return _failed(refusal)
-    except Refusal as refusal:
+        raise MCPError(code=t.INVALID_PARAMS, message=error.message) from None
+    except Unauthenticated as error:
+        call.heard, call.refused = True, error
+        return _failed(error)
+    except CallError as error:
         call.heard = True
-        return _failed(refusal)
+        return _failed(error)
     except Exception:
         log.exception("a call met a defect")
         return _failed(Internal())
@@ -162,12 +162,12 @@ async def _called(call: Call, name: str) -> t.CallToolResult:
     )
 
 
-def _failed(refusal: Refusal) -> t.CallToolResult:
+def _failed(error: CallError) -> t.CallToolResult:
     # No structured content: clients in wide use hold it against the schema of the result, and lose the refusal.
-    body = {"error": {"code": refusal.code, "message": refusal.message}}
+    body = {"error": {"code": error.code, "message": error.message}}
     return t.CallToolResult(
         _meta=_shown(
-            {"request_id": _sane(refusal.request_id), "outcome_unknown": refusal.outcome_unknown or None},
+            {"request_id": _sane(error.request_id), "outcome_unknown": error.outcome_unknown or None},
         ),
         content=[t.TextContent(text=orjson.dumps(body).decode())],
         is_error=True,
@@ -218,12 +218,12 @@ class Door:
             pass  # nobody is left to answer
         except Malformed as malformed:
             await answer(send, orjson.dumps(malformed.body()), status=400)
-        except TooLarge as refusal:
+        except TooLarge as error:
             if b"expect" not in dict(scope["headers"]):  # else the client has sent nothing yet
                 await discard(receive)
-            await refuse(send, refusal)
-        except Refusal as refusal:
-            await refuse(send, refusal)
+            await refuse(send, error)
+        except CallError as error:
+            await refuse(send, error)
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         # Spaces around a value are not part of it, and not every parser below takes them off.
@@ -236,7 +236,7 @@ class Door:
         here.token_id = visitor.token_id
         try:
             message = await _message(headers, receive, visitor)
-        except (Refusal, Malformed):
+        except (CallError, Malformed):
             await visitor.prove()
             raise
         call = Call(visitor, message.arguments, message.beside)

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract import TOOLS
-from shampoo_queue.contract.errors import DOOR_ERRORS, REFUSALS, ShampooError
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, REQUEST_ERRORS, ShampooError
 from shampoo_queue.operations.extensions import EXTENSIONS
 from shampoo_queue.operations.queries import SightOperations
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.version import __version__
 
@@ -33,7 +33,7 @@ STANDINGS = ("queued", "claimed", "delayed", "lapsed", "exhausted")
 
 _BUCKETS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 _TOOLS = frozenset(tool.name for tool in (*TOOLS, *EXTENSIONS))
-_CODES = frozenset((*REFUSALS, *DOOR_ERRORS, "ok", "cancelled"))
+_CODES = frozenset((*ERRORS_BY_CODE, *REQUEST_ERRORS, "ok", "cancelled"))
 _CACHE_SECONDS = 2.0
 _READ_SECONDS = 3.0  # for one profile; less than a scrape's time
 _TOGETHER = 8  # profiles read at the same time
@@ -123,7 +123,7 @@ class Metrics:
             async with together:
                 try:
                     async with asyncio.timeout(_READ_SECONDS):
-                        return await queue._run(_read(queue._route.in_memory))
+                        return await queue.execute(_read(queue._route.in_memory))
                 except (ShampooError, TimeoutError):
                     return None
 
@@ -137,7 +137,7 @@ def _read(in_memory: bool) -> Operation[_Profile]:
     if in_memory:
         return _Profile(status, {})
     info = yield Command(("INFO", "memory", "clients", "commandstats"))
-    lines = (line.split(":", 1) for line in text(info).splitlines() if ":" in line)
+    lines = (line.split(":", 1) for line in decode_text(info).splitlines() if ":" in line)
     return _Profile(status, dict(lines))
 
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from shampoo_queue import contract
-from shampoo_queue.contract import COMMON_REFUSALS, Tool, limit
-from shampoo_queue.contract.errors import DOOR_ERRORS, TOOL_ERRORS, Refusal
+from shampoo_queue.contract import COMMON_ERRORS, Tool, limit
+from shampoo_queue.contract.errors import REQUEST_ERRORS, TOOL_ERRORS, CallError
 from shampoo_queue.version import __version__
 
 # What any operation can answer before it begins, and what a call of a tool can besides.
@@ -129,7 +129,7 @@ def _call(tool: Tool, offered: Mapping[str, Tool]) -> dict[str, Any]:
 
 def _codes(tool: Tool) -> list[str]:
     """Give every code that a call can answer, whichever way it is refused."""
-    return list(dict.fromkeys((*_GUARD, *_CALL, *COMMON_REFUSALS, *tool.refusals, "unknown_tool")))
+    return list(dict.fromkeys((*_GUARD, *_CALL, *COMMON_ERRORS, *tool.refusals, "unknown_tool")))
 
 
 def _result(tool: Tool, offered: Mapping[str, Tool]) -> dict[str, Any]:
@@ -178,19 +178,19 @@ def _refusals(codes: Iterable[str]) -> dict[str, Any]:
     }
 
 
-def _by_status(codes: Iterable[str]) -> dict[int, list[type[Refusal]]]:
-    kinds: dict[str, type[Refusal]] = {**TOOL_ERRORS, **DOOR_ERRORS}
-    found: dict[int, list[type[Refusal]]] = {}
+def _by_status(codes: Iterable[str]) -> dict[int, list[type[CallError]]]:
+    kinds: dict[str, type[CallError]] = {**TOOL_ERRORS, **REQUEST_ERRORS}
+    found: dict[int, list[type[CallError]]] = {}
     for code in dict.fromkeys(codes):
         found.setdefault(kinds[code].http_status, []).append(kinds[code])
     return found
 
 
 # The refusals that are the same wherever they occur.
-_ALIKE = _by_status((*_GUARD, *_CALL, *COMMON_REFUSALS, "unknown_tool"))
+_ALIKE = _by_status((*_GUARD, *_CALL, *COMMON_ERRORS, "unknown_tool"))
 
 
-def _refusal(status: int, kinds: list[type[Refusal]]) -> dict[str, Any]:
+def _refusal(status: int, kinds: list[type[CallError]]) -> dict[str, Any]:
     headers = {"X-Request-Id": _header("Request-Id")}
     if status == 401:
         headers["WWW-Authenticate"] = _header("WWW-Authenticate")

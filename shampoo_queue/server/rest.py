@@ -17,14 +17,14 @@ from starlette.routing import Route
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import (
     BadRequest,
+    CallError,
     Denied,
     InvalidArgument,
     MethodNotAllowed,
-    Refusal,
     TooLarge,
     UnsupportedMediaType,
 )
-from shampoo_queue.operations.tools import Answer
+from shampoo_queue.operations.tools import ToolResult
 from shampoo_queue.server import answers, openapi
 from shampoo_queue.server.answers import ClientGone, Header, Receive, Scope, Send
 
@@ -118,14 +118,14 @@ class ToolCalls:
             return
         try:
             answer, headers = await self._called(scope, receive)
-        except Refusal as refusal:
-            if isinstance(refusal, TooLarge) and b"expect" not in {name for name, _ in scope["headers"]}:
+        except CallError as error:
+            if isinstance(error, TooLarge) and b"expect" not in {name for name, _ in scope["headers"]}:
                 await answers.discard(receive)
-            await answers.refuse(send, refusal)
+            await answers.refuse(send, error)
         else:
             await answers.answer(send, orjson.dumps(answer), headers)
 
-    async def _called(self, scope: Scope, receive: Receive) -> tuple[Answer, list[Header]]:
+    async def _called(self, scope: Scope, receive: Receive) -> tuple[ToolResult, list[Header]]:
         passage, tool = answers.passage(scope), scope["path"][len(CALLS) :]
         given, twice = _headers(scope["headers"])
         credential = None if b"authorization" in twice else answers.credential(given.get(b"authorization"))
@@ -136,11 +136,11 @@ class ToolCalls:
         try:
             beside = _beside(given, twice)
             arguments = answers.parse(await _body(given, receive, visitor))
-        except Refusal as refusal:
+        except CallError as error:
             await visitor.prove()
             if not visitor.may("tools:read"):
                 raise Denied from None
-            raise refusal from None
+            raise error from None
         wait = beside.wait if tool == "job_claim" and self._desk.waiting < self._desk.most_waiting else None
         calling = visitor.call(
             tool,
@@ -226,7 +226,7 @@ async def _body(given: dict[bytes, bytes], receive: Receive, visitor: Visitor) -
     return await answers.read_body(receive, prove=visitor.prove)
 
 
-def _facts(answer: Answer, wait: int | None) -> list[Header]:
+def _facts(answer: ToolResult, wait: int | None) -> list[Header]:
     """Spell as headers what came back beside the result."""
     meta, headers = answer.meta, []
     if meta.fence is not None:
@@ -243,16 +243,16 @@ def _facts(answer: Answer, wait: int | None) -> list[Header]:
 # A long wait ----------------------------------------------------------------------------------------------------
 
 
-async def _unless_gone(calling: Any, receive: Receive, leaving: asyncio.Event) -> Answer:
+async def _unless_gone(calling: Any, receive: Receive, leaving: asyncio.Event) -> ToolResult:
     """Wait for a claim no longer than the client stays and the server does; false when it was cut short."""
-    work: asyncio.Future[Answer] = asyncio.ensure_future(calling)
+    work: asyncio.Future[ToolResult] = asyncio.ensure_future(calling)
     gone, left = asyncio.ensure_future(_hung_up(receive)), asyncio.ensure_future(leaving.wait())
     try:
         await asyncio.wait((work, gone, left), return_when=asyncio.FIRST_COMPLETED)
         if not work.done():
             work.cancel()
             await asyncio.wait((work,))
-        return Answer(claimed=False) if work.cancelled() else work.result()
+        return ToolResult(claimed=False) if work.cancelled() else work.result()
     finally:
         for waiting in (work, gone, left):
             waiting.cancel()
@@ -264,8 +264,8 @@ async def _hung_up(receive: Receive) -> None:
         pass
 
 
-async def _put_back(answer: Answer, visitor: Visitor) -> None:
+async def _put_back(answer: ToolResult, visitor: Visitor) -> None:
     """Give a job back whose claim was won in the moment in which the client hung up."""
     if answer["claimed"]:
-        with suppress(Refusal):  # the lease ends by itself
+        with suppress(CallError):  # the lease ends by itself
             await visitor.call("job_release", {"job_id": answer["job_id"]}, fence=answer.meta.fence, door="http")

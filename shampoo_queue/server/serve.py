@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import uvicorn
 
 from shampoo_queue import systemd
-from shampoo_queue.client.maintenance import tend
+from shampoo_queue.client.maintenance import run_maintenance
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.server import protocols
 from shampoo_queue.server.guard import Guard
@@ -127,7 +127,7 @@ def serve(
 
 async def _serve(desk: Desk, server: Server, listening: socket.socket, *, keeps_up: bool) -> None:
     async with desk:
-        upkeep = asyncio.ensure_future(tend(desk.queues)) if keeps_up else None
+        upkeep = asyncio.ensure_future(run_maintenance(desk.queues)) if keeps_up else None
         try:
             await server.serve([listening])
         finally:

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 import orjson
 
 from shampoo_queue.contract.errors import Denied
-from shampoo_queue.contract.tokens import Presented
+from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.server.visitor import Visitor
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 
 if TYPE_CHECKING:
     from shampoo_queue.server.desk import Desk
@@ -45,7 +45,7 @@ class Sessions:
         visitor = await self._desk.admit(token, address=address)
         await visitor.prove()
         presented = visitor.caller.client_id
-        if not visitor.may("ops:read") or not isinstance(presented, Presented):
+        if not visitor.may("ops:read") or not isinstance(presented, TokenCredential):
             raise Denied("the pages need a token with the scope ops:read or ops:write")
         cookie, csrf = secrets.token_urlsafe(32), secrets.token_urlsafe(24)
         stored = orjson.dumps([presented.token_id, presented.digest, csrf])
@@ -59,11 +59,11 @@ class Sessions:
         stored = await self._desk.outside("GET", _key(cookie))
         if stored is None:
             return None
-        token_id, digest, csrf = orjson.loads(text(stored))
+        token_id, digest, csrf = orjson.loads(decode_text(stored))
         facts = await self._desk.facts(token_id)
         if facts is None:
             return None
-        return Session(self._desk.visitor(Presented(token_id, digest), facts, address), csrf)
+        return Session(self._desk.visitor(TokenCredential(token_id, digest), facts, address), csrf)
 
     async def end(self, cookie: str | None) -> None:
         """Sign out."""
@@ -72,4 +72,4 @@ class Sessions:
 
 
 def _key(cookie: str) -> str:
-    return keys.spell(keys.OUTSIDE, "session", hashlib.sha256(cookie.encode()).hexdigest())
+    return keys.build_key(keys.GLOBAL_PROFILE, "session", hashlib.sha256(cookie.encode()).hexdigest())

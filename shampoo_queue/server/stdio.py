@@ -16,7 +16,7 @@ from mcp.server.lowlevel import Server
 from mcp.shared.message import ServerMessageMetadata, SessionMessage
 from mcp_types import INVALID_REQUEST
 
-from shampoo_queue.operations.tools import own_holder
+from shampoo_queue.operations.tools import default_holder
 from shampoo_queue.server.answers import BODY_LIMIT
 from shampoo_queue.server.bridge import Remote
 from shampoo_queue.server.desk import Desk
@@ -44,7 +44,7 @@ async def over_redis(
     async with Desk(target, extensions=extensions, durability=durability) as desk:
         visitor = desk.local(client_id, profile) if token is None else await desk.admit(token)
         await visitor.prove()
-        await serve(build(desk.offered), visitor, own_holder() if holder is None else holder)
+        await serve(build(desk.offered), visitor, default_holder() if holder is None else holder)
 
 
 async def over_http(url: str, token: str, *, allow_http: bool = False, holder: str | None = None) -> None:

@@ -15,24 +15,24 @@ from redis.exceptions import RedisError, ResponseError
 from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, safe_name
 from shampoo_queue.contract.errors import (
+    CallError,
     ConfigurationError,
     Denied,
     Internal,
     InvalidArgument,
     RateLimited,
-    Refusal,
     Unauthenticated,
     Unavailable,
     UnknownTool,
 )
-from shampoo_queue.contract.tokens import SCOPES, Presented
+from shampoo_queue.contract.tokens import SCOPES, TokenCredential
 from shampoo_queue.operations import extensions
 from shampoo_queue.operations.claims import ClaimOperations, new_waiter
 from shampoo_queue.operations.registry import Operator, Principal, RegistryOperations, Token
-from shampoo_queue.operations.tools import Answer, Caller
+from shampoo_queue.operations.tools import Caller, ToolResult
 from shampoo_queue.ops import OpsOperations
-from shampoo_queue.storage.codec import text
-from shampoo_queue.storage.commands import Move, Operation, T
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Operation, ScriptCall, T
 from shampoo_queue.trace import span
 from shampoo_queue.transport.retry import error_word
 
@@ -59,7 +59,7 @@ class Visitor:
     def __init__(self, desk: Desk, caller: Caller, scope: str, profile: str, token_id: str, address: str) -> None:
         self.caller, self.scope, self.profile = caller, scope, profile
         self.token_id, self.address = token_id, address
-        self.client_id = str(caller.client_id) if not isinstance(caller.client_id, Presented) else ""
+        self.client_id = str(caller.client_id) if not isinstance(caller.client_id, TokenCredential) else ""
         self._desk = desk
 
     @property
@@ -88,7 +88,7 @@ class Visitor:
     async def run(self, operation: Operation[T]) -> T:
         """Run an operation of this visitor's caller; it is refused as unauthenticated like any call."""
         try:
-            return await self.queue._run(operation)
+            return await self.queue.execute(operation)
         except Unauthenticated:
             self._desk.failed(self.mark)
             raise
@@ -109,7 +109,7 @@ class Visitor:
         wait: float = 0.0,
         door: str,
         need: str | None = None,
-    ) -> Answer:
+    ) -> ToolResult:
         """Call a tool: the contract's result object, with `Meta` beside it.
 
         ``wait`` lets a claim stay for so many seconds until there is something; cancelled in the moment of the claim,
@@ -122,7 +122,7 @@ class Visitor:
         try:
             with span(f"shampoo.call {known}", door=door, profile=self.profile, token=self.token_id):
                 return await self._called(tool, arguments, request_id, fence, holder, wait, need)
-        except Refusal as refusal:
+        except CallError as refusal:
             code = refusal.code
             raise
         except Exception as error:
@@ -135,7 +135,7 @@ class Visitor:
             self._desk.metrics.in_flight.dec()
             self._desk.metrics.tool_call(known, door, code, now() - began)
 
-    async def act(self, tool: str, arguments: dict[str, Any], *, fence: int | None = None) -> Answer:
+    async def act(self, tool: str, arguments: dict[str, Any], *, fence: int | None = None) -> ToolResult:
         """Call a tool from a page, with the scope that pages need."""
         return await self.call(tool, arguments, fence=fence, door="ui", need="ops:write")
 
@@ -148,10 +148,10 @@ class Visitor:
         holder: str | None,
         wait: float,
         need: str | None,
-    ) -> Answer:
+    ) -> ToolResult:
         spec = self._desk.by_name.get(tool) if isinstance(tool, str) else None
         writes = spec is None or spec.writes
-        refusal: Refusal | None = None
+        refusal: CallError | None = None
         if not self.may(need or ("tools" if writes else "tools:read")):
             refusal = Denied()
         elif not self._desk.pace.allows(self.principal):
@@ -184,7 +184,7 @@ class Visitor:
             raise
         except Unauthenticated:
             raise
-        except Refusal:
+        except CallError:
             spend()
             raise
         spend()
@@ -193,9 +193,9 @@ class Visitor:
     async def _prove_if_it_answers(self) -> None:
         """Raise `Unauthenticated` when the server says so; with one that says nothing there is no waiting."""
         check = next(self.caller.move("token_check"))
-        assert isinstance(check, Move)
+        assert isinstance(check, ScriptCall)
         try:
-            await self.queue._wire.once(check)
+            await self.queue._transport.once(check)
         except ResponseError as error:
             if error_word(error) == "UNAUTHENTICATED":
                 self._desk.failed(self.mark)
@@ -203,7 +203,7 @@ class Visitor:
         except (RedisError, OSError):
             pass
 
-    async def _claim_waiting(self, arguments: Any, until: float, beside: dict[str, Any]) -> Answer:
+    async def _claim_waiting(self, arguments: Any, until: float, beside: dict[str, Any]) -> ToolResult:
         """Claim, waiting for work; the wait counts among the principal's calls from its beginning."""
         await self.prove()
         self._desk.pace.spend(self.principal)
@@ -213,7 +213,7 @@ class Visitor:
         finally:
             self._desk.waiting -= 1
 
-    async def _claim_when_there_is_work(self, arguments: Any, until: float, beside: dict[str, Any]) -> Answer:
+    async def _claim_when_there_is_work(self, arguments: Any, until: float, beside: dict[str, Any]) -> ToolResult:
         waiter, pause = new_waiter(), 0.0
         while True:
             answer = await self._claim_to_the_end(arguments, beside)
@@ -226,7 +226,7 @@ class Visitor:
             woken = await self.run(waiting)
             pause = min(max(0.01, pause * 2), _LONGEST_PAUSE) if woken else 0.0
 
-    async def _claim_to_the_end(self, arguments: Any, beside: dict[str, Any]) -> Answer:
+    async def _claim_to_the_end(self, arguments: Any, beside: dict[str, Any]) -> ToolResult:
         """Claim; when the wait is cut short in this very moment, see all the same what came of it, and tell."""
         claim = asyncio.ensure_future(self.run(self.caller.call("job_claim", arguments, **beside)))
         try:
@@ -242,7 +242,7 @@ class Visitor:
     async def role(self) -> Role:
         """Tell what the visitor's principal is now."""
         _, conductor, star = await self._operate(self.caller.move("token_check"))
-        return Role(text(conductor) == "1", text(star) == "1")
+        return Role(decode_text(conductor) == "1", decode_text(star) == "1")
 
     async def requeue(self, job_id: str, *, fence: int | None = None) -> None:
         """Queue an exhausted or failed job again, as `OpsOperations.requeue`. Needs the conductor role and its sight.
@@ -270,14 +270,14 @@ class Visitor:
         return RegistryOperations(self._operator(), self.profile)
 
     def _operator(self) -> Operator:
-        if not isinstance(self.caller.client_id, Presented):
+        if not isinstance(self.caller.client_id, TokenCredential):
             raise Denied("operators' moves need a token")
         return Operator(self.caller.client_id)
 
     async def _operate(self, operation: Operation[T]) -> T:
         try:
             return await self.run(operation)
-        except Refusal:
+        except CallError:
             raise
         except Exception as error:
             raise internal("an operator's move", error) from None

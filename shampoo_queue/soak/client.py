@@ -25,7 +25,7 @@ from typing import Any
 
 from shampoo_queue.contract import LANE_STATES, JobClaimResult
 from shampoo_queue.contract.errors import EngineError, ToolError
-from shampoo_queue.operations.batches import IN_A_SCRIPT, Ending
+from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT, JobOutcome
 from shampoo_queue.soak.journal import Recorded
 from shampoo_queue.worker import Fail, Job, Release, Worker
 
@@ -163,18 +163,18 @@ def turn(this: Round, who: str) -> None:
             held = ()
             with this.bearing():
                 _, held = client.turn(
-                    endings, IN_A_SCRIPT, kind=dice.choice((None, "many", "many")), lease_seconds=LEASE
+                    endings, MAX_JOBS_PER_SCRIPT, kind=dice.choice((None, "many", "many")), lease_seconds=LEASE
                 )
             if not held:
                 this.stopped.wait(0.02)
 
 
-def _ending(dice: random.Random, claim: JobClaimResult) -> Ending:
+def _ending(dice: random.Random, claim: JobClaimResult) -> JobOutcome:
     if dice.random() < 0.9:
-        return Ending(claim, "completed")
+        return JobOutcome(claim, "completed")
     if dice.random() < 0.3:
-        return Ending(claim, "failed", reason="as it happens")
-    return Ending(claim, "released", delay_seconds=round(dice.random() * 0.5, 3))
+        return JobOutcome(claim, "failed", reason="as it happens")
+    return JobOutcome(claim, "released", delay_seconds=round(dice.random() * 0.5, 3))
 
 
 def single(this: Round, who: str) -> None:

@@ -19,7 +19,7 @@ from shampoo_queue.client import Shampoo
 from shampoo_queue.client.facade import Client, Ops
 from shampoo_queue.contract.errors import ShampooError, ToolError
 from shampoo_queue.operations.tools import Caller
-from shampoo_queue.storage.commands import Move, Operation, Step, Stream, T
+from shampoo_queue.storage.commands import Operation, ScriptCall, Step, Stream, T
 
 SCRIPTS = frozenset(
     (
@@ -50,8 +50,8 @@ class Journal:
             try:
                 reply = yield step
                 go_on = operation.send
-            except ShampooError as refusal:
-                go_on, reply = operation.throw, refusal
+            except ShampooError as error:
+                go_on, reply = operation.throw, error
             except BaseException as abandoned:
                 go_on, reply = operation.throw, abandoned
                 continue
@@ -67,13 +67,13 @@ class Journal:
             return Stream(self._streamed(step.moves, numbers)), numbers
         return step, [self._begin(one) for one in (step if isinstance(step, list) else [step])]
 
-    def _streamed(self, moves: Iterator[Move], numbers: list[int]) -> Iterator[Move]:
+    def _streamed(self, moves: Iterator[ScriptCall], numbers: list[int]) -> Iterator[ScriptCall]:
         for move in moves:
             numbers.append(self._begin(move))
             yield move
 
     def _begin(self, move: Any) -> int:
-        if not isinstance(move, Move) or move.script not in SCRIPTS:
+        if not isinstance(move, ScriptCall) or move.script not in SCRIPTS:
             return 0
         number = next(self._numbers)
         self._write((number, time.monotonic_ns(), move.script, tuple(move.arguments)))
@@ -103,14 +103,14 @@ class Recorded(Shampoo):
         """Open a profile and write down into a file."""
         opened = cls.connect(url, profile=profile, **options)
         opened._journal = Journal(journal)
-        opened.ops = Ops(opened._ops, opened._run)
+        opened.ops = Ops(opened._ops, opened.execute)
         return opened
 
     def client(self, client_id: str, *, holder: str | None = None) -> Client:
         return Client(Caller(client_id, holder), self._run)
 
     def _run(self, operation: Operation[T]) -> T:
-        return self._wire.run(self._journal.around(operation))
+        return self.execute(self._journal.around(operation))
 
 
 class Made(NamedTuple):

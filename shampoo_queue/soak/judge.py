@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
-from shampoo_queue.contract import LANE_MOVES, limit
+from shampoo_queue.contract import LANE_TRANSITIONS, limit
 
 ACCEPTED = ""
 UNKNOWN = None  # no answer came, or none that tells: any will do
@@ -132,7 +132,7 @@ def lane(lane: Lane | None, call: Call, now: int) -> tuple[Any, Lane | None]:
     if does == "look":
         return (lane.state, lane.review, lane.merge, lane.changed), lane
     if does == "state":
-        legal = given in LANE_MOVES.get(lane.state, ())
+        legal = given in LANE_TRANSITIONS.get(lane.state, ())
         return (ACCEPTED, lane._replace(state=given, changed=now)) if legal else ("illegal_lane_transition", lane)
     if does == "merge":
         return _merged(lane, given, now)

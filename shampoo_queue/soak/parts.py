@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from shampoo_queue.soak.journal import Made
 from shampoo_queue.soak.judge import ACCEPTED, UNKNOWN
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 
 
 class Event(NamedTuple):
@@ -39,7 +39,7 @@ def _heard(reply: Any, last: Any = b"") -> Any:
 def _each(answer: bytes) -> str:
     """Give what one of many moves heard."""
     if b" " in answer:
-        return text(answer).partition(" ")[0].lower()
+        return decode_text(answer).partition(" ")[0].lower()
     return "idempotent" if answer == b"idempotent" else ACCEPTED
 
 
@@ -75,7 +75,7 @@ def _job_claim(one: Made, events: Mapping[str, Event]) -> Iterator[Part]:
 
 def _claim(request_id: str, lease: int, facts: Sequence[Any]) -> Part:
     job_id, _, _, until, attempts, fence = facts[:6]
-    return request_id, text(job_id), "claim", lease, "", (int(attempts), int(fence), int(until))
+    return request_id, decode_text(job_id), "claim", lease, "", (int(attempts), int(fence), int(until))
 
 
 def _jobs_turn(one: Made, events: Mapping[str, Event]) -> Iterator[Part]:
@@ -92,7 +92,7 @@ def _jobs_turn(one: Made, events: Mapping[str, Event]) -> Iterator[Part]:
         yield request_id, job_id, does, delay, fence, _moved(said, request_id, events)
     won = {}
     for n in range(0, len(flat), 6):
-        won[text(flat[n])] = flat[n : n + 6]
+        won[decode_text(flat[n])] = flat[n : n + 6]
     for n in range(first + endings, last + 1):
         if event := events.get(f"{stem}{n}"):
             facts = won.pop(event.entity_id, None)
@@ -122,7 +122,7 @@ def _job_renew(one: Made, events: Mapping[str, Event]) -> Iterator[Part]:
 
 def _job_get(one: Made, events: Mapping[str, Event]) -> Iterator[Part]:
     reply = one.reply
-    said = (text(reply[3]), int(reply[4]), int(reply[8])) if isinstance(reply, list) else reply
+    said = (decode_text(reply[3]), int(reply[4]), int(reply[8])) if isinstance(reply, list) else reply
     yield "-", one.arguments[6], "look", None, "", said
 
 
@@ -143,7 +143,7 @@ def _lane_move(one: Made, events: Mapping[str, Event]) -> Iterator[Part]:
 
 def _lane_list(one: Made, events: Mapping[str, Event]) -> Iterator[Part]:
     for entry in one.reply if isinstance(one.reply, list) else ():
-        lane_id, _, _, state, review, merge, *_, changed = map(text, entry)
+        lane_id, _, _, state, review, merge, *_, changed = map(decode_text, entry)
         yield "-", lane_id, "look", None, "", (state, review, merge, int(changed))
 
 

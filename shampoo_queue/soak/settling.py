@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from shampoo_queue.client import Shampoo
-from shampoo_queue.operations.batches import IN_A_SCRIPT, Ending
+from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT, JobOutcome
 from shampoo_queue.operations.replay import RUN_MOST
 from shampoo_queue.soak.journal import Recorded
 
@@ -22,9 +22,9 @@ def drained(url: str, profile: str, journal: Path) -> list[str]:
         client = shampoo.client(LAST)
         until = time.monotonic() + DRAIN_SECONDS
         while time.monotonic() < until:
-            _, won = client.turn([], IN_A_SCRIPT)
+            _, won = client.turn([], MAX_JOBS_PER_SCRIPT)
             while won:
-                _, won = client.turn([Ending(claim, "completed") for claim in won], IN_A_SCRIPT)
+                _, won = client.turn([JobOutcome(claim, "completed") for claim in won], MAX_JOBS_PER_SCRIPT)
             stand = shampoo.ops.status(thorough=False).jobs
             if stand["exhausted"]:
                 for jobs in _exhausted(shampoo):

@@ -23,7 +23,7 @@ from shampoo_queue.soak.receiver import receiving
 from shampoo_queue.soak.report import COUNTS, Report
 from shampoo_queue.soak.server import Server, has_pump, memory_of
 from shampoo_queue.soak.settling import KEPT, LAST, checked, drained, pruned
-from shampoo_queue.storage.keys import spell
+from shampoo_queue.storage.keys import build_key
 
 ROUND_SECONDS = 30.0
 PROFILE = "soak"
@@ -90,7 +90,7 @@ class Soak:
     def _work(self) -> None:
         """Count the moves about once a second, while no fault keeps the server away."""
         if time.monotonic() - self._looked > 1:
-            self.report.moves = int(self._server.call("HGET", spell(PROFILE, "profile"), "seq"))
+            self.report.moves = int(self._server.call("HGET", build_key(PROFILE, "profile"), "seq"))
             self._looked = time.monotonic()
         self._show("working", self.report)
 

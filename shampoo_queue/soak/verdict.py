@@ -17,7 +17,7 @@ from shampoo_queue.soak.judge import ACCEPTED, UNKNOWN, Call, Unexplained, job, 
 from shampoo_queue.soak.parts import Event
 from shampoo_queue.soak.reading import History, Roles, events_of, history_of
 from shampoo_queue.storage.commands import Command, Operation
-from shampoo_queue.storage.keys import spell
+from shampoo_queue.storage.keys import build_key
 
 PAGE = 5_000
 MOST_TOLD = 20
@@ -115,7 +115,7 @@ def _told(stuck: Unexplained) -> dict[str, Any]:
 def recorded(folder: Path, url: str, profile: str, after: int) -> tuple[list[Made], list[Any]]:
     """Read the journals in a folder, and the feed of a profile since an event."""
     with Shampoo.connect(url, profile=profile) as shampoo:
-        feed = shampoo._wire.run(_feed(profile, after))
+        feed = shampoo.execute(_feed(profile, after))
     return [one for path in sorted(folder.glob("*.journal")) for one in read(path)], feed
 
 
@@ -124,7 +124,7 @@ def _feed(profile: str, after: int) -> Operation[list[Any]]:
     found: list[Any] = []
     while True:
         last = found[-1][0].decode() if found else f"{after}-0"
-        page = yield Command(("XRANGE", spell(profile, "history"), f"({last}", "+", "COUNT", str(PAGE)))
+        page = yield Command(("XRANGE", build_key(profile, "history"), f"({last}", "+", "COUNT", str(PAGE)))
         found += page
         if len(page) < PAGE:
             return found

@@ -6,29 +6,29 @@ from datetime import UTC, datetime
 from typing import Any
 
 
-def iso(milliseconds: int) -> str:
+def format_timestamp(milliseconds: int) -> str:
     """Write an instant as the doors do: ISO-8601, UTC, milliseconds, Z."""
     seconds, rest = divmod(milliseconds, 1000)
     return f"{datetime.fromtimestamp(seconds, UTC).isoformat()[:19]}.{rest:03d}Z"
 
 
-def stamp(milliseconds: str) -> str:
+def decode_timestamp(milliseconds: str) -> str:
     """Write an instant as it is stored; empty when it was edited beyond reading."""
     readable = milliseconds.isascii() and milliseconds.isdigit() and len(milliseconds) < 15
-    return iso(int(milliseconds)) if readable else ""
+    return format_timestamp(int(milliseconds)) if readable else ""
 
 
-def number(digits: str) -> int:
+def decode_int(digits: str) -> int:
     """Read a count as it is stored; 0 when it was edited beyond reading."""
     return int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 19 else 0
 
 
-def text(value: Any) -> str:
+def decode_text(value: Any) -> str:
     """Read one text of a reply. Bytes that are not UTF-8, which no door lets in, show as replacement characters."""
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
 
 
-def pairs(reply: Any) -> dict[str, str]:
+def decode_hash(reply: Any) -> dict[str, str]:
     """Read a whole hash: a flat list, or a map where the connection speaks RESP3."""
     flat = list(reply) if isinstance(reply, list) else [part for pair in reply.items() for part in pair]
-    return {text(name): text(value) for name, value in zip(flat[::2], flat[1::2], strict=True)}
+    return {decode_text(name): decode_text(value) for name, value in zip(flat[::2], flat[1::2], strict=True)}

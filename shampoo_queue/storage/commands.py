@@ -13,7 +13,7 @@ Item = TypeVar("Item")
 
 
 @dataclass(slots=True)
-class Move:
+class ScriptCall:
     """One run of a script: its name and its arguments; the key is the profile's.
 
     Whoever carries it notes that a try got no answer: then a copy may still be on its way when another try has one.
@@ -35,7 +35,7 @@ class Command:
 
 
 @dataclass(slots=True)
-class Block:
+class BlockingPop:
     """Wait until a sign appears in a list of the profile, or for so many seconds; the reply is empty then."""
 
     family: str
@@ -45,7 +45,7 @@ class Block:
 
 
 @dataclass(slots=True)
-class Pause:
+class Sleep:
     """Wait, without asking the server."""
 
     seconds: float
@@ -58,28 +58,30 @@ class Stream:
     The reply is a list as of moves that travel together. Whoever spells them raises nothing.
     """
 
-    moves: Iterator[Move]
+    moves: Iterator[ScriptCall]
 
 
-class Abandoned(BaseException):
+class OperationCancelled(BaseException):
     """Raised inside an operation whose caller was cancelled or interrupted: it may send one last move, and must end."""
 
 
-Sent = Move | Command | Block
+RedisRequest = ScriptCall | Command | BlockingPop
 # A list of moves travels together; its reply is a list of replies and `ShampooError`, in order.
-Step = Sent | Pause | Stream | list[Sent]
+Step = RedisRequest | Sleep | Stream | list[RedisRequest]
 Operation = Generator[Step, Any, T]
 
 _TOGETHER = 100  # moves in one sending
 _BYTES_TOGETHER = 2**20
 
 
-def parts(moves: Iterable[Sent]) -> Iterator[list[Sent]]:
+def split_pipelines(moves: Iterable[RedisRequest]) -> Iterator[list[RedisRequest]]:
     """Cut moves into sendings of bounded number and size."""
-    return cut(moves, lambda move: weight(move.arguments) if isinstance(move, Move) else 0, _TOGETHER)
+    return split_batches(
+        moves, lambda move: encoded_size(move.arguments) if isinstance(move, ScriptCall) else 0, _TOGETHER
+    )
 
 
-def cut(items: Iterable[Item], weigh: Callable[[Item], int], most: int) -> Iterator[list[Item]]:
+def split_batches(items: Iterable[Item], weigh: Callable[[Item], int], most: int) -> Iterator[list[Item]]:
     """Cut items into lists of at most so many, and of a MiB, or of one that weighs more by itself."""
     part: list[Item] = []
     size = 0
@@ -94,12 +96,12 @@ def cut(items: Iterable[Item], weigh: Callable[[Item], int], most: int) -> Itera
         yield part
 
 
-def weight(arguments: Iterable[str | bytes]) -> int:
+def encoded_size(arguments: Iterable[str | bytes]) -> int:
     """Give how many bytes a move's arguments are at most."""
     return sum(len(argument) if argument.isascii() else 4 * len(argument) for argument in arguments)
 
 
-class Confirmed(list[Any]):
+class DurableReply(list[Any]):
     """A script's reply whose write is as safe as ``durability`` says."""
 
     durability = "memory"

@@ -122,8 +122,8 @@ KEYS = (
 )
 
 # What belongs to no profile, because it is what leads to one. No profile can be named so.
-OUTSIDE = "-"
-OUTSIDE_KEYS = (
+GLOBAL_PROFILE = "-"
+GLOBAL_KEYS = (
     Key("token", "string", ("token_id",), "scope, profile and client_id of one token, apart by blanks; never changes"),
     Key("profiles", "set", (), "every profile in which a token was issued"),
     Key("session", "string", ("session",), "one sign-in to the pages, by the digest of its cookie; expires by itself"),
@@ -137,7 +137,7 @@ def prefix(profile: str) -> str:
     return f"shampoo:{{{profile}}}:"
 
 
-def spell(profile: str, name: str, *parts: str) -> str:
+def build_key(profile: str, name: str, *parts: str) -> str:
     """Spell one key as the scripts do, for readers outside a script."""
     *inner, last = parts or ("",)
     escaped = [part.replace("%", "%25").replace(":", "%3A") for part in inner]

@@ -17,9 +17,20 @@ from redis.exceptions import NoScriptError, RedisError, ResponseError
 
 from shampoo_queue.contract import errors
 from shampoo_queue.contract.errors import EngineError, Unavailable
-from shampoo_queue.storage.commands import Abandoned, Command, Move, Operation, Pause, Sent, Step, Stream, T, parts
+from shampoo_queue.storage.commands import (
+    Command,
+    Operation,
+    OperationCancelled,
+    RedisRequest,
+    ScriptCall,
+    Sleep,
+    Step,
+    Stream,
+    T,
+    split_pipelines,
+)
 from shampoo_queue.trace import span
-from shampoo_queue.transport.durability import Assurance, Escort, Level
+from shampoo_queue.transport.durability import Assurance, DurabilityLevel, Escort
 from shampoo_queue.transport.executor import (
     AHEAD,
     MEMORY,
@@ -35,7 +46,7 @@ from shampoo_queue.transport.executor import (
     to_repeat,
 )
 from shampoo_queue.transport.packets import Packets, give_back, read
-from shampoo_queue.transport.retry import PASSING, Patience, Sending, error_word, leaves_clean
+from shampoo_queue.transport.retry import TRANSIENT_ERRORS, RetryState, Sending, error_word, leaves_clean
 from shampoo_queue.transport.topology import Route, cannot_reach
 
 log = logging.getLogger("shampoo_queue")
@@ -58,11 +69,11 @@ class _Home:
         self.packets = Packets(lambda: self.pool, self.assurance.around)
 
 
-class AsyncWire(EitherWire):
+class AsyncTransport(EitherWire):
     """Run operations on asyncio connections; each event loop and each process gets connections of its own."""
 
     def __init__(
-        self, route: Route, profile: str, retry_seconds: float, lua: Path | None = None, level: Level = MEMORY
+        self, route: Route, profile: str, retry_seconds: float, lua: Path | None = None, level: DurabilityLevel = MEMORY
     ) -> None:
         super().__init__(route, profile, retry_seconds, lua, level)
         self._homes: dict[asyncio.AbstractEventLoop, _Home] = {}
@@ -116,9 +127,9 @@ class AsyncWire(EitherWire):
                 except errors.ShampooError as refusal:
                     go_on, reply = operation.throw, refusal
                 except BaseException:
-                    with suppress(Abandoned, StopIteration, RedisError, OSError):  # a timeout is an OSError
-                        last = operation.throw(Abandoned())
-                        if isinstance(last, Move) and (pool := self._home().pool) is not None:
+                    with suppress(OperationCancelled, StopIteration, RedisError, OSError):  # a timeout is an OSError
+                        last = operation.throw(OperationCancelled())
+                        if isinstance(last, ScriptCall) and (pool := self._home().pool) is not None:
                             sending = self._exchange(pool, self._spelled(last, pool))
                             await asyncio.wait_for(sending, _FAREWELL_SECONDS)
                     raise
@@ -127,7 +138,7 @@ class AsyncWire(EitherWire):
             return result
 
     async def _take(self, step: Step) -> Any:
-        if isinstance(step, Pause):
+        if isinstance(step, Sleep):
             return await asyncio.sleep(step.seconds)
         if isinstance(step, list):
             return await self._carry_all(step)
@@ -136,7 +147,7 @@ class AsyncWire(EitherWire):
         if isinstance(step, Command) and step.outside and (outside := self._for_outside()):
             await outside.start(None)
             return await outside._carry(step)
-        if isinstance(step, Move):
+        if isinstance(step, ScriptCall):
             with span(f"shampoo.move {step.script}", profile=self.profile):
                 return await self._carry(step)
         return await self._carry(step)
@@ -150,12 +161,14 @@ class AsyncWire(EitherWire):
             await self.route.close_async_pools(home.pool)
         await asyncio.to_thread(self.route.close)
 
-    async def _carry(self, move: Sent, patience: Patience | None = None, failed: Exception | None = None) -> Any:
+    async def _carry(
+        self, move: RedisRequest, patience: RetryState | None = None, failed: Exception | None = None
+    ) -> Any:
         """Carry one move; ``failed`` is how its first try ended, if it had one in company."""
         home = self._home()
         if home.pool is None:
             raise Unavailable("the queue was closed")
-        patience = patience or Patience(move, self.retry_seconds)
+        patience = patience or RetryState(move, self.retry_seconds)
         sent = True
         while True:
             if failed:
@@ -164,7 +177,7 @@ class AsyncWire(EitherWire):
                 patience.still()
             sending = Sending()
             try:
-                if not isinstance(move, Move):
+                if not isinstance(move, ScriptCall):
                     return await self._exchange(home.pool, self._spelled(move, home.pool), sending)
                 try:
                     return await home.packets.send(self._spelled(move, home.pool), sending, move, failed is not None)
@@ -180,7 +193,7 @@ class AsyncWire(EitherWire):
             except Exception as error:
                 failed, sent = error, sending.begun
 
-    async def _load(self, home: _Home, move: Move) -> None:
+    async def _load(self, home: _Home, move: ScriptCall) -> None:
         """Load a move's script, once for all who miss it at this moment."""
         loading = home.loading.get(move.script)
         if loading is None:
@@ -190,7 +203,7 @@ class AsyncWire(EitherWire):
             loading.add_done_callback(lambda ended: _forget(home.loading, move.script, ended))
         await asyncio.shield(loading)
 
-    async def once(self, move: Move) -> Any:
+    async def once(self, move: ScriptCall) -> Any:
         """Carry one move without any patience; raise what the connection or the server says."""
         home = self._home()
         if home.pool is None:
@@ -202,21 +215,21 @@ class AsyncWire(EitherWire):
                 await self._load(home, move)
                 return await self._exchange(home.pool, self._spelled(move, home.pool))
         except (RedisError, OSError) as error:
-            if not isinstance(error, ResponseError) or error_word(error) in PASSING:
+            if not isinstance(error, ResponseError) or error_word(error) in TRANSIENT_ERRORS:
                 await self._mend(home, error)
             raise
 
-    async def _carry_all(self, moves: Iterable[Sent]) -> list[Any]:
-        return [reply for part in parts(moves) for reply in await self._carry_together(part)]
+    async def _carry_all(self, moves: Iterable[RedisRequest]) -> list[Any]:
+        return [reply for part in split_pipelines(moves) for reply in await self._carry_together(part)]
 
-    async def _carry_together(self, moves: list[Sent]) -> list[Any]:
+    async def _carry_together(self, moves: list[RedisRequest]) -> list[Any]:
         """Send moves in one go; those without an answer are carried on one by one, each under its request id."""
         pool = self._home().pool
         if pool is None:
             raise Unavailable("the queue was closed")
         return await self._settled(moves, self._patiences(moves), await self._together(pool, moves))
 
-    async def _carry_stream(self, moves: Iterator[Move]) -> list[Any]:
+    async def _carry_stream(self, moves: Iterator[ScriptCall]) -> list[Any]:
         """Send moves as they come; those without an answer are carried on before the rest goes on."""
         stream, done = Streaming(moves, self.retry_seconds), list[Any]()
         while not stream.over:
@@ -253,7 +266,7 @@ class AsyncWire(EitherWire):
         finally:
             await asyncio.shield(give_back(pool, connection, clean))
 
-    async def _settled(self, moves: list[Sent], patiences: list[Patience], replies: list[Any]) -> list[Any]:
+    async def _settled(self, moves: list[RedisRequest], patiences: list[RetryState], replies: list[Any]) -> list[Any]:
         """Carry on those that have no answer yet."""
         if missing := not_run(moves, replies):
             loads = self._loads(missing.values())
@@ -271,12 +284,12 @@ class AsyncWire(EitherWire):
                 replies = filled(replies, others, await self._in_parts(others.values(), repeated=True))
         return replies
 
-    async def _in_parts(self, moves: Iterable[Sent], repeated: bool = False) -> list[Any]:
+    async def _in_parts(self, moves: Iterable[RedisRequest], repeated: bool = False) -> list[Any]:
         """Send moves in packets of bounded size; give a reply or an error for each."""
         pool = self._home().pool
-        return [reply for part in parts(moves) for reply in await self._together(pool, part, repeated)]
+        return [reply for part in split_pipelines(moves) for reply in await self._together(pool, part, repeated)]
 
-    async def _together(self, pool: Any, moves: list[Sent], repeated: bool = False) -> list[Any]:
+    async def _together(self, pool: Any, moves: list[RedisRequest], repeated: bool = False) -> list[Any]:
         """Send moves in one packet, with what travels around them, and give a reply or an error for each."""
         spelled = [self._spelled(move, pool) for move in moves]
         return await self._exchange_together(

@@ -27,9 +27,9 @@ from redis.exceptions import RedisError, ResponseError
 
 from shampoo_queue.contract.errors import ConfigurationError, EngineError, NotDurable
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.commands import Confirmed, Move, Operation, Sent, T
+from shampoo_queue.storage.commands import DurableReply, Operation, RedisRequest, ScriptCall, T
 from shampoo_queue.transport import scripts
-from shampoo_queue.transport.retry import PASSING, error_word
+from shampoo_queue.transport.retry import TRANSIENT_ERRORS, error_word
 from shampoo_queue.transport.rollback import Spelled, Watch
 
 Then = Callable[[list[Any]], list[Spelled]]
@@ -65,7 +65,7 @@ def to_the_end(operation: Operation[T]) -> Operation[T]:
 
 
 @dataclass(frozen=True, slots=True)
-class Level:
+class DurabilityLevel:
     """How safe a write is to be before its answer comes, and for how long that is waited for."""
 
     name: str
@@ -73,7 +73,7 @@ class Level:
     replicas: int = 0
 
     @classmethod
-    def read(cls, text: Any, seconds: Any) -> Level:
+    def read(cls, text: Any, seconds: Any) -> DurabilityLevel:
         """Read what a program asks for; raise `ConfigurationError`."""
         if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0.001 <= seconds <= 60:
             raise ConfigurationError("durability_seconds must be from 0.001 to 60")
@@ -100,14 +100,14 @@ class Assurance:
     def __init__(
         self,
         profile: str,
-        level: Level,
+        level: DurabilityLevel,
         replayed: Callable[[str, Any], bool],
         changed_nothing: Callable[[str, Any], bool],
     ) -> None:
         self.level, self.watch = level, Watch(profile)
         self.replayed, self._changed_nothing = replayed, changed_nothing
         self._place = self.watch.place
-        self.nudge: Spelled = ("HINCRBY", keys.spell(profile, "profile"), "history_bytes", "0")
+        self.nudge: Spelled = ("HINCRBY", keys.build_key(profile, "profile"), "history_bytes", "0")
         self.waiting: Spelled | None = None
         self._on = False
 
@@ -167,7 +167,7 @@ class Assurance:
             self.watch.meet(connection, look=self.waiting is not None)
         return self.waiting is None and not self.watch.due
 
-    def around(self, connection: Any, moves: Sequence[Sent], repeated: bool = False) -> Escort | None:
+    def around(self, connection: Any, moves: Sequence[RedisRequest], repeated: bool = False) -> Escort | None:
         """Give what travels with these moves; mostly nothing. ``repeated`` says that an earlier try was unanswered."""
         if self.lets_alone(connection):
             return None
@@ -175,11 +175,11 @@ class Assurance:
             return None
         return Escort(self, moves, repeated)
 
-    def refused(self, move: Sent, reply: Any) -> bool:
+    def refused(self, move: RedisRequest, reply: Any) -> bool:
         """Whether a reply is a refusal, or to a move that found nothing to do."""
         if isinstance(reply, Exception):
             return True
-        return isinstance(move, Move) and self._changed_nothing(move.script, reply)
+        return isinstance(move, ScriptCall) and self._changed_nothing(move.script, reply)
 
 
 def _accept_disk(name: str, facts: Mapping[str, str], settings: Mapping[str, str]) -> None:
@@ -205,7 +205,7 @@ class Escort:
     ``ahead`` go before the moves in their packet, `again` after their replies, all on one connection.
     """
 
-    def __init__(self, assurance: Assurance, moves: Sequence[Sent], repeated: bool) -> None:
+    def __init__(self, assurance: Assurance, moves: Sequence[RedisRequest], repeated: bool) -> None:
         self._assurance, self._moves, self._repeated = assurance, moves, repeated
         self._watch, self._waiting = assurance.watch, assurance.waiting
         self._place = self._watch.place
@@ -215,7 +215,7 @@ class Escort:
         """Put the moves' commands in their midst."""
         return [*self.ahead, *spelled]
 
-    def holds(self, move: Sent, reply: Any) -> bool:
+    def holds(self, move: RedisRequest, reply: Any) -> bool:
         """Whether the reply to a move is held back until the wait is over: one to a write that changed something."""
         return self._waiting is not None and _writes(move) and not self._assurance.refused(move, reply)
 
@@ -239,17 +239,17 @@ class Escort:
         verdict = next((one for one in behind[1:] if isinstance(one, Exception)), behind[-1] if behind else None)
         return [self._judged(reply, verdict) if self.holds(move, reply) else reply for move, reply in told]
 
-    def _told(self, replies: Sequence[Any]) -> list[tuple[Sent, Any]]:
+    def _told(self, replies: Sequence[Any]) -> list[tuple[RedisRequest, Any]]:
         return list(zip(self._moves, replies[len(self.ahead) :], strict=False))
 
-    def _replayed(self, move: Sent, reply: Any) -> bool:
-        return isinstance(move, Move) and self._assurance.replayed(move.script, reply)
+    def _replayed(self, move: RedisRequest, reply: Any) -> bool:
+        return isinstance(move, ScriptCall) and self._assurance.replayed(move.script, reply)
 
     def _judged(self, reply: Any, verdict: Any) -> Any:
         if verdict is None:
             return RedisConnectionError("the connection failed before a write was waited for")
         if isinstance(verdict, ResponseError):
-            if error_word(verdict) not in PASSING and "replica" not in str(verdict):
+            if error_word(verdict) not in TRANSIENT_ERRORS and "replica" not in str(verdict):
                 return self._short(reply, f"the server does not tell ({str(verdict)[:200]})")
             # It changes its role, and the write may be lost: what was asked is still open.
             return RedisConnectionError("the server changed while a write was waited for")
@@ -259,7 +259,7 @@ class Escort:
             return self._short(reply, shortfall)
         if not isinstance(reply, list):
             return reply
-        confirmed = Confirmed(reply)
+        confirmed = DurableReply(reply)
         confirmed.durability = self._assurance.level.name
         return confirmed
 
@@ -276,9 +276,9 @@ def _script_writes(script: str) -> bool:
     )
 
 
-def _writes(move: Sent) -> bool:
+def _writes(move: RedisRequest) -> bool:
     """Whether a move is one whose loss somebody would mind; a wait for work is none, nor the end of a call."""
-    return isinstance(move, Move) and _script_writes(move.script)
+    return isinstance(move, ScriptCall) and _script_writes(move.script)
 
 
 def pairs(reply: Any) -> dict[str, str]:

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import ResponseError
 
-from shampoo_queue.storage.commands import Move
+from shampoo_queue.storage.commands import ScriptCall
 from shampoo_queue.transport.retry import Sending, leaves_clean
 
 _AT_ONCE = 8  # packets
@@ -35,7 +35,7 @@ class Company(Protocol):
     ahead: list[Spelled]
 
     def packet(self, spelled: list[Spelled]) -> list[Spelled]: ...
-    def holds(self, move: Move, reply: Any) -> bool: ...
+    def holds(self, move: ScriptCall, reply: Any) -> bool: ...
     def again(self, replies: list[Any]) -> list[Spelled]: ...
     def settled(self, replies: list[Any]) -> list[Any]: ...
 
@@ -46,7 +46,7 @@ class _Leaving:
 
     spelled: Spelled
     sending: Sending
-    move: Move
+    move: ScriptCall
     repeated: bool
     reply: asyncio.Future[Any]
 
@@ -65,14 +65,16 @@ class _Leaving:
 class Packets:
     """The packets of one event loop. ``pool`` gives the pool of the moment, ``around`` what travels with some moves."""
 
-    def __init__(self, pool: Callable[[], Any], around: Callable[[Any, list[Move], bool], Company | None]) -> None:
+    def __init__(
+        self, pool: Callable[[], Any], around: Callable[[Any, list[ScriptCall], bool], Company | None]
+    ) -> None:
         self._pool, self._around = pool, around
         self._leaving: deque[_Leaving] = deque()
         self._crowded_at = _CROWDED
         self._departing = False
         self._travelling: set[asyncio.Task[None]] = set()
 
-    def send(self, spelled: Spelled, sending: Sending, move: Move, repeated: bool) -> asyncio.Future[Any]:
+    def send(self, spelled: Spelled, sending: Sending, move: ScriptCall, repeated: bool) -> asyncio.Future[Any]:
         """Send a move with the others of this turn of the event loop; give where its reply will be."""
         loop = asyncio.get_running_loop()
         leaving = _Leaving(spelled, sending, move, repeated, loop.create_future())

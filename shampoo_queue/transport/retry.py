@@ -14,14 +14,14 @@ from redis.exceptions import RedisError, ResponseError, TimeoutError
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract import errors
-from shampoo_queue.contract.errors import Internal, Refusal, Unavailable
-from shampoo_queue.storage.commands import Block, Move, Sent
+from shampoo_queue.contract.errors import CallError, Internal, Unavailable
+from shampoo_queue.storage.commands import BlockingPop, RedisRequest, ScriptCall
 from shampoo_queue.transport import scripts
 
 log = logging.getLogger("shampoo_queue")
 
 # First words of an error that says: nothing ran, try again in a moment.
-PASSING = {
+TRANSIENT_ERRORS = {
     "LOADING": "it is loading its data",
     "BUSY": "it is busy with a long script",
     "READONLY": "this node is a replica and takes no writes",
@@ -36,7 +36,7 @@ PASSING = {
     "NOSCRIPT": "its scripts are flushed faster than they load",
 }
 # Those that waiting a moment will not mend; still no fault of the call.
-LASTING = {
+PERSISTENT_ERRORS = {
     "OOM": "it is out of memory and takes no new work; claim, complete and release go on",
     "MISCONF": "it cannot save to disk and takes no writes",
     "NOAUTH": "it asks for a password",
@@ -82,19 +82,21 @@ class Sending:
     begun: bool = False
 
 
-class Patience:
+class RetryState:
     """Decide after a failed try whether, and when, to try again; give up with the error that the caller sees.
 
     The time counts from the first sending, and is looked at again just before each repeat: a repeat after the server
     has forgotten the call's request id would be a second call.
     """
 
-    def __init__(self, move: Sent, seconds: float) -> None:
+    def __init__(self, move: RedisRequest, seconds: float) -> None:
         self._move = move
         # What waits for a sign waits on purpose.
-        self._until = now() + seconds + (move.seconds if isinstance(move, Block) else 0.0)
+        self._until = now() + seconds + (move.seconds if isinstance(move, BlockingPop) else 0.0)
         self._tries = 0
-        self._unknown = isinstance(move, Move) and move.unanswered  # of an earlier sending, when it is asked for again
+        self._unknown = (
+            isinstance(move, ScriptCall) and move.unanswered
+        )  # of an earlier sending, when it is asked for again
         self._last: tuple[Exception, str] | None = None
 
     def pause(self, error: Exception, sent: bool) -> float:
@@ -102,16 +104,16 @@ class Patience:
         if not isinstance(error, RedisError | OSError):
             raise error if isinstance(error, errors.ShampooError) else self._defect(error) from error
         word = error_word(error)
-        if isinstance(error, ResponseError) and word not in PASSING and word not in LASTING:
+        if isinstance(error, ResponseError) and word not in TRANSIENT_ERRORS and word not in PERSISTENT_ERRORS:
             raise self._refusal(error, word) from None
-        answered = word in PASSING or word in LASTING
+        answered = word in TRANSIENT_ERRORS or word in PERSISTENT_ERRORS
         self._unknown = self._unknown or (sent and not answered)
-        if self._unknown and isinstance(self._move, Move):
+        if self._unknown and isinstance(self._move, ScriptCall):
             self._move.unanswered = True
         self._tries += 1
         self._last = (error, word)
         pause = random.uniform(0.5, 1.0) * min(1.0, 0.01 * 2.0**self._tries)
-        if word in LASTING or now() + pause > self._until:
+        if word in PERSISTENT_ERRORS or now() + pause > self._until:
             raise self._unavailable(error, word) from error
         return pause
 
@@ -120,18 +122,18 @@ class Patience:
         if self._last and now() > self._until:
             raise self._unavailable(*self._last) from self._last[0]
 
-    def _refusal(self, error: Exception, word: str) -> Refusal:
-        kind = errors.REFUSALS.get(word.lower())
+    def _refusal(self, error: Exception, word: str) -> CallError:
+        kind = errors.ERRORS_BY_CODE.get(word.lower())
         if kind:
             return _refused(kind, str(error), self._move.request_id)
         return self._defect(error)
 
     def _defect(self, error: Exception) -> Internal:
-        script = self._move.script if isinstance(self._move, Move) else None
+        script = self._move.script if isinstance(self._move, ScriptCall) else None
         return _defect(script, f"{type(error).__name__}: {error}", self._move.request_id)
 
     def _unavailable(self, error: Exception, word: str) -> Unavailable:
-        reason = PASSING.get(word) or LASTING.get(word)
+        reason = TRANSIENT_ERRORS.get(word) or PERSISTENT_ERRORS.get(word)
         if reason is None:
             reason = "no answer in time" if isinstance(error, TimeoutError) else "the connection failed"
         refusal = Unavailable(reason, request_id=self._move.request_id, outcome_unknown=self._unknown)
@@ -139,15 +141,15 @@ class Patience:
         return refusal
 
 
-def refusal_in(script: str, said: str, request_id: str) -> Refusal:
+def parse_item_error(script: str, said: str, request_id: str) -> CallError:
     """Read what a script says of one of many moves that it refused, or that failed: a code, and what about."""
-    kind = errors.REFUSALS.get(said.partition(" ")[0].lower())
+    kind = errors.ERRORS_BY_CODE.get(said.partition(" ")[0].lower())
     if kind and kind is not Internal:
         return _refused(kind, said, request_id)
     return _defect(script, said, request_id)
 
 
-def _refused(kind: type[Refusal], said: str, request_id: str | None) -> Refusal:
+def _refused(kind: type[CallError], said: str, request_id: str | None) -> CallError:
     return kind(kind.details.get(said.rpartition(" ")[2], ""), request_id=request_id)
 
 

@@ -60,7 +60,7 @@ class Watch:
     def __init__(self, profile: str) -> None:
         self.rollbacks: list[Rollback] = []
         self._profile = profile
-        self._key, self._history = keys.spell(profile, "profile"), keys.spell(profile, "history")
+        self._key, self._history = keys.build_key(profile, "profile"), keys.build_key(profile, "history")
         self._place = Place()
         self._newer = self._off = False
         self._due_at = 0.0

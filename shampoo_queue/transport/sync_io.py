@@ -15,9 +15,20 @@ from redis.exceptions import NoScriptError, RedisError, ResponseError
 
 from shampoo_queue.contract import errors
 from shampoo_queue.contract.errors import EngineError
-from shampoo_queue.storage.commands import Abandoned, Command, Move, Operation, Pause, Sent, Step, Stream, T, parts
+from shampoo_queue.storage.commands import (
+    Command,
+    Operation,
+    OperationCancelled,
+    RedisRequest,
+    ScriptCall,
+    Sleep,
+    Step,
+    Stream,
+    T,
+    split_pipelines,
+)
 from shampoo_queue.trace import span
-from shampoo_queue.transport.durability import Level, Then
+from shampoo_queue.transport.durability import DurabilityLevel, Then
 from shampoo_queue.transport.executor import (
     AHEAD,
     MEMORY,
@@ -33,7 +44,7 @@ from shampoo_queue.transport.executor import (
     to_repeat,
 )
 from shampoo_queue.transport.lines import Lines
-from shampoo_queue.transport.retry import Patience, Sending, leaves_clean
+from shampoo_queue.transport.retry import RetryState, Sending, leaves_clean
 from shampoo_queue.transport.topology import Route, cannot_reach
 
 log = logging.getLogger("shampoo_queue")
@@ -47,11 +58,11 @@ def _read(connection: Any) -> Any:
         return refused
 
 
-class Wire(EitherWire):
+class SyncTransport(EitherWire):
     """Run operations on blocking connections; safe to share between threads, and across a fork."""
 
     def __init__(
-        self, route: Route, profile: str, retry_seconds: float, lua: Path | None = None, level: Level = MEMORY
+        self, route: Route, profile: str, retry_seconds: float, lua: Path | None = None, level: DurabilityLevel = MEMORY
     ) -> None:
         super().__init__(route, profile, retry_seconds, lua, level)
         self._pool: Any = None
@@ -85,9 +96,9 @@ class Wire(EitherWire):
                 except errors.ShampooError as refusal:
                     go_on, reply = operation.throw, refusal
                 except BaseException:
-                    with suppress(Abandoned, StopIteration, RedisError, OSError):
-                        last = operation.throw(Abandoned())
-                        if isinstance(last, Move):
+                    with suppress(OperationCancelled, StopIteration, RedisError, OSError):
+                        last = operation.throw(OperationCancelled())
+                        if isinstance(last, ScriptCall):
                             self._exchange(self._spelled(last, self._pool))
                     raise
         except StopIteration as end:
@@ -95,7 +106,7 @@ class Wire(EitherWire):
             return result
 
     def _take(self, step: Step) -> Any:
-        if isinstance(step, Pause):
+        if isinstance(step, Sleep):
             return time.sleep(step.seconds)
         if isinstance(step, list):
             return self._carry_all(step)
@@ -105,7 +116,7 @@ class Wire(EitherWire):
             if outside._pool is None:
                 outside.start(None)
             return outside._carry(step)
-        if isinstance(step, Move):
+        if isinstance(step, ScriptCall):
             with span(f"shampoo.move {step.script}", profile=self.profile):
                 return self._carry(step)
         return self._carry(step)
@@ -118,9 +129,9 @@ class Wire(EitherWire):
             self.route.close_pools(self._pool)
         self.route.close()
 
-    def _carry(self, move: Sent, patience: Patience | None = None, failed: Exception | None = None) -> Any:
+    def _carry(self, move: RedisRequest, patience: RetryState | None = None, failed: Exception | None = None) -> Any:
         """Carry one move; ``failed`` is how its first try ended, if it had one in company."""
-        patience = patience or Patience(move, self.retry_seconds)
+        patience = patience or RetryState(move, self.retry_seconds)
         sent = True
         while True:
             if failed:
@@ -136,14 +147,14 @@ class Wire(EitherWire):
             except Exception as error:
                 failed, sent = error, sending.begun
 
-    def _sent(self, move: Sent, sending: Sending, repeated: bool, loads: Sequence[Sent] = ()) -> Any:
+    def _sent(self, move: RedisRequest, sending: Sending, repeated: bool, loads: Sequence[RedisRequest] = ()) -> Any:
         """Send one move, behind what loads its script if need be, and give its reply."""
         reply = self._together([*loads, move], sending, repeated)[-1]
         if isinstance(reply, Exception):
             raise reply
         return reply
 
-    def _together(self, moves: list[Sent], sending: Sending | None = None, repeated: bool = False) -> list[Any]:
+    def _together(self, moves: list[RedisRequest], sending: Sending | None = None, repeated: bool = False) -> list[Any]:
         """Send moves in one packet, with what travels around them, and give a reply or an error for each."""
         lines = self._lines
         try:
@@ -161,14 +172,14 @@ class Wire(EitherWire):
         finally:
             lines.give(connection)
 
-    def _carry_all(self, moves: Iterable[Sent]) -> list[Any]:
-        return [reply for part in parts(moves) for reply in self._carry_together(part)]
+    def _carry_all(self, moves: Iterable[RedisRequest]) -> list[Any]:
+        return [reply for part in split_pipelines(moves) for reply in self._carry_together(part)]
 
-    def _carry_together(self, moves: list[Sent]) -> list[Any]:
+    def _carry_together(self, moves: list[RedisRequest]) -> list[Any]:
         """Send moves in one go; those without an answer are carried on one by one, each under its request id."""
         return self._settled(moves, self._patiences(moves), self._together(moves))
 
-    def _carry_stream(self, moves: Iterator[Move]) -> list[Any]:
+    def _carry_stream(self, moves: Iterator[ScriptCall]) -> list[Any]:
         """Send moves as they come; those without an answer are carried on before the rest goes on."""
         stream, done = Streaming(moves, self.retry_seconds), list[Any]()
         while not stream.over:
@@ -207,7 +218,7 @@ class Wire(EitherWire):
         finally:
             lines.give(connection)
 
-    def _settled(self, moves: list[Sent], patiences: list[Patience], replies: list[Any]) -> list[Any]:
+    def _settled(self, moves: list[RedisRequest], patiences: list[RetryState], replies: list[Any]) -> list[Any]:
         """Carry on those that have no answer yet."""
         if missing := not_run(moves, replies):
             loads = self._loads(missing.values())
@@ -239,9 +250,9 @@ class Wire(EitherWire):
         except (RedisError, OSError, EngineError) as still:
             log.debug("%s is still away: %s", self.route.name, still)
 
-    def _in_parts(self, moves: Iterable[Sent], repeated: bool = False) -> list[Any]:
+    def _in_parts(self, moves: Iterable[RedisRequest], repeated: bool = False) -> list[Any]:
         """Send moves in packets of bounded size; give a reply or an error for each."""
-        return [reply for part in parts(moves) for reply in self._together(part, repeated=repeated)]
+        return [reply for part in split_pipelines(moves) for reply in self._together(part, repeated=repeated)]
 
     def _exchange(self, spelled: tuple[Any, ...], sending: Sending | None = None) -> Any:
         """Send one command and read its reply. A connection that may hold an unread reply is dropped."""

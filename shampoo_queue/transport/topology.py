@@ -391,7 +391,7 @@ class ClusterRoute(Route):
         self._seeds = list(seeds)
         self._options = dict(options)
         self._profile = profile
-        self._slot = key_slot(keys.spell(profile, "profile").encode())
+        self._slot = key_slot(keys.build_key(profile, "profile").encode())
         self._node: tuple[str, int] | None = None
 
     def start(self) -> None:
@@ -409,9 +409,9 @@ class ClusterRoute(Route):
         return pool if (held["host"], held["port"]) == self._node else self._pool(asynchronous)
 
     def outside(self) -> Route | None:
-        if self._profile == keys.OUTSIDE:
+        if self._profile == keys.GLOBAL_PROFILE:
             return None
-        return ClusterRoute(self._seeds, self._options, keys.OUTSIDE, self.name)
+        return ClusterRoute(self._seeds, self._options, keys.GLOBAL_PROFILE, self.name)
 
     def _node_host(self) -> str:
         return self._node[0] if self._node else self._seeds[0][0]

@@ -22,7 +22,7 @@ from shampoo_queue.contract.errors import (
     Unauthenticated,
     Unavailable,
 )
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.held import Held
 from shampoo_queue.worker.observe import LOST, Spans, Teller, log_end
@@ -37,7 +37,7 @@ MOST_BEFORE_A_CLAIM = 100
 COUNTED = ("completed", "failed", "released", LOST, "abandoned", "unsent")  # as `Stats` calls them
 
 Answer = JobCompleteResult | JobReleaseResult | ToolError
-Unsent = tuple[Held, Ending]
+Unsent = tuple[Held, JobOutcome]
 
 
 class Endings:
@@ -52,7 +52,7 @@ class Endings:
     def __len__(self) -> int:
         return len(self._unsent)
 
-    def add(self, held: Held, ending: Ending) -> None:
+    def add(self, held: Held, ending: JobOutcome) -> None:
         self._unsent.append((held, ending))
 
     def send(self) -> None:
@@ -107,7 +107,7 @@ class Endings:
                 self._outage.back()
                 self._note_end(held, ending)
 
-    def _take_error(self, held: Held, ending: Ending, answer: ToolError) -> None:
+    def _take_error(self, held: Held, ending: JobOutcome, answer: ToolError) -> None:
         match answer:
             case NotDurable():
                 log.warning("the ending of job %s stands, and %s", held.claim.job_id, answer.message)
@@ -126,7 +126,7 @@ class Endings:
                 if not isinstance(answer, NOT_OURS):
                     log.error("the ending of job %s was refused: %s", held.claim.job_id, answer.message)
 
-    def _note_end(self, held: Held, ending: Ending) -> None:
+    def _note_end(self, held: Held, ending: JobOutcome) -> None:
         if held.job is None:
             return
         seconds = held.seconds

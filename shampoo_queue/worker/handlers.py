@@ -55,7 +55,7 @@ def handler_of(
     if not (isinstance(kind, str) and kind):
         raise ConfigurationError(f"{name}: a handler is for one kind")
     try:
-        contract.check(contract.BY_NAME["job_claim"], {"kind": kind, "lease_seconds": lease_seconds})
+        contract.validate_arguments(contract.BY_NAME["job_claim"], {"kind": kind, "lease_seconds": lease_seconds})
     except InvalidArgument as error:
         raise ConfigurationError(f"{name}: {error.message}") from None
     if not callable(function):

@@ -12,7 +12,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from shampoo_queue.clock import now
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.worker.held import Held
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.outcome import Verdict, trace_of
@@ -148,7 +148,7 @@ class Teller(threading.Thread):
     def claimed(self, held: Held) -> None:
         self._tell(self._hooks.on_claim, held.shown())
 
-    def done(self, held: Held, ending: Ending, seconds: float) -> None:
+    def done(self, held: Held, ending: JobOutcome, seconds: float) -> None:
         """Tell of an ending that the queue has accepted."""
         if self._hooks.on_done:
             ended = Ended(ending.outcome, seconds, ending.result_ref, ending.reason)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from shampoo_queue.contract import JobClaimResult, limit
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.job import Fail, Job, Release
 
@@ -82,26 +82,26 @@ def timed_out(seconds: float) -> Verdict:
     return Verdict("raised", reason=f"time limit of {seconds:g} s passed")
 
 
-def ending(claim: JobClaimResult, handler: Handler, verdict: Verdict) -> Ending:
+def ending(claim: JobClaimResult, handler: Handler, verdict: Verdict) -> JobOutcome:
     """Decide how the job ends: attempts are counted here, and nowhere else."""
     reason = verdict.reason
     match verdict.way:
         case "returned":
-            return Ending(claim, "completed", result_ref=verdict.result_ref)
+            return JobOutcome(claim, "completed", result_ref=verdict.result_ref)
         case "fail":
-            return Ending(claim, "failed", reason=reason)
+            return JobOutcome(claim, "failed", reason=reason)
         case "release" if claim.attempts < limit("attempts"):
-            return Ending(claim, "released", reason=reason, delay_seconds=verdict.delay_seconds)
+            return JobOutcome(claim, "released", reason=reason, delay_seconds=verdict.delay_seconds)
         case "raised" if claim.attempts < handler.attempts:
-            return Ending(claim, "released", reason=reason, delay_seconds=handler.backoff_after(claim.attempts))
+            return JobOutcome(claim, "released", reason=reason, delay_seconds=handler.backoff_after(claim.attempts))
     if verdict.way == "release":
         reason = f"no attempt left: {reason}" if reason else "no attempt left"
-    return Ending(claim, "failed", reason=reason)
+    return JobOutcome(claim, "failed", reason=reason)
 
 
-def drained(claim: JobClaimResult) -> Ending:
+def drained(claim: JobClaimResult) -> JobOutcome:
     """Give a job back because its worker stops."""
-    return Ending(claim, "released", reason=DRAINED)
+    return JobOutcome(claim, "released", reason=DRAINED)
 
 
 def _text(value: Any) -> str:

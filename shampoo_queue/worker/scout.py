@@ -15,7 +15,7 @@ from shampoo_queue.client.facade import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
-from shampoo_queue.operations.claims import claim_unheard, claiming, new_waiter, wait_and_claim
+from shampoo_queue.operations.claims import claiming, new_waiter, recover_claim, wait_and_claim
 from shampoo_queue.worker.outage import Outage
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -126,7 +126,7 @@ class Scout(threading.Thread):
         self._note_sending()
         self._unheard = None
         try:
-            return self._client._run(claim_unheard(self._client._operations, *unheard))
+            return self._client._run(recover_claim(self._client._operations, *unheard))
         except (Unavailable, Internal):
             self._unheard = unheard
             raise

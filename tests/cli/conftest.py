@@ -23,7 +23,7 @@ UNSET = dict.fromkeys(f"SHAMPOO_{name}" for name in ("URL", "PROFILE", "OPERATOR
 
 
 @dataclass
-class Ended:
+class CliResult:
     """How one run of the program ended."""
 
     status: int
@@ -36,7 +36,7 @@ class Ended:
         return json.loads(self.out)
 
     @property
-    def refusal(self) -> str:
+    def error(self) -> str:
         """The code of the refusal, which is the one line on standard error; standard output must be empty."""
         assert self.out == b""
         assert self.err.count("\n") == 1, self.err
@@ -53,11 +53,11 @@ class Cli:
         self.queue = queue
         self.env = {"SHAMPOO_URL": queue.engine.url, "SHAMPOO_PROFILE": queue.profile, "SHAMPOO_OPERATOR": "operator"}
 
-    def run(self, *arguments: str, input: bytes = b"", env: Mapping[str, str | None] | None = None) -> Ended:
+    def run(self, *arguments: str, input: bytes = b"", env: Mapping[str, str | None] | None = None) -> CliResult:
         """Run inside this process, with pipes for streams."""
         environment = UNSET | self.env | dict(env or {})
         result = CliRunner().invoke(shampoo, list(arguments), input=input, env=environment)
-        return Ended(result.exit_code, result.stdout_bytes, result.stderr_bytes.decode())
+        return CliResult(result.exit_code, result.stdout_bytes, result.stderr_bytes.decode())
 
     def done(self, *arguments: str, input: bytes = b"", env: Mapping[str, str | None] | None = None) -> Any:
         """Run a line that must succeed, and give its answer."""
@@ -72,14 +72,14 @@ class Cli:
 
     def process(
         self, *arguments: str | bytes, input: bytes | None = b"", env: Mapping[str, str] | None = None, **options: Any
-    ) -> Ended:
+    ) -> CliResult:
         """Run as a process of its own."""
         options.setdefault("stdout", subprocess.PIPE)
         options.setdefault("stderr", subprocess.PIPE)
         ran = subprocess.run([*PROGRAM, *arguments], input=input, env=self.environment(env), timeout=30, **options)
-        return Ended(ran.returncode, ran.stdout or b"", (ran.stderr or b"").decode(errors="surrogateescape"))
+        return CliResult(ran.returncode, ran.stdout or b"", (ran.stderr or b"").decode(errors="surrogateescape"))
 
-    def shell(self, line: str, env: Mapping[str, str] | None = None) -> Ended:
+    def shell(self, line: str, env: Mapping[str, str] | None = None) -> CliResult:
         """Run a line of the shell in which ``$SHAMPOO`` is the program."""
         ran = subprocess.run(
             ["bash", "-c", f'shampoo() {{ "{sys.executable}" -m shampoo_queue.cli "$@"; }}; {line}'],
@@ -88,7 +88,7 @@ class Cli:
             capture_output=True,
             timeout=30,
         )
-        return Ended(ran.returncode, ran.stdout, ran.stderr.decode())
+        return CliResult(ran.returncode, ran.stdout, ran.stderr.decode())
 
 
 @pytest.fixture(scope="session")

@@ -64,7 +64,7 @@ def test_a_lane_goes_through_its_life(cli: Cli) -> None:
         "merge_state": "merged",
         "result_commit": "abc",
     }
-    assert cli.run(*call, "lane_set_state", *of, "--state", "open").refusal == "1 illegal_lane_transition"
+    assert cli.run(*call, "lane_set_state", *of, "--state", "open").error == "1 illegal_lane_transition"
 
 
 def test_the_answer_is_the_contracts_object_and_nothing_else(cli: Cli) -> None:
@@ -90,7 +90,7 @@ def test_decimal_digits_are_a_number(cli: Cli, text: str) -> None:
 def test_any_other_lease_is_refused_and_claims_nothing(cli: Cli, text: str) -> None:
     job_id = create(cli)
     ended = cli.run("call", "job_claim", "--as", "w", f"--lease-seconds={text}")
-    assert ended.refusal == "1 invalid_argument"
+    assert ended.error == "1 invalid_argument"
     assert cli.done("job", "show", job_id)["attempts"] == 0
 
 
@@ -108,7 +108,7 @@ def test_a_fence_that_is_no_number_is_refused(cli: Cli, fence: str) -> None:
 def test_a_stale_fence_is_refused(cli: Cli) -> None:
     job_id = create(cli)
     cli.done("call", "job_claim", "--as", "w")
-    assert cli.run("call", "job_release", "--as", "w", "--job-id", job_id, "--fence", "7").refusal == "1 lease_expired"
+    assert cli.run("call", "job_release", "--as", "w", "--job-id", job_id, "--fence", "7").error == "1 lease_expired"
 
 
 # Text -----------------------------------------------------------------------------------------------------------
@@ -132,10 +132,10 @@ def test_an_empty_kind_is_refused_rather_than_left_out(cli: Cli) -> None:
 
 @pytest.mark.parametrize("name", ["kind", "payload", "project", "lane-id"])
 def test_text_that_is_not_unicode_is_refused_before_any_write(cli: Cli, name: str) -> None:
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.run("call", "job_create", "--as", "c", "--kind", "k", f"--{name}", "caf\udce9")
-    assert ended.refusal == "1 invalid_argument"
-    assert cli.queue.facts() == before
+    assert ended.error == "1 invalid_argument"
+    assert cli.queue.contents() == before
 
 
 # Standard input -------------------------------------------------------------------------------------------------
@@ -162,19 +162,19 @@ def test_the_largest_payload_passes_and_one_byte_more_is_refused(cli: Cli) -> No
     largest = ("€" * (MIB // 3) + "x").encode()
     assert len(largest) == MIB
     assert payload_of(cli, create(cli, "--payload", "-", input=largest)).encode() == largest
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.run("call", "job_create", "--as", "c", "--kind", "k", "--payload", "-", input=largest + b"x")
     assert ended.err == "invalid_argument: invalid argument: payload is larger than 1,048,576 UTF-8 bytes\n"
-    assert (ended.status, cli.queue.facts()) == (1, before)
+    assert (ended.status, cli.queue.contents()) == (1, before)
 
 
 @pytest.mark.parametrize("content", [b"\xff", b"ok \xe9", b"\xed\xa0\x80", b"\xc3", b"\xff\xfe{\x00"])
 def test_standard_input_that_is_not_utf8_is_refused_before_any_call(cli: Cli, content: bytes) -> None:
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.run("call", "job_create", "--as", "c", "--kind", "k", "--payload", "-", input=content)
-    assert ended.refusal == "1 invalid_argument"
+    assert ended.error == "1 invalid_argument"
     assert "payload is no UTF-8 text: byte" in ended.err
-    assert cli.queue.facts() == before
+    assert cli.queue.contents() == before
 
 
 def test_only_the_two_large_arguments_read_standard_input(cli: Cli) -> None:
@@ -206,11 +206,11 @@ def test_args_may_escape_every_byte_of_the_largest_payload(cli: Cli) -> None:
 
 @pytest.mark.parametrize("option", ["--kind=k", "--payload=-", "--lane_id="])
 def test_args_beside_an_option_is_wrong_usage(cli: Cli, option: str) -> None:
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.run("call", "job_create", "--as", "c", "--args", '{"kind":"k"}', option)
     assert (ended.status, ended.out) == (2, b"")
     assert f"leave out {option.partition('=')[0].replace('_', '-')}." in ended.err
-    assert cli.queue.facts() == before
+    assert cli.queue.contents() == before
 
 
 @pytest.mark.parametrize(
@@ -239,11 +239,11 @@ def test_args_beside_an_option_is_wrong_usage(cli: Cli, option: str) -> None:
     ids=range(19),
 )
 def test_args_that_are_no_good_object_are_refused_and_write_nothing(cli: Cli, text: str, says: str) -> None:
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.run("call", "job_create", "--as", "c", "--args", text)
-    assert ended.refusal == "1 invalid_argument"
+    assert ended.error == "1 invalid_argument"
     assert ended.err.startswith(f"invalid_argument: invalid argument: {says}")
-    assert cli.queue.facts() == before
+    assert cli.queue.contents() == before
 
 
 @pytest.mark.parametrize("lease", ["true", '"300"', "300.0", "1e2", "1e999"])
@@ -265,7 +265,7 @@ def test_a_call_repeated_under_its_request_id_gives_the_first_answer(cli: Cli) -
     line = ["call", "job_create", "--as", "c", "--project", "p", "--request-id", "r1", "--kind"]
     again = cli.run(*line, "k")
     assert (again.json["job_id"], again.err) == (first, "replayed: true\n")
-    assert cli.run(*line, "other").refusal == "1 request_id_reused"
+    assert cli.run(*line, "other").error == "1 request_id_reused"
 
 
 def test_a_claim_repeated_under_its_request_id_tells_its_fence_again(cli: Cli) -> None:
@@ -279,7 +279,7 @@ def test_a_claim_repeated_under_its_request_id_tells_its_fence_again(cli: Cli) -
 @pytest.mark.parametrize("request_id", ["", "two words", "ä", "x" * 129])
 def test_a_request_id_is_visible_ascii(cli: Cli, request_id: str) -> None:
     ended = cli.run("call", "job_claim", "--as", "w", "--request-id", request_id)
-    assert ended.refusal == "1 invalid_argument"
+    assert ended.error == "1 invalid_argument"
     assert "request_id must be 1 to 128 visible ASCII characters" in ended.err
 
 
@@ -308,7 +308,7 @@ def test_meta_wraps_the_result(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize(
-    "line, refusal",
+    "line, error",
     [
         ("job_create --as w --kind k --project p", "denied"),
         ("job_create --as c --kind k", "denied"),
@@ -325,15 +325,15 @@ def test_meta_wraps_the_result(cli: Cli) -> None:
         ("lane_set_state --as c --lane-id x --state open", "unknown_lane"),
     ],
 )
-def test_a_refusal_is_one_line_and_writes_nothing(cli: Cli, line: str, refusal: str) -> None:
-    before = cli.queue.facts()
-    assert cli.run("call", *line.split()).refusal == f"1 {refusal}"
-    assert cli.queue.facts() == before
+def test_a_refusal_is_one_line_and_writes_nothing(cli: Cli, line: str, error: str) -> None:
+    before = cli.queue.contents()
+    assert cli.run("call", *line.split()).error == f"1 {error}"
+    assert cli.queue.contents() == before
 
 
 @pytest.mark.parametrize("caller", ["", "\udcff", "x" * 129, "ä", "w "])
 def test_a_caller_who_is_nobody_is_unauthenticated(cli: Cli, caller: str) -> None:
-    assert cli.run("call", "job_claim", f"--as={caller}").refusal == "1 unauthenticated"
+    assert cli.run("call", "job_claim", f"--as={caller}").error == "1 unauthenticated"
 
 
 def test_a_lapsed_lease_is_refused_and_the_job_taken_over(cli: Cli) -> None:
@@ -341,9 +341,9 @@ def test_a_lapsed_lease_is_refused_and_the_job_taken_over(cli: Cli) -> None:
     job_id = cli.queue.create(cli.queue.shampoo.client("c"), project="p")[0]
     assert cli.queue.shampoo.client("w").job_claim().job_id == job_id
     complete = ["call", "job_complete", "--job-id", job_id, "--outcome", "completed", "--as"]
-    assert cli.run(*complete, "w").refusal == "1 lease_expired"
+    assert cli.run(*complete, "w").error == "1 lease_expired"
     cli.queue.principal("w2", "p")
     assert cli.done("call", "job_claim", "--as", "w2")["attempts"] == 2
-    assert cli.run(*complete, "w").refusal == "1 job_not_claimed"
+    assert cli.run(*complete, "w").error == "1 job_not_claimed"
     assert cli.done(*complete, "w2")["state"] == "completed"
-    assert cli.run(*complete, "w").refusal == "1 job_already_terminal"
+    assert cli.run(*complete, "w").error == "1 job_already_terminal"

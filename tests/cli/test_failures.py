@@ -52,18 +52,18 @@ def unsafe(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     ],
 )
 def test_a_wrong_url_is_a_wrong_configuration(cli: Cli, url: str) -> None:
-    assert cli.run("principal", "list", "--url", url).refusal == "2 configuration"
+    assert cli.run("principal", "list", "--url", url).error == "2 configuration"
 
 
 @pytest.mark.parametrize("profile", ["Ä", "-x", "UP", "", "x" * 65, "\udcff", "a\n"])
 def test_a_wrong_profile_is_a_wrong_configuration(cli: Cli, profile: str) -> None:
-    assert cli.run("principal", "list", f"--profile={profile}").refusal == "2 configuration"
-    assert profile == "" or cli.run("task", "list", env={"SHAMPOO_PROFILE": profile}).refusal == "2 configuration"
+    assert cli.run("principal", "list", f"--profile={profile}").error == "2 configuration"
+    assert profile == "" or cli.run("task", "list", env={"SHAMPOO_PROFILE": profile}).error == "2 configuration"
 
 
 def test_a_server_that_is_away_is_unavailable(cli: Cli) -> None:
     for url in (f"redis://127.0.0.1:{free_port()}/0", "unix:///nowhere/redis.sock", "embedded:///dev/null/x"):
-        assert cli.run("call", "job_claim", "--as", "w", "--url", url).refusal == "3 unavailable"
+        assert cli.run("call", "job_claim", "--as", "w", "--url", url).error == "3 unavailable"
 
 
 def test_a_server_without_memory_is_unavailable(cli: Cli, unsafe: Server) -> None:
@@ -131,7 +131,7 @@ def test_a_folder_that_cannot_hold_a_server_is_told_in_one_line(cli: Cli, tmp_pa
     (folder / "appendonlydir" / "appendonly.aof.manifest").write_text("nonsense\n")
     folder.chmod(0o700)
     ended = cli.run("task", "list", "--url", f"embedded://{folder}")
-    assert ended.refusal == "3 unavailable"
+    assert ended.error == "3 unavailable"
     assert "damaged" in ended.err
 
 
@@ -175,7 +175,7 @@ def test_no_secret_of_the_url_is_shown(cli: Cli, unsafe: Server, url: str) -> No
 
 def test_a_refused_password_is_told_with_the_host(cli: Cli, unsafe: Server) -> None:
     ended = cli.run("task", "list", "--url", f"redis://:wrong@127.0.0.1:{unsafe.port}/0")
-    assert ended.refusal == "3 unavailable"
+    assert ended.error == "3 unavailable"
     assert f"127.0.0.1:{unsafe.port}" in ended.err
     assert "password" in ended.err
 
@@ -194,7 +194,7 @@ def test_a_defect_is_one_line_without_a_traceback(cli: Cli) -> None:
     cli.queue.command("SET", cli.queue.key("principal", "broken"), "no hash")
     ended = cli.run("call", "job_claim", "--as", "broken")
     cli.queue.command("DEL", cli.queue.key("principal", "broken"))
-    assert ended.refusal == "1 internal"
+    assert ended.error == "1 internal"
     assert re.match(r"internal: internal error: see the log for ([0-9a-f]{12}): internal error \1 in ", ended.err)
     assert re.search(r" in _?[a-z_]+\.lua:\d+: ", ended.err)
 

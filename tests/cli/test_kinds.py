@@ -44,7 +44,7 @@ def test_a_change_is_in_the_history_of_the_kind(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "refusal"),
+    ("line", "error"),
     [
         ("kind limit render 0", "2 invalid_argument"),
         ("kind limit render -- -1", "2 invalid_argument"),
@@ -56,14 +56,14 @@ def test_a_change_is_in_the_history_of_the_kind(cli: Cli) -> None:
         ("kind unlimit " + "x" * 65, "2 invalid_argument"),
     ],
 )
-def test_a_limit_that_cannot_be_is_refused_in_one_line(cli: Cli, line: str, refusal: str) -> None:
+def test_a_limit_that_cannot_be_is_refused_in_one_line(cli: Cli, line: str, error: str) -> None:
     ended = cli.run(*line.split(" "))
-    assert ended.refusal == refusal
+    assert ended.error == error
     assert not cli.queue.events("render")
 
 
 def test_a_fifty_first_limit_is_refused(cli: Cli) -> None:
     for n in range(50):
         cli.queue.shampoo.ops.limit_kind(f"k{n}", 1)
-    assert cli.run("kind", "limit", "one more", "1").refusal == "1 limit_reached"
+    assert cli.run("kind", "limit", "one more", "1").error == "1 limit_reached"
     assert cli.done("kind", "list")["count"] == 50

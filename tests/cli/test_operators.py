@@ -45,7 +45,7 @@ def test_principals_are_kept(cli: Cli) -> None:
     assert not found()["x"]["conductor"]
     assert cli.done("principal", "conductor", "x", "on")["changed"]
     assert cli.done("principal", "disable", "x")["changed"]
-    assert cli.run("call", "job_claim", "--as", "x").refusal == "1 unauthenticated"
+    assert cli.run("call", "job_claim", "--as", "x").error == "1 unauthenticated"
     assert cli.done("principal", "enable", "x")["changed"]
     assert cli.done("call", "job_claim", "--as", "x") == {"claimed": False}
     assert list(found()) == ["c", "w", "x"]
@@ -60,7 +60,7 @@ def test_quorums_are_kept(cli: Cli) -> None:
     found = only(cli.done("quorum", "list"), "quorums")
     assert (found["participants"], found["open"]) == (["w"], True)
     assert cli.done("quorum", "close", quorum_id)["changed"]
-    assert cli.run("call", "lane_create", "--as", "c", "--quorum-id", quorum_id).refusal == "1 quorum_not_open"
+    assert cli.run("call", "lane_create", "--as", "c", "--quorum-id", quorum_id).error == "1 quorum_not_open"
 
 
 def test_a_quorum_over_untagged_work_has_the_empty_project(cli: Cli) -> None:
@@ -76,7 +76,7 @@ def test_tasks_are_kept(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize(
-    "line, refusal",
+    "line, error",
     [
         ("principal add c", "principal_exists"),
         ("principal grant nobody p", "unknown_principal"),
@@ -110,12 +110,12 @@ def test_tasks_are_kept(cli: Cli) -> None:
         ("principal list --operator \udcff", "invalid_argument"),
     ],
 )
-def test_a_refusal_is_one_line_and_writes_nothing(cli: Cli, line: str, refusal: str) -> None:
-    before = cli.queue.facts()
+def test_a_refusal_is_one_line_and_writes_nothing(cli: Cli, line: str, error: str) -> None:
+    before = cli.queue.contents()
     # A value that can never be right is wrong usage; all else is the queue's refusal.
-    status = 2 if refusal == "invalid_argument" else 1
-    assert cli.run(*line.split(" ")).refusal == f"{status} {refusal}"
-    assert cli.queue.facts() == before
+    status = 2 if error == "invalid_argument" else 1
+    assert cli.run(*line.split(" ")).error == f"{status} {error}"
+    assert cli.queue.contents() == before
 
 
 @pytest.mark.parametrize("place", [0, 1, 3])
@@ -146,10 +146,10 @@ def test_a_job_is_shown_as_it_is_stored(cli: Cli) -> None:
 
 def test_a_job_is_cancelled_and_requeued(cli: Cli) -> None:
     job_id = cli.queue.create(cli.queue.shampoo.client("c"), project="p")[0]
-    assert cli.run("job", "requeue", job_id).refusal == "1 job_not_requeueable"
+    assert cli.run("job", "requeue", job_id).error == "1 job_not_requeueable"
     assert cli.done("job", "cancel", job_id, "--reason", "no\nlonger") == {"job_id": job_id, "state": "failed"}
     assert cli.done("job", "show", job_id)["reason"] == "no\nlonger"
-    assert cli.run("job", "cancel", job_id, "--reason", "again").refusal == "1 job_already_terminal"
+    assert cli.run("job", "cancel", job_id, "--reason", "again").error == "1 job_already_terminal"
     assert cli.done("job", "requeue", job_id) == {"job_id": job_id, "state": "queued"}
     assert cli.queue.events(job_id) == ["job.created", "job.failed", "job.requeued"]
 
@@ -157,7 +157,7 @@ def test_a_job_is_cancelled_and_requeued(cli: Cli) -> None:
 @pytest.mark.parametrize("reason", ["", "x" * 513, "\udcff"])
 def test_a_reason_is_text_of_bounded_length(cli: Cli, reason: str) -> None:
     job_id = cli.queue.create(cli.queue.shampoo.client("c"), project="p")[0]
-    assert cli.run("job", "cancel", job_id, "--reason", reason).refusal == "2 invalid_argument"
+    assert cli.run("job", "cancel", job_id, "--reason", reason).error == "2 invalid_argument"
 
 
 def test_the_sweep_puts_back_what_the_indexes_miss(cli: Cli) -> None:

@@ -85,7 +85,7 @@ def test_the_caller_may_be_named_before_the_tool(cli: Cli) -> None:
 
 
 def test_of_an_option_given_twice_the_last_counts(cli: Cli) -> None:
-    assert cli.run("--profile", "elsewhere", "call", "--as", "w", "job_claim").refusal == "1 unauthenticated"
+    assert cli.run("--profile", "elsewhere", "call", "--as", "w", "job_claim").error == "1 unauthenticated"
     profile = cli.env["SHAMPOO_PROFILE"]
     assert cli.done("--profile", "elsewhere", "call", "--as", "w", "job_claim", "--profile", profile)
 
@@ -93,7 +93,7 @@ def test_of_an_option_given_twice_the_last_counts(cli: Cli) -> None:
 def test_the_caller_comes_from_the_environment_unless_the_line_names_one(cli: Cli) -> None:
     env = {"SHAMPOO_CLIENT": "w"}
     assert cli.done("call", "job_claim", env=env) == {"claimed": False}
-    assert cli.run("call", "job_claim", "--as", "nobody", env=env).refusal == "1 unauthenticated"
+    assert cli.run("call", "job_claim", "--as", "nobody", env=env).error == "1 unauthenticated"
 
 
 @pytest.mark.parametrize("env", [{}, {"SHAMPOO_CLIENT": ""}])
@@ -131,7 +131,7 @@ def test_wrong_usage_ends_with_status_2_and_nothing_on_standard_output(cli: Cli,
 def test_an_unknown_tool_is_refused_in_the_contracts_words(cli: Cli, name: str) -> None:
     for words in (["call", name], ["call", name, "--as", "w", "--kind", "k"], ["tools", name]):
         ended = cli.run(*words)
-        assert ended.refusal == "1 unknown_tool"
+        assert ended.error == "1 unknown_tool"
         assert ended.err.startswith("unknown_tool: unknown tool: ")
         assert ended.err.isascii() or "…" in ended.err
 
@@ -140,7 +140,7 @@ def test_an_unknown_tool_is_refused_in_the_contracts_words(cli: Cli, name: str) 
 def test_a_missing_argument_is_refused_by_the_contract(cli: Cli, tool: contract.Tool, name: str) -> None:
     given = [word for other in tool.required if other != name for word in (f"--{other.replace('_', '-')}", "x")]
     ended = cli.run("call", tool.name, "--as", "w", *given)
-    assert ended.refusal == "1 invalid_argument"
+    assert ended.error == "1 invalid_argument"
     assert ended.err == f"invalid_argument: invalid argument: {name} is required\n"
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import contract
-from tests.cli.conftest import PROGRAM, Cli, Ended
+from tests.cli.conftest import PROGRAM, Cli, CliResult
 
 MIB = contract.limit("payload")
 CREATE = ["call", "job_create", "--as", "c", "--kind", "k", "--project", "p"]
@@ -53,10 +53,10 @@ def test_any_encoding_of_the_surroundings_takes_and_gives_utf8(cli: Cli, env: di
 
 
 def test_argument_bytes_that_are_not_utf8_are_refused_before_any_write(cli: Cli) -> None:
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.process(*CREATE, "--payload", b"caf\xe9")
-    assert ended.refusal == "1 invalid_argument"
-    assert cli.queue.facts() == before
+    assert ended.error == "1 invalid_argument"
+    assert cli.queue.contents() == before
 
 
 def test_a_reader_who_takes_one_line_and_leaves_ends_the_program_quietly(cli: Cli) -> None:
@@ -136,13 +136,13 @@ def test_ten_megabytes_are_refused_before_they_are_read(cli: Cli) -> None:
 
 def test_a_payload_from_a_closed_standard_input_is_refused(cli: Cli) -> None:
     ended = cli.shell(f"{CREATE_LINE} --payload - <&-")
-    assert ended.refusal == "1 invalid_argument"
+    assert ended.error == "1 invalid_argument"
     assert jobs(cli) == []
 
 
 def test_a_payload_that_cannot_be_read_is_refused(cli: Cli) -> None:
     ended = cli.shell(f"{CREATE_LINE} --payload - 0>/dev/null")
-    assert ended.refusal == "1 invalid_argument"
+    assert ended.error == "1 invalid_argument"
     assert "payload cannot be read from standard input: " in ended.err
     assert jobs(cli) == []
 
@@ -160,10 +160,10 @@ def start(cli: Cli, *arguments: str, env: dict[str, str] | None = None) -> subpr
     )
 
 
-def interrupted(process: subprocess.Popen[bytes]) -> Ended:
+def interrupted(process: subprocess.Popen[bytes]) -> CliResult:
     process.send_signal(signal.SIGINT)
     out, err = process.communicate(timeout=60)
-    return Ended(process.returncode, out, err.decode())
+    return CliResult(process.returncode, out, err.decode())
 
 
 def test_an_interrupt_while_following_ends_quietly(cli: Cli) -> None:
@@ -172,7 +172,7 @@ def test_an_interrupt_while_following_ends_quietly(cli: Cli) -> None:
         told = [json.loads(process.stdout.readline())["id"] for _ in range(4)]
         cli.queue.shampoo.registry.add_task("t")
         told.append(json.loads(process.stdout.readline())["id"])
-        assert interrupted(process) == Ended(130, b"", "")
+        assert interrupted(process) == CliResult(130, b"", "")
     assert told == [1, 2, 3, 4, 5]
 
 
@@ -192,7 +192,7 @@ def test_an_interrupt_while_standard_input_is_read_creates_nothing(cli: Cli) -> 
         process.stdin.write(b"half")
         process.stdin.flush()
         _until_it_sleeps(process)
-        assert interrupted(process) == Ended(130, b"", "")
+        assert interrupted(process) == CliResult(130, b"", "")
     assert jobs(cli) == []
 
 

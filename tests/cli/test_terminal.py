@@ -123,7 +123,7 @@ def test_stored_text_cannot_command_the_terminal(cli: Cli) -> None:
 
 def test_a_refusal_cannot_command_the_terminal(cli: Cli) -> None:
     ended = cli.process("call", "job_claim", "--as", "w", "--args", '{"\\u001b[2J\\u009b": 1}')
-    assert ended.refusal == "1 invalid_argument"
+    assert ended.error == "1 invalid_argument"
     assert ended.err.isprintable() or ended.err[:-1].isprintable()
     usage = cli.process("call", "job_claim", "--\x1b[2J")
     assert (usage.status, "\x1b" in usage.err) == (2, False)

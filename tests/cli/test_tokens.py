@@ -108,15 +108,15 @@ _TIMES = ("created_at", "expires_at")
 
 @pytest.mark.parametrize("given", ["", "d", "1w", "1.5h", "-1", "1 d", "１d", "1dd", "1h30m", "forever", "\udcff"])
 def test_any_other_length_is_refused_and_nothing_is_issued(cli: Cli, given: str) -> None:
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.run("token", "issue", "w", "--expires", given)
-    assert ended.refusal == "2 invalid_argument"
+    assert ended.error == "2 invalid_argument"
     assert "such as 90d, 12h, 30m or 45s" in ended.err
-    assert cli.queue.facts() == before
+    assert cli.queue.contents() == before
 
 
 @pytest.mark.parametrize(
-    "line, refusal",
+    "line, error",
     [
         ("issue nobody", "unknown_principal"),
         ("issue w --expires 0", "invalid_argument"),
@@ -129,17 +129,17 @@ def test_any_other_length_is_refused_and_nothing_is_issued(cli: Cli, given: str)
         ("rotate x --overlap 1x", "invalid_argument"),
     ],
 )
-def test_a_refusal_is_one_line_and_writes_nothing(cli: Cli, line: str, refusal: str) -> None:
-    before = cli.queue.facts()
-    status = 2 if refusal == "invalid_argument" else 1
-    assert cli.run("token", *line.split(" ")).refusal == f"{status} {refusal}"
-    assert cli.queue.facts() == before
+def test_a_refusal_is_one_line_and_writes_nothing(cli: Cli, line: str, error: str) -> None:
+    before = cli.queue.contents()
+    status = 2 if error == "invalid_argument" else 1
+    assert cli.run("token", *line.split(" ")).error == f"{status} {error}"
+    assert cli.queue.contents() == before
 
 
 def test_a_token_that_is_not_live_cannot_be_rotated(cli: Cli) -> None:
     facts = cli.done("token", "issue", "w", "--json")
     cli.done("token", "revoke", facts["token_id"])
-    assert cli.run("token", "rotate", facts["token_id"]).refusal == "1 token_not_live"
+    assert cli.run("token", "rotate", facts["token_id"]).error == "1 token_not_live"
 
 
 def test_a_scope_of_no_meaning_is_wrong_usage(cli: Cli) -> None:

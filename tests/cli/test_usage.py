@@ -14,7 +14,7 @@ from shampoo_queue.cli.fitting import Column, fitted, moment
 from shampoo_queue.cli.terminal import printed
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.transport.topology import redacted
 from tests.cli.conftest import PROGRAM, Cli
 from tests.cli.test_terminal import on_terminal, plain
@@ -52,11 +52,11 @@ JOB = "00000000-0000-4000-8000-000000000000"
 )
 def test_an_empty_name_never_widens_what_is_asked_for(cli: Cli, line: str) -> None:
     cli.queue.create(cli.queue.shampoo.client("c"), project="p")
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.run(*("" if word == "EMPTY" else word for word in line.split()))
-    assert ended.refusal == "2 invalid_argument", ended.err
+    assert ended.error == "2 invalid_argument", ended.err
     assert "invalid argument" not in ended.err
-    assert cli.queue.facts() == before
+    assert cli.queue.contents() == before
 
 
 def test_only_the_empty_project_is_a_name_it_is_untagged_work(cli: Cli) -> None:
@@ -139,11 +139,11 @@ def test_a_wrong_url_is_told_with_its_harmless_options(cli: Cli) -> None:
     ],
 )
 def test_what_would_be_dropped_silently_is_wrong_usage(cli: Cli, line: str, names: str) -> None:
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.run(*line.split())
     assert (ended.status, ended.out) == (2, b"")
     assert names in ended.err
-    assert cli.queue.facts() == before
+    assert cli.queue.contents() == before
 
 
 @pytest.mark.parametrize(
@@ -264,7 +264,7 @@ def test_draining_waits_for_live_leases_only_and_hands_lapsed_ones_back(
     cli.queue.create(cli.queue.shampoo.client("c"), 2, project="p")
     assert worker.job_claim(lease_seconds=60)
     (ends,), more = ops.leases_of("holder", "h")
-    assert (ends, more) == (iso(clock.now + 60_000), False)
+    assert (ends, more) == (format_timestamp(clock.now + 60_000), False)
     clock.advance(61)
     assert (ops.leases_of("holder", "h"), len(ops.held_by("holder", "h")[0])) == (([], False), 1)
     holding._wait(ops, "holder", "h")  # comes back: nothing of it runs

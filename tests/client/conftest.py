@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.flavours import FLAVOURS, Flavour
+from tests.client.flavours import FLAVOURS, ClientMode
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, redis, valkey
 
 
 @pytest.fixture(params=FLAVOURS)
-def flavour(request: pytest.FixtureRequest) -> Iterator[Flavour]:
+def mode(request: pytest.FixtureRequest) -> Iterator[ClientMode]:
     """Blocking, then asyncio."""
-    opened = Flavour(request.param)
+    opened = ClientMode(request.param)
     yield opened
     opened.close()
 

@@ -45,15 +45,15 @@ class OnLoop:
 
 
 @dataclass
-class Flavour:
-    """One flavour of the library; what a test opens in it is closed after the test."""
+class ClientMode:
+    """One mode of the library; what a test opens in it is closed after the test."""
 
     name: str
     runner: asyncio.Runner = field(default_factory=asyncio.Runner)
     opened: list[Any] = field(default_factory=list)
 
     def connect(self, target: Any, **options: Any) -> Any:
-        """Open a queue and reach its server; its methods block, whatever the flavour."""
+        """Open a queue and reach its server; its methods block, whatever the mode."""
         if self.name == "sync":
             self.opened.append(Shampoo.connect(target, **options))
         else:
@@ -62,9 +62,9 @@ class Flavour:
         return self.opened[-1]
 
     def open(self, queue: Queue, **options: Any) -> Any:
-        """Open the profile under test once more, in this flavour and on the same clock."""
+        """Open the profile under test once more, in this mode and on the same clock."""
         opened = self.connect(queue.engine.url, profile=queue.profile, **options)
-        opened._wire._lua = queue.shampoo._wire._lua
+        opened._transport._lua = queue.shampoo._transport._lua
         return opened
 
     def close(self) -> None:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from shampoo_queue import Answer, Event, ShampooError
+from shampoo_queue import Event, ShampooError, ToolResult
 from shampoo_queue.contract import Result
 from tests.support.queue import Clock, Queue
 
@@ -48,7 +48,7 @@ def shown(found: Any) -> Any:
     """Give an answer with all that stands beside it, as plain data."""
     if isinstance(found, Result):
         return [type(found).__name__, found.model_dump(), dataclasses.asdict(found.meta), bool(found)]
-    if isinstance(found, Answer):
+    if isinstance(found, ToolResult):
         return [dict(found), dataclasses.asdict(found.meta)]
     if isinstance(found, ShampooError):
         return [type(found).__name__, str(found), getattr(found, "request_id", None)]
@@ -77,7 +77,7 @@ class Telling:
 
 
 def told(shampoo: Any, clock: Clock) -> list[Any]:
-    """Play the run through an opened queue, in either flavour, on a clock that stands still."""
+    """Play the run through an opened queue, in either mode, on a clock that stands still."""
     telling = Telling()
     _registry(telling.ask, shampoo)
     _jobs(telling.ask, shampoo, clock)
@@ -297,7 +297,7 @@ def _beside_the_tools(ask: Callable[..., Any], shampoo: Any, clock: Clock) -> No
 def stored(queue: Queue, names: Names) -> list[Any]:
     """Every raw key of the profile, in the same words, in an order that ids have no part in."""
     found = []
-    for key, (kind, content) in queue.facts().items():
+    for key, (kind, content) in queue.contents().items():
         plain = names.plain([key, kind, content])
         if isinstance(plain[2], dict):
             plain[2] = sorted(plain[2].items())

@@ -12,7 +12,7 @@ from typing import Any
 from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ShampooError, Unauthenticated
-from shampoo_queue.operations.batches import IN_A_SCRIPT, Ending
+from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT, JobOutcome
 from shampoo_queue.storage.keys import prefix
 from tests.server.auth.cast import client as with_token
 from tests.support.queue import Queue
@@ -59,7 +59,7 @@ class Side:
     def create(self, client: Client, jobs: list[dict[str, Any]]) -> list[Any]:
         raise NotImplementedError
 
-    def turn(self, client: Client, endings: list[Ending], count: int, **wanted: Any) -> list[Any]:
+    def turn(self, client: Client, endings: list[JobOutcome], count: int, **wanted: Any) -> list[Any]:
         """Let go of claims, then claim up to ``count`` jobs; give the answers to the first, and the claims."""
         raise NotImplementedError
 
@@ -81,7 +81,9 @@ class Side:
         return answers
 
     def _turn(self, who: str, ends: list[dict[str, Any]], count: int, **wanted: Any) -> list[Any]:
-        endings = [Ending(self.claims[-1 - end["n"] % len(self.claims)], **end["how"]) for end in ends if self.claims]
+        endings = [
+            JobOutcome(self.claims[-1 - end["n"] % len(self.claims)], **end["how"]) for end in ends if self.claims
+        ]
         answers = self.turn(self.clients[who], endings, count, **wanted)
         self.claims += [each for each in answers if isinstance(each, JobClaimResult)]
         return answers
@@ -112,13 +114,13 @@ class Side:
         """Let idle callers wait, those for whom nothing is there."""
         for waiter, who, kinds in WAITERS:
             with suppress(Unauthenticated):
-                self.queue.move("job_wait", who, "h", "", "", "", "", waiter, "60000", *kinds)
+                self.queue.run_script("job_wait", who, "h", "", "", "", "", waiter, "60000", *kinds)
 
     def woken(self) -> dict[str, int]:
         """Give how often each was woken, and let them go."""
         signs = {waiter: int(self.queue.command("LLEN", self.queue.key("wake", waiter))) for waiter, _, _ in WAITERS}
         for waiter, _, _ in WAITERS:
-            self.queue.move("job_wait", "idle", "h", "", "", "", "", waiter, "0")
+            self.queue.run_script("job_wait", "idle", "h", "", "", "", "", waiter, "0")
             self.queue.command("DEL", self.queue.key("wake", waiter))
         return signs
 
@@ -132,7 +134,7 @@ class Side:
         """Give what the moves have written, without what is drawn at random."""
         found: dict[str, Any] = {}
         start = prefix(self.queue.profile)
-        for key, (kind, content) in self.queue.facts().items():
+        for key, (kind, content) in self.queue.contents().items():
             family, _, rest = key.removeprefix(start).partition(":")
             if family == "history":
                 found |= {f"event {number}": self._event(fields) for number, fields in content}
@@ -158,7 +160,7 @@ class Singles(Side):
     def create(self, client: Client, jobs: list[dict[str, Any]]) -> list[Any]:
         return [self._try(client.job_create, **job) for job in jobs]
 
-    def turn(self, client: Client, endings: list[Ending], count: int, **wanted: Any) -> list[Any]:
+    def turn(self, client: Client, endings: list[JobOutcome], count: int, **wanted: Any) -> list[Any]:
         answers = [self._end(client, ending) for ending in endings]
         for _ in range(count):
             claim = self._try(client.job_claim, **wanted)
@@ -171,7 +173,7 @@ class Singles(Side):
                 break
         return answers
 
-    def _end(self, client: Client, ending: Ending) -> Any:
+    def _end(self, client: Client, ending: JobOutcome) -> Any:
         claim, outcome = ending.claim, ending.outcome
         if outcome == "released":
             return self._try(client.release, claim, delay_seconds=ending.delay_seconds, reason=ending.reason)
@@ -193,10 +195,10 @@ class Batches(Side):
     def create(self, client: Client, jobs: list[dict[str, Any]]) -> list[Any]:
         return list(client.create_many(jobs))
 
-    def turn(self, client: Client, endings: list[Ending], count: int, **wanted: Any) -> list[Any]:
+    def turn(self, client: Client, endings: list[JobOutcome], count: int, **wanted: Any) -> list[Any]:
         answers: list[Any] = []
         try:
-            if count > IN_A_SCRIPT:
+            if count > MAX_JOBS_PER_SCRIPT:
                 answers += client.end_many(endings)
                 return [*answers, *client.claim_many(count, **wanted)]
             answers, claims = client.turn(endings, count, **wanted)

@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue import contract
 from shampoo_queue.contract import Tool, errors
-from tests.client.flavours import MEMORY, TWO, Flavour
+from tests.client.flavours import MEMORY, TWO, ClientMode
 from tests.support.queue import Clock, Queue
 
 OPTIONAL = [(tool.name, name) for tool in contract.TOOLS for name in tool.optional]
@@ -75,26 +75,26 @@ def test_null_or_nothing_for_a_required_argument_is_refused(queue: Queue, clock:
     """Field report 40: a required argument that is null is missing, and the sentence says so."""
     scene = Scene(queue)
     given = scene.arguments(contract.BY_NAME[tool])
-    before = queue.facts()
+    before = queue.contents()
     sentences = set()
     for arguments in ({**given, name: None}, {key: value for key, value in given.items() if key != name}):
         with pytest.raises(errors.InvalidArgument) as refused:
             scene.client.call(tool, arguments)
         sentences.add(refused.value.message)
     assert sentences == {f"invalid argument: {name} is required"}
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 @TWO
-def test_a_null_project_is_untagged_and_needs_the_empty_grant(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_a_null_project_is_untagged_and_needs_the_empty_grant(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 40: null never slips past the grant that untagged work needs."""
     queue.principal("c", "p", "*", conductor=True)
-    client = flavour.open(queue).client("c")
-    before = queue.facts()
+    client = mode.open(queue).client("c")
+    before = queue.contents()
     for arguments in ({"kind": "k"}, {"kind": "k", "project": None}, {"kind": "k", "project": ""}):
         with pytest.raises(errors.Denied):
             client.call("job_create", arguments)
-    assert queue.facts() == before
+    assert queue.contents() == before
     queue.shampoo.registry.grant("c", "")
     for arguments in ({"kind": "k"}, {"kind": "k", "project": None}, {"kind": "k", "project": ""}):
         job_id = client.call("job_create", arguments)["job_id"]
@@ -102,10 +102,10 @@ def test_a_null_project_is_untagged_and_needs_the_empty_grant(queue: Queue, cloc
 
 
 @TWO
-def test_a_null_and_an_empty_payload_read_back_as_an_empty_text(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_a_null_and_an_empty_payload_read_back_as_an_empty_text(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 40: absent, null and empty are one payload."""
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     for payload in ({}, {"payload": None}, {"payload": ""}):
         client.call("job_create", {"kind": "k", "project": "p", **payload})
         assert client.call("job_claim")["payload"] == ""
@@ -121,10 +121,10 @@ def test_an_empty_text_never_stands_for_a_name_that_was_meant(queue: Queue, tool
     """Field report 40: an unset variable that became an empty text does not widen a claim or drop a link."""
     scene = Scene(queue)
     given = scene.arguments(contract.BY_NAME[tool])
-    before = queue.facts()
+    before = queue.contents()
     with pytest.raises(errors.InvalidArgument, match=f"{name} must not be empty"):
         scene.client.call(tool, {**given, name: ""})
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 @MEMORY
@@ -147,17 +147,17 @@ BAD_NUMBERS = [
 
 
 @TWO
-def test_only_a_whole_number_is_a_number(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_only_a_whole_number_is_a_number(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 41: booleans, fractions and texts are refused, and a refused claim spends no attempt."""
     client = queue.principal("c", "p", conductor=True)
     (job_id,) = queue.create(client, project="p")
-    caller = flavour.open(queue).client("c")
-    before = queue.facts()
+    caller = mode.open(queue).client("c")
+    before = queue.contents()
     for bad in BAD_NUMBERS:
         for tool, name in (("job_claim", "lease_seconds"), ("lane_list", "limit")):
             with pytest.raises(errors.InvalidArgument, match=f"{name} must be a whole number"):
                 caller.call(tool, {name: bad})
-    assert queue.facts() == before
+    assert queue.contents() == before
     assert caller.job_claim(lease_seconds=3600).attempts == 1
     assert queue.events(job_id) == ["job.created", "job.claimed"]
 
@@ -168,10 +168,10 @@ def test_a_lease_outside_its_range_is_refused_with_no_claim_made(queue: Queue, c
     """Field report 41: 0, 3601 and whatever lies beyond leave the job as it was."""
     client = queue.principal("c", "p", conductor=True)
     queue.create(client, project="p")
-    before = queue.facts()
+    before = queue.contents()
     with pytest.raises(errors.InvalidArgument, match="lease_seconds must be from 1 to 3600"):
         client.job_claim(lease_seconds=seconds)
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 @TWO

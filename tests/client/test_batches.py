@@ -13,20 +13,20 @@ import pytest
 
 from shampoo_queue import ToolError
 from shampoo_queue.contract import JobClaimResult, errors
-from shampoo_queue.operations.batches import Ending
-from tests.client.flavours import FIVE, REAL, REDIS7, THREE, Flavour
+from shampoo_queue.operations.batches import JobOutcome
+from tests.client.flavours import FIVE, REAL, REDIS7, THREE, ClientMode
 from tests.support.proxy import Proxy
 from tests.support.queue import Queue
 
 MEBIBYTE = 2**20
 
 
-def opened(queue: Queue, flavour: Flavour, url: str | None = None) -> Any:
-    """Give the client of a conductor of one project, in this flavour."""
+def opened(queue: Queue, mode: ClientMode, url: str | None = None) -> Any:
+    """Give the client of a conductor of one project, in this mode."""
     queue.principal("c", "p", conductor=True)
     if url is None:
-        return flavour.open(queue).client("c", holder="h")
-    return flavour.connect(url, profile=queue.profile).client("c", holder="h")
+        return mode.open(queue).client("c", holder="h")
+    return mode.connect(url, profile=queue.profile).client("c", holder="h")
 
 
 def codes(found: list[Any]) -> list[str]:
@@ -35,8 +35,8 @@ def codes(found: list[Any]) -> list[str]:
 
 
 @FIVE
-def test_a_batch_goes_through_its_whole_life_in_order(queue: Queue, flavour: Flavour) -> None:
-    client = opened(queue, flavour)
+def test_a_batch_goes_through_its_whole_life_in_order(queue: Queue, mode: ClientMode) -> None:
+    client = opened(queue, mode)
     jobs = [{"kind": "k", "project": "p", "payload": f"{n}"} for n in range(250)]
     created = [each.job_id for each in client.create_many(jobs)]
     claims = client.claim_many(250, kind="k", lease_seconds=60)
@@ -46,7 +46,8 @@ def test_a_batch_goes_through_its_whole_life_in_order(queue: Queue, flavour: Fla
     assert len({claim.meta.request_id for claim in claims}) == 250
     assert codes(client.renew_many(claims, lease_seconds=90)) == ["renewed"] * 250
     endings = [
-        Ending(claim, ("completed", "failed", "released")[n % 3], f"r{n}", f"why {n}") for n, claim in enumerate(claims)
+        JobOutcome(claim, ("completed", "failed", "released")[n % 3], f"r{n}", f"why {n}")
+        for n, claim in enumerate(claims)
     ]
     ended = client.end_many(endings)
     assert [each.job_id for each in ended] == created
@@ -63,8 +64,8 @@ def test_a_batch_goes_through_its_whole_life_in_order(queue: Queue, flavour: Fla
 
 
 @THREE
-def test_each_meets_its_own_error_in_its_place(queue: Queue, flavour: Flavour) -> None:
-    client = opened(queue, flavour)
+def test_each_meets_its_own_error_in_its_place(queue: Queue, mode: ClientMode) -> None:
+    client = opened(queue, mode)
     jobs: list[dict[str, Any]] = [
         {"kind": "k", "project": "p"},
         {"kind": "k", "project": "not granted"},
@@ -79,9 +80,15 @@ def test_each_meets_its_own_error_in_its_place(queue: Queue, flavour: Flavour) -
     first, second = client.claim_many(9)
     nothing = client.job_claim()
     client.release(first)
-    wrong = Ending(second, "done")  # type: ignore[arg-type]
-    nobody = Ending(None, "completed")  # type: ignore[arg-type]
-    endings = [Ending(first, "completed"), Ending(nothing, "failed"), wrong, nobody, Ending(second, "completed")]
+    wrong = JobOutcome(second, "done")  # type: ignore[arg-type]
+    nobody = JobOutcome(None, "completed")  # type: ignore[arg-type]
+    endings = [
+        JobOutcome(first, "completed"),
+        JobOutcome(nothing, "failed"),
+        wrong,
+        nobody,
+        JobOutcome(second, "completed"),
+    ]
     assert codes(client.end_many(endings)) == ["job_not_claimed", *["invalid_argument"] * 3, "completed"]
     assert codes(client.renew_many([first, nothing, second])) == [
         "job_not_claimed",
@@ -93,8 +100,8 @@ def test_each_meets_its_own_error_in_its_place(queue: Queue, flavour: Flavour) -
 
 
 @THREE
-def test_a_batch_of_claims_raises_only_when_none_succeeded(queue: Queue, flavour: Flavour) -> None:
-    client = opened(queue, flavour)
+def test_a_batch_of_claims_raises_only_when_none_succeeded(queue: Queue, mode: ClientMode) -> None:
+    client = opened(queue, mode)
     assert client.claim_many(0) == client.claim_many(3) == []
     wrong: list[Any] = [-1, 10_001, True, "3", 1.5, None]
     for count in wrong:
@@ -111,10 +118,10 @@ def test_a_batch_of_claims_raises_only_when_none_succeeded(queue: Queue, flavour
 
 
 @REDIS7
-def test_an_idle_queue_is_asked_once_and_a_full_one_in_few_sendings(queue: Queue, flavour: Flavour) -> None:
-    pool = queue.shampoo._wire._pool.connection_kwargs
+def test_an_idle_queue_is_asked_once_and_a_full_one_in_few_sendings(queue: Queue, mode: ClientMode) -> None:
+    pool = queue.shampoo._transport._pool.connection_kwargs
     with Proxy((pool["host"], pool["port"])) as proxy:
-        client = opened(queue, flavour, proxy.url)
+        client = opened(queue, mode, proxy.url)
         assert client.claim_many(1) == []  # opens the connection, and lets the server know the script
         for _ in range(3):
             before = proxy.requests
@@ -131,8 +138,8 @@ def test_an_idle_queue_is_asked_once_and_a_full_one_in_few_sendings(queue: Queue
 
 
 @REAL
-def test_payloads_of_a_mebibyte_each_travel_in_sendings_of_their_own(queue: Queue, flavour: Flavour) -> None:
-    client = opened(queue, flavour)
+def test_payloads_of_a_mebibyte_each_travel_in_sendings_of_their_own(queue: Queue, mode: ClientMode) -> None:
+    client = opened(queue, mode)
     payloads = [f"{n}" + "é" * (MEBIBYTE // 2 - 1) for n in range(8)]
     found = client.create_many([{"kind": "k", "project": "p", "payload": payload} for payload in payloads])
     assert codes(found) == ["queued"] * 8
@@ -144,9 +151,9 @@ def test_payloads_of_a_mebibyte_each_travel_in_sendings_of_their_own(queue: Queu
 
 
 @FIVE
-def test_a_batch_before_which_every_script_was_forgotten_acts_once(queue: Queue, flavour: Flavour) -> None:
+def test_a_batch_before_which_every_script_was_forgotten_acts_once(queue: Queue, mode: ClientMode) -> None:
     """Field report 13: NOSCRIPT answers a whole sending; each move is still made once."""
-    client = opened(queue, flavour)
+    client = opened(queue, mode)
     for _ in range(3):
         queue.command("SCRIPT", "FLUSH")
         created = [each.job_id for each in client.create_many([{"kind": "k", "project": "p"}] * 30)]
@@ -162,9 +169,9 @@ def test_a_batch_before_which_every_script_was_forgotten_acts_once(queue: Queue,
 
 
 @REAL
-def test_a_storm_of_flushes_makes_no_move_twice(queue: Queue, flavour: Flavour) -> None:
+def test_a_storm_of_flushes_makes_no_move_twice(queue: Queue, mode: ClientMode) -> None:
     """Field report 13: scripts vanish between the moves of one sending."""
-    client = opened(queue, flavour)
+    client = opened(queue, mode)
     over = threading.Event()
 
     def flush() -> None:
@@ -208,9 +215,9 @@ def test_many_threads_share_one_clients_batches(queue: Queue) -> None:
 
 
 @REAL
-def test_an_index_that_cannot_be_written_stops_nothing_else(queue: Queue, flavour: Flavour) -> None:
+def test_an_index_that_cannot_be_written_stops_nothing_else(queue: Queue, mode: ClientMode) -> None:
     """A batch that fails late leaves the profile as its events tell, and the other moves' jobs where they belong."""
-    client = opened(queue, flavour)
+    client = opened(queue, mode)
     client.create_many([{"kind": kind, "project": "p"} for kind in "abab"])
     claims = [*client.claim_many(2, kind="a"), *client.claim_many(2, kind="b")]
     running = queue.key("running", "a")
@@ -224,8 +231,8 @@ def test_an_index_that_cannot_be_written_stops_nothing_else(queue: Queue, flavou
 
 
 @REAL
-def test_an_error_that_one_job_meets_stops_none_behind_it(queue: Queue, flavour: Flavour) -> None:
-    client, lane_id = opened(queue, flavour), str(uuid4())
+def test_an_error_that_one_job_meets_stops_none_behind_it(queue: Queue, mode: ClientMode) -> None:
+    client, lane_id = opened(queue, mode), str(uuid4())
     queue.command("SET", queue.key("lane", lane_id), "no lane")
     jobs = [{"kind": "k", "project": "p", "lane_id": lane_id}, {"kind": "k", "project": "p"}]
     assert codes(client.create_many(jobs)) == ["internal", "queued"]
@@ -233,8 +240,8 @@ def test_an_error_that_one_job_meets_stops_none_behind_it(queue: Queue, flavour:
 
 
 @REAL
-def test_claims_of_large_payloads_come_in_bounded_scripts(queue: Queue, flavour: Flavour) -> None:
-    client = opened(queue, flavour)
+def test_claims_of_large_payloads_come_in_bounded_scripts(queue: Queue, mode: ClientMode) -> None:
+    client = opened(queue, mode)
     client.create_many([{"kind": "k", "project": "p", "payload": "x" * (MEBIBYTE // 2)}] * 6)
     _, claims = client.turn([], 6, kind="k")
     assert len(claims) == 2
@@ -244,9 +251,9 @@ def test_claims_of_large_payloads_come_in_bounded_scripts(queue: Queue, flavour:
 
 @pytest.mark.parametrize("number", ["inf", "nan", "-5", "1e300"])
 @THREE
-def test_a_payload_length_edited_beyond_counting_spoils_no_count(queue: Queue, flavour: Flavour, number: str) -> None:
+def test_a_payload_length_edited_beyond_counting_spoils_no_count(queue: Queue, mode: ClientMode, number: str) -> None:
     """What was edited by hand hurts its own job alone."""
-    client = opened(queue, flavour)
+    client = opened(queue, mode)
     client.create_many([{"kind": "k", "project": "p", "payload": "12345"}] * 3)
     claims = client.claim_many(3)
     queue.command("HSET", queue.key("job", claims[1].job_id), "bytes", number)
@@ -260,8 +267,8 @@ def test_a_payload_length_edited_beyond_counting_spoils_no_count(queue: Queue, f
 
 
 @THREE
-def test_an_iterable_that_fails_creates_nothing(queue: Queue, flavour: Flavour) -> None:
-    client = opened(queue, flavour)
+def test_an_iterable_that_fails_creates_nothing(queue: Queue, mode: ClientMode) -> None:
+    client = opened(queue, mode)
 
     def jobs() -> Iterator[dict[str, str]]:
         for _ in range(250):
@@ -275,12 +282,12 @@ def test_an_iterable_that_fails_creates_nothing(queue: Queue, flavour: Flavour) 
 
 
 @THREE
-def test_a_job_that_cannot_be_read_stops_the_call_before_the_first_is_sent(queue: Queue, flavour: Flavour) -> None:
+def test_a_job_that_cannot_be_read_stops_the_call_before_the_first_is_sent(queue: Queue, mode: ClientMode) -> None:
     class Unreadable(UserDict[str, str]):
         def __getitem__(self, name: str) -> str:
             raise RuntimeError("not to be read")
 
-    client = opened(queue, flavour)
+    client = opened(queue, mode)
     with pytest.raises(RuntimeError, match="not to be read"):
         client.create_many([*[{"kind": "k", "project": "p"}] * 250, Unreadable(kind="k")])
     assert "job.created" not in queue.events()

@@ -11,7 +11,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import errors, limit
 from shampoo_queue.operations.tools import slot_of
-from tests.client.flavours import MEMORY, REDIS7, THREE, Flavour
+from tests.client.flavours import MEMORY, REDIS7, THREE, ClientMode
 from tests.support.queue import Clock, Queue
 
 MIB = 1_048_576
@@ -46,20 +46,20 @@ def test_a_name_is_measured_in_characters_and_one_too_many_is_refused(
         "lane_create": {"quorum_id": "q"},
         "lane_merge": {"lane_id": "l", "outcome": "merged"},
     }[tool]
-    before = queue.facts()
+    before = queue.contents()
     for length in (most + 1, MIB):
         with pytest.raises(errors.InvalidArgument, match=f"{name} is longer than {most}"):
             client.call(tool, {**arguments, name: letter * length})
-    assert queue.facts() == before
+    assert queue.contents() == before
     with suppress(errors.LaneNotFound, errors.Denied, errors.UnknownLane):
         client.call(tool, {**arguments, name: letter * most})
 
 
 @REDIS7
-def test_what_is_too_large_is_refused_before_the_server_sees_a_byte(queue: Queue, flavour: Flavour) -> None:
+def test_what_is_too_large_is_refused_before_the_server_sees_a_byte(queue: Queue, mode: ClientMode) -> None:
     """Field report 32: a payload of a byte too many, of 16 MiB or of 600 MiB never travels."""
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     client.job_claim()
     seen = received(queue)
     for payload in ("x" * (MIB + 1), "é" * (MIB // 2 + 1), "🧴" * (MIB // 4 + 1), "x" * (16 * MIB), "x" * (600 * MIB)):
@@ -79,10 +79,10 @@ def received(queue: Queue) -> int:
 
 
 @THREE
-def test_a_payload_of_exactly_a_mebibyte_is_carried(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_a_payload_of_exactly_a_mebibyte_is_carried(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 32: the documented cap itself is allowed, and is counted in UTF-8 bytes."""
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     for payload in ("x" * MIB, "é" * (MIB // 2), "🧴" * (MIB // 4), "\x00" * MIB):
         job_id = client.job_create(kind="k", payload=payload, project="p").job_id
         claim = client.job_claim()
@@ -91,14 +91,14 @@ def test_a_payload_of_exactly_a_mebibyte_is_carried(queue: Queue, clock: Clock, 
 
 
 @REDIS7
-def test_no_listing_and_no_move_but_a_claim_reads_a_payload(queue: Queue, flavour: Flavour) -> None:
+def test_no_listing_and_no_move_but_a_claim_reads_a_payload(queue: Queue, mode: ClientMode) -> None:
     """Field report 32: listing, completing, history and an operator's look move no payload over the wire."""
     conductor = queue.principal("c", "p", conductor=True)
     quorum = queue.shampoo.registry.open_quorum("p")
     lane_id = conductor.lane_create(quorum_id=quorum).lane_id
     for _ in range(3):
         conductor.job_create(kind="k", lane_id=lane_id, payload="x" * MIB)
-    shampoo = flavour.open(queue)
+    shampoo = mode.open(queue)
     client = shampoo.client("c")
     claim = client.job_claim()
     sent = replied(queue)
@@ -135,7 +135,7 @@ def test_a_page_of_lanes_is_clamped_to_a_hundred(queue: Queue, clock: Clock) -> 
 
 
 def replay_keys(queue: Queue) -> list[str]:
-    return [key for key in queue.facts() if key.startswith(queue.key("replay", "").rstrip(":"))]
+    return [key for key in queue.contents() if key.startswith(queue.key("replay", "").rstrip(":"))]
 
 
 @pytest.mark.parametrize("calls", [4_000, pytest.param(20_000, marks=pytest.mark.slow)])
@@ -153,11 +153,11 @@ def test_thousands_of_calls_of_one_client_leave_one_remembered_answer(queue: Que
 
 
 @THREE
-def test_calls_that_are_refused_in_between_leave_no_more_remembered_answers(queue: Queue, flavour: Flavour) -> None:
+def test_calls_that_are_refused_in_between_leave_no_more_remembered_answers(queue: Queue, mode: ClientMode) -> None:
     """Field report 32: a refused call gives its place back to the next one."""
     conductor = queue.principal("c", "p", conductor=True)
     lane_id = conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     before = len(replay_keys(queue))
     for _ in range(50):
         client.lane_review(lane_id=lane_id, decision="submit")
@@ -185,12 +185,12 @@ def test_operators_moves_that_are_refused_in_between_leave_no_more_remembered_an
 def test_empty_claims_and_reads_leave_nothing_behind(queue: Queue, clock: Clock) -> None:
     """Field report 32: idle polling writes no key at all."""
     worker = queue.principal("w", "p")
-    before = queue.facts()
+    before = queue.contents()
     for n in range(100):
         worker.job_claim()
         worker.job_claim(request_id=f"poll-{n}")
         worker.lane_list()
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 def on_one_shelf() -> Iterator[str]:
@@ -200,18 +200,18 @@ def on_one_shelf() -> Iterator[str]:
 
 
 @THREE
-def test_ids_of_callers_are_bounded_on_their_shelf(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_ids_of_callers_are_bounded_on_their_shelf(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 32: a shelf keeps its newest answers; the oldest is forgotten first, and the call acts anew."""
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     most = limit("replay_shelf")
     ids = [name for name, _ in zip(on_one_shelf(), range(most + 3), strict=False)]
     made = [create(client, name) for name in ids]
     (key,) = (key for key in replay_keys(queue) if "ids-" in key)
-    assert len(queue.facts()[key][1].splitlines()) == most
+    assert len(queue.contents()[key][1].splitlines()) == most
     assert [create(client, name) for name in ids[3:]] == made[3:]
     assert create(client, ids[0]) not in made
-    assert len(queue.facts()[key][1].splitlines()) == most
+    assert len(queue.contents()[key][1].splitlines()) == most
 
 
 def create(client: Client, request_id: str) -> str:
@@ -219,10 +219,10 @@ def create(client: Client, request_id: str) -> str:
 
 
 @THREE
-def test_an_id_of_a_caller_is_forgotten_after_its_time(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_an_id_of_a_caller_is_forgotten_after_its_time(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 32: remembered until the last millisecond of the window, and by itself gone after it."""
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     first = create(client, "r-1")
     window = limit("replay_caller")
     assert window == 600_000
@@ -233,7 +233,7 @@ def test_an_id_of_a_caller_is_forgotten_after_its_time(queue: Queue, clock: Cloc
     assert second != first
     (key,) = (key for key in replay_keys(queue) if "ids-" in key)
     assert 0 < int(queue.command("PTTL", key)) <= window
-    assert queue.facts()[key][1].count("\n") == 1
+    assert queue.contents()[key][1].count("\n") == 1
 
 
 @THREE
@@ -244,7 +244,7 @@ def test_a_shelf_in_use_drops_what_is_past_its_time(queue: Queue, clock: Clock) 
         create(client, name)
         clock.advance(200)
     (key,) = (key for key in replay_keys(queue) if "ids-" in key)
-    assert queue.facts()[key][1].count("\n") == 3
+    assert queue.contents()[key][1].count("\n") == 3
 
 
 @MEMORY
@@ -263,7 +263,7 @@ def test_remembered_answers_hold_no_payload(queue: Queue, clock: Clock) -> None:
     client.job_create(kind="k", payload="x" * MIB, project="p", request_id="r-1")
     assert client.job_claim(request_id="r-2").payload == "x" * MIB
     client.job_complete(job_id=client.job_claim(request_id="r-2").job_id, outcome="failed", result_ref="x" * 2_048)
-    assert all(len(queue.facts()[key][1]) < 200 for key in replay_keys(queue))
+    assert all(len(queue.contents()[key][1]) < 200 for key in replay_keys(queue))
 
 
 @THREE

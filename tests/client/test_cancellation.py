@@ -14,7 +14,7 @@ import pytest
 
 from shampoo_queue import AsyncClient, AsyncShampoo
 from shampoo_queue.contract import errors
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 from tests.client.flavours import on
 from tests.support.queue import Queue
 from tests.support.servers import Server, sent
@@ -116,7 +116,7 @@ class Storm:
         assert [(claim.job_id, claim.payload) for claim in claims] == list(zip(created, wanted, strict=True))
         renewed = good(await client.renew_many(claims))
         assert [one.job_id for one in renewed] == created
-        ended = good(await client.end_many(Ending(claim, "completed") for claim in claims))
+        ended = good(await client.end_many(JobOutcome(claim, "completed") for claim in claims))
         assert [one.job_id for one in ended] == created
 
     async def settle(self) -> None:
@@ -237,7 +237,7 @@ def test_a_claim_that_went_through_although_it_was_cancelled_comes_back_by_its_l
 
     async def story() -> None:
         async with AsyncShampoo.connect(server.url, profile=own.profile) as shampoo:
-            shampoo._wire._lua = own.shampoo._wire._lua
+            shampoo._transport._lua = own.shampoo._transport._lua
             client = shampoo.client("c")
             assert not await client.job_claim(kind="none")  # so that the server knows the script
             await cut_off_in_flight(server, client.job_claim(lease_seconds=60))
@@ -344,7 +344,7 @@ def test_callers_that_give_up_while_the_server_stands_still_pile_nothing_up(own:
                     for call in calls:
                         call.cancel()
                     await asyncio.wait(calls)
-                home = shampoo._wire._home()
+                home = shampoo._transport._home()
                 assert len(home.pool._in_use_connections) <= 8
                 assert len(home.packets._leaving) <= 64 + 3
             finally:

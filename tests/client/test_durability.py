@@ -10,8 +10,8 @@ import pytest
 
 from shampoo_queue import ConfigurationError, EngineError, Shampoo
 from shampoo_queue.contract.errors import JobNotFound, NotDurable, Unavailable
-from shampoo_queue.transport.durability import Level
-from tests.client.flavours import Flavour
+from shampoo_queue.transport.durability import DurabilityLevel
+from tests.client.flavours import ClientMode
 from tests.conftest import no_redis
 from tests.support.queue import Engine, Queue
 from tests.support.servers import HOST, Server, redis, valkey, wait_until
@@ -91,30 +91,30 @@ def test_a_level_that_does_not_exist_is_refused_with_those_that_do(text: Any) ->
 @pytest.mark.parametrize("seconds", [0, -1, 61, True, "1", float("nan")])
 def test_a_time_that_cannot_be_waited_is_refused(seconds: Any) -> None:
     with pytest.raises(ConfigurationError, match="durability_seconds"):
-        Level.read("fsynced", seconds)
+        DurabilityLevel.read("fsynced", seconds)
 
 
 @pytest.mark.parametrize("level", ["fsynced", "replicated:1"])
-def test_the_in_memory_engine_promises_nothing_but_memory(flavour: Flavour, level: str) -> None:
+def test_the_in_memory_engine_promises_nothing_but_memory(mode: ClientMode, level: str) -> None:
     with pytest.raises(EngineError, match="neither disk nor replicas"):
-        flavour.connect("memory://durable", durability=level)
+        mode.connect("memory://durable", durability=level)
 
 
-def test_memory_is_what_is_given_unless_asked(servers: Servers, flavour: Flavour) -> None:
+def test_memory_is_what_is_given_unless_asked(servers: Servers, mode: ClientMode) -> None:
     queue = servers.queue(servers.start())
     queue.command("CONFIG", "RESETSTAT")
-    assert levels(*every_kind_of_write(flavour.open(queue))) == {"memory"}
+    assert levels(*every_kind_of_write(mode.open(queue))) == {"memory"}
     assert "cmdstat_wait" not in queue.command("INFO", "commandstats").decode()
 
 
 # On disk --------------------------------------------------------------------------------------------------------
 
 
-def test_every_write_is_on_disk_before_its_answer(servers: Servers, flavour: Flavour) -> None:
+def test_every_write_is_on_disk_before_its_answer(servers: Servers, mode: ClientMode) -> None:
     """What was answered is in the append-only file, although the server is killed at once after each answer."""
     server = servers.start(*AOF, "always")
     queue = servers.queue(server)
-    shampoo = flavour.open(queue, durability="fsynced", retry_seconds=20)
+    shampoo = mode.open(queue, durability="fsynced", retry_seconds=20)
     assert levels(*every_kind_of_write(shampoo)) == {"fsynced"}
     assert shampoo.registry.add_task("t") == "t"
     client = shampoo.client("c")
@@ -136,38 +136,38 @@ def test_every_write_is_on_disk_before_its_answer(servers: Servers, flavour: Fla
     ids=["no file", "no fsync", "each second", "not in a rewrite"],
 )
 def test_a_server_that_may_answer_before_the_disk_has_it_is_refused_at_the_start(
-    servers: Servers, flavour: Flavour, options: tuple[str, ...], reason: str
+    servers: Servers, mode: ClientMode, options: tuple[str, ...], reason: str
 ) -> None:
     """WAITAOF is no remedy: under everysec Valkey 9.1 answers it at once, long before the next fsync."""
     queue = servers.queue(servers.start(*options))
     with pytest.raises(EngineError, match=reason):
-        flavour.open(queue, durability="fsynced")
+        mode.open(queue, durability="fsynced")
 
 
-def test_a_user_who_may_not_ask_is_refused_at_the_start_with_the_reason(servers: Servers, flavour: Flavour) -> None:
+def test_a_user_who_may_not_ask_is_refused_at_the_start_with_the_reason(servers: Servers, mode: ClientMode) -> None:
     server = servers.start(*AOF, "always")
     queue = servers.queue(server)
     server.call("ACL", "SETUSER", "few", "on", ">pw", "~*", *FEW)
     url = server.url.replace("redis://", "redis://few:pw@")
     with pytest.raises(EngineError, match=r"does not tell this user its settings.*\+config\|get"):
-        flavour.connect(url, profile=queue.profile, durability="fsynced")
+        mode.connect(url, profile=queue.profile, durability="fsynced")
     server.call("ACL", "SETUSER", "few", "+config|get")
-    asking = flavour.connect(url, profile=queue.profile, durability="fsynced").client("c")
+    asking = mode.connect(url, profile=queue.profile, durability="fsynced").client("c")
     assert levels(asking.job_create(kind="k", project="p")) == {"fsynced"}
-    flavour.connect(url, profile=queue.profile, durability="replicated:1")
+    mode.connect(url, profile=queue.profile, durability="replicated:1")
     server.call("ACL", "SETUSER", "few", "-wait", "-config")
     with pytest.raises(NotDurable, match="the server does not tell"):
         asking.job_create(kind="k", project="p")
     with pytest.raises(EngineError, match="needs WAIT,"):
-        flavour.connect(url, profile=queue.profile, durability="replicated:1")
+        mode.connect(url, profile=queue.profile, durability="replicated:1")
 
 
 @pytest.mark.parametrize("setting", ["appendonly no", "appendfsync everysec", "no-appendfsync-on-rewrite yes"])
 def test_a_server_that_stops_fsyncing_is_noticed_by_the_next_write(
-    servers: Servers, flavour: Flavour, setting: str
+    servers: Servers, mode: ClientMode, setting: str
 ) -> None:
     queue = servers.queue(servers.start(*AOF, "always"))
-    client = flavour.open(queue, durability="fsynced").client("c")
+    client = mode.open(queue, durability="fsynced").client("c")
     assert client.job_create(kind="k", project="p").meta.durability == "fsynced"
     queue.command("CONFIG", "SET", *setting.split())
     with pytest.raises(NotDurable, match="the write stands"):
@@ -178,11 +178,11 @@ def test_a_server_that_stops_fsyncing_is_noticed_by_the_next_write(
 # On replicas ----------------------------------------------------------------------------------------------------
 
 
-def test_every_write_is_on_a_replica_before_its_answer(servers: Servers, flavour: Flavour) -> None:
+def test_every_write_is_on_a_replica_before_its_answer(servers: Servers, mode: ClientMode) -> None:
     primary = servers.start()
     queue = servers.queue(primary)
     replica = servers.replica_of(primary)
-    shampoo = flavour.open(queue, durability="replicated:1")
+    shampoo = mode.open(queue, durability="replicated:1")
     assert shampoo.warnings[1:] == []
     assert levels(*every_kind_of_write(shampoo)) == {"replicated:1"}
     client = shampoo.client("c")
@@ -190,22 +190,22 @@ def test_every_write_is_on_a_replica_before_its_answer(servers: Servers, flavour
         created = client.job_create(kind="k", project="p")
         assert replica.call("EXISTS", queue.key("job", created.job_id)) == 1
     with pytest.raises(NotDurable):  # one is not two
-        flavour.open(queue, durability="replicated:2", durability_seconds=0.5).client("c").job_create(
+        mode.open(queue, durability="replicated:2", durability_seconds=0.5).client("c").job_create(
             kind="k", project="p"
         )
 
 
-def test_too_few_replicas_are_a_warning_at_the_start(servers: Servers, flavour: Flavour) -> None:
+def test_too_few_replicas_are_a_warning_at_the_start(servers: Servers, mode: ClientMode) -> None:
     queue = servers.queue(servers.start())
-    warnings = flavour.open(queue, durability="replicated:2").warnings
+    warnings = mode.open(queue, durability="replicated:2").warnings
     assert "has 0 of the 2 replicas" in warnings[-1]
 
 
 @pytest.fixture
-def short(servers: Servers, flavour: Flavour) -> tuple[Queue, Any]:
+def short(servers: Servers, mode: ClientMode) -> tuple[Queue, Any]:
     """A queue without the replica that is asked for, and a client that waits for it in vain."""
     queue = servers.queue(servers.start())
-    shampoo = flavour.open(queue, durability="replicated:1", durability_seconds=0.05)
+    shampoo = mode.open(queue, durability="replicated:1", durability_seconds=0.05)
     return queue, shampoo
 
 
@@ -228,7 +228,7 @@ def test_a_write_that_is_not_safe_in_time_stands_and_gives_its_result(short: tup
 
 
 def test_a_repeat_waits_again_and_does_nothing_twice(
-    short: tuple[Queue, Any], servers: Servers, flavour: Flavour
+    short: tuple[Queue, Any], servers: Servers, mode: ClientMode
 ) -> None:
     queue, shampoo = short
     client = shampoo.client("c")
@@ -241,18 +241,18 @@ def test_a_repeat_waits_again_and_does_nothing_twice(
         assert again.value.result.job_id == failed.value.result.job_id
     servers.replica_of(servers.started[0])
     wait_until(lambda: servers.started[0].call("WAIT", 1, 100) == 1, "the replica has acknowledged")
-    patient = flavour.open(queue, durability="replicated:1").client("c")
+    patient = mode.open(queue, durability="replicated:1").client("c")
     answered = patient.job_create(kind="k", project="p", request_id=request_id)
     assert (answered.replayed, answered.meta.durability) == (True, "replicated:1")
     assert queue.events().count("job.created") == 1
 
 
-def test_an_answer_from_memory_waits_for_the_write_of_another_connection(servers: Servers, flavour: Flavour) -> None:
+def test_an_answer_from_memory_waits_for_the_write_of_another_connection(servers: Servers, mode: ClientMode) -> None:
     """A server waits only for what the asking connection wrote; this one has written nothing."""
     primary = servers.start()
     queue = servers.queue(primary)
     replica = servers.replica_of(primary)
-    shampoo = flavour.open(queue, durability="replicated:1", durability_seconds=0.3)
+    shampoo = mode.open(queue, durability="replicated:1", durability_seconds=0.3)
     client = shampoo.client("c")
     replica.pause()
     try:
@@ -315,12 +315,12 @@ def test_each_of_a_batch_says_for_itself_that_it_is_not_safe(short: tuple[Queue,
 
 
 def test_claims_that_stand_are_worked_on_and_a_token_that_stands_can_be_used(
-    servers: Servers, flavour: Flavour
+    servers: Servers, mode: ClientMode
 ) -> None:
     queue = servers.queue(servers.start())
     queue.principal("w", "p")
     queue.create(queue.shampoo.client("c"), 3, project="p")
-    opened = flavour.open(queue, durability="replicated:1", durability_seconds=0.05)
+    opened = mode.open(queue, durability="replicated:1", durability_seconds=0.05)
     claims = opened.client("w").claim_many(3)
     assert [claim.durability for claim in claims] == ["memory"] * 3
     with pytest.raises(NotDurable):

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import contract
-from tests.client.flavours import Flavour
+from tests.client.flavours import ClientMode
 from tests.client.script import Names, stored, told
 from tests.conftest import _start
 from tests.support.queue import Engine, Queue
@@ -32,7 +32,7 @@ def queues(engines: dict[str, Engine], tmp_path_factory: pytest.TempPathFactory)
 
 
 def test_one_long_run_gives_the_same_answers_and_the_same_keys_on_every_engine(
-    queues: list[Queue], flavour: Flavour
+    queues: list[Queue], mode: ClientMode
 ) -> None:
     """Field report 38: what the in-memory engine answers and stores is what real servers answer and store."""
     told_by: list[list[Any]] = []
@@ -40,7 +40,7 @@ def test_one_long_run_gives_the_same_answers_and_the_same_keys_on_every_engine(
     for queue in queues:
         clock = queue.stop_clock()
         names = Names(queue.profile)
-        told_by.append(names.plain(told(flavour.open(queue, operator="op"), clock)))
+        told_by.append(names.plain(told(mode.open(queue, operator="op"), clock)))
         keys.append(stored(queue, names))
     for name, told_here, kept_here in zip(KINDS[1:], told_by[1:], keys[1:], strict=True):
         for step, (there, here) in enumerate(zip(told_by[0], told_here, strict=True)):
@@ -49,20 +49,20 @@ def test_one_long_run_gives_the_same_answers_and_the_same_keys_on_every_engine(
             assert here == there, f"on {name}"
 
 
-def test_the_long_run_meets_every_tool_and_nearly_every_refusal(queues: list[Queue], flavour: Flavour) -> None:
+def test_the_long_run_meets_every_tool_and_nearly_every_refusal(queues: list[Queue], mode: ClientMode) -> None:
     """Field report 38: a run that left something out would prove little; this one says what it saw."""
     queue = queues[2]
     clock = queue.stop_clock()
-    text = repr(told(flavour.open(queue), clock))
+    text = repr(told(mode.open(queue), clock))
     assert all(tool.result.__name__ in text for tool in contract.TOOLS)
     seen = set(queue.events())
     # Those are told by what prunes, mends and migrates, which has tests of its own.
-    assert set(contract.EVENT_FACTS) - {"profile.pruned", "profile.repaired", "profile.migrated"} == seen
-    for refusal in (
+    assert set(contract.FIELDS_BY_EVENT) - {"profile.pruned", "profile.repaired", "profile.migrated"} == seen
+    for error in (
         *("JobNotFound", "JobNotClaimed", "LeaseExpired", "JobAlreadyTerminal", "LaneNotFound", "ProjectMismatch"),
         *("UnknownLane", "QuorumNotOpen", "UnknownClient", "TaskNotFound", "DependencyNotInQuorum", "Denied"),
         *("IllegalLaneTransition", "ReviewClosed", "NothingUnderReview", "LaneNotMergeable", "RequestIdReused"),
         *("Unauthenticated", "InvalidArgument", "UnknownPrincipal", "PrincipalExists", "UnknownTask"),
         *("JobNotRequeueable", "UnknownToken", "TokenNotLive"),
     ):
-        assert f"'{refusal}'" in text, refusal
+        assert f"'{error}'" in text, error

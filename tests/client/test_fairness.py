@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from shampoo_queue import Client
-from tests.client.flavours import REDIS7, THREE, Flavour
+from tests.client.flavours import REDIS7, THREE, ClientMode
 from tests.support.queue import Clock, Engine, Queue
 from tests.support.servers import Server
 
@@ -87,12 +87,12 @@ def test_jobs_of_the_same_instant_come_out_in_the_order_of_their_creation(queue:
 
 
 @THREE
-def test_lapsed_work_is_found_by_a_claim_alone(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_lapsed_work_is_found_by_a_claim_alone(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 11: an idle queue with one lapsed lease needs no other event to hand the job out again."""
     worker = queue.principal("w", "p")
     (job_id,) = queue.create(queue.principal("c", "p", conductor=True), project="p")
     held = worker.job_claim(lease_seconds=2)
-    other = flavour.open(queue).client("w", holder="another process")
+    other = mode.open(queue).client("w", holder="another process")
     clock.advance(1.999)
     assert not other.job_claim()
     clock.advance(0.001)

@@ -162,11 +162,11 @@ def test_a_merge_outcome_moves_no_other_standing_and_keeps_a_recorded_commit(que
     conductor.lane_review(lane_id=lane_id, decision="approve")
     conductor.lane_set_state(lane_id=lane_id, state="done")
     assert merge("conflicted") == ("done", "approved", "conflicted", "one")
-    before = queue.facts()
+    before = queue.contents()
     for outcome, commit in (("merged", None), ("merged", ""), ("skipped", "two")):
         with pytest.raises(errors.LaneNotMergeable):
             merge(outcome, commit)
-    assert queue.facts() == before
+    assert queue.contents() == before
     assert merge("merged", "two") == ("done", "approved", "merged", "two")
     for outcome in ("merged", "conflicted", "skipped"):
         with pytest.raises(errors.LaneNotMergeable):
@@ -199,7 +199,7 @@ def test_a_dependency_is_a_lane_of_the_same_quorum_or_nothing_is_created(queue: 
     foreign = conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("q")).lane_id
     twin = conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
     hidden = queue.shampoo.client("other").lane_create(quorum_id=queue.shampoo.registry.open_quorum("hidden")).lane_id
-    before = queue.facts()
+    before = queue.contents()
     messages = set()
     for target in (foreign, twin, hidden, "00000000-0000-4000-8000-000000000000", "x", quorum, "*", foreign.upper()):
         with pytest.raises(errors.DependencyNotInQuorum) as refused:
@@ -209,7 +209,7 @@ def test_a_dependency_is_a_lane_of_the_same_quorum_or_nothing_is_created(queue: 
         with pytest.raises(errors.InvalidArgument, match="depends_on"):
             conductor.call("lane_create", {"quorum_id": quorum, "depends_on": bad})
     assert messages == {"depends_on must name a lane of the same quorum"}
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 @THREE

@@ -10,7 +10,7 @@ import pytest
 
 from shampoo_queue import Shampoo, ToolError
 from shampoo_queue.contract import errors
-from tests.client.flavours import THREE, TWO, Flavour
+from tests.client.flavours import THREE, TWO, ClientMode
 from tests.support.queue import Clock, Engine, Queue
 
 ODD = (
@@ -21,11 +21,11 @@ ODD = (
 )
 
 
-def test_a_project_may_have_any_name_and_each_is_a_project_of_its_own(engine: Engine, flavour: Flavour) -> None:
+def test_a_project_may_have_any_name_and_each_is_a_project_of_its_own(engine: Engine, mode: ClientMode) -> None:
     """Field report 34: of forty odd projects, each worker sees and claims the jobs of its own and no other."""
     queue = Queue(engine)
     queue.principal("c", *ODD, conductor=True)
-    shampoo = flavour.open(queue)
+    shampoo = mode.open(queue)
     conductor = shampoo.client("c")
     made = {project: conductor.job_create(kind="k", project=project).job_id for project in ODD}
     for n, project in enumerate(ODD):
@@ -106,7 +106,7 @@ def test_a_control_character_is_refused_in_every_name(queue: Queue, clock: Clock
     client = queue.principal("c", "p", conductor=True)
     registry: Any = queue.shampoo.registry
     quorum = registry.open_quorum("p")
-    before = queue.facts()
+    before = queue.contents()
     letters = ("\n", "\r", "\t", "\x00", "\x1b", "\x7f", "\x85", "\x9f")
     for name in (form.format(letter) for letter in letters for form in ("a{}b", "p{}", "{}")):
         for tool, arguments in (
@@ -127,33 +127,33 @@ def test_a_control_character_is_refused_in_every_name(queue: Queue, clock: Clock
         ):
             with pytest.raises(errors.InvalidArgument):
                 change(*given)
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 @THREE
-def test_star_is_no_project(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_star_is_no_project(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 34: `*` originates nothing, as a project or as the project of a quorum; `**` is just a name."""
     queue.principal("c", "*", "**", conductor=True)
-    shampoo = flavour.open(queue)
-    before = queue.facts()
+    shampoo = mode.open(queue)
+    before = queue.contents()
     with pytest.raises(errors.InvalidArgument, match="must not be"):
         shampoo.client("c").job_create(kind="k", project="*")
     with pytest.raises(errors.InvalidArgument, match="must not be"):
         shampoo.registry.open_quorum("*")
-    assert queue.facts() == before
+    assert queue.contents() == before
     assert shampoo.client("c").job_create(kind="k", project="**").state == "queued"
 
 
 @THREE
-def test_an_id_of_any_other_form_names_nothing(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_an_id_of_any_other_form_names_nothing(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 34: braces, `urn:uuid:`, capitals, missing hyphens, a newline or a glob reach no entry at all."""
     conductor = queue.principal("c", "p", conductor=True)
     quorum = queue.shampoo.registry.open_quorum("p")
     lane_id = conductor.lane_create(quorum_id=quorum).lane_id
     (job_id,) = queue.create(conductor, project="p")
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     client.job_claim(lease_seconds=3600)
-    before = queue.facts()
+    before = queue.contents()
     for odd in odd_forms(job_id):
         for tool in ("job_complete", "job_release"):
             assert code(client, tool, job_id=odd, outcome="completed") == "job_not_found", (tool, odd)
@@ -167,7 +167,7 @@ def test_an_id_of_any_other_form_names_nothing(queue: Queue, clock: Clock, flavo
     for odd in odd_forms(quorum):
         assert code(client, "lane_create", quorum_id=odd) == "unknown_lane"
         assert client.lane_list(quorum_id=odd).count == 0
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 def odd_forms(entry_id: str) -> list[str]:

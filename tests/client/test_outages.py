@@ -14,9 +14,9 @@ from redis.exceptions import ConnectionError
 
 from shampoo_queue import ConfigurationError, Shampoo, ToolError
 from shampoo_queue.contract import errors
-from shampoo_queue.storage.commands import Move
-from shampoo_queue.transport.retry import Patience
-from tests.client.flavours import REAL, Flavour
+from shampoo_queue.storage.commands import ScriptCall
+from shampoo_queue.transport.retry import RetryState
+from tests.client.flavours import REAL, ClientMode
 from tests.support.queue import Queue
 from tests.support.servers import Server, quickly, sent
 
@@ -40,10 +40,10 @@ def away(server: Server, seconds: float) -> Iterator[None]:
 
 
 @contextmanager
-def gone(server: Server, flavour: Flavour) -> Iterator[None]:
+def gone(server: Server, mode: ClientMode) -> Iterator[None]:
     """Stop the server and let its clients notice, which asyncio does only while a loop runs; start it at the end."""
     server.stop()
-    flavour.runner.run(sent())
+    mode.runner.run(sent())
     try:
         yield
     finally:
@@ -61,8 +61,8 @@ def test_a_queue_that_is_away_for_three_seconds_is_ridden_through_by_every_call(
     own: Queue, server: Server, job_id: str
 ) -> None:
     """Sixteen calls at once, through both flavours, each carried out exactly once."""
-    flavours = [Flavour("sync"), Flavour("async")]
-    clients = [flavour.connect(server.url, profile=own.profile, retry_seconds=45).client("c") for flavour in flavours]
+    flavours = [ClientMode("sync"), ClientMode("async")]
+    clients = [mode.connect(server.url, profile=own.profile, retry_seconds=45).client("c") for mode in flavours]
     for client in clients:
         client.lane_list()
     before = len(own.events())
@@ -75,17 +75,17 @@ def test_a_queue_that_is_away_for_three_seconds_is_ridden_through_by_every_call(
         assert time.monotonic() - began > 2
     assert done[-1].claimed
     assert len(own.events()) == before + 9
-    for flavour in flavours:
-        flavour.close()
+    for mode in flavours:
+        mode.close()
 
 
 def test_a_queue_that_refuses_connections_for_too_long_is_unavailable_and_nothing_was_done(
-    own: Queue, server: Server, job_id: str, flavour: Flavour
+    own: Queue, server: Server, job_id: str, mode: ClientMode
 ) -> None:
     """No byte of the call left, so its outcome is known: it was not carried out."""
-    client = flavour.connect(server.url, profile=own.profile, retry_seconds=0.3).client("c")
+    client = mode.connect(server.url, profile=own.profile, retry_seconds=0.3).client("c")
     client.lane_list()
-    with gone(server, flavour):
+    with gone(server, mode):
         error = quickly(lambda: given_up(client), 2)
     assert (error.code, error.retryable, error.outcome_unknown, error.request_id) == ("unavailable", True, False, "r-1")
     assert error.message == "queue unavailable: the connection failed"
@@ -94,10 +94,10 @@ def test_a_queue_that_refuses_connections_for_too_long_is_unavailable_and_nothin
 
 
 def test_a_call_that_was_sent_and_got_no_reply_has_an_unknown_outcome(
-    own: Queue, server: Server, job_id: str, flavour: Flavour
+    own: Queue, server: Server, job_id: str, mode: ClientMode
 ) -> None:
     """The server holds still past the deadline, then carries the call out; its request id tells what became of it."""
-    client = flavour.connect(f"{server.url}?socket_timeout=1", profile=own.profile, retry_seconds=2).client("c")
+    client = mode.connect(f"{server.url}?socket_timeout=1", profile=own.profile, retry_seconds=2).client("c")
     assert not client.job_claim(kind="none")
     server.pause()
     try:
@@ -113,10 +113,10 @@ def test_a_call_that_was_sent_and_got_no_reply_has_an_unknown_outcome(
 
 
 def test_a_connection_that_breaks_after_the_call_was_sent_leaves_its_outcome_unknown(
-    own: Queue, server: Server, job_id: str, flavour: Flavour
+    own: Queue, server: Server, job_id: str, mode: ClientMode
 ) -> None:
     """The first try left, later ones were refused: what the first one did stays unknown."""
-    client = flavour.connect(server.url, profile=own.profile, retry_seconds=2).client("c")
+    client = mode.connect(server.url, profile=own.profile, retry_seconds=2).client("c")
     assert not client.job_claim(kind="none")
     server.pause()
     killer = threading.Timer(1, server.kill)
@@ -129,17 +129,17 @@ def test_a_connection_that_breaks_after_the_call_was_sent_leaves_its_outcome_unk
     assert client.job_claim().job_id == job_id
 
 
-def test_no_patience_at_all_means_one_try(own: Queue, server: Server, job_id: str, flavour: Flavour) -> None:
-    client = flavour.connect(server.url, profile=own.profile, retry_seconds=0).client("c")
+def test_no_patience_at_all_means_one_try(own: Queue, server: Server, job_id: str, mode: ClientMode) -> None:
+    client = mode.connect(server.url, profile=own.profile, retry_seconds=0).client("c")
     client.lane_list()
-    with gone(server, flavour):
+    with gone(server, mode):
         quickly(lambda: given_up(client), 0.5)
 
 
 def test_the_registry_and_operators_moves_ride_through_and_give_up_alike(
-    own: Queue, server: Server, job_id: str, flavour: Flavour
+    own: Queue, server: Server, job_id: str, mode: ClientMode
 ) -> None:
-    shampoo = flavour.connect(server.url, profile=own.profile, retry_seconds=0.2)
+    shampoo = mode.connect(server.url, profile=own.profile, retry_seconds=0.2)
     acts: list[Callable[[], Any]] = [
         lambda: shampoo.registry.add_principal("w"),
         lambda: shampoo.registry.principals(),
@@ -147,7 +147,7 @@ def test_the_registry_and_operators_moves_ride_through_and_give_up_alike(
         lambda: shampoo.ops.job(job_id),
         lambda: shampoo.history(),
     ]
-    with gone(server, flavour):
+    with gone(server, mode):
         for act in acts:
             with pytest.raises(errors.Unavailable) as failed:
                 act()
@@ -165,10 +165,10 @@ def test_the_registry_and_operators_moves_ride_through_and_give_up_alike(
     ids=["full", "replica"],
 )
 def test_a_server_that_takes_no_writes_is_unavailable_with_the_reason(
-    own: Queue, server: Server, job_id: str, flavour: Flavour, setting: tuple[str], back: tuple[str], words: str
+    own: Queue, server: Server, job_id: str, mode: ClientMode, setting: tuple[str], back: tuple[str], words: str
 ) -> None:
     """The server answered, so nothing was carried out, and the words say what is wrong with it."""
-    client = flavour.connect(server.url, profile=own.profile, retry_seconds=0.2).client("c")
+    client = mode.connect(server.url, profile=own.profile, retry_seconds=0.2).client("c")
     before = len(own.events())
     server.call(*setting)
     try:
@@ -182,11 +182,11 @@ def test_a_server_that_takes_no_writes_is_unavailable_with_the_reason(
 
 
 def test_a_user_whose_rights_were_taken_is_told_that_trying_again_will_not_help(
-    own: Queue, server: Server, job_id: str, flavour: Flavour
+    own: Queue, server: Server, job_id: str, mode: ClientMode
 ) -> None:
     server.call("ACL", "SETUSER", "u", "on", ">pw", "~*", "+@all")
     url = server.url.replace("redis://", "redis://u:pw@")
-    client = flavour.connect(url, profile=own.profile).client("c")
+    client = mode.connect(url, profile=own.profile).client("c")
     server.call("ACL", "SETUSER", "u", "-evalsha")
     error = quickly(lambda: given_up(client), 2)
     assert "lacks a permission" in error.message
@@ -217,10 +217,10 @@ def test_a_call_interrupted_in_its_wait_leaves_the_client_fit_for_use(own: Queue
 
 
 @REAL
-def test_a_connection_that_the_server_closed_while_it_was_idle_fails_no_call(queue: Queue, flavour: Flavour) -> None:
+def test_a_connection_that_the_server_closed_while_it_was_idle_fails_no_call(queue: Queue, mode: ClientMode) -> None:
     """Nothing was sent on it, so that even a caller without patience has an answer."""
     queue.principal("c", "p", conductor=True)
-    client = flavour.connect(queue.engine.url, profile=queue.profile, retry_seconds=0).client("c")
+    client = mode.connect(queue.engine.url, profile=queue.profile, retry_seconds=0).client("c")
     job = {"kind": "k", "project": "p"}
     calls: list[Callable[[], Any]] = [
         lambda: client.job_create(**job).state,
@@ -231,13 +231,13 @@ def test_a_connection_that_the_server_closed_while_it_was_idle_fails_no_call(que
     for call, answer in zip(calls * 2, ["queued", "queued", True, 1] * 2, strict=True):
         client.lane_list()
         queue.command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
-        flavour.runner.run(sent())  # asyncio notices only while a loop runs
+        mode.runner.run(sent())  # asyncio notices only while a loop runs
         assert call() == answer
 
 
 def test_a_call_that_may_have_been_carried_out_still_may_when_it_is_not_even_sent_the_next_time() -> None:
     """Else its request ids would be given to another call, while its sender may ask again."""
-    asked_again = Move("jobs_turn", (), unanswered=True)
+    asked_again = ScriptCall("jobs_turn", (), unanswered=True)
     with pytest.raises(errors.Unavailable) as away:
-        Patience(asked_again, 0.0).pause(ConnectionError(), sent=False)
+        RetryState(asked_again, 0.0).pause(ConnectionError(), sent=False)
     assert away.value.outcome_unknown

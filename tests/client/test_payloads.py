@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue import ToolError, contract
 from shampoo_queue.contract import errors
-from tests.client.flavours import MEMORY, THREE, TWO, Flavour
+from tests.client.flavours import MEMORY, THREE, TWO, ClientMode
 from tests.support.queue import Clock, Queue
 
 ODD = (
@@ -39,10 +39,10 @@ ODD = (
 
 
 @THREE
-def test_no_payload_blocks_a_claim_and_each_comes_back_as_given(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_no_payload_blocks_a_claim_and_each_comes_back_as_given(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 19: a payload is opaque, so none of these can fail, and what stands behind them is served."""
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     sent = [*ODD, *(f'{{"n":{n}}}' for n in range(10))]
     made = {client.job_create(kind="k", payload=payload, project="p").job_id: payload for payload in sent}
     taken = {}
@@ -118,10 +118,10 @@ def test_a_job_whose_payload_is_not_what_it_was_given_does_not_run(queue: Queue,
 
 
 @THREE
-def test_a_claim_of_a_bare_job_has_every_key_with_the_right_value(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_a_claim_of_a_bare_job_has_every_key_with_the_right_value(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 20: no kind asked for, no payload, no lane, no project; a missing fact swallows no later one."""
     queue.principal("c", "", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     job_id = client.job_create(kind="k").job_id
     claim = client.call("job_claim", {"lease_seconds": 1})
     assert claim == {
@@ -162,11 +162,11 @@ def test_milliseconds_of_a_lease_are_kept_and_never_rounded(queue: Queue, clock:
 
 @THREE
 def test_a_lane_with_nothing_optional_shows_empty_texts_in_every_place(
-    queue: Queue, clock: Clock, flavour: Flavour
+    queue: Queue, clock: Clock, mode: ClientMode
 ) -> None:
     """Field report 20: unset facts are empty texts, and the facts after them stand where they belong."""
     queue.principal("c", "", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     quorum = queue.shampoo.registry.open_quorum("")
     lane_id = client.lane_create(quorum_id=quorum).lane_id
     stamp = "2027-01-15T08:00:00.000Z"
@@ -199,10 +199,10 @@ def test_a_result_ref_that_is_absent_or_empty_is_not_stored(queue: Queue, clock:
 
 
 @TWO
-def test_any_result_ref_ends_the_job_once_and_comes_back_as_given(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_any_result_ref_ends_the_job_once_and_comes_back_as_given(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 35: NUL, control characters and ANSI codes in the outcome cannot keep the outcome from counting."""
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     controls = ("\x00", "a\x00b\nc\r\nd\t\x1b[31m", "\x1b]0;title\x07", "\x7f\x80\x9f")
     for result_ref in (*controls, "é" * 1024, "🧴" * 512, "x" * 2048):
         job_id = client.job_create(kind="k", project="p").job_id
@@ -220,20 +220,20 @@ def test_a_result_ref_that_cannot_be_kept_is_refused_before_anything_is_stored(q
     client = queue.principal("c", "p", conductor=True)
     (job_id,) = queue.create(client, project="p")
     client.job_claim()
-    before = queue.facts()
+    before = queue.contents()
     bad: list[Any] = ["x" * 2049, "é" * 1025, "x" * 1_048_576, "\ud800", b"\xff", 7, ["x"]]
     for result_ref in bad:
         with pytest.raises(errors.InvalidArgument, match="result_ref"):
             client.job_complete(job_id=job_id, outcome="failed", result_ref=result_ref)
-    assert queue.facts() == before
+    assert queue.contents() == before
     assert client.job_complete(job_id=job_id, outcome="failed", result_ref="x" * 2048).state == "failed"
 
 
 @TWO
-def test_a_reason_keeps_its_nul_controls_and_colours(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_a_reason_keeps_its_nul_controls_and_colours(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     """Field report 35: the reason of a failure may hold anything that is text, and history reads it back."""
     client = queue.principal("c", "p", conductor=True)
-    ops = flavour.open(queue).ops
+    ops = mode.open(queue).ops
     for reason in ("\x00", "a\x00b\n\x1b[31mred\x1b[0m\x07", "x" * 512, "队" * 512, " "):
         (job_id,) = queue.create(client, project="p")
         ops.cancel(job_id, reason)
@@ -246,19 +246,19 @@ def test_a_reason_keeps_its_nul_controls_and_colours(queue: Queue, clock: Clock,
 def test_a_reason_that_cannot_be_kept_is_refused_before_anything_is_stored(queue: Queue, clock: Clock) -> None:
     """Field report 35: never half stored."""
     (job_id,) = queue.create(queue.principal("c", "p", conductor=True), project="p")
-    before = queue.facts()
+    before = queue.contents()
     bad: list[Any] = ["", "x" * 513, "\ud800", None, b"x", 7]
     for reason in bad:
         with pytest.raises(errors.InvalidArgument, match="reason"):
             queue.shampoo.ops.cancel(job_id, reason)
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 @THREE
 def test_text_that_is_not_unicode_is_refused_in_every_argument_that_is_kept(queue: Queue, clock: Clock) -> None:
     """Field report 35: a lone surrogate is refused before any write; as an id or a standing it names nothing."""
     client = queue.principal("c", "p", conductor=True)
-    before = queue.facts()
+    before = queue.contents()
     for tool in contract.TOOLS:
         for name in set(tool.arguments.model_fields) - {"limit", "lease_seconds"}:
             arguments = {**tool.example, name: "a\ud800b"}
@@ -269,16 +269,16 @@ def test_text_that_is_not_unicode_is_refused_in_every_argument_that_is_kept(queu
                 code = refused.code
             names_nothing = name in ("job_id", "lane_id", "quorum_id", "state")
             assert code == "invalid_argument" or names_nothing, (tool.name, name, code)
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 @MEMORY
 def test_a_payload_that_is_no_text_is_refused_before_anything_is_stored(queue: Queue) -> None:
     """Field report 37: bytes that are not UTF-8, and whatever else is no text, never come near a key."""
     client = queue.principal("c", "p", conductor=True)
-    before = queue.facts()
+    before = queue.contents()
     bad: list[Any] = [b"x", b"\xff\xfe", 7, 1.5, True, {"a": 1}, ["a"], bytearray(b"x")]
     for payload in bad:
         with pytest.raises(errors.InvalidArgument, match="payload must be"):
             client.job_create(kind="k", payload=payload, project="p")
-    assert queue.facts() == before
+    assert queue.contents() == before

@@ -48,7 +48,7 @@ def connection_id() -> Operation[int]:
 
 def work(shampoo: Shampoo, client: Client, name: str) -> Report:
     """Create and claim jobs of a kind of this process's own; every reply must be about that kind."""
-    report = Report(holder=client.holder, connection=shampoo._wire.run(connection_id()))
+    report = Report(holder=client.holder, connection=shampoo.execute(connection_id()))
     for n in range(CALLS):
         report.job_ids.append(client.job_create(kind=name, payload=f"{name}:{n}", project="p").job_id)
         claim = client.job_claim(kind=name)

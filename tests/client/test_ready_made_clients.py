@@ -19,7 +19,7 @@ from redis.retry import Retry
 
 from shampoo_queue import AsyncShampoo, ConfigurationError, EngineError, Shampoo
 from shampoo_queue.transport.topology import _MEMORY
-from tests.client.flavours import MEMORY, REDIS7, TWO, Flavour, on
+from tests.client.flavours import MEMORY, REDIS7, TWO, ClientMode, on
 from tests.client.script import Names, told
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server
@@ -39,11 +39,11 @@ def hosts(url: str) -> list[tuple[str, int]]:
     return [(host, int(port)) for host, _, port in pairs]
 
 
-def made(engine: Engine, flavour: str, **options: Any) -> Any:
+def made(engine: Engine, mode: str, **options: Any) -> Any:
     """Make a client of redis-py, or of fakeredis, for an engine."""
-    library: Any = redis if flavour == "sync" else redis.asyncio
+    library: Any = redis if mode == "sync" else redis.asyncio
     if engine.name == "memory":
-        kind = fakeredis.FakeRedis if flavour == "sync" else fakeredis.FakeAsyncRedis
+        kind = fakeredis.FakeRedis if mode == "sync" else fakeredis.FakeAsyncRedis
         return kind(server=_MEMORY.setdefault("tests", fakeredis.FakeServer()), **options)
     if engine.name == "cluster":
         nodes = [library.cluster.ClusterNode(host, port) for host, port in hosts(engine.url)]
@@ -58,7 +58,7 @@ _by_url: dict[tuple[str, str], list[Any]] = {}
 
 
 @pytest.fixture
-def same_as_url(engine: Engine, flavour: Flavour) -> Iterator[Any]:
+def same_as_url(engine: Engine, mode: ClientMode) -> Iterator[Any]:
     """Play the long run through a target, and hold its answers against those through the engine's URL."""
     opened: list[Queue] = []
 
@@ -66,13 +66,13 @@ def same_as_url(engine: Engine, flavour: Flavour) -> Iterator[Any]:
         queue = Queue(engine)
         opened.append(queue)
         clock = queue.stop_clock()
-        shampoo = flavour.connect(target, profile=queue.profile, operator="op")
-        shampoo._wire._lua = queue.shampoo._wire._lua
+        shampoo = mode.connect(target, profile=queue.profile, operator="op")
+        shampoo._transport._lua = queue.shampoo._transport._lua
         answers: list[Any] = Names(queue.profile).plain(told(shampoo, clock))
         return answers
 
     def compare(target: Any) -> None:
-        known = (engine.name, flavour.name)
+        known = (engine.name, mode.name)
         if known not in _by_url:
             _by_url[known] = played(engine.url)
         for step, (by_url, by_client) in enumerate(zip(_by_url[known], played(target), strict=True)):
@@ -83,40 +83,40 @@ def same_as_url(engine: Engine, flavour: Flavour) -> Iterator[Any]:
         queue.close()
 
 
-def shut(client: Any, flavour: Flavour) -> None:
-    if flavour.name == "sync":
+def shut(client: Any, mode: ClientMode) -> None:
+    if mode.name == "sync":
         client.close()
         client.connection_pool.disconnect() if hasattr(client, "connection_pool") else None
     else:
-        flavour.runner.run(client.aclose())
+        mode.runner.run(client.aclose())
 
 
 @pytest.mark.parametrize(("decode", "protocol", "parser"), OPTIONS, ids=NAMED)
 @on("redis7", "sentinel")
 def test_any_client_gives_the_answers_of_the_url(
-    engine: Engine, flavour: Flavour, same_as_url: Any, decode: bool, protocol: int, parser: str
+    engine: Engine, mode: ClientMode, same_as_url: Any, decode: bool, protocol: int, parser: str
 ) -> None:
-    """Field report 37: decoding, protocol, parser and flavour change nothing in any answer."""
+    """Field report 37: decoding, protocol, parser and mode change nothing in any answer."""
     client = made(
         engine,
-        flavour.name,
+        mode.name,
         decode_responses=decode,
         protocol=protocol,
-        parser_class=PARSERS[flavour.name, parser],
+        parser_class=PARSERS[mode.name, parser],
     )
     same_as_url(client)
-    shut(client, flavour)
+    shut(client, mode)
 
 
 @pytest.mark.parametrize(("decode", "protocol"), [(False, 2), (False, 3), (True, 2), (True, 3)])
 @on("cluster", "memory")
 def test_any_client_whose_parser_is_not_the_callers_gives_the_answers_of_the_url(
-    engine: Engine, flavour: Flavour, same_as_url: Any, decode: bool, protocol: int
+    engine: Engine, mode: ClientMode, same_as_url: Any, decode: bool, protocol: int
 ) -> None:
     """Field report 37: of a cluster, whose node is found through the client's own nodes and options, and a double."""
-    client = made(engine, flavour.name, decode_responses=decode, protocol=protocol)
+    client = made(engine, mode.name, decode_responses=decode, protocol=protocol)
     same_as_url(client)
-    shut(client, flavour)
+    shut(client, mode)
 
 
 @pytest.mark.parametrize("options", ["?protocol=3&decode_responses=true", "?protocol=2", "?decode_responses=false"])
@@ -136,27 +136,27 @@ def test_a_client_that_cannot_speak_to_its_server_is_refused_when_it_is_handed_o
 
 
 @TWO
-def test_one_client_may_serve_several_profiles_and_stays_open_when_they_close(queue: Queue, flavour: Flavour) -> None:
+def test_one_client_may_serve_several_profiles_and_stays_open_when_they_close(queue: Queue, mode: ClientMode) -> None:
     """Field report 37: a connection pool that the caller made is the caller's to close."""
     queue.principal("c", "p", conductor=True)
-    client = made(queue.engine, flavour.name)
-    first, second = (flavour.connect(client, profile=queue.profile) for _ in range(2))
+    client = made(queue.engine, mode.name)
+    first, second = (mode.connect(client, profile=queue.profile) for _ in range(2))
     job_id = first.client("c").job_create(kind="k", project="p").job_id
     first.close()
     assert second.client("c").job_claim().job_id == job_id
     second.close()
     pong = client.ping()
-    assert flavour.runner.run(pong) if flavour.name == "async" else pong
-    shut(client, flavour)
+    assert mode.runner.run(pong) if mode.name == "async" else pong
+    shut(client, mode)
 
 
 @MEMORY
-def test_a_client_of_the_other_flavour_is_refused_with_a_hint(engine: Engine, flavour: Flavour) -> None:
+def test_a_client_of_the_other_flavour_is_refused_with_a_hint(engine: Engine, mode: ClientMode) -> None:
     """Field report 37: a clear refusal when the client is handed over, not a strange error later."""
-    other = {"sync": "async", "async": "sync"}[flavour.name]
+    other = {"sync": "async", "async": "sync"}[mode.name]
     client = made(engine, other)
     with pytest.raises(ConfigurationError, match=f"belongs to {'AsyncShampoo' if other == 'async' else 'Shampoo'}"):
-        flavour.connect(client, profile="p")
+        mode.connect(client, profile="p")
 
 
 @pytest.mark.parametrize("target", [None, 7, b"redis://x", ["redis://x"], object(), redis.ConnectionPool()])
@@ -182,19 +182,17 @@ def test_a_pool_with_one_connection_is_enough(queue: Queue, limited: Any) -> Non
     pool.disconnect()
 
 
-def test_a_client_with_retries_of_its_own_does_nothing_twice(own: Queue, server: Server, flavour: Flavour) -> None:
+def test_a_client_with_retries_of_its_own_does_nothing_twice(own: Queue, server: Server, mode: ClientMode) -> None:
     """Field report 37: a reply that is late by more than the socket's patience is asked for again, not acted anew."""
     own.principal("c", "p", conductor=True)
-    library: Any = redis if flavour.name == "sync" else redis.asyncio
+    library: Any = redis if mode.name == "sync" else redis.asyncio
     retry = (
-        Retry(ConstantBackoff(0.01), 5)
-        if flavour.name == "sync"
-        else redis.asyncio.retry.Retry(ConstantBackoff(0.01), 5)
+        Retry(ConstantBackoff(0.01), 5) if mode.name == "sync" else redis.asyncio.retry.Retry(ConstantBackoff(0.01), 5)
     )
     client = library.Redis.from_url(
         server.url, socket_timeout=0.15, retry=retry, retry_on_error=[redis.TimeoutError], retry_on_timeout=True
     )
-    caller = flavour.connect(client, profile=own.profile, retry_seconds=10).client("c")
+    caller = mode.connect(client, profile=own.profile, retry_seconds=10).client("c")
     caller.job_create(kind="warm-up", project="p")
     server.call("CLIENT", "PAUSE", "500", "WRITE")
     created = caller.job_create(kind="k", project="p")
@@ -206,7 +204,7 @@ def test_a_client_with_retries_of_its_own_does_nothing_twice(own: Queue, server:
     server.call("CLIENT", "PAUSE", "400", "WRITE")
     assert caller.job_release(job_id=claim.job_id, fence=claim.fence).state == "queued"
     assert own.events(created.job_id) == ["job.created", "job.claimed", "job.released"]
-    shut(client, flavour)
+    shut(client, mode)
 
 
 @REDIS7
@@ -233,13 +231,13 @@ def test_a_pool_of_one_connection_is_enough_for_every_call(durability: str, queu
     queue.principal("c", "p", conductor=True)
     before = queue.command("CONFIG", "GET", "appendonly", "appendfsync")
     queue.command("CONFIG", "SET", "appendonly", "yes", "appendfsync", "always")
-    known = queue.shampoo._wire._pool.connection_kwargs
+    known = queue.shampoo._transport._pool.connection_kwargs
     address = f"redis://{known['host']}:{known['port']}"
     pool = redis.BlockingConnectionPool.from_url(address, max_connections=1, timeout=1)
     try:
         with Shampoo.connect(redis.Redis(connection_pool=pool), profile=queue.profile, durability=durability) as opened:
             for _ in range(3):
-                opened._wire.assurance.watch.soon()
+                opened._transport.assurance.watch.soon()
                 created = opened.client("c").create_many([{"kind": "k", "project": "p"}] * 250)
                 assert {type(one).__name__ for one in created} == {"JobCreateResult"}
     finally:

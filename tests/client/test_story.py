@@ -13,7 +13,7 @@ import pytest
 from shampoo_queue import AsyncClient, AsyncShampoo, Client, Shampoo, contract
 from shampoo_queue.client.facade import AsyncOps, AsyncRegistry, Ops, Registry
 from shampoo_queue.contract import errors
-from tests.client.flavours import TWO, Flavour, on
+from tests.client.flavours import TWO, ClientMode, on
 from tests.support.queue import Clock, Engine, Queue
 
 
@@ -93,18 +93,18 @@ def test_every_tool_takes_the_arguments_of_its_contract_and_what_may_stand_besid
 
 @TWO
 def test_a_delay_stands_beside_the_arguments_in_the_library_and_is_no_argument_of_the_tool(
-    queue: Queue, flavour: Flavour
+    queue: Queue, mode: ClientMode
 ) -> None:
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     assert client.job_create(kind="k", project="p", delay_seconds=3600).state == "queued"
     with pytest.raises(errors.InvalidArgument):
         client.call("job_create", {"kind": "k", "project": "p", "delay_seconds": 3600})
     assert not client.job_claim()
 
 
-def test_connect_is_a_plain_function_and_works_without_a_with_block(queue: Queue, flavour: Flavour) -> None:
-    shampoo = flavour.open(queue)
+def test_connect_is_a_plain_function_and_works_without_a_with_block(queue: Queue, mode: ClientMode) -> None:
+    shampoo = mode.open(queue)
     assert shampoo.registry.add_principal("c", conductor=True, grants=["p"]) is True
     assert shampoo.registry.add_principal("c", conductor=True, grants=["p"]) is False
     assert shampoo.client("c").job_create(kind="k", project="p").state == "queued"
@@ -124,9 +124,9 @@ def test_an_asyncio_queue_is_opened_without_a_loop_and_reached_by_its_first_call
 
 
 @TWO
-def test_results_are_typed_and_a_claim_is_true_when_there_is_one(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_results_are_typed_and_a_claim_is_true_when_there_is_one(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c", holder="h")
+    client = mode.open(queue).client("c", holder="h")
     created = client.job_create(kind="k", payload="x", project="p")
     assert isinstance(created, contract.JobCreateResult)
     claim = client.job_claim(lease_seconds=10)
@@ -146,10 +146,10 @@ def test_results_are_typed_and_a_claim_is_true_when_there_is_one(queue: Queue, c
 
 @TWO
 def test_a_call_by_name_gives_the_very_object_of_the_contract_and_the_rest_beside_it(
-    queue: Queue, clock: Clock, flavour: Flavour
+    queue: Queue, clock: Clock, mode: ClientMode
 ) -> None:
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     created = client.call("job_create", {"kind": "k", "project": "p"}, request_id="r-1")
     assert dict(created) == {"job_id": created["job_id"], "state": "queued"}
     assert (created.meta.request_id, created.meta.replayed, created.meta.fence) == ("r-1", False, None)
@@ -168,9 +168,9 @@ def test_a_call_by_name_gives_the_very_object_of_the_contract_and_the_rest_besid
 
 
 @TWO
-def test_none_means_not_given_in_and_beside_the_arguments(queue: Queue, flavour: Flavour) -> None:
+def test_none_means_not_given_in_and_beside_the_arguments(queue: Queue, mode: ClientMode) -> None:
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c", holder=None)
+    client = mode.open(queue).client("c", holder=None)
     created = client.job_create(kind="k", lane_id=None, payload=None, project="p", request_id=None)
     claim = client.job_claim(kind=None, lease_seconds=None, request_id=None)
     assert (claim.job_id, claim.payload) == (created.job_id, "")
@@ -183,9 +183,9 @@ def test_none_means_not_given_in_and_beside_the_arguments(queue: Queue, flavour:
 
 
 @TWO
-def test_a_holder_given_for_one_call_stands_in_the_history_of_that_call_alone(queue: Queue, flavour: Flavour) -> None:
+def test_a_holder_given_for_one_call_stands_in_the_history_of_that_call_alone(queue: Queue, mode: ClientMode) -> None:
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c", holder="process-1")
+    client = mode.open(queue).client("c", holder="process-1")
     assert (client.client_id, client.holder) == ("c", "process-1")
     job_id = client.call("job_create", {"kind": "k", "project": "p"}, holder="conversation-9")["job_id"]
     client.job_claim()
@@ -193,8 +193,8 @@ def test_a_holder_given_for_one_call_stands_in_the_history_of_that_call_alone(qu
 
 
 @TWO
-def test_the_whole_life_of_a_lane_reads_alike_in_either_flavour(queue: Queue, clock: Clock, flavour: Flavour) -> None:
-    shampoo = flavour.open(queue, operator="op")
+def test_the_whole_life_of_a_lane_reads_alike_in_either_flavour(queue: Queue, clock: Clock, mode: ClientMode) -> None:
+    shampoo = mode.open(queue, operator="op")
     shampoo.registry.add_principal("c", conductor=True, grants=["p"])
     shampoo.registry.add_principal("w", grants=["p"])
     conductor, worker = shampoo.client("c"), shampoo.client("w")
@@ -219,8 +219,8 @@ def test_the_whole_life_of_a_lane_reads_alike_in_either_flavour(queue: Queue, cl
 
 
 @TWO
-def test_operators_moves_work_in_either_flavour(queue: Queue, clock: Clock, flavour: Flavour) -> None:
-    shampoo = flavour.open(queue, operator="op")
+def test_operators_moves_work_in_either_flavour(queue: Queue, clock: Clock, mode: ClientMode) -> None:
+    shampoo = mode.open(queue, operator="op")
     shampoo.registry.add_principal("c", conductor=True, grants=["p"])
     client = shampoo.client("c")
     job_id = client.job_create(kind="k", payload="x", project="p").job_id
@@ -242,14 +242,14 @@ def test_operators_moves_work_in_either_flavour(queue: Queue, clock: Clock, flav
 
 @on("embedded", "redis7", "cluster", "sentinel")
 @pytest.mark.skipif(not Path("/proc/self/fd").is_dir(), reason="open sockets are counted in /proc")
-def test_closing_leaves_no_connection_open(engine: Engine, flavour: Flavour) -> None:
-    flavour.runner.run(asyncio.sleep(0))
+def test_closing_leaves_no_connection_open(engine: Engine, mode: ClientMode) -> None:
+    mode.runner.run(asyncio.sleep(0))
     before = sockets()
-    shampoo = flavour.connect(engine.url, profile="closing")
+    shampoo = mode.connect(engine.url, profile="closing")
     shampoo.registry.principals()
     assert sockets() - before
     shampoo.close()
-    flavour.runner.run(asyncio.sleep(0))
+    mode.runner.run(asyncio.sleep(0))
     assert sockets() - before == set()
 
 
@@ -263,9 +263,9 @@ def sockets() -> set[str]:
 
 
 @TWO
-def test_a_queue_closed_twice_or_used_by_two_clients_is_no_trouble(queue: Queue, flavour: Flavour) -> None:
+def test_a_queue_closed_twice_or_used_by_two_clients_is_no_trouble(queue: Queue, mode: ClientMode) -> None:
     queue.principal("c", "p", conductor=True)
-    first, second = flavour.open(queue), flavour.open(queue)
+    first, second = mode.open(queue), mode.open(queue)
     job_id = first.client("c").job_create(kind="k", project="p").job_id
     first.close()
     first.close()

@@ -10,7 +10,7 @@ import pytest
 
 from shampoo_queue import ToolError
 from shampoo_queue.contract import errors
-from tests.client.flavours import MEMORY, TWO, Flavour
+from tests.client.flavours import MEMORY, TWO, ClientMode
 from tests.support.queue import Clock, Queue
 
 MARK = "confided-9f3b"
@@ -29,8 +29,8 @@ def test_there_is_one_class_a_code_and_every_tool_error_has_one() -> None:
     assert [kind.code for kind in kinds if kind().retryable] == ["unavailable"]
 
 
-@pytest.mark.parametrize("kind", errors.REFUSALS.values(), ids=errors.REFUSALS)
-def test_a_refusal_travels_between_processes_whole(kind: type[errors.Refusal]) -> None:
+@pytest.mark.parametrize("kind", errors.ERRORS_BY_CODE.values(), ids=errors.ERRORS_BY_CODE)
+def test_a_refusal_travels_between_processes_whole(kind: type[errors.CallError]) -> None:
     sent = kind("a detail", request_id="r-1", outcome_unknown=True)
     sent.retryable = not sent.retryable
     for got in (pickle.loads(pickle.dumps(sent)), copy.deepcopy(sent)):
@@ -40,9 +40,9 @@ def test_a_refusal_travels_between_processes_whole(kind: type[errors.Refusal]) -
 
 
 @TWO
-def test_a_refusal_tells_code_words_and_request_id(queue: Queue, clock: Clock, flavour: Flavour) -> None:
+def test_a_refusal_tells_code_words_and_request_id(queue: Queue, clock: Clock, mode: ClientMode) -> None:
     queue.principal("w", "p")
-    worker = flavour.open(queue).client("w")
+    worker = mode.open(queue).client("w")
     with pytest.raises(errors.JobNotFound) as refused:
         worker.job_release(job_id="x", request_id="r-1")
     error = refused.value
@@ -72,9 +72,9 @@ def test_a_request_id_that_was_given_comes_back_with_every_refusal(
 
 
 @TWO
-def test_no_refusal_repeats_what_it_was_given(queue: Queue, flavour: Flavour, caplog: pytest.LogCaptureFixture) -> None:
+def test_no_refusal_repeats_what_it_was_given(queue: Queue, mode: ClientMode, caplog: pytest.LogCaptureFixture) -> None:
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue).client("c")
+    client = mode.open(queue).client("c")
     calls = [
         ("job_create", {"kind": "k", "payload": MARK * 100_000, "project": "p"}),
         ("job_create", {"kind": MARK * 10, "project": "p"}),
@@ -108,10 +108,10 @@ def test_an_unknown_argument_is_named_safely(queue: Queue) -> None:
 
 @TWO
 def test_a_defect_gives_a_fixed_sentence_and_an_id_and_the_log_the_rest(
-    queue: Queue, flavour: Flavour, caplog: pytest.LogCaptureFixture
+    queue: Queue, mode: ClientMode, caplog: pytest.LogCaptureFixture
 ) -> None:
     queue.principal("c", "p", conductor=True)
-    client = flavour.open(queue, retry_seconds=0).client("c")
+    client = mode.open(queue, retry_seconds=0).client("c")
     key = queue.key("kinds", "p")
     queue.command("SET", key, "of another type")
     with pytest.raises(errors.Internal) as failed:

@@ -15,9 +15,9 @@ import pytest
 
 from shampoo_queue import AsyncShampoo, Client, Shampoo
 from shampoo_queue.contract import JobClaimResult, errors
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.operations.claims import new_waiter
-from tests.client.flavours import FIVE, REAL, REDIS7, THREE, Flavour
+from tests.client.flavours import FIVE, REAL, REDIS7, THREE, ClientMode
 from tests.support.proxy import Proxy
 from tests.support.queue import Queue
 from tests.support.servers import Server, wait_until
@@ -42,18 +42,18 @@ def waiting(queue: Queue, kind: str = "", count: int = 1) -> None:
     wait_until(lambda: queue.command("ZCARD", queue.key("waiting", kind)) >= count, f"{count} wait for {kind!r}")
 
 
-def in_a_thread(threads: ThreadPoolExecutor, flavour: Flavour, client: Any, *given: Any, **named: Any) -> Future[Any]:
-    """Let a client of either flavour wait in a thread of its own."""
+def in_a_thread(threads: ThreadPoolExecutor, mode: ClientMode, client: Any, *given: Any, **named: Any) -> Future[Any]:
+    """Let a client of either mode wait in a thread of its own."""
     return threads.submit(client.claim_wait, *given, **named)
 
 
 @FIVE
 def test_who_waits_gets_the_job_that_is_created_meanwhile(
-    queue: Queue, flavour: Flavour, threads: ThreadPoolExecutor
+    queue: Queue, mode: ClientMode, threads: ThreadPoolExecutor
 ) -> None:
     conductor = conductor_of(queue)
-    client = flavour.open(queue).client("w")
-    found = in_a_thread(threads, flavour, client, timeout=20)
+    client = mode.open(queue).client("w")
+    found = in_a_thread(threads, mode, client, timeout=20)
     waiting(queue)
     begun = time.monotonic()
     (job_id,) = queue.create(conductor, project="p")
@@ -66,20 +66,20 @@ def test_who_waits_gets_the_job_that_is_created_meanwhile(
 
 
 @THREE
-def test_what_stands_already_is_claimed_at_once(queue: Queue, flavour: Flavour) -> None:
+def test_what_stands_already_is_claimed_at_once(queue: Queue, mode: ClientMode) -> None:
     conductor = conductor_of(queue)
     jobs = queue.create(conductor, 2, project="p") + queue.create(conductor, project="p", kind="l")
-    client = flavour.open(queue).client("w")
+    client = mode.open(queue).client("w")
     for kinds in ("k", ["l"], None):
         assert client.claim_wait(kinds, timeout=0).job_id in jobs
     assert not client.claim_wait(timeout=0)
-    assert not [key for key in queue.facts() if ":wait" in key]
+    assert not [key for key in queue.contents() if ":wait" in key]
 
 
 @THREE
-def test_when_the_time_is_over_the_answer_is_false(queue: Queue, flavour: Flavour) -> None:
+def test_when_the_time_is_over_the_answer_is_false(queue: Queue, mode: ClientMode) -> None:
     conductor_of(queue)
-    client = flavour.open(queue).client("w")
+    client = mode.open(queue).client("w")
     for timeout in (0, -1, 0.0001, 0.3):
         begun = time.monotonic()
         assert not client.claim_wait("k", timeout=timeout)
@@ -157,7 +157,7 @@ def test_more_kinds_than_can_be_waited_for_are_found_and_other_work_makes_no_hot
 ) -> None:
     conductor = conductor_of(queue)
     queue.create(conductor, 3, kind="other", project="p")
-    pool = queue.shampoo._wire._pool.connection_kwargs
+    pool = queue.shampoo._transport._pool.connection_kwargs
     with (
         Proxy((pool["host"], pool["port"])) as proxy,
         Shampoo.connect(proxy.url, profile=queue.profile) as shampoo,
@@ -304,18 +304,18 @@ def test_cancelled_waits_lose_no_job_and_leave_the_connections_fit_for_use(queue
                 await asyncio.sleep(0.05)
 
     asyncio.run(story())
-    states = [facts["standing"] for key, (_, facts) in queue.facts().items() if ":job:" in key]
+    states = [facts["standing"] for key, (_, facts) in queue.contents().items() if ":job:" in key]
     assert set(states) == {"completed"}
     assert not queue.command("EXISTS", queue.key("spent"))
 
 
 @pytest.mark.parametrize("away", [0.0, 2.0])
 def test_who_waits_while_the_server_restarts_goes_on_waiting(
-    own: Queue, server: Server, flavour: Flavour, threads: ThreadPoolExecutor, away: float
+    own: Queue, server: Server, mode: ClientMode, threads: ThreadPoolExecutor, away: float
 ) -> None:
     """Field report 11: the registration is made anew, and work that came meanwhile is found."""
     conductor = conductor_of(own)
-    client = flavour.connect(server.url, profile=own.profile).client("w")
+    client = mode.connect(server.url, profile=own.profile).client("w")
     found = threads.submit(client.claim_wait, "k", timeout=30)
     waiting(own, "k")
     server.stop()
@@ -402,7 +402,7 @@ def test_what_is_asked_for_is_checked_before_anything_is_sent(queue: Queue) -> N
         client.create_many([5, {"kind": "k", "project": "p"}]),  # type: ignore[list-item]
         client.complete_many([5, (none, None)]),  # type: ignore[list-item]
         client.renew_many([5, none]),  # type: ignore[list-item]
-        client.end_many([5, Ending(none, "completed")]),  # type: ignore[list-item]
+        client.end_many([5, JobOutcome(none, "completed")]),  # type: ignore[list-item]
     ):
         assert isinstance(answers[0], errors.InvalidArgument)
         assert len(answers) == 2

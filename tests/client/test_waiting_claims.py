@@ -17,7 +17,7 @@ from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.operations.claims import claiming, new_waiter
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.transport import scripts
-from tests.client.flavours import REAL, REDIS7, THREE, Flavour
+from tests.client.flavours import REAL, REDIS7, THREE, ClientMode
 from tests.contract.idle import Idle
 from tests.support.proxy import Kind, Proxy, read_frame
 from tests.support.queue import Clock, Queue
@@ -61,11 +61,11 @@ def calls(queue: Queue) -> dict[str, int]:
 @REAL
 @pytest.mark.parametrize("kinds", [None, "k", ["l", "k"]], ids=str)
 def test_the_claim_lies_at_the_server_and_is_all_that_runs_after_the_sign(
-    queue: Queue, conductor: Client, flavour: Flavour, threads: ThreadPoolExecutor, kinds: Any
+    queue: Queue, conductor: Client, mode: ClientMode, threads: ThreadPoolExecutor, kinds: Any
 ) -> None:
     queue.create(conductor, project="p")  # so that the server knows the scripts
     conductor.complete(conductor.job_claim())
-    client = flavour.open(queue).client("w")
+    client = mode.open(queue).client("w")
     found = threads.submit(client.claim_wait, kinds, timeout=20)
     until_asleep(queue)
     queue.command("CONFIG", "RESETSTAT")
@@ -80,9 +80,9 @@ def test_the_claim_lies_at_the_server_and_is_all_that_runs_after_the_sign(
 
 @THREE
 def test_who_waits_for_several_kinds_claims_the_one_it_was_woken_for(
-    queue: Queue, conductor: Client, flavour: Flavour, threads: ThreadPoolExecutor
+    queue: Queue, conductor: Client, mode: ClientMode, threads: ThreadPoolExecutor
 ) -> None:
-    client = flavour.open(queue).client("w")
+    client = mode.open(queue).client("w")
     for kind in ("l", "k"):
         found = threads.submit(client.claim_wait, ["k", "l", "m"], lease_seconds=40, timeout=20)
         wait_until(lambda: queue.command("EXISTS", queue.key("waiting", "m")), "it waits")
@@ -94,9 +94,9 @@ def test_who_waits_for_several_kinds_claims_the_one_it_was_woken_for(
 
 @THREE
 def test_more_kinds_than_can_be_waited_for_are_claimed_by_asking(
-    queue: Queue, conductor: Client, flavour: Flavour, threads: ThreadPoolExecutor
+    queue: Queue, conductor: Client, mode: ClientMode, threads: ThreadPoolExecutor
 ) -> None:
-    client = flavour.open(queue).client("w")
+    client = mode.open(queue).client("w")
     found = threads.submit(client.claim_wait, [f"k{n}" for n in range(17)], timeout=20)
     wait_until(lambda: queue.command("EXISTS", queue.key("waiting", "")), "it waits")
     queue.create(conductor, kind="of another", project="p")
@@ -106,9 +106,9 @@ def test_more_kinds_than_can_be_waited_for_are_claimed_by_asking(
 
 @REAL
 def test_a_script_that_the_server_has_forgotten_meanwhile_is_loaded_and_the_sign_still_counts(
-    queue: Queue, conductor: Client, flavour: Flavour, threads: ThreadPoolExecutor
+    queue: Queue, conductor: Client, mode: ClientMode, threads: ThreadPoolExecutor
 ) -> None:
-    client = flavour.open(queue).client("w")
+    client = mode.open(queue).client("w")
     found = threads.submit(client.claim_wait, "k", timeout=20)
     until_asleep(queue)
     queue.command("SCRIPT", "FLUSH")
@@ -121,10 +121,10 @@ def test_a_script_that_the_server_has_forgotten_meanwhile_is_loaded_and_the_sign
 @REAL
 @pytest.mark.parametrize("kind", [Kind.LOSE_REPLY, Kind.CUT_REPLY, Kind.LOSE_REQUEST])
 def test_a_claim_whose_answer_is_lost_is_asked_for_again_and_made_once(
-    queue: Queue, conductor: Client, flavour: Flavour, threads: ThreadPoolExecutor, kind: Kind
+    queue: Queue, conductor: Client, mode: ClientMode, threads: ThreadPoolExecutor, kind: Kind
 ) -> None:
     with Proxy(address(queue)) as proxy:
-        opened = flavour.connect(proxy.url, profile=queue.profile)
+        opened = mode.connect(proxy.url, profile=queue.profile)
         found = threads.submit(opened.client("w").claim_wait, "k", timeout=20)
         until_asleep(queue)
         fault = proxy.plan(kind)  # the proxy sends on what lies behind the sleep once that is over
@@ -134,7 +134,7 @@ def test_a_claim_whose_answer_is_lost_is_asked_for_again_and_made_once(
         assert (claim.job_id, claim.attempts) == (job_id, 1)
         assert claim.replayed is (kind is not Kind.LOSE_REQUEST)
         opened.close()
-        flavour.opened.remove(opened)
+        mode.opened.remove(opened)
     assert queue.events(job_id) == ["job.created", "job.claimed"]
 
 
@@ -147,7 +147,7 @@ class DeadLine:
     def __init__(self, queue: Queue, seconds: str = "0", *kinds: str) -> None:
         self.waiter = claiming(new_waiter(), kinds)
         assert Idle(queue).waits("w", self.waiter, *kinds)
-        script = scripts.script("job_claim", queue.shampoo._wire._lua)
+        script = scripts.script("job_claim", queue.shampoo._transport._lua)
         queue.command("SCRIPT", "LOAD", script.text)
         beside = ("w", "h", f"~{new_waiter()}.0.1", f"{new_waiter()}.0", "digest", "")
         claim: Any = ("EVALSHA", script.sha, 1, queue.key("profile"), *beside, "", LEASE, self.waiter)
@@ -223,7 +223,7 @@ def test_a_wait_cancelled_at_any_moment_around_its_sign_neither_loses_nor_double
             jobs = []
             for n in range(cuts):
                 wait = asyncio.ensure_future(client.claim_wait(f"k{n}", lease_seconds=1, timeout=20))
-                while not await shampoo._wire.run(_registered(queue, f"k{n}")):
+                while not await shampoo.execute(_registered(queue, f"k{n}")):
                     await asyncio.sleep(0)
                 creating = asyncio.ensure_future(creator.job_create(kind=f"k{n}", project="p"))
                 if n % 2:

@@ -16,7 +16,7 @@ class Idle:
 
     def _move(self, client_id: str, waiter: str, stay: str, *kinds: str) -> str:
         beside = (client_id, "h", "", "", "", "")
-        (said,) = self._queue.move("job_wait", *beside, waiter, stay, *kinds)
+        (said,) = self._queue.run_script("job_wait", *beside, waiter, stay, *kinds)
         return str(said.decode())
 
     def wait(self, client_id: str, waiter: str, *kinds: str, stay: int = STAY) -> str:

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
-from shampoo_queue.contract.errors import REFUSALS
+from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
-from shampoo_queue.transport.retry import PASSING
+from shampoo_queue.transport.retry import TRANSIENT_ERRORS
 
 HEAD = ("Request", "Reply", "Refuses", "Touches", "Cost", "Again", "Pieces")
 # What lets a paused profile run again, and what looks for that by itself where the profile may be broken.
@@ -177,7 +177,7 @@ class Move:
 
 def refusals(code: str) -> set[str]:
     """Give the codes with which a text may refuse, apart from words that every client rides out as it does LOADING."""
-    return set(re.findall(r"\brefuse\('(\w+)'[,)]", code)) - PASSING.keys()
+    return set(re.findall(r"\brefuse\('(\w+)'[,)]", code)) - TRANSIENT_ERRORS.keys()
 
 
 def problems(name: str, body: str, pieces: Mapping[str, str]) -> list[str]:
@@ -220,7 +220,7 @@ def _promises(move: Move) -> Iterator[str]:
     if can != set(promised) or len(promised) != len(set(promised)):
         yield f"it can refuse {sorted(can)}, the head says {sorted(promised)}"
     for code in can | answered - {""}:
-        if code.lower() not in REFUSALS:
+        if code.lower() not in ERRORS_BY_CODE:
             yield f"no class has the code {code}"
     if len(re.findall(r"\brefuse\b(?!\('[A-Z_]+'[,)]|\(\w+\))", move.runs)) > 1:  # its own definition
         yield "it refuses with a code that is not written out"

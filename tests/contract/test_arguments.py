@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from shampoo_queue import contract
-from shampoo_queue.contract import BY_NAME, check
+from shampoo_queue.contract import BY_NAME, validate_arguments
 from shampoo_queue.contract.errors import InvalidArgument
-from tests.contract.cast import MISSING, PROJECT, cast, lane, quorum_with, refused, refused_alike
+from tests.contract.helpers import MISSING, PROJECT, cast, lane, quorum_with, refused_alike, rejected
 from tests.support.queue import Clock, Queue
 
 # What is refused here never reaches an engine, so that one of them stands for all.
@@ -132,7 +132,7 @@ each_tool = pytest.mark.parametrize("tool", TABLE)
 def complaint(tool: str, arguments: Any) -> str:
     """Give the sentence with which a call's arguments are refused."""
     with pytest.raises(InvalidArgument) as caught:
-        check(BY_NAME[tool], arguments)
+        validate_arguments(BY_NAME[tool], arguments)
     assert caught.value.message.startswith("invalid argument: ")
     return caught.value.message
 
@@ -149,7 +149,7 @@ def test_the_table_here_names_every_argument() -> None:
 @each_argument
 def test_what_is_within_the_limits_is_accepted(tool: str, name: str) -> None:
     for value in TABLE[tool][name].good():
-        given = check(BY_NAME[tool], REQUIRED[tool] | {name: value}).given()
+        given = validate_arguments(BY_NAME[tool], REQUIRED[tool] | {name: value}).given()
         if value == "" and name in EMPTY_IS_ABSENT.get(tool, ()):
             assert name not in given
         elif (tool, name) == ("lane_list", "limit"):
@@ -182,7 +182,10 @@ def test_null_is_the_same_as_absent(tool: str, name: str) -> None:
     if name in REQUIRED[tool]:
         assert complaint(tool, call) == complaint(tool, call | {name: None}) == f"invalid argument: {name} is required"
     else:
-        assert check(BY_NAME[tool], call | {name: None}).given() == check(BY_NAME[tool], call).given()
+        assert (
+            validate_arguments(BY_NAME[tool], call | {name: None}).given()
+            == validate_arguments(BY_NAME[tool], call).given()
+        )
 
 
 @each_tool
@@ -243,7 +246,7 @@ def test_arguments_come_before_the_caller_and_the_role(queue: Queue, tool: str) 
     calls: list[dict[str, Any]] = [{"no_such": 1}, {some: ["x"]}, *([{}] if REQUIRED[tool] else [])]
     for arguments in calls:
         for caller in callers.values():
-            refused(queue, "invalid_argument", caller.call, tool, arguments)
+            rejected(queue, "invalid_argument", caller.call, tool, arguments)
 
 
 @on_one_engine
@@ -265,7 +268,7 @@ def test_the_caller_comes_before_the_role_and_the_entry(queue: Queue, tool: str)
     ]
     for name in strangers:
         caller = queue.shampoo.client(name)
-        refused(queue, "unauthenticated", caller.call, tool, REQUIRED[tool])
+        rejected(queue, "unauthenticated", caller.call, tool, REQUIRED[tool])
     del callers
 
 
@@ -306,9 +309,9 @@ def test_an_unknown_tool_comes_before_everything(queue: Queue) -> None:
     ]
     for name in names:
         for role in ("unknown", "disabled", "worker", "conductor"):
-            refusal = refused(queue, "unknown_tool", callers[role].call, name, {"no_such": ["x"]})
-            assert refusal.message.replace("…", "").isascii()
-            assert len(refusal.message) < 100
+            error = rejected(queue, "unknown_tool", callers[role].call, name, {"no_such": ["x"]})
+            assert error.message.replace("…", "").isascii()
+            assert len(error.message) < 100
 
 
 @on_one_engine
@@ -316,7 +319,7 @@ def test_an_unknown_tool_comes_before_everything(queue: Queue) -> None:
 def test_arguments_are_an_object_or_absent(queue: Queue, arguments: Any) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     assert conductor.call("job_claim") == conductor.call("job_claim", {}) == conductor.call("job_claim", None)
-    refused(queue, "invalid_argument", conductor.call, "job_claim", arguments)
+    rejected(queue, "invalid_argument", conductor.call, "job_claim", arguments)
 
 
 def test_names_at_their_limits_go_in_and_come_back(queue: Queue, clock: Clock) -> None:
@@ -341,7 +344,7 @@ def test_a_payload_of_one_mebibyte_goes_in_and_comes_back(queue: Queue, clock: C
     assert len(payload.encode()) == 1_048_576
     conductor.job_create(kind="k", project=PROJECT, payload=payload)
     assert conductor.job_claim().payload == payload
-    refused(queue, "invalid_argument", conductor.job_create, kind="k", project=PROJECT, payload=payload + "x")
+    rejected(queue, "invalid_argument", conductor.job_create, kind="k", project=PROJECT, payload=payload + "x")
 
 
 @on_one_engine
@@ -349,4 +352,4 @@ def test_text_that_is_no_text_is_refused_before_any_write(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"kind": "k", "project": PROJECT}
     for more in ({"payload": "\ud800"}, {"payload": "x" * 300_000 + "\udc00"}, {"\ud800": "x"}, {"kind": "\udfff"}):
-        refused(queue, "invalid_argument", conductor.call, "job_create", call | more)
+        rejected(queue, "invalid_argument", conductor.call, "job_create", call | more)

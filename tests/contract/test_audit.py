@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.storage.keys import BY_NAME, KEYS
-from tests.contract.cast import PROJECT, lane, quorum_with
+from tests.contract.helpers import PROJECT, lane, quorum_with
 from tests.support import audit
 from tests.support.queue import Clock, Queue
 
@@ -89,8 +89,8 @@ def rich(queue: Queue, clock: Clock, trimmed: bool = False) -> None:
     queue.shampoo.ops.take_upkeep("somebody", 30)
     conductor.job_create(kind="k", project="idle", delay_seconds=7)
     for waiter, *kinds in (("first", "k", "x:y"), ("second", "k"), ("third", ""), ("gone", "")):
-        queue.move("job_wait", "i", "h", "", "", "", "", waiter, "30000", *kinds)
-    queue.move("job_wait", "i", "h", "", "", "", "", "gone", "-1")
+        queue.run_script("job_wait", "i", "h", "", "", "", "", waiter, "30000", *kinds)
+    queue.run_script("job_wait", "i", "h", "", "", "", "", "gone", "-1")
 
 
 def split(queue: Queue, key: str) -> Key:
@@ -100,7 +100,7 @@ def split(queue: Queue, key: str) -> Key:
 
 
 def of_family(queue: Queue, family: str) -> list[tuple[str, Content]]:
-    return [(key, content) for key, (_, content) in sorted(queue.facts().items()) if split(queue, key)[0] == family]
+    return [(key, content) for key, (_, content) in sorted(queue.contents().items()) if split(queue, key)[0] == family]
 
 
 def named(problems: list[str], family: str, rest: str) -> bool:
@@ -156,7 +156,7 @@ def plants(family: str, content: Content) -> Iterator[tuple[str, Content]]:
 @on_two_engines
 def test_a_rich_profile_is_sound_and_has_every_family(queue: Queue, clock: Clock) -> None:
     rich(queue, clock, trimmed=True)
-    assert {split(queue, key)[0] for key in queue.facts()} == {*FAMILIES, "test-clock"}
+    assert {split(queue, key)[0] for key in queue.contents()} == {*FAMILIES, "test-clock"}
     assert queue.problems() == []
 
 

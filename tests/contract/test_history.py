@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Event, replay
-from shampoo_queue.contract import EVENT_FACTS, TOOLS
-from tests.contract.cast import MISSING, PROJECT, lane, quorum_with, refused
+from shampoo_queue.contract import FIELDS_BY_EVENT, TOOLS
+from tests.contract.helpers import MISSING, PROJECT, lane, quorum_with, rejected
 from tests.support.queue import Clock, Queue
 
 FIELDS = ("event", "entity_id", "project", "actor", "holder", "at", "from", "to", "attempts", "fence", "request_id")
@@ -141,7 +141,7 @@ def test_every_move_tells_what_it_did(queue: Queue, clock: Clock) -> None:
     elsewhere = {"profile.pruned", "profile.repaired", "profile.migrated"}
     assert (
         {event.event for event in events}
-        == set(EVENT_FACTS) - elsewhere
+        == set(FIELDS_BY_EVENT) - elsewhere
         >= {name for tool in TOOLS for name in tool.events}
     )
 
@@ -150,7 +150,7 @@ def test_an_event_has_the_fields_of_the_contract_and_leaves_out_what_it_has_not(
     a_long_day(queue, clock)
     for number, event in enumerate(queue.shampoo.history(limit=1000), 1):
         assert event.id == number
-        facts = {"event", "entity_id", "actor", "at", *EVENT_FACTS[event.event]}
+        facts = {"event", "entity_id", "actor", "at", *FIELDS_BY_EVENT[event.event]}
         assert facts <= event.keys() - {"id"} <= {*FIELDS, "reason", "digest"}
         assert all(value != "" for name, value in event.items() if name not in facts)
         assert ("digest" in event) == (event.event in ("job.created", "lane.created", "quorum.opened"))
@@ -239,11 +239,11 @@ def test_an_unknown_entity_has_no_history(queue: Queue) -> None:
 def test_what_cannot_be_a_place_in_the_history_is_refused(queue: Queue) -> None:
     bad: list[Any] = [-1, "-1", "x", "", "1-0", 1.5, True, "１", "1" * 19, [], b"1"]
     for after in bad:
-        refused(queue, "invalid_argument", queue.shampoo.history, after=after)
+        rejected(queue, "invalid_argument", queue.shampoo.history, after=after)
     for limit in ("1", 1.0, True, None):
-        refused(queue, "invalid_argument", queue.shampoo.history, limit=limit)  # type: ignore[arg-type]
+        rejected(queue, "invalid_argument", queue.shampoo.history, limit=limit)  # type: ignore[arg-type]
     for entity_id in ("", "\ud800", 7, b"w"):
-        refused(queue, "invalid_argument", queue.shampoo.history, entity_id)  # type: ignore[arg-type]
+        rejected(queue, "invalid_argument", queue.shampoo.history, entity_id)  # type: ignore[arg-type]
 
 
 def test_what_is_refused_repeated_empty_or_merely_read_is_no_event(queue: Queue, clock: Clock) -> None:
@@ -257,7 +257,7 @@ def test_what_is_refused_repeated_empty_or_merely_read_is_no_event(queue: Queue,
     conductor.job_claim()
     conductor.lane_list()
     conductor.lane_set_state(lane_id=lane_id, state="cancelled", request_id="s")
-    refused(queue, "illegal_lane_transition", conductor.lane_set_state, lane_id=lane_id, state="open")
+    rejected(queue, "illegal_lane_transition", conductor.lane_set_state, lane_id=lane_id, state="open")
     clock.advance(10)
     queue.shampoo.ops.expire()
     assert queue.shampoo.history(limit=1000) == before
@@ -286,7 +286,7 @@ def test_a_lost_counter_goes_on_from_the_feed(queue: Queue, clock: Clock) -> Non
 def stored(queue: Queue) -> dict[str, dict[str, Any]]:
     """Read from the raw hashes what a replay must arrive at."""
     found: dict[str, dict[str, Any]] = {}
-    for key, (_, facts) in queue.facts().items():
+    for key, (_, facts) in queue.contents().items():
         _, family, name, *_ = [*key.split(":")[1:], "", ""]
         if family == "job":
             numbers = {"attempts": int(facts["attempts"]), "fence": int(facts.get("fence", 0))}

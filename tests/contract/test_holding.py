@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached, ProfileMoved, Unavailable, UnknownPrincipal
-from tests.contract.cast import PROJECT, quorum_with
+from tests.contract.helpers import PROJECT, quorum_with
 from tests.support.queue import Clock, Queue
 
 
@@ -91,7 +91,7 @@ def test_a_star_looks_past_drained_projects(queue: Queue, clock: Clock) -> None:
     for project in projects[:-1]:
         queue.shampoo.ops.drain("project", project)
     job = star.job_claim()
-    assert queue.facts()[queue.key("job", str(job.job_id))][1]["project"] == projects[-1]
+    assert queue.contents()[queue.key("job", str(job.job_id))][1]["project"] == projects[-1]
     assert claimed(star, "k") is None
 
 
@@ -165,7 +165,7 @@ def test_a_paused_profile_takes_no_write_and_answers_every_read(queue: Queue, cl
     claim = conductor.job_claim()
     assert queue.shampoo.ops.pause_profile("moving") is True
     assert queue.shampoo.ops.pause_profile("again") is False
-    before = queue.facts()
+    before = queue.contents()
     client, ops, registry = impatient.client("c"), impatient.ops, impatient.registry
     for call in (
         lambda: client.job_claim(),
@@ -188,7 +188,7 @@ def test_a_paused_profile_takes_no_write_and_answers_every_read(queue: Queue, cl
     assert client.lane_list().count == 0
     assert impatient.ops.job(job_id) is not None
     assert [event.event for event in impatient.history(queue.profile)] == ["profile.paused"]
-    assert queue.facts() == before
+    assert queue.contents() == before
     assert queue.shampoo.ops.resume_profile() is True
     assert queue.shampoo.ops.resume_profile() is False
     conductor.job_complete(job_id=str(claim.job_id), outcome="completed")
@@ -200,9 +200,9 @@ def test_a_paused_profile_takes_no_write_and_answers_every_read(queue: Queue, cl
 def test_a_profile_that_was_moved_or_is_half_copied_is_resumed_on_purpose_only(queue: Queue, mark: str) -> None:
     queue.shampoo.ops.pause_profile()
     queue.command("HSET", queue.key("profile"), mark, "elsewhere")
-    before = queue.facts()
+    before = queue.contents()
     with pytest.raises(ProfileMoved):
         queue.shampoo.ops.resume_profile()
-    assert queue.facts() == before
+    assert queue.contents() == before
     assert queue.shampoo.ops.resume_profile(anyway=True) is True
-    assert mark not in queue.facts()[queue.key("profile")][1]
+    assert mark not in queue.contents()[queue.key("profile")][1]

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.storage.codec import iso
-from tests.contract.cast import PROJECT, cast, everybody, last_event, outcome, raw, refused, repeats
+from shampoo_queue.storage.codec import format_timestamp
+from tests.contract.helpers import PROJECT, cast, everybody, last_event, outcome, raw, rejected, repeats
 from tests.support.queue import Clock, Queue
 
 
@@ -29,7 +29,7 @@ def test_a_claim_gives_the_job_a_lease_and_a_fence(queue: Queue, clock: Clock) -
         "job_id": job_id,
         "kind": "delivery",
         "payload": "{}",
-        "lease_until": iso(clock.now + 30_000),
+        "lease_until": format_timestamp(clock.now + 30_000),
         "attempts": 1,
     }
     assert answer.meta.fence == clock.now
@@ -53,7 +53,7 @@ def test_every_role_gets_its_answer(queue: Queue) -> None:
     queue.create(callers["conductor"], len(callers), project=PROJECT)
     answers = {role: outcome(caller.job_claim) for role, caller in callers.items()}
     assert answers == everybody("done")
-    owners = {facts["owner"] for key, (_, facts) in queue.facts().items() if ":job:" in key and "owner" in facts}
+    owners = {facts["owner"] for key, (_, facts) in queue.contents().items() if ":job:" in key and "owner" in facts}
     assert owners == {"worker", "participant", "star", "conductor", "star conductor"}
 
 
@@ -96,7 +96,7 @@ def test_the_lease_is_live_until_its_last_millisecond(queue: Queue, clock: Clock
 def test_a_lease_is_as_long_as_asked(queue: Queue, clock: Clock, asked: int | None, seconds: int) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.create(conductor, project=PROJECT)
-    assert conductor.job_claim(lease_seconds=asked).lease_until == iso(clock.now + seconds * 1000)
+    assert conductor.job_claim(lease_seconds=asked).lease_until == format_timestamp(clock.now + seconds * 1000)
 
 
 def test_a_takeover_names_the_former_owner_in_history_only(queue: Queue, clock: Clock) -> None:
@@ -270,7 +270,7 @@ def test_a_revoked_grant_holds_from_the_next_call(queue: Queue, clock: Clock) ->
     queue.shampoo.registry.grant("w", PROJECT)
     assert worker.job_claim()
     queue.shampoo.registry.disable_principal("w")
-    refused(queue, "unauthenticated", worker.job_claim)
+    rejected(queue, "unauthenticated", worker.job_claim)
 
 
 @pytest.mark.parametrize("edit", [("attempts", "many"), ("attempts", "5"), ("standing", "failed"), ("kind", "other")])

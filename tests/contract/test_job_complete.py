@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.batches import Ending
-from tests.contract.cast import (
+from shampoo_queue.operations.batches import JobOutcome
+from tests.contract.helpers import (
     MISSING,
     PROJECT,
     cast,
@@ -18,8 +18,8 @@ from tests.contract.cast import (
     odd_ids,
     outcome,
     raw,
-    refused,
     refused_alike,
+    rejected,
 )
 from tests.support.queue import Clock, Queue
 
@@ -86,8 +86,8 @@ def test_an_owner_who_is_disabled_is_unauthenticated(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     job_id, fence = claimed(queue, conductor, worker)
     queue.shampoo.registry.disable_principal("w")
-    refused(queue, "unauthenticated", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
-    refused(queue, "unauthenticated", worker.job_complete, job_id=MISSING, outcome="completed")
+    rejected(queue, "unauthenticated", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
+    rejected(queue, "unauthenticated", worker.job_complete, job_id=MISSING, outcome="completed")
 
 
 def test_a_job_that_is_missing_or_out_of_scope_is_not_found(queue: Queue, clock: Clock) -> None:
@@ -100,10 +100,10 @@ def test_a_job_that_is_missing_or_out_of_scope_is_not_found(queue: Queue, clock:
     names = [*odd_ids(running), running, queued, ended]
     for facts in ({"outcome": "completed"}, {"outcome": "failed", "result_ref": "x"}):
         refused_alike(queue, "job_not_found", outsider, "job_complete", [{"job_id": n, **facts} for n in names])
-    refused(queue, "job_not_found", outsider.job_complete, job_id=ended, outcome="completed", fence=fence + 1)
+    rejected(queue, "job_not_found", outsider.job_complete, job_id=ended, outcome="completed", fence=fence + 1)
     queue.shampoo.registry.revoke("w", PROJECT)
-    refused(queue, "job_not_found", worker.job_complete, job_id=ended, outcome="failed")
-    refused(queue, "job_not_found", worker.job_complete, job_id=running, outcome="failed")
+    rejected(queue, "job_not_found", worker.job_complete, job_id=ended, outcome="failed")
+    rejected(queue, "job_not_found", worker.job_complete, job_id=running, outcome="failed")
 
 
 def test_an_odd_id_names_nothing_for_its_owner_either(queue: Queue) -> None:
@@ -133,11 +133,13 @@ def test_an_ended_job_takes_no_other_outcome_owner_or_fence(queue: Queue, clock:
     job_id, fence = claimed(queue, conductor, worker)
     worker.job_complete(job_id=job_id, outcome="completed")
     for client in (worker, conductor, other):
-        refused(queue, "job_already_terminal", client.job_complete, job_id=job_id, outcome="failed", fence=fence)
-        refused(queue, "job_already_terminal", client.job_complete, job_id=job_id, outcome="failed", fence=fence + 1)
+        rejected(queue, "job_already_terminal", client.job_complete, job_id=job_id, outcome="failed", fence=fence)
+        rejected(queue, "job_already_terminal", client.job_complete, job_id=job_id, outcome="failed", fence=fence + 1)
     for client in (worker, conductor):
-        refused(queue, "job_already_terminal", client.job_complete, job_id=job_id, outcome="completed", fence=fence + 1)
-    refused(queue, "job_already_terminal", other.job_complete, job_id=job_id, outcome="completed", fence=fence)
+        rejected(
+            queue, "job_already_terminal", client.job_complete, job_id=job_id, outcome="completed", fence=fence + 1
+        )
+    rejected(queue, "job_already_terminal", other.job_complete, job_id=job_id, outcome="completed", fence=fence)
 
 
 def test_a_queued_job_is_not_claimed_whatever_the_fence_and_the_role(queue: Queue, clock: Clock) -> None:
@@ -147,8 +149,8 @@ def test_a_queued_job_is_not_claimed_whatever_the_fence_and_the_role(queue: Queu
     (untouched,) = queue.create(conductor, project=PROJECT)
     for client in (worker, conductor):
         for given in (None, fence, fence + 1):
-            refused(queue, "job_not_claimed", client.job_complete, job_id=job_id, outcome="failed", fence=given)
-            refused(queue, "job_not_claimed", client.job_complete, job_id=untouched, outcome="failed", fence=given)
+            rejected(queue, "job_not_claimed", client.job_complete, job_id=job_id, outcome="failed", fence=given)
+            rejected(queue, "job_not_claimed", client.job_complete, job_id=untouched, outcome="failed", fence=given)
 
 
 def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock: Clock) -> None:
@@ -157,8 +159,8 @@ def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock
     job_id, fence = claimed(queue, conductor, worker)
     for client in (worker, other, conductor):
         for differing in (fence - 1, fence + 1, 0, -fence):
-            refused(queue, "lease_expired", client.job_complete, job_id=job_id, outcome="failed", fence=differing)
-    refused(queue, "job_not_claimed", other.job_complete, job_id=job_id, outcome="failed", fence=fence)
+            rejected(queue, "lease_expired", client.job_complete, job_id=job_id, outcome="failed", fence=differing)
+    rejected(queue, "job_not_claimed", other.job_complete, job_id=job_id, outcome="failed", fence=fence)
 
 
 def test_a_lapsed_lease_cannot_complete(queue: Queue, clock: Clock) -> None:
@@ -166,9 +168,9 @@ def test_a_lapsed_lease_cannot_complete(queue: Queue, clock: Clock) -> None:
     other = queue.principal("o", PROJECT)
     job_id, fence = claimed(queue, conductor, worker, lease_seconds=10)
     clock.advance(10)
-    refused(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed")
-    refused(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
-    refused(queue, "job_not_claimed", other.job_complete, job_id=job_id, outcome="completed")
+    rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed")
+    rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
+    rejected(queue, "job_not_claimed", other.job_complete, job_id=job_id, outcome="completed")
     assert (queue.shampoo.ops.job(job_id) or {})["standing"] == "claimed"
 
 
@@ -204,9 +206,9 @@ def test_a_fence_tells_two_claims_of_one_principal_apart(queue: Queue, clock: Cl
     job_id, old = claimed(queue, conductor, first, lease_seconds=1)
     clock.advance(1)
     new = second.job_claim().fence
-    refused(queue, "lease_expired", first.job_complete, job_id=job_id, outcome="failed", fence=old)
+    rejected(queue, "lease_expired", first.job_complete, job_id=job_id, outcome="failed", fence=old)
     assert second.job_complete(job_id=job_id, outcome="completed", fence=new).state == "completed"
-    refused(queue, "job_already_terminal", first.job_complete, job_id=job_id, outcome="completed", fence=old)
+    rejected(queue, "job_already_terminal", first.job_complete, job_id=job_id, outcome="completed", fence=old)
 
 
 def test_without_a_fence_a_claim_belongs_to_the_principal(queue: Queue, clock: Clock) -> None:
@@ -228,7 +230,7 @@ def test_a_job_on_its_last_attempt_ends_like_any_other(queue: Queue, clock: Cloc
         worker.job_claim(kind="lapsing", lease_seconds=10)
     assert worker.job_complete(job_id=job_id, outcome="completed").state == "completed"
     clock.advance(10)
-    refused(queue, "lease_expired", worker.job_complete, job_id=lapsing, outcome="completed")
+    rejected(queue, "lease_expired", worker.job_complete, job_id=lapsing, outcome="completed")
     assert conductor.job_complete(job_id=lapsing, outcome="failed").state == "failed"
 
 
@@ -237,9 +239,9 @@ def test_a_request_id_of_another_call_is_refused_before_the_look_up(queue: Queue
     job_id, _ = claimed(queue, conductor, conductor)
     conductor.job_create(kind="k", project=PROJECT, request_id="r")
     for name in (job_id, MISSING):
-        refused(queue, "request_id_reused", conductor.job_complete, job_id=name, outcome="failed", request_id="r")
+        rejected(queue, "request_id_reused", conductor.job_complete, job_id=name, outcome="failed", request_id="r")
     queue.shampoo.registry.disable_principal("c")
-    refused(queue, "unauthenticated", conductor.job_complete, job_id=job_id, outcome="failed", request_id="r")
+    rejected(queue, "unauthenticated", conductor.job_complete, job_id=job_id, outcome="failed", request_id="r")
 
 
 def test_a_refused_completion_is_not_remembered(queue: Queue, clock: Clock) -> None:
@@ -267,7 +269,7 @@ def test_a_failure_keeps_its_reason(queue: Queue, clock: Clock) -> None:
     again = worker.fail(claim, reason="another")
     assert (again.state, again.idempotent) == ("failed", True)
     assert raw(queue) == before
-    refused(queue, "job_already_terminal", worker.complete, claim)
+    rejected(queue, "job_already_terminal", worker.complete, claim)
 
 
 def test_a_completion_has_no_reason(queue: Queue, clock: Clock) -> None:
@@ -275,7 +277,7 @@ def test_a_completion_has_no_reason(queue: Queue, clock: Clock) -> None:
     queue.create(conductor, 2, project=PROJECT)
     first, second = conductor.claim_many(2)
     conductor.complete(first, result_ref="r")
-    (found,) = conductor.end_many([Ending(second, "completed", result_ref="r", reason="not told")])
+    (found,) = conductor.end_many([JobOutcome(second, "completed", result_ref="r", reason="not told")])
     assert getattr(found, "state", found) == "completed"
     for claim in (first, second):
         assert (conductor.job(claim.job_id).reason, conductor.job(claim.job_id).result_ref) == ("", "r")
@@ -312,6 +314,6 @@ def test_the_library_ends_under_the_fence_of_the_claim(queue: Queue, clock: Cloc
     clock.advance(1)
     again = worker.job_claim()
     for act in (worker.complete, worker.fail):
-        refused(queue, "lease_expired", act, first)
-        refused(queue, "invalid_argument", act, worker.job_claim(kind="none"))
+        rejected(queue, "lease_expired", act, first)
+        rejected(queue, "invalid_argument", act, worker.job_claim(kind="none"))
     assert worker.complete(again).state == "completed"

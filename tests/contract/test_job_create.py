@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.tools import immutable
-from shampoo_queue.storage.codec import iso
-from tests.contract.cast import (
+from shampoo_queue.operations.tools import creation_digest
+from shampoo_queue.storage.codec import format_timestamp
+from tests.contract.helpers import (
     MISSING,
     PROJECT,
     cast,
@@ -20,8 +20,8 @@ from tests.contract.cast import (
     odd_ids,
     outcome,
     quorum_with,
-    refused,
     refused_alike,
+    rejected,
     repeats,
 )
 from tests.support.queue import Clock, Queue
@@ -61,7 +61,7 @@ def test_a_job_is_created_queued_and_waits_for_a_claim(queue: Queue, clock: Cloc
         "actor": "c",
         "holder": "h",
         "to": "queued",
-        "digest": immutable(job_id, "delivery", "", '{"uri":"x"}'),
+        "digest": creation_digest(job_id, "delivery", "", '{"uri":"x"}'),
     }
     assert worker.job_claim(kind="delivery").job_id == job_id
 
@@ -79,7 +79,7 @@ def test_an_absent_and_an_empty_payload_are_the_same(queue: Queue, clock: Clock)
     conductor = queue.principal("c", PROJECT, conductor=True)
     for payload in (None, ""):
         job_id = conductor.job_create(kind="k", project=PROJECT, payload=payload).job_id
-        assert queue.key("payload", job_id) not in queue.facts()
+        assert queue.key("payload", job_id) not in queue.contents()
         assert conductor.job_claim().payload == ""
 
 
@@ -94,7 +94,7 @@ def test_every_role_gets_its_answer(queue: Queue) -> None:
 def test_a_disabled_conductor_is_unauthenticated(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.registry.disable_principal("c")
-    refused(queue, "unauthenticated", conductor.job_create, kind="k", project=PROJECT)
+    rejected(queue, "unauthenticated", conductor.job_create, kind="k", project=PROJECT)
     queue.shampoo.registry.enable_principal("c")
     conductor.job_create(kind="k", project=PROJECT)
 
@@ -109,7 +109,7 @@ def test_a_worker_is_denied_whatever_it_names(queue: Queue) -> None:
 def test_a_star_is_no_explicit_grant(queue: Queue) -> None:
     conductor = queue.principal("c", "*", conductor=True)
     for project in (PROJECT, "", None):
-        refused(queue, "denied", conductor.job_create, kind="k", project=project)
+        rejected(queue, "denied", conductor.job_create, kind="k", project=project)
     queue.shampoo.registry.grant("c", PROJECT)
     conductor.job_create(kind="k", project=PROJECT)
 
@@ -117,7 +117,7 @@ def test_a_star_is_no_explicit_grant(queue: Queue) -> None:
 @pytest.mark.parametrize("given", [{}, {"project": ""}, {"project": None}], ids=str)
 def test_untagged_work_needs_the_empty_grant(queue: Queue, given: dict[str, str]) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    refused(queue, "denied", conductor.call, "job_create", {"kind": "k", **given})
+    rejected(queue, "denied", conductor.call, "job_create", {"kind": "k", **given})
     queue.shampoo.registry.grant("c", "")
     job_id = conductor.call("job_create", {"kind": "k", **given})["job_id"]
     assert (queue.shampoo.ops.job(job_id) or {})["project"] == ""
@@ -126,7 +126,7 @@ def test_untagged_work_needs_the_empty_grant(queue: Queue, given: dict[str, str]
 def test_a_star_is_no_project_for_anyone(queue: Queue) -> None:
     callers = cast(queue) | {"c": queue.principal("c", "*", "p", conductor=True)}
     for caller in callers.values():
-        refused(queue, "invalid_argument", caller.job_create, kind="k", project="*", lane_id=MISSING)
+        rejected(queue, "invalid_argument", caller.job_create, kind="k", project="*", lane_id=MISSING)
     everything = queue.principal("e", "**", "a*", conductor=True)
     queue.create(everything, project="**")
     queue.create(everything, project="a*")
@@ -144,11 +144,11 @@ def test_a_lane_that_names_nothing_is_not_found(queue: Queue) -> None:
 def test_a_lane_comes_before_the_project_and_the_project_before_the_grant(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     elsewhere = lane(queue, queue.principal("d", "q", conductor=True), quorum_id=quorum_with(queue, project="q"))
-    refused(queue, "lane_not_found", conductor.job_create, kind="k", lane_id=MISSING, project="r")
-    refused(queue, "project_mismatch", conductor.job_create, kind="k", lane_id=elsewhere, project="r")
-    refused(queue, "project_mismatch", conductor.job_create, kind="k", lane_id=elsewhere, project=PROJECT)
-    refused(queue, "denied", conductor.job_create, kind="k", lane_id=elsewhere, project="q")
-    refused(queue, "denied", conductor.job_create, kind="k", lane_id=elsewhere)
+    rejected(queue, "lane_not_found", conductor.job_create, kind="k", lane_id=MISSING, project="r")
+    rejected(queue, "project_mismatch", conductor.job_create, kind="k", lane_id=elsewhere, project="r")
+    rejected(queue, "project_mismatch", conductor.job_create, kind="k", lane_id=elsewhere, project=PROJECT)
+    rejected(queue, "denied", conductor.job_create, kind="k", lane_id=elsewhere, project="q")
+    rejected(queue, "denied", conductor.job_create, kind="k", lane_id=elsewhere)
 
 
 def test_a_job_inherits_the_project_of_its_lane(queue: Queue, clock: Clock) -> None:
@@ -158,7 +158,7 @@ def test_a_job_inherits_the_project_of_its_lane(queue: Queue, clock: Clock) -> N
         job_id = conductor.job_create(kind="k", lane_id=of_lane, project=project, payload="x").job_id
         job = queue.shampoo.ops.job(job_id) or {}
         assert (job["project"], job["lane_id"]) == (PROJECT, of_lane)
-        assert last_event(queue, job_id)["digest"] == immutable(job_id, "k", of_lane, "x")
+        assert last_event(queue, job_id)["digest"] == creation_digest(job_id, "k", of_lane, "x")
 
 
 def test_a_job_of_an_untagged_lane_is_untagged(queue: Queue) -> None:
@@ -166,7 +166,7 @@ def test_a_job_of_an_untagged_lane_is_untagged(queue: Queue) -> None:
     untagged = lane(queue, conductor, quorum_id=quorum_with(queue, project=""))
     job_id = conductor.job_create(kind="k", lane_id=untagged).job_id
     assert last_event(queue, job_id)["project"] == ""
-    refused(queue, "project_mismatch", conductor.job_create, kind="k", lane_id=untagged, project=PROJECT)
+    rejected(queue, "project_mismatch", conductor.job_create, kind="k", lane_id=untagged, project=PROJECT)
 
 
 def test_a_lane_is_looked_at_once_and_never_moved(queue: Queue) -> None:
@@ -223,9 +223,9 @@ def test_a_conductor_who_lost_its_grant_still_hears_what_became_of_its_call(queu
     queue.shampoo.registry.revoke("c", PROJECT)
     queue.shampoo.registry.set_conductor("c", False)
     assert conductor.job_create(kind="k", project=PROJECT, request_id="r").job_id == first.job_id
-    refused(queue, "denied", conductor.job_create, kind="k", project=PROJECT)
+    rejected(queue, "denied", conductor.job_create, kind="k", project=PROJECT)
     queue.shampoo.registry.disable_principal("c")
-    refused(queue, "unauthenticated", conductor.job_create, kind="k", project=PROJECT, request_id="r")
+    rejected(queue, "unauthenticated", conductor.job_create, kind="k", project=PROJECT, request_id="r")
 
 
 # Delays, the library's own -------------------------------------------------------------------------------------
@@ -235,7 +235,7 @@ def test_a_delayed_job_is_claimable_from_the_very_millisecond_it_is_due(queue: Q
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     star = queue.principal("s", "*")
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=1.5).job_id
-    assert (queue.shampoo.ops.job(job_id) or {})["due_at"] == iso(clock.now + 1_500)
+    assert (queue.shampoo.ops.job(job_id) or {})["due_at"] == format_timestamp(clock.now + 1_500)
     assert "due_at" not in last_event(queue, job_id)
     for seconds in (0, 1, 0.499):
         clock.advance(seconds)
@@ -266,7 +266,7 @@ def test_no_delay_is_no_delay(queue: Queue, clock: Clock, seconds: float) -> Non
 @pytest.mark.parametrize("seconds", [-0.001, 31_536_000.001, float("inf"), float("nan"), "5", True, None], ids=str)
 def test_a_delay_is_a_number_of_seconds_up_to_a_year(queue: Queue, clock: Clock, seconds: Any) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    refused(queue, "invalid_argument", conductor.job_create, kind="k", project=PROJECT, delay_seconds=seconds)
+    rejected(queue, "invalid_argument", conductor.job_create, kind="k", project=PROJECT, delay_seconds=seconds)
 
 
 def test_a_year_is_the_longest_delay(queue: Queue, clock: Clock) -> None:
@@ -325,7 +325,7 @@ def test_a_delay_belongs_to_the_call(queue: Queue, clock: Clock) -> None:
     again = conductor.job_create(kind="k", project=PROJECT, delay_seconds=5, request_id="r")
     assert (again.job_id, again.replayed) == (first.job_id, True)
     for delay in (0, 6):
-        refused(
+        rejected(
             queue,
             "request_id_reused",
             conductor.job_create,
@@ -341,7 +341,7 @@ def test_a_delay_belongs_to_the_call(queue: Queue, clock: Clock) -> None:
 def test_a_delayed_job_is_cancelled_and_its_requeue_is_due_at_once(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=60).job_id
-    refused(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
+    rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
     queue.shampoo.ops.cancel(job_id, "enough")
     assert "due_at" not in (queue.shampoo.ops.job(job_id) or {})
     queue.shampoo.ops.requeue(job_id)
@@ -352,13 +352,13 @@ def test_a_delayed_job_is_cancelled_and_its_requeue_is_due_at_once(queue: Queue,
 def test_expire_puts_a_delayed_job_back_where_it_is_due(queue: Queue, clock: Clock, lost: str) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=60).job_id
-    before = queue.facts()
+    before = queue.contents()
     names = {"ready": (PROJECT, "k"), "kinds": (PROJECT,), "projects": (), "projects_of": ("k",)}
     queue.command("DEL", queue.key(lost, *names[lost]))
     clock.advance(30)
     assert queue.shampoo.ops.expire().put_back == 1
     clock.advance(-30)
-    assert queue.facts() == before
+    assert queue.contents() == before
     clock.advance(59.999)
     assert not conductor.job_claim()
     clock.advance(0.001)

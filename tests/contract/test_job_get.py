@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import Internal
-from shampoo_queue.storage.codec import iso
-from tests.contract.cast import MISSING, PROJECT, cast, everybody, face, lane, odd_ids, outcome, raw, refused
+from shampoo_queue.storage.codec import format_timestamp
+from tests.contract.helpers import MISSING, PROJECT, cast, everybody, face, lane, odd_ids, outcome, raw, rejected
 from tests.support.queue import Clock, Queue
 
 
@@ -28,20 +28,20 @@ def test_a_job_is_followed_from_its_creation_to_its_end(queue: Queue, clock: Clo
         "attempts": 0,
         "result_ref": "",
         "reason": "",
-        "created_at": iso(start),
-        "changed_at": iso(start),
-        "due_at": iso(start + 2_000),
+        "created_at": format_timestamp(start),
+        "changed_at": format_timestamp(start),
+        "due_at": format_timestamp(start + 2_000),
     }
     assert not told.ended
     clock.advance(2)
     claim = worker.job_claim()
     told = conductor.job(job_id)
-    assert (told.state, told.attempts, told.due_at, told.changed_at) == ("claimed", 1, "", iso(clock.now))
+    assert (told.state, told.attempts, told.due_at, told.changed_at) == ("claimed", 1, "", format_timestamp(clock.now))
     clock.advance(1)
     worker.fail(claim, reason="no disk", result_ref="log:1")
     told = conductor.job(job_id)
     assert (told.state, told.reason, told.result_ref, told.ended) == ("failed", "no disk", "log:1", True)
-    assert (told.created_at, told.changed_at) == (iso(start), iso(start + 3_000))
+    assert (told.created_at, told.changed_at) == (format_timestamp(start), format_timestamp(start + 3_000))
     queue.shampoo.ops.requeue(job_id)
     told = conductor.job(job_id)
     assert (told.state, told.attempts, told.reason, told.result_ref, told.ended) == ("queued", 0, "", "", False)
@@ -76,12 +76,12 @@ def test_missing_malformed_and_foreign_jobs_are_told_apart_by_nobody(queue: Queu
     conductor, outsider = queue.principal("c", PROJECT, conductor=True), queue.principal("o", "q")
     (job_id,) = queue.create(conductor, project=PROJECT)
     names = [job_id, MISSING, *odd_ids(job_id)]
-    assert len({face(refused(queue, "job_not_found", outsider.job, name)) for name in names}) == 1
+    assert len({face(rejected(queue, "job_not_found", outsider.job, name)) for name in names}) == 1
     for name in names[1:]:
-        refused(queue, "job_not_found", conductor.job, name)
+        rejected(queue, "job_not_found", conductor.job, name)
     odd: list[Any] = [5, None, [job_id]]
     for name in odd:
-        refused(queue, "job_not_found", conductor.job, name)
+        rejected(queue, "job_not_found", conductor.job, name)
 
 
 def test_a_revoked_grant_hides_the_job_from_the_next_call(queue: Queue, clock: Clock) -> None:
@@ -89,7 +89,7 @@ def test_a_revoked_grant_hides_the_job_from_the_next_call(queue: Queue, clock: C
     (job_id,) = queue.create(conductor, project=PROJECT)
     conductor.job(job_id)
     queue.shampoo.registry.revoke("c", PROJECT)
-    refused(queue, "job_not_found", conductor.job, job_id)
+    rejected(queue, "job_not_found", conductor.job, job_id)
 
 
 def test_a_hash_edited_beyond_reading_shows_what_can_be_read(queue: Queue, clock: Clock) -> None:
@@ -133,7 +133,7 @@ def test_who_waits_too_short_is_told_so_and_when(queue: Queue) -> None:
     with pytest.raises(TimeoutError):
         conductor.wait(job_id, timeout=0.2)
     assert 0.2 <= time.monotonic() - begun < 20
-    refused(queue, "job_not_found", conductor.wait, MISSING, timeout=0)
+    rejected(queue, "job_not_found", conductor.wait, MISSING, timeout=0)
     wrong: list[Any] = ["5", True, float("nan")]
     for timeout in wrong:
-        refused(queue, "invalid_argument", conductor.wait, job_id, timeout=timeout)
+        rejected(queue, "invalid_argument", conductor.wait, job_id, timeout=timeout)

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.storage.codec import iso
-from tests.contract.cast import (
+from shampoo_queue.storage.codec import format_timestamp
+from tests.contract.helpers import (
     MISSING,
     PROJECT,
     cast,
@@ -18,8 +18,8 @@ from tests.contract.cast import (
     odd_ids,
     outcome,
     raw,
-    refused,
     refused_alike,
+    rejected,
     repeats,
 )
 from tests.support.queue import Clock, Queue
@@ -69,8 +69,8 @@ def test_an_owner_who_is_disabled_is_unauthenticated(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     job_id, fence = claimed(queue, conductor, worker)
     queue.shampoo.registry.disable_principal("w")
-    refused(queue, "unauthenticated", worker.job_release, job_id=job_id, fence=fence)
-    refused(queue, "unauthenticated", worker.job_release, job_id=MISSING)
+    rejected(queue, "unauthenticated", worker.job_release, job_id=job_id, fence=fence)
+    rejected(queue, "unauthenticated", worker.job_release, job_id=MISSING)
 
 
 def test_a_job_that_is_missing_or_out_of_scope_is_not_found(queue: Queue, clock: Clock) -> None:
@@ -82,9 +82,9 @@ def test_a_job_that_is_missing_or_out_of_scope_is_not_found(queue: Queue, clock:
     running, fence = claimed(queue, conductor, worker)
     many = [{"job_id": name} for name in (*odd_ids(running), running, queued, ended)]
     refused_alike(queue, "job_not_found", outsider, "job_release", many)
-    refused(queue, "job_not_found", outsider.job_release, job_id=running, fence=fence + 1)
+    rejected(queue, "job_not_found", outsider.job_release, job_id=running, fence=fence + 1)
     queue.shampoo.registry.revoke("w", PROJECT)
-    refused(queue, "job_not_found", worker.job_release, job_id=running, fence=fence)
+    rejected(queue, "job_not_found", worker.job_release, job_id=running, fence=fence)
 
 
 def test_an_odd_id_names_nothing_for_its_owner_either(queue: Queue) -> None:
@@ -100,8 +100,8 @@ def test_a_job_that_stands_otherwise_is_not_claimed_whatever_the_fence(queue: Qu
     (queued,) = queue.create(conductor, project=PROJECT)
     for client in (worker, conductor):
         for given in (None, fence, fence + 1):
-            refused(queue, "job_not_claimed", client.job_release, job_id=ended, fence=given)
-            refused(queue, "job_not_claimed", client.job_release, job_id=queued, fence=given)
+            rejected(queue, "job_not_claimed", client.job_release, job_id=ended, fence=given)
+            rejected(queue, "job_not_claimed", client.job_release, job_id=queued, fence=given)
 
 
 def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock: Clock) -> None:
@@ -109,10 +109,10 @@ def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock
     other = queue.principal("o", PROJECT)
     job_id, fence = claimed(queue, conductor, worker)
     for client in (worker, other, conductor):
-        refused(queue, "lease_expired", client.job_release, job_id=job_id, fence=fence + 1)
-        refused(queue, "lease_expired", client.job_release, job_id=job_id, fence=0)
-    refused(queue, "job_not_claimed", other.job_release, job_id=job_id, fence=fence)
-    refused(queue, "job_not_claimed", other.job_release, job_id=job_id)
+        rejected(queue, "lease_expired", client.job_release, job_id=job_id, fence=fence + 1)
+        rejected(queue, "lease_expired", client.job_release, job_id=job_id, fence=0)
+    rejected(queue, "job_not_claimed", other.job_release, job_id=job_id, fence=fence)
+    rejected(queue, "job_not_claimed", other.job_release, job_id=job_id)
 
 
 def test_an_owner_may_release_after_its_lease_lapsed_until_somebody_took_over(queue: Queue, clock: Clock) -> None:
@@ -120,13 +120,13 @@ def test_an_owner_may_release_after_its_lease_lapsed_until_somebody_took_over(qu
     other = queue.principal("o", PROJECT)
     job_id, fence = claimed(queue, conductor, worker, lease_seconds=1)
     clock.advance(1_000)
-    refused(queue, "job_not_claimed", other.job_release, job_id=job_id)
+    rejected(queue, "job_not_claimed", other.job_release, job_id=job_id)
     assert worker.job_release(job_id=job_id, fence=fence).state == "queued"
     worker.job_claim(lease_seconds=1)
     clock.advance(1)
     assert other.job_claim().job_id == job_id
-    refused(queue, "job_not_claimed", worker.job_release, job_id=job_id)
-    refused(queue, "lease_expired", worker.job_release, job_id=job_id, fence=fence)
+    rejected(queue, "job_not_claimed", worker.job_release, job_id=job_id)
+    rejected(queue, "lease_expired", worker.job_release, job_id=job_id, fence=fence)
 
 
 def test_a_conductor_releases_anybodys_claim(queue: Queue, clock: Clock) -> None:
@@ -134,7 +134,7 @@ def test_a_conductor_releases_anybodys_claim(queue: Queue, clock: Clock) -> None
     job_id, fence = claimed(queue, conductor, worker)
     assert conductor.job_release(job_id=job_id, fence=fence).state == "queued"
     assert last_event(queue, job_id)["actor"] == "c"
-    refused(queue, "job_not_claimed", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
+    rejected(queue, "job_not_claimed", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
 
 
 def test_a_job_released_on_its_last_attempt_is_not_claimable(queue: Queue, clock: Clock) -> None:
@@ -177,7 +177,7 @@ def test_a_job_given_back_for_later_is_claimable_when_the_delay_is_over(queue: Q
     assert worker.release(claim, delay_seconds=2.5, reason="no disk").state == "queued"
     job = queue.shampoo.ops.job(job_id) or {}
     assert (job["standing"], job["owner"], job["lease_until"], job["attempts"]) == ("queued", "", "", 1)
-    assert job["due_at"] == iso(clock.now + 2_500)
+    assert job["due_at"] == format_timestamp(clock.now + 2_500)
     assert last_event(queue, job_id) == {
         "event": "job.released",
         "entity_id": job_id,
@@ -204,10 +204,10 @@ def test_the_library_releases_under_the_fence_of_the_claim(queue: Queue, clock: 
     first = worker.job_claim(lease_seconds=1)
     clock.advance(1)
     again = worker.job_claim()
-    refused(queue, "lease_expired", worker.release, first, delay_seconds=5)
+    rejected(queue, "lease_expired", worker.release, first, delay_seconds=5)
     assert worker.release(again).state == "queued"
-    refused(queue, "job_not_claimed", worker.release, again)
-    refused(queue, "invalid_argument", worker.release, worker.job_claim(kind="none"))
+    rejected(queue, "job_not_claimed", worker.release, again)
+    rejected(queue, "invalid_argument", worker.release, worker.job_claim(kind="none"))
 
 
 def test_who_came_too_late_may_still_give_back_for_later(queue: Queue, clock: Clock) -> None:
@@ -273,4 +273,4 @@ def test_the_reason_of_a_release_is_in_history_only(queue: Queue, clock: Clock) 
 def test_a_delay_that_is_none_is_refused(queue: Queue, clock: Clock, seconds: Any) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.create(conductor, project=PROJECT)
-    refused(queue, "invalid_argument", conductor.release, conductor.job_claim(), delay_seconds=seconds)
+    rejected(queue, "invalid_argument", conductor.release, conductor.job_claim(), delay_seconds=seconds)

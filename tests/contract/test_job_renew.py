@@ -8,8 +8,8 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.storage.codec import iso
-from tests.contract.cast import MISSING, PROJECT, cast, odd_ids, outcome, raw, refused
+from shampoo_queue.storage.codec import format_timestamp
+from tests.contract.helpers import MISSING, PROJECT, cast, odd_ids, outcome, raw, rejected
 from tests.support.queue import Clock, Queue
 
 Pair = tuple[Client, Client]
@@ -36,8 +36,8 @@ def test_a_lease_is_renewed_for_the_time_it_was_claimed_for(queue: Queue, clock:
     clock.advance(50)
     before, events = raw(queue), queue.events()
     renewed = pair[1].renew(claimed)
-    assert (renewed.job_id, renewed.lease_until) == (claimed.job_id, iso(clock.now + 60_000))
-    assert lease_until(queue, claimed.job_id) == iso(clock.now + 60_000)
+    assert (renewed.job_id, renewed.lease_until) == (claimed.job_id, format_timestamp(clock.now + 60_000))
+    assert lease_until(queue, claimed.job_id) == format_timestamp(clock.now + 60_000)
     assert queue.events() == events
     changed = {key.decode().removeprefix(f"shampoo:{{{queue.profile}}}:") for key, value in raw(queue).items()
                if before.get(key) != value}  # fmt: skip
@@ -54,7 +54,9 @@ def test_a_renewal_changes_nothing_of_a_job_but_its_lease(queue: Queue, clock: C
     before = queue.shampoo.ops.job(claimed.job_id) or {}
     clock.advance(7)
     pair[1].renew(claimed)
-    assert (queue.shampoo.ops.job(claimed.job_id) or {}) == before | {"lease_until": iso(clock.now + 60_000)}
+    assert (queue.shampoo.ops.job(claimed.job_id) or {}) == before | {
+        "lease_until": format_timestamp(clock.now + 60_000)
+    }
     done = pair[1].job_complete(job_id=claimed.job_id, outcome="completed", fence=claimed.fence)
     assert done.state == "completed"
 
@@ -64,7 +66,7 @@ def test_a_renewal_may_ask_for_another_time_longer_or_shorter(
     queue: Queue, clock: Clock, pair: Pair, seconds: int
 ) -> None:
     claimed = claim(queue, pair)
-    assert pair[1].renew(claimed, lease_seconds=seconds).lease_until == iso(clock.now + seconds * 1000)
+    assert pair[1].renew(claimed, lease_seconds=seconds).lease_until == format_timestamp(clock.now + seconds * 1000)
     clock.advance(seconds - 0.001)
     assert not pair[0].job_claim()
     clock.advance(0.001)
@@ -76,9 +78,9 @@ def test_a_lease_can_be_renewed_in_its_last_millisecond_and_not_after(queue: Que
     clock.advance(59.999)
     pair[1].renew(claimed)
     clock.advance(60)
-    refused(queue, "lease_expired", pair[1].renew, claimed)
+    rejected(queue, "lease_expired", pair[1].renew, claimed)
     clock.advance(1)
-    refused(queue, "lease_expired", pair[1].renew, claimed)
+    rejected(queue, "lease_expired", pair[1].renew, claimed)
 
 
 def test_a_renewal_may_be_repeated(queue: Queue, clock: Clock, pair: Pair) -> None:
@@ -91,10 +93,10 @@ def test_a_renewal_may_be_repeated(queue: Queue, clock: Clock, pair: Pair) -> No
 
 def test_no_renewal_is_remembered(queue: Queue, clock: Clock, pair: Pair) -> None:
     claimed = claim(queue, pair)
-    before = sorted(key for key in queue.facts() if ":replay:" in key)
+    before = sorted(key for key in queue.contents() if ":replay:" in key)
     for _ in range(3):
         pair[1].renew(claimed)
-    assert sorted(key for key in queue.facts() if ":replay:" in key) == before
+    assert sorted(key for key in queue.contents() if ":replay:" in key) == before
 
 
 def test_every_role_gets_its_answer(queue: Queue, clock: Clock) -> None:
@@ -116,11 +118,11 @@ def test_every_role_gets_its_answer(queue: Queue, clock: Clock) -> None:
 def test_a_disabled_owner_and_one_whose_grant_was_revoked_renew_nothing(queue: Queue, clock: Clock, pair: Pair) -> None:
     claimed = claim(queue, pair)
     queue.shampoo.registry.revoke("w", PROJECT)
-    refused(queue, "job_not_found", pair[1].renew, claimed)
+    rejected(queue, "job_not_found", pair[1].renew, claimed)
     queue.shampoo.registry.grant("w", "*")
     pair[1].renew(claimed)
     queue.shampoo.registry.disable_principal("w")
-    refused(queue, "unauthenticated", pair[1].renew, claimed)
+    rejected(queue, "unauthenticated", pair[1].renew, claimed)
 
 
 def test_an_id_that_names_nothing_is_not_found(queue: Queue, clock: Clock, pair: Pair) -> None:
@@ -128,16 +130,16 @@ def test_an_id_that_names_nothing_is_not_found(queue: Queue, clock: Clock, pair:
     for name in (MISSING, *odd_ids(claimed.job_id)):
         other = claimed.model_copy(update={"job_id": name})
         other._meta = claimed.meta
-        refused(queue, "job_not_found", pair[1].renew, other)
+        rejected(queue, "job_not_found", pair[1].renew, other)
 
 
 @pytest.mark.parametrize("seconds", [0, -1, 3601, 1.5, "60", True, float("nan")], ids=str)
 def test_a_length_that_no_lease_may_have_is_refused(queue: Queue, clock: Clock, pair: Pair, seconds: Any) -> None:
-    refused(queue, "invalid_argument", pair[1].renew, claim(queue, pair), lease_seconds=seconds)
+    rejected(queue, "invalid_argument", pair[1].renew, claim(queue, pair), lease_seconds=seconds)
 
 
 def test_a_claim_of_nothing_cannot_be_renewed(queue: Queue, clock: Clock, pair: Pair) -> None:
-    refused(queue, "invalid_argument", pair[1].renew, pair[1].job_claim())
+    rejected(queue, "invalid_argument", pair[1].renew, pair[1].job_claim())
 
 
 def test_a_stalled_owner_pushes_nobodys_lease_out(queue: Queue, clock: Clock, pair: Pair) -> None:
@@ -146,13 +148,13 @@ def test_a_stalled_owner_pushes_nobodys_lease_out(queue: Queue, clock: Clock, pa
     claimed = claim(queue, pair)
     clock.advance(60)
     taken = conductor.job_claim(lease_seconds=30)
-    refused(queue, "lease_expired", worker.renew, claimed)
+    rejected(queue, "lease_expired", worker.renew, claimed)
     assert lease_until(queue, claimed.job_id) == taken.lease_until
     clock.advance(30)
     again = worker.job_claim(lease_seconds=30)
     assert again.attempts == 3
-    refused(queue, "lease_expired", worker.renew, claimed)  # its own job, under another claim
-    refused(queue, "lease_expired", conductor.renew, taken)
+    rejected(queue, "lease_expired", worker.renew, claimed)  # its own job, under another claim
+    rejected(queue, "lease_expired", conductor.renew, taken)
     worker.renew(again)
 
 
@@ -164,18 +166,18 @@ def test_a_late_renewal_revives_no_ended_job(queue: Queue, clock: Clock, pair: P
         queue.shampoo.ops.cancel(claimed.job_id, "enough")
     else:
         pair[1].job_complete(job_id=claimed.job_id, outcome=ended)
-    refused(queue, "job_already_terminal", pair[1].renew, claimed)
+    rejected(queue, "job_already_terminal", pair[1].renew, claimed)
     clock.advance(3600)
-    refused(queue, "job_already_terminal", pair[1].renew, claimed)
+    rejected(queue, "job_already_terminal", pair[1].renew, claimed)
 
 
 def test_a_late_renewal_holds_no_job_that_was_given_back(queue: Queue, clock: Clock, pair: Pair) -> None:
     """Field report 4 (c): after a release, and after the next claim, also one of the same owner."""
     claimed = claim(queue, pair)
     pair[1].job_release(job_id=claimed.job_id)
-    refused(queue, "job_not_claimed", pair[1].renew, claimed)
+    rejected(queue, "job_not_claimed", pair[1].renew, claimed)
     again = pair[1].job_claim(lease_seconds=60)
-    refused(queue, "lease_expired", pair[1].renew, claimed)
+    rejected(queue, "lease_expired", pair[1].renew, claimed)
     pair[1].renew(again)
 
 
@@ -215,11 +217,11 @@ def test_the_last_attempt_is_renewed_too(queue: Queue, clock: Clock, pair: Pair)
     worker.renew(last)
     assert queue.command("ZSCORE", queue.key("spent"), job_id) in (str(clock.now + 10_000).encode(), clock.now + 10_000)
     clock.advance(9.999)
-    refused(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
+    rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
     assert queue.shampoo.ops.expire().exhausted == 0
     clock.advance(0.001)
     assert queue.shampoo.ops.expire().exhausted == 1
-    refused(queue, "lease_expired", worker.renew, last)
+    rejected(queue, "lease_expired", worker.renew, last)
     assert not conductor.job_claim()
     queue.shampoo.ops.requeue(job_id)
 
@@ -241,5 +243,5 @@ def test_a_batch_of_renewals_gives_each_its_own_answer(queue: Queue, clock: Cloc
     clock.advance(1)
     found = pair[1].renew_many([lapsing, ended, held], lease_seconds=5)
     assert [getattr(each, "code", "renewed") for each in found] == ["lease_expired", "job_already_terminal", "renewed"]
-    assert lease_until(queue, held.job_id) == iso(clock.now + 5_000)
+    assert lease_until(queue, held.job_id) == format_timestamp(clock.now + 5_000)
     assert pair[1].renew_many([]) == []

@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.operations.batches import Ending
-from tests.contract.cast import PROJECT, raw, refused
+from shampoo_queue.operations.batches import JobOutcome
+from tests.contract.helpers import PROJECT, raw, rejected
 from tests.contract.idle import LOOK, STAY, Idle
 from tests.support.queue import Clock, Queue
 
@@ -30,12 +30,12 @@ def idle(queue: Queue, worker: Client) -> Idle:
 
 def test_who_finds_nothing_waits_and_is_woken_once(queue: Queue, clock: Clock, conductor: Client, idle: Idle) -> None:
     assert idle.wait("w", "one") == str(LOOK)
-    facts = queue.facts()[queue.key("waiter", "one")][1]
+    facts = queue.contents()[queue.key("waiter", "one")][1]
     assert facts == {"client_id": "w", "holder": "h", "kind:": "1"}
-    assert queue.facts()[queue.key("waiting", "")][1] == [("one", clock.now + STAY)]
+    assert queue.contents()[queue.key("waiting", "")][1] == [("one", clock.now + STAY)]
     (job_id,) = queue.create(conductor, project=PROJECT)
     assert (idle.signed("one"), idle.is_registered("one")) == (1, False)
-    assert queue.key("waiting", "") not in queue.facts()
+    assert queue.key("waiting", "") not in queue.contents()
     queue.create(conductor, project=PROJECT)
     assert idle.signed("one") == 1
     assert conductor.job_claim().job_id == job_id
@@ -56,11 +56,11 @@ def test_waiting_writes_no_event_no_record_and_moves_no_job(
     queue: Queue, clock: Clock, conductor: Client, idle: Idle
 ) -> None:
     conductor.job_create(kind="k", project=PROJECT, delay_seconds=3)
-    before = queue.facts()
+    before = queue.contents()
     assert idle.wait("w", "one", "k", "l") == "3000"
     idle.look("w", "one", "k", "l")
     idle.leave("w", "one")
-    after = queue.facts()
+    after = queue.contents()
     start = queue.key("profile").removesuffix("profile")
     families = {key.removeprefix(start).partition(":")[0] for key in after.keys() ^ before.keys()}
     assert families <= {"watched", "wake"}
@@ -70,7 +70,7 @@ def test_waiting_writes_no_event_no_record_and_moves_no_job(
 def test_a_disabled_caller_waits_for_nothing(queue: Queue, idle: Idle) -> None:
     queue.shampoo.registry.disable_principal("w")
     for client_id in ("w", "nobody", ""):
-        refused(queue, "unauthenticated", idle.wait, client_id, "one")
+        rejected(queue, "unauthenticated", idle.wait, client_id, "one")
 
 
 def create(queue: Queue, clock: Clock, conductor: Client) -> None:
@@ -86,7 +86,7 @@ def release(queue: Queue, clock: Clock, conductor: Client) -> None:
 
 
 def release_in_a_batch(queue: Queue, clock: Clock, conductor: Client) -> None:
-    conductor.end_many([Ending(conductor.job_claim(kind="held"), "released")])
+    conductor.end_many([JobOutcome(conductor.job_claim(kind="held"), "released")])
 
 
 def release_for_soon(queue: Queue, clock: Clock, conductor: Client) -> None:
@@ -139,11 +139,11 @@ def test_whatever_makes_work_claimable_wakes_one_who_may_see_it(
         # That woke the first; it comes back, as one does who was too late.
         assert idle.signed("first") == 1
         queue.command("DEL", queue.key("wake", "first"))
-    kept = {waiter: queue.facts()[queue.key("waiter", waiter)] for waiter in foreign}
+    kept = {waiter: queue.contents()[queue.key("waiter", waiter)] for waiter in foreign}
     act(queue, clock, conductor)
     woken = "second" if kind == "held" else "first"
     assert {waiter for waiter in ("first", "second", *foreign) if idle.signed(waiter)} == {woken}
-    assert {waiter: queue.facts()[queue.key("waiter", waiter)] for waiter in foreign} == kept
+    assert {waiter: queue.contents()[queue.key("waiter", waiter)] for waiter in foreign} == kept
 
 
 def test_work_for_much_later_wakes_nobody(queue: Queue, conductor: Client, idle: Idle) -> None:
@@ -313,7 +313,7 @@ def test_a_registration_lapses_by_itself(queue: Queue, clock: Clock, conductor: 
     clock.advance(STAY / 1000)
     idle.end("gone")
     assert idle.waits("w", "one")
-    assert [waiter for waiter, _ in queue.facts()[queue.key("waiting", "")][1]] == ["one"]
+    assert [waiter for waiter, _ in queue.contents()[queue.key("waiting", "")][1]] == ["one"]
     queue.create(conductor, project=PROJECT)
     assert (idle.signed("gone"), idle.signed("one")) == (0, 1)
 
@@ -324,7 +324,7 @@ def test_who_registers_again_asks_for_the_kinds_of_the_last_time(
     assert idle.waits("w", "one", "k", "l")
     clock.advance(10)
     assert idle.waits("w", "one", "k", "l")
-    assert queue.facts()[queue.key("waiting", "k")][1] == [("one", clock.now + STAY)]
+    assert queue.contents()[queue.key("waiting", "k")][1] == [("one", clock.now + STAY)]
     queue.create(conductor, kind="l", project=PROJECT)
     assert idle.signed("one") == 1
     assert not queue.command("EXISTS", queue.key("waiting", "k"), queue.key("waiting", "l"))

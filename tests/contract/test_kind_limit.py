@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.storage.commands import Operation
-from tests.contract.cast import PROJECT, last_event, raw, refused
+from tests.contract.helpers import PROJECT, last_event, raw, rejected
 from tests.contract.idle import Idle
 from tests.support.queue import Clock, Queue
 
@@ -61,12 +61,12 @@ def test_a_limit_is_told_in_history_and_only_when_it_changes(queue: Queue, clock
 
 @pytest.mark.parametrize("most", [0, -1, 1.5, "4", True, 1_000_001, float("nan")], ids=str)
 def test_a_limit_that_is_no_whole_number_from_one_on_is_refused(queue: Queue, most: Any) -> None:
-    refused(queue, "invalid_argument", queue.shampoo.ops.limit_kind, "k", most)
+    rejected(queue, "invalid_argument", queue.shampoo.ops.limit_kind, "k", most)
 
 
 @pytest.mark.parametrize("kind", ["", "x" * 65, "a\n", "\ud800", None, 5], ids=repr)
 def test_a_kind_that_no_job_can_have_is_refused(queue: Queue, kind: Any) -> None:
-    refused(queue, "invalid_argument", queue.shampoo.ops.limit_kind, kind, 1)
+    rejected(queue, "invalid_argument", queue.shampoo.ops.limit_kind, kind, 1)
 
 
 def test_a_kind_is_taken_to_the_letter(queue: Queue, clock: Clock) -> None:
@@ -85,21 +85,21 @@ def test_fifty_kinds_may_have_a_limit(queue: Queue, clock: Clock) -> None:
     limit = queue.shampoo.ops.limit_kind
     for n in range(50):
         limit(f"k{n}", 1)
-    refused(queue, "limit_reached", limit, "one more", 1)
+    rejected(queue, "limit_reached", limit, "one more", 1)
     assert limit("k7", 2)
     assert limit("k7", None)
     assert limit("one more", 1)
-    refused(queue, "limit_reached", limit, "k7", 1)
+    rejected(queue, "limit_reached", limit, "k7", 1)
     assert len(queue.shampoo.ops.kind_limits()) == 50
 
 
 def test_a_repeat_changes_no_later_limit(queue: Queue, clock: Clock) -> None:
-    assert queue.move("kind_limit", *BY_HAND, "k", "4") == 1
+    assert queue.run_script("kind_limit", *BY_HAND, "k", "4") == 1
     queue.shampoo.ops.limit_kind("k", 9)
     before = raw(queue)
-    assert queue.move("kind_limit", *BY_HAND, "k", "4") == 1
+    assert queue.run_script("kind_limit", *BY_HAND, "k", "4") == 1
     assert raw(queue) == before
-    refused(queue, "request_id_reused", queue.move, "kind_limit", *BY_HAND[:4], "f" * 24, "", "k", "5")
+    rejected(queue, "request_id_reused", queue.run_script, "kind_limit", *BY_HAND[:4], "f" * 24, "", "k", "5")
 
 
 def test_lowering_a_limit_stops_nothing_that_runs(queue: Queue, clock: Clock) -> None:
@@ -126,7 +126,7 @@ def test_a_lapsed_lease_makes_room_in_that_very_millisecond(queue: Queue, clock:
     assert claims(worker) == []
     clock.advance(0.001)
     assert [claim.job_id for claim in claims(worker)] == [waiting]
-    refused(queue, "lease_expired", conductor.renew, late)
+    rejected(queue, "lease_expired", conductor.renew, late)
 
 
 def test_a_lapsed_last_attempt_makes_room_too(queue: Queue, clock: Clock) -> None:
@@ -214,7 +214,7 @@ def test_a_star_finds_a_job_behind_thousands_of_projects_with_held_work(queue: Q
 
     moved: list[str] = []
     claiming = star._caller.typed(JobClaimResult, "job_claim", {})
-    assert queue.shampoo._wire.run(disturbed(claiming)).job_id == free
+    assert queue.shampoo.execute(disturbed(claiming)).job_id == free
     queue.command("ZADD", queue.key("projects"), *moved)
     conductor.job_release(job_id=free)
     found = 0

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.tools import immutable
-from tests.contract.cast import (
+from shampoo_queue.operations.tools import creation_digest
+from tests.contract.helpers import (
     MISSING,
     PROJECT,
     cast,
@@ -18,8 +18,8 @@ from tests.contract.cast import (
     odd_ids,
     outcome,
     quorum_with,
-    refused,
     refused_alike,
+    rejected,
     repeats,
 )
 from tests.support.queue import Clock, Queue
@@ -56,7 +56,7 @@ def test_a_lane_is_created_open_and_inherits_the_project(queue: Queue, clock: Cl
         "actor": "c",
         "holder": "h",
         "to": "open",
-        "digest": immutable(lane_id, quorum_id, "w", task_id, first, "r", "b", "main", "/w"),
+        "digest": creation_digest(lane_id, quorum_id, "w", task_id, first, "r", "b", "main", "/w"),
     }
 
 
@@ -102,7 +102,7 @@ def test_a_star_is_no_explicit_grant_and_comes_before_the_quorums_standing(queue
     links = {"assignee_client_id": "nobody", "task_id": "none", "depends_on": MISSING}
     refused_alike(queue, "denied", conductor, "lane_create", [{"quorum_id": q, **links} for q in (open_, closed)])
     queue.shampoo.registry.grant("c", "")
-    refused(queue, "quorum_not_open", conductor.lane_create, quorum_id=closed)
+    rejected(queue, "quorum_not_open", conductor.lane_create, quorum_id=closed)
 
 
 def test_the_links_are_checked_in_their_order(queue: Queue) -> None:
@@ -115,13 +115,13 @@ def test_the_links_are_checked_in_their_order(queue: Queue) -> None:
         "depends_on": MISSING,
     }
     queue.shampoo.registry.close_quorum(quorum_id)
-    refused(queue, "quorum_not_open", conductor.call, "lane_create", call)
+    rejected(queue, "quorum_not_open", conductor.call, "lane_create", call)
     call["quorum_id"] = quorum_with(queue)
-    refused(queue, "unknown_client", conductor.call, "lane_create", call)
+    rejected(queue, "unknown_client", conductor.call, "lane_create", call)
     queue.principal("nobody")
-    refused(queue, "task_not_found", conductor.call, "lane_create", call)
+    rejected(queue, "task_not_found", conductor.call, "lane_create", call)
     queue.shampoo.registry.add_task("none")
-    refused(queue, "dependency_not_in_quorum", conductor.call, "lane_create", call)
+    rejected(queue, "dependency_not_in_quorum", conductor.call, "lane_create", call)
     call["depends_on"] = conductor.lane_create(quorum_id=call["quorum_id"]).lane_id
     assert conductor.call("lane_create", call)["state"] == "open"
 
@@ -132,7 +132,7 @@ def test_the_assignee_must_be_a_live_principal(queue: Queue) -> None:
     quorum_id = quorum_with(queue)
     queue.shampoo.registry.disable_principal("w")
     for name in ("w", "nobody", "W", "w ", "w\0", "*", "\n"):
-        refused(queue, "unknown_client", conductor.lane_create, quorum_id=quorum_id, assignee_client_id=name)
+        rejected(queue, "unknown_client", conductor.lane_create, quorum_id=quorum_id, assignee_client_id=name)
     queue.shampoo.registry.enable_principal("w")
     conductor.lane_create(quorum_id=quorum_id, assignee_client_id="w")
 
@@ -141,10 +141,10 @@ def test_the_task_must_be_live(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id, task_id = quorum_with(queue), queue.shampoo.registry.add_task("t")
     for name in ("none", "T", "t ", "t\n"):
-        refused(queue, "task_not_found", conductor.lane_create, quorum_id=quorum_id, task_id=name)
+        rejected(queue, "task_not_found", conductor.lane_create, quorum_id=quorum_id, task_id=name)
     lane_id = conductor.lane_create(quorum_id=quorum_id, task_id=task_id).lane_id
     queue.shampoo.registry.close_task(task_id)
-    refused(queue, "task_not_found", conductor.lane_create, quorum_id=quorum_id, task_id=task_id)
+    rejected(queue, "task_not_found", conductor.lane_create, quorum_id=quorum_id, task_id=task_id)
     assert (queue.shampoo.ops.lane(lane_id) or {})["task_id"] == task_id
 
 
@@ -183,7 +183,7 @@ def test_a_closed_quorum_holds_from_the_next_call(queue: Queue) -> None:
     quorum_id = quorum_with(queue)
     lane_id = conductor.lane_create(quorum_id=quorum_id).lane_id
     queue.shampoo.registry.close_quorum(quorum_id)
-    refused(queue, "quorum_not_open", conductor.lane_create, quorum_id=quorum_id)
+    rejected(queue, "quorum_not_open", conductor.lane_create, quorum_id=quorum_id)
     assert conductor.lane_set_state(lane_id=lane_id, state="in_progress").state == "in_progress"
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client
-from tests.contract.cast import (
+from tests.contract.helpers import (
     MISSING,
     PROJECT,
     cast,
@@ -17,7 +17,7 @@ from tests.contract.cast import (
     outcome,
     quorum_with,
     raw,
-    refused,
+    rejected,
 )
 from tests.support.queue import Clock, Queue
 
@@ -76,7 +76,7 @@ def test_a_principal_who_may_not_call_hears_nothing_whatever_it_asks(queue: Queu
     callers = cast(queue)
     for role in ("unknown", "disabled"):
         for filters in ({}, {"quorum_id": quorum_with(queue)}, {"quorum_id": MISSING}, {"limit": 1}, {"state": "?"}):
-            refused(queue, "unauthenticated", callers[role].call, "lane_list", filters)
+            rejected(queue, "unauthenticated", callers[role].call, "lane_list", filters)
 
 
 def test_a_hidden_lane_leaves_no_mark_and_takes_no_place(queue: Queue) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.contract.cast import (
+from tests.contract.helpers import (
     MISSING,
     PROJECT,
     cast,
@@ -18,8 +18,8 @@ from tests.contract.cast import (
     odd_ids,
     outcome,
     quorum_with,
-    refused,
     refused_alike,
+    rejected,
     repeats,
 )
 from tests.support.queue import Clock, Queue
@@ -85,7 +85,7 @@ def test_merged_needs_a_commit(queue: Queue, given: dict[str, str]) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = lane(queue, conductor, state="done", review="approved")
     call = {"lane_id": lane_id, "outcome": "merged", **given}
-    refused(queue, "lane_not_mergeable", conductor.call, "lane_merge", call)
+    rejected(queue, "lane_not_mergeable", conductor.call, "lane_merge", call)
 
 
 def test_a_recorded_merge_is_final(queue: Queue) -> None:
@@ -113,7 +113,7 @@ def test_conflicted_and_skipped_may_be_superseded(queue: Queue) -> None:
         commits.append((queue.shampoo.ops.lane(lane_id) or {}).get("result_commit", ""))
     assert commits == ["", "one", "one", "two", "two"]
     conductor.lane_set_state(lane_id=lane_id, state="done")
-    refused(queue, "lane_not_mergeable", conductor.lane_merge, lane_id=lane_id, outcome="merged")
+    rejected(queue, "lane_not_mergeable", conductor.lane_merge, lane_id=lane_id, outcome="merged")
     assert conductor.lane_merge(lane_id=lane_id, outcome="merged", result_commit="three").merge_state == "merged"
     assert (queue.shampoo.ops.lane(lane_id) or {})["result_commit"] == "three"
 

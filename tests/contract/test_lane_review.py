@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.contract.cast import (
+from tests.contract.helpers import (
     MISSING,
     PROJECT,
     cast,
@@ -15,8 +15,8 @@ from tests.contract.cast import (
     odd_ids,
     outcome,
     quorum_with,
-    refused,
     refused_alike,
+    rejected,
     repeats,
 )
 from tests.support.queue import Clock, Queue
@@ -98,7 +98,7 @@ def test_a_review_goes_from_each_standing_only_where_it_may(queue: Queue) -> Non
                 assert conductor.call("lane_review", call)["review_state"] == LEGAL[review, decision]
             else:
                 code = "review_closed" if decision == "submit" else "nothing_under_review"
-                refused(queue, code, conductor.call, "lane_review", call)
+                rejected(queue, code, conductor.call, "lane_review", call)
 
 
 def test_a_review_goes_on_whatever_the_execution_standing(queue: Queue) -> None:
@@ -159,7 +159,7 @@ def test_an_assignee_hears_that_the_review_is_closed(queue: Queue) -> None:
     quorum_id = quorum_with(queue, "w")
     for review in ("pending", "approved"):
         lane_id = lane(queue, conductor, quorum_id=quorum_id, review=review, assignee_client_id="w")
-        refused(queue, "review_closed", worker.lane_review, lane_id=lane_id, decision="submit")
+        rejected(queue, "review_closed", worker.lane_review, lane_id=lane_id, decision="submit")
 
 
 def test_leaving_the_quorum_or_losing_the_grant_hides_a_lane_from_the_next_call(queue: Queue) -> None:
@@ -167,13 +167,13 @@ def test_leaving_the_quorum_or_losing_the_grant_hides_a_lane_from_the_next_call(
     quorum_id, registry = quorum_with(queue, "w"), queue.shampoo.registry
     call = {"lane_id": lane(queue, conductor, quorum_id=quorum_id, assignee_client_id="w"), "decision": "submit"}
     registry.remove_participant(quorum_id, "w")
-    refused(queue, "unknown_lane", worker.call, "lane_review", call)
+    rejected(queue, "unknown_lane", worker.call, "lane_review", call)
     registry.add_participant(quorum_id, "w")
     registry.revoke("w", PROJECT)
-    refused(queue, "unknown_lane", worker.call, "lane_review", call)
+    rejected(queue, "unknown_lane", worker.call, "lane_review", call)
     registry.grant("w", PROJECT)
     registry.disable_principal("w")
-    refused(queue, "unauthenticated", worker.call, "lane_review", call)
+    rejected(queue, "unauthenticated", worker.call, "lane_review", call)
     registry.enable_principal("w")
     assert worker.call("lane_review", call)["review_state"] == "pending"
 

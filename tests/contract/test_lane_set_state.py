@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.contract.cast import (
+from tests.contract.helpers import (
     MISSING,
     PROJECT,
     cast,
@@ -13,8 +13,8 @@ from tests.contract.cast import (
     odd_ids,
     outcome,
     quorum_with,
-    refused,
     refused_alike,
+    rejected,
     repeats,
 )
 from tests.support.queue import Clock, Queue
@@ -77,7 +77,7 @@ def test_an_illegal_move_changes_nothing(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     for standing, to in (("open", "open"), ("open", "done"), ("done", "open"), ("cancelled", "cancelled")):
         lane_id = lane(queue, conductor, state=standing)
-        refused(queue, "illegal_lane_transition", conductor.lane_set_state, lane_id=lane_id, state=to)
+        rejected(queue, "illegal_lane_transition", conductor.lane_set_state, lane_id=lane_id, state=to)
 
 
 def test_a_worker_is_denied_whatever_it_names(queue: Queue) -> None:
@@ -109,7 +109,7 @@ def test_a_role_taken_holds_from_the_next_call(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = lane(queue, conductor)
     queue.shampoo.registry.set_conductor("c", False)
-    refused(queue, "denied", conductor.lane_set_state, lane_id=lane_id, state="in_progress")
+    rejected(queue, "denied", conductor.lane_set_state, lane_id=lane_id, state="in_progress")
 
 
 def test_a_repeat_moves_nothing(queue: Queue) -> None:

@@ -19,7 +19,7 @@ from shampoo_queue.contract import LANE_STATES
 from shampoo_queue.storage.keys import prefix
 from shampoo_queue.transport import scripts
 from tests.conftest import REAL
-from tests.contract.cast import PROJECT, lane, quorum_with
+from tests.contract.helpers import PROJECT, lane, quorum_with
 from tests.support.queue import Queue
 
 every_engine = pytest.mark.parametrize("engine", ["memory", *REAL], indirect=True)
@@ -47,7 +47,7 @@ def before(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def old(queue: Queue, before: Path) -> Iterator[Shampoo]:
     """A process of that version at work on the same profile."""
     with queue.connect() as opened:
-        opened._wire._lua = before
+        opened._transport._lua = before
         yield opened
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client
-from tests.contract.cast import MISSING, PROJECT, lane, last_event, odd_ids, raw, refused
+from tests.contract.helpers import MISSING, PROJECT, lane, last_event, odd_ids, raw, rejected
 from tests.support.queue import Clock, Queue
 
 BY_HAND = ("operator", "host/1", "~abcdefghijkl.0.1", "abcdefghijkl.0", "0123456789abcdef01234567", "")
@@ -100,7 +100,7 @@ def test_only_an_exhausted_or_failed_job_can_be_requeued(queue: Queue, clock: Cl
         conductor.job_claim(kind=kind)
     conductor.job_complete(job_id=completed, outcome="completed")
     for job_id in (queued, running, lapsed, completed, live):
-        refused(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
+        rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
     clock.advance(10)
     queue.shampoo.ops.requeue(live)
     assert job(queue, live)["standing"] == "queued"
@@ -111,23 +111,23 @@ def test_a_late_owner_cannot_touch_a_requeued_job(queue: Queue, clock: Clock) ->
     job_id = exhausted(queue, conductor, clock)
     fence = job(queue, job_id)["fence"]
     queue.shampoo.ops.requeue(job_id)
-    refused(queue, "job_not_claimed", conductor.job_complete, job_id=job_id, outcome="failed", fence=fence)
+    rejected(queue, "job_not_claimed", conductor.job_complete, job_id=job_id, outcome="failed", fence=fence)
     worker.job_claim()
-    refused(queue, "lease_expired", conductor.job_complete, job_id=job_id, outcome="failed", fence=fence)
+    rejected(queue, "lease_expired", conductor.job_complete, job_id=job_id, outcome="failed", fence=fence)
 
 
 def test_a_repeated_requeue_takes_back_no_later_claim(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     queue.shampoo.ops.cancel(job_id, "wait")
-    assert queue.move("job_requeue", *BY_HAND, job_id) == [b"queued"]
+    assert queue.run_script("job_requeue", *BY_HAND, job_id) == [b"queued"]
     conductor.job_claim()
     before = raw(queue)
-    assert queue.move("job_requeue", *BY_HAND, job_id) == [b"queued", b"replay"]
+    assert queue.run_script("job_requeue", *BY_HAND, job_id) == [b"queued", b"replay"]
     assert raw(queue) == before
     elsewhere = (*BY_HAND[:4], "f" * 24, "")
-    refused(queue, "request_id_reused", queue.move, "job_requeue", *elsewhere, MISSING)
-    refused(queue, "request_id_reused", queue.move, "job_cancel", *elsewhere, MISSING, "why")
+    rejected(queue, "request_id_reused", queue.run_script, "job_requeue", *elsewhere, MISSING)
+    rejected(queue, "request_id_reused", queue.run_script, "job_cancel", *elsewhere, MISSING, "why")
 
 
 def test_a_queued_job_is_cancelled_with_a_reason(queue: Queue, clock: Clock) -> None:
@@ -161,8 +161,8 @@ def test_a_claimed_job_is_cancelled_under_its_owner(queue: Queue, clock: Clock) 
         "fence": fence,
         "reason": "enough",
     }
-    refused(queue, "job_already_terminal", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
-    refused(queue, "job_not_claimed", worker.job_release, job_id=job_id)
+    rejected(queue, "job_already_terminal", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
+    rejected(queue, "job_not_claimed", worker.job_release, job_id=job_id)
     assert worker.job_complete(job_id=job_id, outcome="failed").idempotent
 
 
@@ -180,15 +180,15 @@ def test_an_ended_job_is_not_cancelled(queue: Queue, outcome: str) -> None:
     (job_id,) = queue.create(conductor, project=PROJECT)
     conductor.job_claim()
     conductor.job_complete(job_id=job_id, outcome=outcome)
-    refused(queue, "job_already_terminal", queue.shampoo.ops.cancel, job_id, "why")
+    rejected(queue, "job_already_terminal", queue.shampoo.ops.cancel, job_id, "why")
 
 
 def test_an_id_that_names_nothing_is_not_found(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     for name in odd_ids(job_id):
-        refused(queue, "job_not_found", queue.shampoo.ops.requeue, name)
-        refused(queue, "job_not_found", queue.shampoo.ops.cancel, name, "why")
+        rejected(queue, "job_not_found", queue.shampoo.ops.requeue, name)
+        rejected(queue, "job_not_found", queue.shampoo.ops.cancel, name, "why")
         assert (queue.shampoo.ops.job(name), queue.shampoo.ops.payload(name)) == (None, "")
 
 
@@ -197,7 +197,7 @@ def test_a_reason_is_a_short_text(queue: Queue) -> None:
     (job_id,) = queue.create(conductor, project=PROJECT)
     bad: list[Any] = ["", "x" * 513, "\ud800", None, 7, b"why"]
     for reason in bad:
-        refused(queue, "invalid_argument", queue.shampoo.ops.cancel, job_id, reason)
+        rejected(queue, "invalid_argument", queue.shampoo.ops.cancel, job_id, reason)
     queue.shampoo.ops.cancel(job_id, "\U0001f600" * 512)
     assert job(queue, job_id)["reason"] == "\U0001f600" * 512
 
@@ -205,10 +205,10 @@ def test_a_reason_is_a_short_text(queue: Queue) -> None:
 def test_a_repeated_cancel_ends_no_later_claim(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
-    assert queue.move("job_cancel", *BY_HAND, job_id, "why") == [b"failed"]
+    assert queue.run_script("job_cancel", *BY_HAND, job_id, "why") == [b"failed"]
     queue.shampoo.ops.requeue(job_id)
     before = raw(queue)
-    assert queue.move("job_cancel", *BY_HAND, job_id, "why") == [b"failed", b"replay"]
+    assert queue.run_script("job_cancel", *BY_HAND, job_id, "why") == [b"failed", b"replay"]
     assert raw(queue) == before
 
 
@@ -245,7 +245,7 @@ def test_a_late_owner_still_hears_that_its_lease_expired(queue: Queue, clock: Cl
     worker.job_claim(lease_seconds=1)
     clock.advance(1)
     queue.shampoo.ops.expire()
-    refused(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed")
+    rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed")
 
 
 def test_a_job_is_exhausted_from_the_instant_its_last_lease_lapses(queue: Queue, clock: Clock) -> None:
@@ -270,7 +270,7 @@ def test_expire_puts_back_what_a_lost_key_made_invisible(queue: Queue, clock: Cl
     before = raw(queue)
     families = INDEXES if family == "all of them" else (family,)
     start = queue.key("profile").removesuffix("profile")
-    lost = [key for key in queue.facts() if key.removeprefix(start).partition(":")[0] in families]
+    lost = [key for key in queue.contents() if key.removeprefix(start).partition(":")[0] in families]
     queue.command("DEL", *lost)
     assert queue.shampoo.ops.expire().put_back > 0
     assert raw(queue) == before

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from shampoo_queue.contract.errors import REFUSALS
+from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from shampoo_queue.transport import scripts
-from tests.contract.cast import MISSING, PROJECT, lane, quorum_with
+from tests.contract.helpers import MISSING, PROJECT, lane, quorum_with
 from tests.contract.test_scripts import move
 from tests.support.queue import Clock, Queue
 
@@ -80,7 +80,7 @@ def counted(queue: Queue) -> dict[str, int]:
     """Read how often the server has refused with each code so far."""
     lines: str = queue.command("INFO", "errorstats").decode()
     found = (line.removeprefix("errorstat_").split(":count=") for line in lines.split() if "errorstat_" in line)
-    return {code: int(count) for code, count in found if code.lower() in REFUSALS}
+    return {code: int(count) for code, count in found if code.lower() in ERRORS_BY_CODE}
 
 
 @on_real_servers
@@ -89,7 +89,7 @@ def test_every_refusal_is_counted_by_the_server_under_its_code(queue: Queue, clo
     assert set(calls) == {code.lower() for name in scripts.names() for code in move(name).listed("Refuses")}
     for code, call in calls.items():
         before = counted(queue)
-        with pytest.raises(REFUSALS[code]):
+        with pytest.raises(ERRORS_BY_CODE[code]):
             call()
         after = counted(queue)
         assert after == before | {code.upper(): before.get(code.upper(), 0) + 1}
@@ -97,8 +97,8 @@ def test_every_refusal_is_counted_by_the_server_under_its_code(queue: Queue, clo
 
 def test_a_refusal_reads_alike_on_every_engine(queue: Queue, clock: Clock) -> None:
     for code, call in provocations(queue, clock).items():
-        with pytest.raises(REFUSALS[code]) as caught:
+        with pytest.raises(ERRORS_BY_CODE[code]) as caught:
             call()
-        details = {f": {detail}" for detail in REFUSALS[code].details.values()} or {""}
+        details = {f": {detail}" for detail in ERRORS_BY_CODE[code].details.values()} or {""}
         assert caught.value.code == code
-        assert caught.value.message in {REFUSALS[code].words + detail for detail in details}
+        assert caught.value.message in {ERRORS_BY_CODE[code].words + detail for detail in details}

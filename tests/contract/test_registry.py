@@ -8,9 +8,9 @@ import pytest
 
 from shampoo_queue import Principal, Quorum, Task
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.tools import immutable
+from shampoo_queue.operations.tools import creation_digest
 from shampoo_queue.transport import scripts
-from tests.contract.cast import MISSING, PROJECT, lane, last_event, odd_ids, quorum_with, raw, refused
+from tests.contract.helpers import MISSING, PROJECT, lane, last_event, odd_ids, quorum_with, raw, rejected
 from tests.support.queue import Clock, Queue
 
 NOW = "2027-01-15T08:00:00.000Z"
@@ -47,14 +47,14 @@ def test_adding_a_principal_again_changes_nothing_or_is_refused(queue: Queue) ->
         (True, ["a", "c"]),
         (True, ["a", "b", "c"]),
     ):
-        refused(queue, "principal_exists", registry.add_principal, "w", conductor=conductor, grants=grants)
+        rejected(queue, "principal_exists", registry.add_principal, "w", conductor=conductor, grants=grants)
 
 
 def test_a_disabled_principal_is_not_added_again(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w", grants=["a"])
     registry.disable_principal("w")
-    refused(queue, "principal_exists", registry.add_principal, "w", grants=["a"])
+    rejected(queue, "principal_exists", registry.add_principal, "w", grants=["a"])
 
 
 BY_HAND = ("operator", "host/1", "~abcdefghijkl.0.1", "abcdefghijkl.0", "0123456789abcdef01234567", "")
@@ -66,7 +66,7 @@ MOVES: list[tuple[tuple[str, ...], tuple[str, ...] | None]] = [
     (("principal_revoke", "w", "a"), ("principal_grant", "w", "a")),
     (("principal_set_conductor", "w", "1"), ("principal_set_conductor", "w", "0")),
     (("principal_set_standing", "w", "disabled"), ("principal_set_standing", "w", "live")),
-    (("quorum_open", QUORUM, PROJECT, immutable(QUORUM, PROJECT), "w"), ("quorum_close", QUORUM)),
+    (("quorum_open", QUORUM, PROJECT, creation_digest(QUORUM, PROJECT), "w"), ("quorum_close", QUORUM)),
     (("quorum_add_participant", "Q", "w"), ("quorum_remove_participant", "Q", "w")),
     (("quorum_remove_participant", "Q", "v"), ("quorum_add_participant", "Q", "v")),
     (("quorum_close", "Q"), None),
@@ -91,7 +91,7 @@ def test_a_repeated_change_is_made_once(
     names = {"Q": registry.open_quorum(PROJECT, ["v"])}
 
     def made(step: tuple[str, ...], *beside: str) -> Any:
-        return queue.move(step[0], *beside, *(names.get(argument, argument) for argument in step[1:]))
+        return queue.run_script(step[0], *beside, *(names.get(argument, argument) for argument in step[1:]))
 
     assert made(move, *BY_HAND) == 1
     if undo:
@@ -99,14 +99,17 @@ def test_a_repeated_change_is_made_once(
     before = raw(queue)
     assert made(move, *BY_HAND) == 1
     assert raw(queue) == before
-    refused(queue, "request_id_reused", made, move, *BY_HAND[:4], "f" * 24, "")
+    rejected(queue, "request_id_reused", made, move, *BY_HAND[:4], "f" * 24, "")
 
 
 def test_a_quorum_is_opened_once_under_one_id(queue: Queue, clock: Clock) -> None:
-    opening = (QUORUM, PROJECT, immutable(QUORUM, PROJECT))
-    assert queue.move("quorum_open", *BY_HAND, *opening) == 1
+    opening = (QUORUM, PROJECT, creation_digest(QUORUM, PROJECT))
+    assert queue.run_script("quorum_open", *BY_HAND, *opening) == 1
     before = raw(queue)
-    assert queue.move("quorum_open", *BY_HAND[:2], "~abcdefghijkl.1.2", "abcdefghijkl.1", "f" * 24, "", *opening) == 0
+    assert (
+        queue.run_script("quorum_open", *BY_HAND[:2], "~abcdefghijkl.1.2", "abcdefghijkl.1", "f" * 24, "", *opening)
+        == 0
+    )
     assert raw(queue) == before
 
 
@@ -136,11 +139,11 @@ def test_an_unknown_principal_is_refused(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
     for name in ("nobody", "W", "w ", "*", "w:x"):
-        refused(queue, "unknown_principal", registry.grant, name, "a")
-        refused(queue, "unknown_principal", registry.revoke, name, "a")
-        refused(queue, "unknown_principal", registry.set_conductor, name)
-        refused(queue, "unknown_principal", registry.disable_principal, name)
-        refused(queue, "unknown_principal", registry.enable_principal, name)
+        rejected(queue, "unknown_principal", registry.grant, name, "a")
+        rejected(queue, "unknown_principal", registry.revoke, name, "a")
+        rejected(queue, "unknown_principal", registry.set_conductor, name)
+        rejected(queue, "unknown_principal", registry.disable_principal, name)
+        rejected(queue, "unknown_principal", registry.enable_principal, name)
 
 
 def test_a_name_is_taken_to_the_letter(queue: Queue) -> None:
@@ -154,9 +157,9 @@ def test_a_name_is_taken_to_the_letter(queue: Queue) -> None:
 def test_a_principal_holds_at_most_a_thousand_grants(queue: Queue) -> None:
     registry, most = queue.shampoo.registry, limit("grants")
     grants = [f"g{n}" for n in range(most)]
-    refused(queue, "invalid_argument", registry.add_principal, "w", grants=[*grants, "more"])
+    rejected(queue, "invalid_argument", registry.add_principal, "w", grants=[*grants, "more"])
     assert registry.add_principal("w", grants=grants)
-    refused(queue, "limit_reached", registry.grant, "w", "more")
+    rejected(queue, "limit_reached", registry.grant, "w", "more")
     changed_nothing(queue, registry.grant, "w", "g7")
     registry.revoke("w", "g7")
     assert registry.grant("w", "more") is True
@@ -209,9 +212,9 @@ def test_an_unknown_quorum_is_refused(queue: Queue) -> None:
     registry.add_principal("w")
     for quorum_id in (*odd_ids(registry.open_quorum(PROJECT)), 7, None):
         name: Any = quorum_id
-        refused(queue, "unknown_quorum", registry.close_quorum, name)
-        refused(queue, "unknown_quorum", registry.add_participant, name, "nobody")
-        refused(queue, "unknown_quorum", registry.remove_participant, name, "nobody")
+        rejected(queue, "unknown_quorum", registry.close_quorum, name)
+        rejected(queue, "unknown_quorum", registry.add_participant, name, "nobody")
+        rejected(queue, "unknown_quorum", registry.remove_participant, name, "nobody")
 
 
 def test_a_participant_must_be_a_principal(queue: Queue) -> None:
@@ -219,9 +222,9 @@ def test_a_participant_must_be_a_principal(queue: Queue) -> None:
     registry.add_principal("w")
     registry.add_principal("d")
     registry.disable_principal("d")
-    refused(queue, "unknown_principal", registry.open_quorum, PROJECT, ["w", "nobody"])
+    rejected(queue, "unknown_principal", registry.open_quorum, PROJECT, ["w", "nobody"])
     quorum_id = registry.open_quorum(PROJECT, ["w"])
-    refused(queue, "unknown_principal", registry.add_participant, quorum_id, "nobody")
+    rejected(queue, "unknown_principal", registry.add_participant, quorum_id, "nobody")
     assert registry.add_participant(quorum_id, "d") is True
     changed_nothing(queue, registry.remove_participant, quorum_id, "nobody")
 
@@ -232,9 +235,9 @@ def test_a_quorum_has_at_most_a_thousand_participants(queue: Queue) -> None:
     names = [f"w{n}" for n in range(most + 1)]
     for name in names:
         registry.add_principal(name)
-    refused(queue, "invalid_argument", registry.open_quorum, PROJECT, names)
+    rejected(queue, "invalid_argument", registry.open_quorum, PROJECT, names)
     quorum_id = registry.open_quorum(PROJECT, names[1:])
-    refused(queue, "limit_reached", registry.add_participant, quorum_id, names[0])
+    rejected(queue, "limit_reached", registry.add_participant, quorum_id, names[0])
     assert registry.add_participant(quorum_id, names[1]) is False
     registry.remove_participant(quorum_id, names[1])
     assert registry.add_participant(quorum_id, names[0]) is True
@@ -251,8 +254,8 @@ def test_tasks_are_added_closed_and_listed_in_order(queue: Queue, clock: Clock) 
     assert raw(queue) == before
     assert registry.close_task("t") is True
     changed_nothing(queue, registry.close_task, "t")
-    refused(queue, "unknown_task", registry.add_task, "t")
-    refused(queue, "unknown_task", registry.close_task, "none")
+    rejected(queue, "unknown_task", registry.add_task, "t")
+    rejected(queue, "unknown_task", registry.close_task, "none")
     assert registry.tasks() == [Task("t", live=False, created_at=NOW), Task(made, live=True, created_at=NOW)]
     event = last_event(queue, "t")
     assert event.pop("holder")
@@ -278,29 +281,29 @@ def test_a_name_that_is_none_is_refused(queue: Queue) -> None:
     quorum_id = registry.open_quorum(PROJECT)
     bad: list[Any] = ["a\n", "\0", "\x7f", "\x85", "x" * 129, WIDE * 129, "\ud800", 7, None, b"w", ["w"]]
     for name in ("", *bad):
-        refused(queue, "invalid_argument", registry.add_principal, name)
-        refused(queue, "invalid_argument", registry.disable_principal, name)
-        refused(queue, "invalid_argument", registry.grant, name, "a")
-        refused(queue, "invalid_argument", registry.add_participant, quorum_id, name)
-        refused(queue, "invalid_argument", registry.open_quorum, PROJECT, [name])
-        refused(queue, "invalid_argument", registry.close_task, name)
+        rejected(queue, "invalid_argument", registry.add_principal, name)
+        rejected(queue, "invalid_argument", registry.disable_principal, name)
+        rejected(queue, "invalid_argument", registry.grant, name, "a")
+        rejected(queue, "invalid_argument", registry.add_participant, quorum_id, name)
+        rejected(queue, "invalid_argument", registry.open_quorum, PROJECT, [name])
+        rejected(queue, "invalid_argument", registry.close_task, name)
         if name is not None:
-            refused(queue, "invalid_argument", registry.add_task, name)
+            rejected(queue, "invalid_argument", registry.add_task, name)
     for project in bad:
-        refused(queue, "invalid_argument", registry.grant, "w", project)
-        refused(queue, "invalid_argument", registry.revoke, "w", project)
-        refused(queue, "invalid_argument", registry.add_principal, "v", grants=[project])
-        refused(queue, "invalid_argument", registry.open_quorum, project)
+        rejected(queue, "invalid_argument", registry.grant, "w", project)
+        rejected(queue, "invalid_argument", registry.revoke, "w", project)
+        rejected(queue, "invalid_argument", registry.add_principal, "v", grants=[project])
+        rejected(queue, "invalid_argument", registry.open_quorum, project)
 
 
 def test_a_star_is_no_project_of_a_quorum(queue: Queue) -> None:
-    refused(queue, "invalid_argument", queue.shampoo.registry.open_quorum, "*")
+    rejected(queue, "invalid_argument", queue.shampoo.registry.open_quorum, "*")
 
 
 def test_a_text_is_no_list_of_names(queue: Queue) -> None:
     registry = queue.shampoo.registry
-    refused(queue, "invalid_argument", registry.add_principal, "w", grants="shared-ops")
-    refused(queue, "invalid_argument", registry.open_quorum, PROJECT, "w")
+    rejected(queue, "invalid_argument", registry.add_principal, "w", grants="shared-ops")
+    rejected(queue, "invalid_argument", registry.open_quorum, PROJECT, "w")
 
 
 def test_every_change_holds_on_a_connection_that_was_open_before(queue: Queue, clock: Clock) -> None:
@@ -310,13 +313,13 @@ def test_every_change_holds_on_a_connection_that_was_open_before(queue: Queue, c
         old = other.client("c", holder="old")
         lane_id = old.lane_create(quorum_id=quorum_id).lane_id
         queue.shampoo.registry.close_quorum(quorum_id)
-        refused(queue, "quorum_not_open", old.lane_create, quorum_id=quorum_id)
+        rejected(queue, "quorum_not_open", old.lane_create, quorum_id=quorum_id)
         queue.shampoo.registry.revoke("c", PROJECT)
-        refused(queue, "denied", old.job_create, kind="k", project=PROJECT)
+        rejected(queue, "denied", old.job_create, kind="k", project=PROJECT)
         queue.shampoo.registry.set_conductor("c", False)
-        refused(queue, "denied", old.lane_set_state, lane_id=lane_id, state="in_progress")
+        rejected(queue, "denied", old.lane_set_state, lane_id=lane_id, state="in_progress")
         queue.shampoo.registry.disable_principal("c")
-        refused(queue, "unauthenticated", old.lane_list)
+        rejected(queue, "unauthenticated", old.lane_list)
         queue.shampoo.registry.enable_principal("c")
         assert old.lane_list().count == conductor.lane_list().count == 0
 

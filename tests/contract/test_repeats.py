@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import TOOLS, limit
 from shampoo_queue.operations.tools import slot_of
-from tests.contract.cast import MISSING, PROJECT, lane, quorum_with, refused
+from tests.contract.helpers import MISSING, PROJECT, lane, quorum_with, rejected
 from tests.support.queue import Clock, Queue
 
 CREATE: dict[str, Any] = {"kind": "k", "project": PROJECT}
@@ -94,8 +94,8 @@ def test_a_slot_keeps_its_newest_call_and_knows_an_older_one_as_late(queue: Queu
     elsewhere, _ = created(conductor, other + "10")
     newest, _ = created(conductor, slot + "11")
     for late in ("9", "10", "1"):
-        refused(queue, "request_id_reused", conductor.call, "job_create", CREATE, request_id=slot + late)
-    refused(queue, "request_id_reused", conductor.call, "job_create", CREATE | {"kind": "l"}, request_id=slot + "11")
+        rejected(queue, "request_id_reused", conductor.call, "job_create", CREATE, request_id=slot + late)
+    rejected(queue, "request_id_reused", conductor.call, "job_create", CREATE | {"kind": "l"}, request_id=slot + "11")
     assert created(conductor, slot + "11") == (newest, True)
     assert created(conductor, other + "10") == (elsewhere, True)
 
@@ -112,11 +112,11 @@ def test_another_principals_same_id_is_its_own(queue: Queue, clock: Clock) -> No
 def test_the_same_id_from_another_holder_or_under_another_fence_is_another_call(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     conductor.call("job_create", CREATE, request_id="r", holder="a")
-    refused(queue, "request_id_reused", conductor.call, "job_create", CREATE, request_id="r", holder="b")
+    rejected(queue, "request_id_reused", conductor.call, "job_create", CREATE, request_id="r", holder="b")
     claim = conductor.job_claim()
     call = {"job_id": claim.job_id}
     conductor.call("job_release", call, request_id="s", fence=claim.meta.fence)
-    refused(queue, "request_id_reused", conductor.call, "job_release", call, request_id="s")
+    rejected(queue, "request_id_reused", conductor.call, "job_release", call, request_id="s")
 
 
 def test_another_profiles_same_id_is_its_own(queue: Queue, engine: Any) -> None:
@@ -165,7 +165,7 @@ def test_a_shelf_drops_what_is_forgotten_first(queue: Queue, clock: Clock) -> No
     clock.advance(1)
     created(conductor, newer)
     assert created(conductor, new) == (job_id, True)
-    assert old + " " not in queue.facts()[queue.key("replay", slot_of(new), "c")][1]
+    assert old + " " not in queue.contents()[queue.key("replay", slot_of(new), "c")][1]
 
 
 def test_a_shorter_memory_shortens_none_that_was_promised(queue: Queue) -> None:
@@ -181,7 +181,7 @@ def test_no_payload_is_kept_with_an_answer(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     conductor.job_create(**CREATE, payload="secret" * 100, request_id="r")
     conductor.job_claim(request_id="s")
-    kept = [content for key, (_, content) in queue.facts().items() if ":replay:" in key]
+    kept = [content for key, (_, content) in queue.contents().items() if ":replay:" in key]
     assert all(len(content) < 200 and "secret" not in content for content in kept)
     assert conductor.job_claim(request_id="s").payload == "secret" * 100
 
@@ -190,9 +190,9 @@ def test_an_id_is_looked_up_after_the_caller_and_before_the_entry(queue: Queue, 
     conductor = queue.principal("c", PROJECT, conductor=True)
     created(conductor, "r")
     queue.shampoo.registry.set_conductor("c", False)
-    refused(queue, "request_id_reused", conductor.job_release, job_id=MISSING, request_id="r")
-    refused(queue, "request_id_reused", conductor.lane_set_state, lane_id=MISSING, state="done", request_id="r")
-    refused(queue, "invalid_argument", conductor.lane_review, lane_id=MISSING, decision="?", request_id="r")
+    rejected(queue, "request_id_reused", conductor.job_release, job_id=MISSING, request_id="r")
+    rejected(queue, "request_id_reused", conductor.lane_set_state, lane_id=MISSING, state="done", request_id="r")
+    rejected(queue, "invalid_argument", conductor.lane_review, lane_id=MISSING, decision="?", request_id="r")
 
 
 @pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool.writes], ids=lambda tool: tool.name)
@@ -200,7 +200,7 @@ def test_every_writing_tool_refuses_an_id_that_is_taken(queue: Queue, tool: Any)
     conductor = queue.principal("c", PROJECT, conductor=True)
     arguments = written(quorum_with(queue), MISSING, MISSING)
     conductor.call("lane_set_state", {"lane_id": lane(queue, conductor), "state": "cancelled"}, request_id="r")
-    refused(queue, "request_id_reused", conductor.call, tool.name, arguments[tool.name], request_id="r")
+    rejected(queue, "request_id_reused", conductor.call, tool.name, arguments[tool.name], request_id="r")
 
 
 @pytest.mark.parametrize("tool", [tool.name for tool in TOOLS if tool.writes])
@@ -213,14 +213,14 @@ def test_who_was_disabled_is_told_no_remembered_answer(queue: Queue, tool: str) 
     conductor.call(tool, arguments, request_id="r")
     assert conductor.call(tool, arguments, request_id="r").meta.replayed
     queue.shampoo.registry.disable_principal("c")
-    refused(queue, "unauthenticated", conductor.call, tool, arguments, request_id="r")
+    rejected(queue, "unauthenticated", conductor.call, tool, arguments, request_id="r")
 
 
 @pytest.mark.parametrize("engine", ["memory"], indirect=True)
 def test_a_request_id_is_1_to_128_visible_characters(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     for request_id in ("", "r" * 129, "a b", "a\n", "\x7f", "\xe9", "\U0001f600", "\ud800", 7, b"r", ["r"], True):
-        refused(queue, "invalid_argument", conductor.call, "job_create", CREATE, request_id=request_id)  # type: ignore[arg-type]
+        rejected(queue, "invalid_argument", conductor.call, "job_create", CREATE, request_id=request_id)  # type: ignore[arg-type]
     assert created(conductor, "!" + "~" * 127)[1] is False
 
 
@@ -229,9 +229,9 @@ def test_a_fence_is_a_whole_number_and_a_holder_a_short_text(queue: Queue) -> No
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"job_id": queue.create(conductor, project=PROJECT)[0]}
     for fence in ("1", 1.0, True, "", [1], b"1"):
-        refused(queue, "invalid_argument", conductor.call, "job_release", call, fence=fence)  # type: ignore[arg-type]
+        rejected(queue, "invalid_argument", conductor.call, "job_release", call, fence=fence)  # type: ignore[arg-type]
     for holder in ("h" * 129, "\ud800", 7, b"h"):
-        refused(queue, "invalid_argument", conductor.call, "job_release", call, holder=holder)  # type: ignore[arg-type]
+        rejected(queue, "invalid_argument", conductor.call, "job_release", call, holder=holder)  # type: ignore[arg-type]
     conductor.call("job_claim", holder="\U0001f600" * 128)
     assert queue.shampoo.history(call["job_id"])[-1].holder == "\U0001f600" * 128
 

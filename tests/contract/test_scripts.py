@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from shampoo_queue import contract
-from shampoo_queue.contract.errors import REFUSALS, TOOL_ERRORS
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, TOOL_ERRORS
 from shampoo_queue.transport import scripts
 from tests.contract import lua
 
@@ -62,10 +62,10 @@ def test_a_tools_script_refuses_what_the_contract_promises(tool: contract.Tool) 
 def test_every_refusal_has_somebody_who_makes_it() -> None:
     in_lua = {code.lower() for name in NAMES for code in move(name).listed("Refuses")}
     in_python = {"invalid_argument", "unknown_tool", "unavailable", "internal"}
-    promised = {code for tool in contract.TOOLS for code in (*contract.COMMON_REFUSALS, *tool.refusals)}
+    promised = {code for tool in contract.TOOLS for code in (*contract.COMMON_ERRORS, *tool.refusals)}
     assert promised <= set(TOOL_ERRORS)
     assert not in_lua & in_python
-    assert set(REFUSALS) == in_lua | in_python
+    assert set(ERRORS_BY_CODE) == in_lua | in_python
 
 
 def test_what_drains_a_full_queue_still_runs_when_memory_is_full() -> None:

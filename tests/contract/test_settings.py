@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument, QuotaExceeded
 from shampoo_queue.operations.settings import SETTINGS
-from tests.contract.cast import PROJECT
+from tests.contract.helpers import PROJECT
 from tests.support.queue import Clock, Queue
 
 
@@ -26,7 +26,7 @@ def test_every_setting_has_a_default_and_can_be_changed_and_given_back(queue: Qu
 
 @pytest.mark.parametrize("value", [-1, True, 1.0, "7", 2**62, [], float("nan")])
 def test_a_wrong_value_is_named_and_changes_nothing(queue: Queue, value: object) -> None:
-    before = queue.facts()
+    before = queue.contents()
     for name in SETTINGS:
         with pytest.raises(InvalidArgument, match=name):
             queue.shampoo.ops.change_setting(name, value)  # type: ignore[arg-type]
@@ -36,7 +36,7 @@ def test_a_wrong_value_is_named_and_changes_nothing(queue: Queue, value: object)
         queue.shampoo.ops.change_setting("seq", 5)
     with pytest.raises(InvalidArgument, match="max_jobs and max_bytes only"):
         queue.shampoo.ops.change_project_setting(PROJECT, "payload_max", 5)
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 def test_a_project_takes_as_many_jobs_as_it_may_have_without_an_outcome(queue: Queue, clock: Clock) -> None:
@@ -45,10 +45,10 @@ def test_a_project_takes_as_many_jobs_as_it_may_have_without_an_outcome(queue: Q
     ops.change_setting("max_jobs", 2)
     ops.change_project_setting("q", "max_jobs", 3)
     first, _ = queue.create(conductor, 2, project=PROJECT)
-    before = queue.facts()
+    before = queue.contents()
     with pytest.raises(QuotaExceeded, match="as many jobs") as refused:
         conductor.job_create(kind="k", project=PROJECT)
-    assert (refused.value.retryable, queue.facts()) == (False, before)
+    assert (refused.value.retryable, queue.contents()) == (False, before)
     queue.create(conductor, 3, project="q")
     with pytest.raises(QuotaExceeded):
         conductor.job_create(kind="k", project="q")

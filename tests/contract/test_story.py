@@ -8,7 +8,7 @@ import warnings
 from typing import Any
 
 from shampoo_queue import AsyncShampoo
-from tests.contract.cast import refused
+from tests.contract.helpers import rejected
 from tests.support.queue import Clock, Queue
 
 
@@ -31,7 +31,7 @@ def test_agreed_work_runs_through_a_lane_to_its_merge(queue: Queue, clock: Clock
 
     lost = worker.job_claim(lease_seconds=30)
     clock.advance(30)
-    refused(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed", fence=lost.fence)
+    rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed", fence=lost.fence)
     again = worker.job_claim(lease_seconds=30)
     assert (again.job_id, again.attempts) == (job_id, 2)
     worker.job_release(job_id=job_id, fence=again.fence)
@@ -43,7 +43,7 @@ def test_agreed_work_runs_through_a_lane_to_its_merge(queue: Queue, clock: Clock
     conductor.lane_review(lane_id=stream, decision="request-changes")
     worker.lane_review(lane_id=stream, decision="submit")
     conductor.lane_review(lane_id=stream, decision="approve")
-    refused(queue, "lane_not_mergeable", conductor.lane_merge, lane_id=stream, outcome="merged", result_commit="abc")
+    rejected(queue, "lane_not_mergeable", conductor.lane_merge, lane_id=stream, outcome="merged", result_commit="abc")
     conductor.lane_set_state(lane_id=stream, state="done")
     conductor.lane_merge(lane_id=stream, outcome="merged", result_commit="abc")
 
@@ -77,7 +77,7 @@ def test_the_same_story_on_asyncio_gives_the_same_answers(queue: Queue, clock: C
 
     async def story() -> list[dict[str, Any]]:
         async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile, operator="operator") as opened:
-            opened._wire._lua = queue.shampoo._wire._lua
+            opened._transport._lua = queue.shampoo._transport._lua
             c = opened.client("c", holder="h")
             stream = (await c.lane_create(quorum_id=quorum_id)).lane_id
             job_id = (await c.job_create(kind="k", lane_id=stream)).job_id

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from shampoo_queue import AsyncClient, Client, contract
-from shampoo_queue.contract import BY_NAME, TOOLS, argument_schema, check, result_schema
+from shampoo_queue.contract import BY_NAME, TOOLS, argument_schema, result_schema, validate_arguments
 from shampoo_queue.transport import scripts
-from tests.contract.cast import MISSING, PROJECT, quorum_with, refused
+from tests.contract.helpers import MISSING, PROJECT, quorum_with, rejected
 from tests.contract.schema import faults
 from tests.contract.test_arguments import REQUIRED, TABLE
 from tests.support.queue import Clock, Queue
@@ -121,7 +121,7 @@ def test_the_examples_are_those_of_the_catalogue(tool: contract.Tool) -> None:
 
 @each_tool
 def test_the_examples_hold_against_the_schemas_and_the_check(tool: contract.Tool) -> None:
-    assert check(tool, tool.example).given() == tool.example
+    assert validate_arguments(tool, tool.example).given() == tool.example
     assert faults(argument_schema(tool.name), dict(tool.example)) == []
     assert faults(result_schema(tool.name), dict(tool.example_result)) == []
     assert tool.result.model_validate(tool.example_result).model_dump().items() >= tool.example_result.items()
@@ -228,14 +228,14 @@ def test_no_layer_has_a_tool_of_its_own() -> None:
 def test_what_the_library_has_beside_the_tools_goes_through_no_door_of_theirs(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     for move in (*sorted(BESIDE_THE_TOOLS), "job_expire", "kind_limit", "claim_many", "job_renewal"):
-        refused(queue, "unknown_tool", conductor.call, move, {})
+        rejected(queue, "unknown_tool", conductor.call, move, {})
     for tool, more in (
         ("job_create", {"kind": "k", "project": PROJECT, "delay_seconds": 1}),
         ("job_release", {"job_id": MISSING, "delay_seconds": 1}),
         ("job_release", {"job_id": MISSING, "reason": "why"}),
         ("job_complete", {"job_id": MISSING, "outcome": "failed", "reason": "why"}),
     ):
-        refused(queue, "invalid_argument", conductor.call, tool, more)
+        rejected(queue, "invalid_argument", conductor.call, tool, more)
 
 
 def test_the_limits_are_those_of_the_contract() -> None:

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from shampoo_queue import Client
-from shampoo_queue.contract import JobStanding
+from shampoo_queue.contract import JobInfo
 from shampoo_queue.pump import Patience, Pump, Signer
 from tests.pump.core import EASY, LOOPBACK
 from tests.support.queue import Queue
@@ -68,7 +68,7 @@ class Sender:
     def create_raw(self, payload: str) -> str:
         return self.client.job_create(kind="delivery", project="p", payload=payload).job_id
 
-    def ended(self, job_id: str, seconds: float = 60.0) -> JobStanding:
+    def ended(self, job_id: str, seconds: float = 60.0) -> JobInfo:
         """Wait until a job has ended, and tell how."""
         return self.client.wait(job_id, timeout=seconds)
 

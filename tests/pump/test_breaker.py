@@ -263,9 +263,9 @@ async def test_when_room_is_short_a_host_that_is_down_gives_back_the_job_with_mo
     await settle()
     assert hosts.waiting == 4
     newest = Delivery(hosts, attempts=3)
-    refusal = await fresh.refused()
-    assert str(refusal) == "it does not answer, and too many jobs wait"
-    assert refusal.delay_seconds == PATIENCE.most_pause_seconds
+    error = await fresh.refused()
+    assert str(error) == "it does not answer, and too many jobs wait"
+    assert error.delay_seconds == PATIENCE.most_pause_seconds
     assert hosts.waiting == 4
     assert not any(one.task.done() for one in (*busy, tried, last, newest))
     await drop()
@@ -346,9 +346,9 @@ async def test_a_host_that_is_quiet_for_long_gives_back_what_is_too_much_before_
 async def test_a_job_that_waited_long_in_vain_is_given_back() -> None:
     hosts = Hosts(replace(PATIENCE, most_wait_seconds=0.05))
     await open_circuit(hosts)
-    refusal = await Delivery(hosts).refused()
-    assert str(refusal) == "it does not answer"
-    assert refusal.delay_seconds == PATIENCE.most_pause_seconds
+    error = await Delivery(hosts).refused()
+    assert str(error) == "it does not answer"
+    assert error.delay_seconds == PATIENCE.most_pause_seconds
     assert hosts.waiting == 0
 
 

@@ -16,7 +16,7 @@ def said(**facts: Any) -> str:
     return json.dumps({"uri": "http://example.com/hook", **facts})
 
 
-def refusal(payload: str) -> str:
+def error(payload: str) -> str:
     with pytest.raises(BadPayload) as refused:
         parse(payload)
     return str(refused.value)
@@ -85,7 +85,7 @@ def test_a_uri_is_taken_apart_as_it_is_written(uri: str, origin: Origin, target:
     ],
 )
 def test_a_payload_that_cannot_be_delivered_says_why(payload: str, why: str) -> None:
-    assert refusal(payload) == why
+    assert error(payload) == why
 
 
 def test_a_number_of_a_million_digits_in_the_payload_costs_nothing() -> None:
@@ -143,11 +143,11 @@ def test_a_number_of_a_million_digits_in_the_payload_costs_nothing() -> None:
     ],
 )
 def test_a_uri_that_is_no_plain_http_address_is_refused(uri: str) -> None:
-    assert "uri" in refusal(said(uri=uri))
+    assert "uri" in error(said(uri=uri))
 
 
 def test_a_refused_uri_with_credentials_is_not_repeated() -> None:
-    assert refusal(said(uri="http://user:hunter2@example.com/")) == (
+    assert error(said(uri="http://user:hunter2@example.com/")) == (
         "uri may not hold credentials: send them in a header"
     )
 
@@ -175,17 +175,17 @@ def test_a_refused_uri_with_credentials_is_not_repeated() -> None:
     ],
 )
 def test_headers_that_frame_or_name_the_delivery_may_not_be_set(name: str) -> None:
-    assert refusal(said(headers={name: "x"})) == f"the header {name} may not be set"
+    assert error(said(headers={name: "x"})) == f"the header {name} may not be set"
 
 
 @pytest.mark.parametrize("name", ["", "a b", "a:b", "a\r\nb", "ä", "a\x00", "a" * 257, "(a)"])
 def test_a_header_name_that_is_no_token_is_refused(name: str) -> None:
-    assert refusal(said(headers={name: "x"})) == "a header's name is no HTTP token"
+    assert error(said(headers={name: "x"})) == "a header's name is no HTTP token"
 
 
 @pytest.mark.parametrize("value", ["a\r\nB: c", "a\nb", "a\rb", "\x00", "\x7f", "ä", " a", "a ", "a\tb", "\ud800"])
 def test_a_header_value_that_could_end_the_header_is_refused(value: str) -> None:
-    assert "may hold visible ASCII only" in refusal(said(headers={"X-A": value}))
+    assert "may hold visible ASCII only" in error(said(headers={"X-A": value}))
 
 
 @settings(deadline=None)

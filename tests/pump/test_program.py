@@ -105,7 +105,7 @@ def test_what_is_wrong_is_said_in_one_line_at_the_start(
 @pytest.mark.parametrize("path", ["/nowhere", __file__])
 def test_certificates_that_cannot_be_read_are_said_with_their_variable(queue: Queue, path: str) -> None:
     ended = Cli(queue).process("pump", "--as", "w", "--burst", env={"SSL_CERT_FILE": path})
-    assert ended.refusal == "2 configuration"
+    assert ended.error == "2 configuration"
     assert "from SSL_CERT_FILE" in ended.err
 
 
@@ -124,7 +124,7 @@ def test_a_file_without_a_secret_for_a_project_sends_none_of_its_jobs(queue: Que
 def test_a_missing_extra_is_said_with_the_way_to_mend_it(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "httpcore2", None)
     ended = Cli(queue).run("pump", "--as", "w")
-    assert ended.refusal == "2 configuration"
+    assert ended.error == "2 configuration"
     assert "pip install 'shampoo_queue[pump]'" in ended.err
 
 

@@ -61,7 +61,7 @@ def test_a_queue_that_is_away_costs_no_job_its_last_attempt(queue: Queue, monkey
 
 
 def _lane_keys(queue: Queue) -> dict[str, Any]:
-    return {key: facts for key, facts in queue.facts().items() if key.split(":")[2].startswith(("lane", "quorum"))}
+    return {key: facts for key, facts in queue.contents().items() if key.split(":")[2].startswith(("lane", "quorum"))}
 
 
 def test_the_pump_touches_no_lane_and_runs_no_script_but_those_of_a_workers_jobs(queue: Queue) -> None:
@@ -87,7 +87,7 @@ def test_the_pump_touches_no_lane_and_runs_no_script_but_those_of_a_workers_jobs
 
 def _open_jobs(queue: Queue) -> int:
     # Read from the raw keys, since a move of ours would be taken for the pump's.
-    states = [facts[1]["standing"] for key, facts in queue.facts().items() if key.split(":")[2] == "job"]
+    states = [facts[1]["standing"] for key, facts in queue.contents().items() if key.split(":")[2] == "job"]
     return sum(state not in ("completed", "failed") for state in states)
 
 

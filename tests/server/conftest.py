@@ -6,23 +6,23 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
 
 
 @pytest.fixture(scope="session")
-def doors() -> Iterator[dict[str, Door]]:
-    started: dict[str, Door] = {}
+def doors() -> Iterator[dict[str, RunningServer]]:
+    started: dict[str, RunningServer] = {}
     yield started
     for door in started.values():
         door.__exit__()
 
 
 @pytest.fixture
-def door(engine: Engine, doors: dict[str, Door]) -> Door:
+def door(engine: Engine, doors: dict[str, RunningServer]) -> RunningServer:
     """A server that serves every profile of the engine."""
     if engine.name not in doors:
-        doors[engine.name] = Door(engine.url, failed_per_minute=1_000_000).__enter__()
+        doors[engine.name] = RunningServer(engine.url, failed_per_minute=1_000_000).__enter__()
     return doors[engine.name]
 
 

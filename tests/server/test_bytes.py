@@ -8,8 +8,8 @@ import pytest
 
 from shampoo_queue.server import answers
 from tests.server.conftest import token
-from tests.server.door import Door, answer
-from tests.server.door import answers as several
+from tests.support.http_server import RunningServer, answer
+from tests.support.http_server import answers as several
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
 
@@ -79,14 +79,14 @@ INVALID = {
 
 
 @pytest.mark.parametrize("body", NO_OBJECT.values(), ids=NO_OBJECT)
-def test_what_is_no_json_object_is_a_bad_request(door: Door, worker: str, body: bytes) -> None:
+def test_what_is_no_json_object_is_a_bad_request(door: RunningServer, worker: str, body: bytes) -> None:
     reply = door.ask("POST", "/v1/tools/job_claim", body, token=worker)
     assert reply.error == (400, "bad_request")
     assert door.ask("POST", "/v1/tools/job_claim", body, token="shp_x").error == (401, "unauthenticated")
 
 
 @pytest.mark.parametrize("body", INVALID.values(), ids=INVALID)
-def test_what_is_an_object_is_refused_by_the_contract(door: Door, worker: str, body: bytes) -> None:
+def test_what_is_an_object_is_refused_by_the_contract(door: RunningServer, worker: str, body: bytes) -> None:
     reply = door.ask("POST", "/v1/tools/job_claim", body, token=worker)
     assert reply.error == (422, "invalid_argument")
     assert door.ask("POST", "/v1/tools/job_claim", body, token="shp_x").error == (401, "unauthenticated")
@@ -103,13 +103,13 @@ def test_what_is_an_object_is_refused_by_the_contract(door: Door, worker: str, b
         b'{"kind":"' + MARK * 10 + b'"}',
     ],
 )
-def test_no_refusal_echoes_what_was_sent(door: Door, worker: str, body: bytes) -> None:
+def test_no_refusal_echoes_what_was_sent(door: RunningServer, worker: str, body: bytes) -> None:
     reply = door.ask("POST", "/v1/tools/job_claim", body, token=worker)
     assert reply.status in (400, 422)
     assert MARK not in reply.body
 
 
-def test_a_null_is_absent_where_it_may_be(door: Door, conductor: str) -> None:
+def test_a_null_is_absent_where_it_may_be(door: RunningServer, conductor: str) -> None:
     assert door.ask("POST", "/v1/tools/job_claim", b'{"kind":null,"lease_seconds":null}', token=conductor).status == 200
     reply = door.ask("POST", "/v1/tools/job_create", b'{"kind":null}', token=conductor)
     assert reply.json["error"] == {"code": "invalid_argument", "message": "invalid argument: kind is required"}
@@ -118,7 +118,7 @@ def test_a_null_is_absent_where_it_may_be(door: Door, conductor: str) -> None:
 # The order ------------------------------------------------------------------------------------------------------
 
 
-def test_every_bad_credential_hears_the_same(door: Door, queue: Queue, worker: str) -> None:
+def test_every_bad_credential_hears_the_same(door: RunningServer, queue: Queue, worker: str) -> None:
     registry = queue.shampoo.registry
     revoked, expired = registry.issue_token("worker").token, registry.issue_token("worker", expires_seconds=1).token
     registry.revoke_token(revoked.split("_")[1])
@@ -151,7 +151,7 @@ def test_every_bad_credential_hears_the_same(door: Door, queue: Queue, worker: s
     assert (last.status, last.body) in heard
 
 
-def test_a_bad_token_is_refused_before_everything_else(door: Door) -> None:
+def test_a_bad_token_is_refused_before_everything_else(door: RunningServer) -> None:
     huge = {"Content-Length": str(9 * 1024 * 1024), "Expect": "100-continue"}
     path = "/v1/tools/job_claim"
     replies = [
@@ -164,7 +164,7 @@ def test_a_bad_token_is_refused_before_everything_else(door: Door) -> None:
     assert [reply.error for reply in replies] == [(401, "unauthenticated")] * 5
 
 
-def test_a_revoked_token_is_refused_before_a_bad_body(door: Door, queue: Queue, worker: str) -> None:
+def test_a_revoked_token_is_refused_before_a_bad_body(door: RunningServer, queue: Queue, worker: str) -> None:
     assert door.call("job_claim", {}, worker).status == 200
     queue.shampoo.registry.revoke_token(worker.split("_")[1])
     for body, headers in ((b"[", {}), (b"{}", {"Content-Type": "text/plain"}), (b"{}", {"Shampoo-Fence": "x"})):
@@ -185,14 +185,14 @@ def test_a_revoked_token_is_refused_before_a_bad_body(door: Door, queue: Queue, 
         ("", 415),
     ],
 )
-def test_only_json_is_read(door: Door, worker: str, kind: str, status: int) -> None:
+def test_only_json_is_read(door: RunningServer, worker: str, kind: str, status: int) -> None:
     reply = door.ask("POST", "/v1/tools/job_claim", b"{}", {"Content-Type": kind}, worker)
     assert reply.status == status
     if status == 415:
         assert reply.error == (415, "unsupported_media_type")
 
 
-def test_no_content_type_and_an_encoding_are_refused(door: Door, worker: str) -> None:
+def test_no_content_type_and_an_encoding_are_refused(door: RunningServer, worker: str) -> None:
     raw = door.spelled("POST", "/v1/tools/job_claim", b"{}", token=worker).replace(
         b"Content-Type: application/json\r\n", b""
     )
@@ -201,7 +201,7 @@ def test_no_content_type_and_an_encoding_are_refused(door: Door, worker: str) ->
     assert reply.error == (415, "unsupported_media_type")
 
 
-def test_a_body_has_an_end(door: Door, worker: str) -> None:
+def test_a_body_has_an_end(door: RunningServer, worker: str) -> None:
     size = answers.BODY_LIMIT
     fits = b'{"kind":"k"' + b" " * (size - 12) + b"}"
     assert len(fits) == size
@@ -215,13 +215,13 @@ def test_a_body_has_an_end(door: Door, worker: str) -> None:
     assert twice.error == (413, "too_large")
 
 
-def test_a_client_that_asks_first_is_spared_the_upload(door: Door, worker: str) -> None:
+def test_a_client_that_asks_first_is_spared_the_upload(door: RunningServer, worker: str) -> None:
     headers = {"Content-Length": str(answers.BODY_LIMIT + 1), "Expect": "100-continue"}
     assert door.ask("POST", "/v1/tools/job_claim", b"", headers, worker).error == (413, "too_large")
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE"])
-def test_another_method_hears_which_one_is_taken(door: Door, worker: str, method: str) -> None:
+def test_another_method_hears_which_one_is_taken(door: RunningServer, worker: str, method: str) -> None:
     reply = door.ask(method, "/v1/tools/job_claim", token=worker)
     assert reply.error == (405, "method_not_allowed")
     assert reply.headers["allow"] == "POST"
@@ -230,7 +230,7 @@ def test_another_method_hears_which_one_is_taken(door: Door, worker: str, method
         assert (listed.error, listed.headers["allow"]) == ((405, "method_not_allowed"), "GET, HEAD")
 
 
-def test_what_is_not_there_is_not_found(door: Door, worker: str) -> None:
+def test_what_is_not_there_is_not_found(door: RunningServer, worker: str) -> None:
     assert door.call("job_steal", {}, worker).error == (404, "unknown_tool")
     assert door.call("job_steal" + "x" * 500, {"a": 1}, worker).error == (404, "unknown_tool")
     for path in ("/", "/v1", "/v1/tools/", "/v1/tools/job_claim/", "/v1/tools/a/b", "//v1/tools", "/v1/openapi.json/"):
@@ -253,19 +253,19 @@ def test_what_is_not_there_is_not_found(door: Door, worker: str) -> None:
     ],
     ids=["NUL", "no path", "HTTP/9", "no colon", "TLS"],
 )
-def test_what_is_no_http_hears_so_in_the_doors_words(door: Door, raw: bytes) -> None:
+def test_what_is_no_http_hears_so_in_the_doors_words(door: RunningServer, raw: bytes) -> None:
     reply = door.send(raw)
     assert reply.error == (400, "bad_request")
     assert reply.headers["connection"] == "close"
 
 
-def test_two_lengths_and_a_length_beside_chunks_are_no_http(door: Door, worker: str) -> None:
+def test_two_lengths_and_a_length_beside_chunks_are_no_http(door: RunningServer, worker: str) -> None:
     for beside in ("Content-Length: 3", "Transfer-Encoding: chunked"):
         raw = door.spelled("POST", "/v1/tools/job_claim", b"{}", token=worker)
         assert door.send(raw.replace(b"\r\n\r\n", f"\r\n{beside}\r\n\r\n".encode(), 1)).status == 400
 
 
-def test_calls_sent_in_one_go_are_answered_in_order(door: Door, conductor: str) -> None:
+def test_calls_sent_in_one_go_are_answered_in_order(door: RunningServer, conductor: str) -> None:
     bodies = [b'{"kind":"a"}', b"[", b'{"kind":"b"}']
     raw = b"".join(door.spelled("POST", "/v1/tools/job_create", body, token=conductor) for body in bodies)
     with door.connected() as connection:
@@ -274,7 +274,7 @@ def test_calls_sent_in_one_go_are_answered_in_order(door: Door, conductor: str) 
     assert statuses == [200, 400, 200]
 
 
-def test_blanks_around_a_header_are_no_part_of_it(door: Door, conductor: str) -> None:
+def test_blanks_around_a_header_are_no_part_of_it(door: RunningServer, conductor: str) -> None:
     keys = ["a-key", "  a-key\t ", "a-key   "]
     created = [door.call("job_create", {"kind": "a"}, conductor, Idempotency_Key=key) for key in keys]
     assert {reply.status for reply in created} == {200}
@@ -282,7 +282,7 @@ def test_blanks_around_a_header_are_no_part_of_it(door: Door, conductor: str) ->
     assert door.call("job_claim", {}, conductor, Shampoo_Fence="  ").error == (422, "invalid_argument")
 
 
-def test_what_stands_behind_a_body_is_no_header(door: Door, conductor: str) -> None:
+def test_what_stands_behind_a_body_is_no_header(door: RunningServer, conductor: str) -> None:
     chunked = b"2\r\n{}\r\n0\r\n"
     head = [("Transfer-Encoding", "chunked"), ("Content-Type", "application/json")]
     raw = door.spelled("POST", "/v1/tools/job_claim", None, head) + chunked
@@ -293,7 +293,7 @@ def test_what_stands_behind_a_body_is_no_header(door: Door, conductor: str) -> N
     assert created[0] != created[1]
 
 
-def test_only_chunks_are_a_transfer_coding(door: Door, conductor: str) -> None:
+def test_only_chunks_are_a_transfer_coding(door: RunningServer, conductor: str) -> None:
     for coding in ("gzip, chunked", "chunked, chunked", "identity"):
         raw = door.spelled("POST", "/v1/tools/job_claim", None, [("Transfer-Encoding", coding)], conductor)
         assert door.send(raw + b"2\r\n{}\r\n0\r\n\r\n").status == 400
@@ -301,7 +301,9 @@ def test_only_chunks_are_a_transfer_coding(door: Door, conductor: str) -> None:
 
 @pytest.mark.parametrize("pieces", [1, 2, 1000], ids=["one packet", "two packets", "byte by byte"])
 @pytest.mark.parametrize("upgrade", ["Upgrade", "UPGRADE", "upgrade"])
-def test_who_asks_for_an_upgrade_gets_the_plain_answer(door: Door, conductor: str, upgrade: str, pieces: int) -> None:
+def test_who_asks_for_an_upgrade_gets_the_plain_answer(
+    door: RunningServer, conductor: str, upgrade: str, pieces: int
+) -> None:
     """As a client of Java does by default; also again on the same connection, and for what is sent right behind."""
     headers = {"Connection": f"{upgrade}, HTTP2-Settings", upgrade: "h2c", "HTTP2-Settings": "AAEAAEAAAAIAAAABAAMAAABk"}
     body = b'{"kind":"a","payload":"\\r\\nUpgrade: h2c"}'
@@ -332,7 +334,7 @@ CHUNKED = {"Transfer-Encoding": "chunked", "Content-Type": "application/json"}
     ],
     ids=["arrays", "names", "strings"],
 )
-def test_a_crowded_body_is_not_read(door: Door, worker: str, body: bytes) -> None:
+def test_a_crowded_body_is_not_read(door: RunningServer, worker: str, body: bytes) -> None:
     """Reading millions of small values takes seconds, in which the event loop hears nobody else."""
     reply = door.ask("POST", CLAIM, body, token=worker)
     assert reply.error == (400, "bad_request")

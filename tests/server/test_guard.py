@@ -20,7 +20,7 @@ from shampoo_queue.server import answers
 from shampoo_queue.server.guard import Guard, Rules
 from shampoo_queue.server.serve import SLOWEST, Place
 from tests.conftest import IN_CI
-from tests.server.door import SECONDS, Door, answer
+from tests.support.http_server import SECONDS, RunningServer, answer
 from tests.support.queue import Queue
 from tests.support.servers import quickly, wait_until
 
@@ -36,7 +36,7 @@ CLAIM = "/v1/tools/job_claim"
     "host", ["localhost", "LOCALHOST:8080", "127.0.0.1", "127.0.0.1:1", "[::1]", "[::1]:443", "queue.example:8443"]
 )
 def test_a_known_host_is_served(queue: Queue, worker: str, host: str) -> None:
-    with Door(queue.engine.url, Rules(hosts=("queue.example",))) as door:
+    with RunningServer(queue.engine.url, Rules(hosts=("queue.example",))) as door:
         assert door.ask("POST", CLAIM, b"{}", {"Host": host}, worker).status == 200
 
 
@@ -47,13 +47,13 @@ def test_a_known_host_is_served(queue: Queue, worker: str, host: str) -> None:
         *("localhost@evil.example", "evil.example/localhost", "127.0.0.2", "[::2]", "localhost, evil.example", "é"),
     ],
 )
-def test_another_host_is_refused(door: Door, worker: str, host: str) -> None:
+def test_another_host_is_refused(door: RunningServer, worker: str, host: str) -> None:
     reply = door.ask("POST", CLAIM, b"{}", {"Host": host}, worker)
     assert reply.status == 400
     assert not host or host.encode() not in reply.body
 
 
-def test_a_host_given_twice_or_not_at_all_is_refused(door: Door, worker: str) -> None:
+def test_a_host_given_twice_or_not_at_all_is_refused(door: RunningServer, worker: str) -> None:
     hosts = [("Host", "localhost"), ("Host", "evil.example")]
     assert door.ask("POST", CLAIM, b"{}", hosts, worker).status == 400
     raw = re.sub(rb"Host: [^\r]*\r\n", b"", door.spelled("POST", CLAIM, b"{}", token=worker))
@@ -61,25 +61,25 @@ def test_a_host_given_twice_or_not_at_all_is_refused(door: Door, worker: str) ->
     assert door.send(raw.replace(b"HTTP/1.1", b"HTTP/1.0")).status == 400
 
 
-def test_probes_are_answered_whatever_the_host(door: Door) -> None:
+def test_probes_are_answered_whatever_the_host(door: RunningServer) -> None:
     assert door.ask("GET", "/livez", headers={"Host": "10.0.0.7:8080"}).status == 200
     assert door.ask("GET", "/readyz", headers={"Host": "pod.cluster.local"}).status == 200
     assert door.ask("GET", "/v1/tools", headers={"Host": "pod.cluster.local"}).status == 400
 
 
 @pytest.mark.parametrize("origin", ["https://evil.example", "null", "http://localhost", "http://127.0.0.1", "file://"])
-def test_a_page_of_another_origin_is_refused(door: Door, worker: str, origin: str) -> None:
+def test_a_page_of_another_origin_is_refused(door: RunningServer, worker: str, origin: str) -> None:
     reply = door.ask("POST", CLAIM, b"{}", {"Origin": origin}, worker)
     assert reply.error == (403, "denied")
     assert "access-control-allow-origin" not in reply.headers
 
 
-def test_a_page_of_our_own_is_served(door: Door, worker: str) -> None:
+def test_a_page_of_our_own_is_served(door: RunningServer, worker: str) -> None:
     reply = door.ask("POST", CLAIM, b"{}", {"Origin": f"http://127.0.0.1:{door.port}"}, worker)
     assert reply.status == 200
 
 
-def test_a_page_of_our_own_that_sends_no_referrer_is_served(door: Door, worker: str) -> None:
+def test_a_page_of_our_own_that_sends_no_referrer_is_served(door: RunningServer, worker: str) -> None:
     """Browsers then keep the origin to themselves, and tell only whether it is the same."""
     for site, status in (("same-origin", 200), ("same-site", 403), ("cross-site", 403), ("none", 403)):
         assert door.ask("POST", CLAIM, b"{}", {"Origin": "null", "Sec-Fetch-Site": site}, worker).status == status
@@ -89,7 +89,7 @@ def test_a_page_of_our_own_that_sends_no_referrer_is_served(door: Door, worker: 
 
 def test_a_page_of_an_allowed_origin_may_call_and_read(queue: Queue, worker: str) -> None:
     origin = {"Origin": "https://board.example"}
-    with Door(queue.engine.url, Rules(origins=("https://board.example/",))) as door:
+    with RunningServer(queue.engine.url, Rules(origins=("https://board.example/",))) as door:
         asked = door.ask("OPTIONS", CLAIM, headers=origin | {"Access-Control-Request-Method": "POST"})
         assert asked.status == 204
         assert "Authorization" in asked.headers["access-control-allow-headers"]
@@ -102,27 +102,27 @@ def test_a_page_of_an_allowed_origin_may_call_and_read(queue: Queue, worker: str
 # Limits ---------------------------------------------------------------------------------------------------------
 
 
-def test_too_many_or_too_large_headers_are_refused(door: Door, worker: str) -> None:
+def test_too_many_or_too_large_headers_are_refused(door: RunningServer, worker: str) -> None:
     many = [(f"X-{n}", "x") for n in range(101)]
     large = [("X-Large", "x" * 33_000)]
     for headers in (many, large):
         assert door.ask("POST", CLAIM, b"{}", headers, worker).error == (400, "bad_request")
 
 
-def test_a_head_without_end_is_cut_off(door: Door) -> None:
+def test_a_head_without_end_is_cut_off(door: RunningServer) -> None:
     with door.connected() as connection, pytest.raises((BrokenPipeError, ConnectionResetError)):
         connection.sendall(b"GET / HTTP/1.1\r\nHost: localhost\r\n" + (b"X-More: " + b"x" * 1000 + b"\r\n") * 20_000)
     assert door.ask("GET", "/livez").status == 200
 
 
-def test_a_body_for_no_tool_has_an_end_too(door: Door) -> None:
+def test_a_body_for_no_tool_has_an_end_too(door: RunningServer) -> None:
     headers = {"Content-Length": str(answers.BODY_LIMIT + 1)}
     assert door.ask("POST", "/nowhere", b"", headers).error == (413, "too_large")
 
 
 def test_beyond_the_limit_of_calls_at_once_more_are_put_off(queue: Queue, worker: str) -> None:
     """The work of one call is held up inside Redis; what comes meanwhile is told to come again."""
-    with Door(queue.engine.url, Rules(concurrency=1)) as door:
+    with RunningServer(queue.engine.url, Rules(concurrency=1)) as door:
         queue.command("CLIENT", "PAUSE", 1500, "ALL")
         with door.connected() as first:
             first.sendall(door.spelled("POST", CLAIM, b"{}", token=worker))
@@ -136,7 +136,7 @@ def test_beyond_the_limit_of_calls_at_once_more_are_put_off(queue: Queue, worker
 
 
 def test_calls_a_second_are_bounded_where_an_operator_says_so(queue: Queue, worker: str) -> None:
-    with Door(queue.engine.url, calls_per_second=1.0) as door:
+    with RunningServer(queue.engine.url, calls_per_second=1.0) as door:
         assert door.call("job_claim", {}, worker).status == 200
         reply = door.call("job_claim", {}, worker)
         assert reply.error == (429, "rate_limited")
@@ -144,7 +144,7 @@ def test_calls_a_second_are_bounded_where_an_operator_says_so(queue: Queue, work
 
 
 def test_a_claim_that_waits_counts_once(queue: Queue, worker: str) -> None:
-    with Door(queue.engine.url, calls_per_second=3.0) as door:
+    with RunningServer(queue.engine.url, calls_per_second=3.0) as door:
         door.desk.pace._left.clear()
         for _ in range(3):
             assert door.call("job_claim", {}, worker, Prefer="wait=0.01").status == 200
@@ -155,7 +155,7 @@ def test_who_fails_too_often_is_put_off_and_its_neighbours_are_not(queue: Queue,
     registry = queue.shampoo.registry
     revoked = registry.issue_token("worker")
     registry.revoke_token(revoked.token_id)
-    with Door(queue.engine.url, failed_per_minute=3) as door:
+    with RunningServer(queue.engine.url, failed_per_minute=3) as door:
         for bad in ("x", revoked.token):
             statuses = [door.call("job_claim", {}, bad).status for _ in range(5)]
             assert statuses == [401, 401, 401, 429, 429]
@@ -165,10 +165,10 @@ def test_who_fails_too_often_is_put_off_and_its_neighbours_are_not(queue: Queue,
 
 
 def test_only_behind_a_proxy_the_last_hop_names_the_address(queue: Queue) -> None:
-    def failed(door: Door, forwarded: str) -> int:
+    def failed(door: RunningServer, forwarded: str) -> int:
         return door.call("job_claim", {}, "x", X_Forwarded_For=forwarded).status
 
-    with Door(queue.engine.url, Rules(behind_proxy=True), failed_per_minute=1) as door:
+    with RunningServer(queue.engine.url, Rules(behind_proxy=True), failed_per_minute=1) as door:
         assert failed(door, "10.0.0.1") == 401
         assert failed(door, "10.0.0.1, 10.0.0.2") == 401
         assert failed(door, "10.0.0.9, 10.0.0.1") == 429
@@ -177,7 +177,7 @@ def test_only_behind_a_proxy_the_last_hop_names_the_address(queue: Queue) -> Non
         assert failed(door, "2001:db8::1") == 429
         assert failed(door, "10.0.0.1:4000, nonsense") == 401  # the proxy's own address, then
         assert failed(door, "nonsense") == 429
-    with Door(queue.engine.url, failed_per_minute=1) as door:
+    with RunningServer(queue.engine.url, failed_per_minute=1) as door:
         assert [failed(door, f"10.0.0.{n}") for n in range(2)] == [401, 429]
 
 
@@ -199,7 +199,7 @@ def test_a_thousand_slow_clients_do_not_stop_others(queue: Queue, conductor: str
             pytest.skip(f"a process may open {hard:,} files here, and this takes {files:,}: ulimit -Hn")
     head = b"POST /v1/tools/job_claim HTTP/1.1\r\nHost: localhost\r\n"
     body = head + b"Authorization: Bearer x\r\nContent-Type: application/json\r\nContent-Length: 50\r\n\r\n{"
-    with Door(queue.engine.url, failed_per_minute=10**9) as door, ExitStack() as stack:
+    with RunningServer(queue.engine.url, failed_per_minute=10**9) as door, ExitStack() as stack:
         for n in range(1_000):
             connection = stack.enter_context(door.connected())
             connection.sendall((head, body)[n % 2])
@@ -210,7 +210,7 @@ def test_a_thousand_slow_clients_do_not_stop_others(queue: Queue, conductor: str
 @pytest.mark.parametrize("slow", ["nothing", "head", "body", "second head", "answer"])
 def test_who_is_too_slow_is_let_go(queue: Queue, conductor: str, slow: str, caplog: pytest.LogCaptureFixture) -> None:
     place = Place(port=0, slowest=dict.fromkeys(SLOWEST, 1.0))
-    with Door(queue.engine.url, place=place) as door, door.connected() as connection:
+    with RunningServer(queue.engine.url, place=place) as door, door.connected() as connection:
         whole = door.spelled("POST", CLAIM, b'{"kind":"k"}', token=conductor)
         if slow == "answer":
             payload = json.dumps({"kind": "k", "payload": "x" * 1_000_000}).encode()
@@ -232,7 +232,7 @@ def test_who_is_too_slow_is_let_go(queue: Queue, conductor: str, slow: str, capl
 def test_without_the_fast_parser_all_is_the_same(queue: Queue, conductor: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "httptools", None)  # as if it were not installed
     place = Place(port=0, slowest=dict.fromkeys(SLOWEST, 1.0))
-    with Door(queue.engine.url, place=place) as door, door.connected() as connection:
+    with RunningServer(queue.engine.url, place=place) as door, door.connected() as connection:
         assert issubclass(door.server.config.http, H11Protocol)  # type: ignore[arg-type]
         assert door.call("job_create", {"kind": "k"}, conductor).status == 200
         assert door.send(b"\0\0\r\n\r\n").error == (400, "bad_request")
@@ -245,7 +245,7 @@ def test_without_the_fast_parser_all_is_the_same(queue: Queue, conductor: str, m
 
 def test_who_is_idle_between_calls_stays(queue: Queue, worker: str) -> None:
     place = Place(port=0, slowest=dict.fromkeys(SLOWEST, 1.0))
-    with Door(queue.engine.url, place=place) as door, door.connected() as connection:
+    with RunningServer(queue.engine.url, place=place) as door, door.connected() as connection:
         for pause in (2.5, 0):
             connection.sendall(door.spelled("POST", CLAIM, b"{}", token=worker))
             assert answer(connection).status == 200
@@ -256,7 +256,7 @@ def test_who_is_idle_between_calls_stays(queue: Queue, worker: str) -> None:
 
 
 def test_going_down_lets_running_calls_end_and_takes_no_new_ones(queue: Queue, conductor: str) -> None:
-    with Door(queue.engine.url) as door, door.connected() as running, door.connected() as idle:
+    with RunningServer(queue.engine.url) as door, door.connected() as running, door.connected() as idle:
         whole = door.spelled("POST", "/v1/tools/job_create", b'{"kind":"k"}', token=conductor)
         running.sendall(whole[:-5])
         wait_until(lambda: door.guard.open == 1, "the call is under way")
@@ -281,12 +281,12 @@ def test_going_down_under_load_loses_no_answer(queue: Queue, conductor: str) -> 
     """Whoever heard 200 made a job, and nobody else did."""
     heard: list[int] = []
 
-    def create(door: Door) -> None:
+    def create(door: RunningServer) -> None:
         with suppress(OSError):  # nobody listens any more
             while True:
                 heard.append(door.call("job_create", {"kind": "k"}, conductor).status)
 
-    with Door(queue.engine.url) as door, ThreadPoolExecutor(8) as threads:
+    with RunningServer(queue.engine.url) as door, ThreadPoolExecutor(8) as threads:
         running = [threads.submit(create, door) for _ in range(8)]
         wait_until(lambda: len(heard) > 50, "calls run")
         door.soon(door.server.leave)
@@ -297,7 +297,7 @@ def test_going_down_under_load_loses_no_answer(queue: Queue, conductor: str) -> 
 
 
 def test_going_down_waits_no_longer_than_the_grace_time(queue: Queue, conductor: str) -> None:
-    with Door(queue.engine.url, place=Place(port=0, grace_seconds=0.5)) as door, door.connected() as running:
+    with RunningServer(queue.engine.url, place=Place(port=0, grace_seconds=0.5)) as door, door.connected() as running:
         running.sendall(door.spelled("POST", CLAIM, b"{}", token=conductor)[:-1])
         wait_until(lambda: door.guard.open == 1, "the call is under way")
         began = time.monotonic()
@@ -343,7 +343,7 @@ def test_a_defect_is_an_id_and_nothing_else(engine: object, caplog: pytest.LogCa
 
 
 def test_the_access_log_shows_neither_token_nor_query(
-    door: Door, queue: Queue, worker: str, caplog: pytest.LogCaptureFixture
+    door: RunningServer, queue: Queue, worker: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     planted = tokens.mint()
     with caplog.at_level(logging.DEBUG):
@@ -362,7 +362,7 @@ def test_the_access_log_shows_neither_token_nor_query(
     assert not any(line.startswith("INFO all is well") for line in caplog.text.splitlines())
 
 
-def test_no_answer_holds_a_planted_secret(door: Door, worker: str) -> None:
+def test_no_answer_holds_a_planted_secret(door: RunningServer, worker: str) -> None:
     planted = tokens.mint()
     replies = [
         door.call("job_claim", {planted: 1}, worker),

@@ -14,7 +14,7 @@ from shampoo_queue.server.desk import Desk
 from shampoo_queue.server.guard import Rules
 from shampoo_queue.server.serve import Place
 from tests.server.conftest import token
-from tests.server.door import Door, Reply, answer
+from tests.support.http_server import Reply, RunningServer, answer
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, quickly, sent, valkey, wait_until
 
@@ -36,7 +36,7 @@ def hurt(server: Server) -> Iterator[Queue]:
     queue.shampoo.close()
 
 
-def ready(door: Door) -> Reply:
+def ready(door: RunningServer) -> Reply:
     """Ask whether the server is ready; the answer takes no longer than two seconds and names every check."""
     reply = quickly(lambda: door.ask("GET", "/readyz"), 3)
     assert set(reply.json["checks"]) == CHECKS
@@ -45,17 +45,17 @@ def ready(door: Door) -> Reply:
     return reply
 
 
-def is_ready(door: Door) -> bool:
+def is_ready(door: RunningServer) -> bool:
     return ready(door).status == 200
 
 
 @pytest.mark.parametrize("engine", ["embedded", "redis7", "memory"], indirect=True)
-def test_a_server_on_a_sound_redis_is_ready(door: Door) -> None:
+def test_a_server_on_a_sound_redis_is_ready(door: RunningServer) -> None:
     assert ready(door).json == {"status": "ready", "version": __version__, "checks": dict.fromkeys(CHECKS, "ok")}
 
 
 def test_being_asked_writes_nothing(server: Server, hurt: Queue) -> None:
-    with Door(server.url) as door:
+    with RunningServer(server.url) as door:
         before = server.call("DBSIZE")
         assert is_ready(door)
         assert server.call("DBSIZE") == before
@@ -63,7 +63,7 @@ def test_being_asked_writes_nothing(server: Server, hurt: Queue) -> None:
 
 def test_a_redis_that_is_away_is_said_and_it_comes_back(server: Server, hurt: Queue) -> None:
     worker = token(hurt, "worker")
-    with Door(server.url, retry_seconds=0.5) as door:
+    with RunningServer(server.url, retry_seconds=0.5) as door:
         assert door.call("job_claim", {}, worker).status == 200
         server.kill()
         reply = door.call("job_claim", {}, worker)
@@ -82,7 +82,7 @@ def test_a_redis_that_is_away_is_said_and_it_comes_back(server: Server, hurt: Qu
 
 
 def test_a_redis_that_does_not_answer_is_said_within_two_seconds(server: Server, hurt: Queue) -> None:
-    with Door(server.url) as door:
+    with RunningServer(server.url) as door:
         assert is_ready(door)
         server.pause()
         try:
@@ -94,7 +94,7 @@ def test_a_redis_that_does_not_answer_is_said_within_two_seconds(server: Server,
 
 
 def test_a_full_memory_is_said(server: Server, hurt: Queue) -> None:
-    with Door(server.url) as door:
+    with RunningServer(server.url) as door:
         assert is_ready(door)
         server.call("CONFIG", "SET", "maxmemory", 1_000_000)
         found = ready(door)
@@ -109,7 +109,7 @@ def test_a_bad_token_hears_so_although_the_server_takes_no_work(server: Server, 
     hurt.principal("c", "", conductor=True)
     good, bad = (hurt.shampoo.registry.issue_token("c") for _ in range(2))
     hurt.shampoo.registry.revoke_token(bad.token_id)
-    with Door(server.url) as door:
+    with RunningServer(server.url) as door:
         assert door.call("job_create", {"kind": "k"}, good.token).status == 200
         server.call("CONFIG", "SET", "maxmemory", 1_000_000)
         assert door.call("job_create", {"kind": "k"}, good.token).error == (503, "unavailable")
@@ -119,7 +119,7 @@ def test_a_bad_token_hears_so_although_the_server_takes_no_work(server: Server, 
 
 def test_a_call_that_outlasts_the_grace_time_hears_so_in_the_doors_words(server: Server, hurt: Queue) -> None:
     boss = token(hurt, "boss", conductor=True)
-    with Door(server.url, place=Place(port=0, grace_seconds=0.2)) as door, door.connected() as running:
+    with RunningServer(server.url, place=Place(port=0, grace_seconds=0.2)) as door, door.connected() as running:
         assert door.call("job_create", {"kind": "k"}, boss).status == 200
         server.pause()
         try:
@@ -156,7 +156,7 @@ def test_a_claim_that_is_cut_short_tells_what_it_won(server: Server, hurt: Queue
 
 
 def test_a_replica_is_said(server: Server, hurt: Queue, tmp_path: Path) -> None:
-    with Server(valkey(), tmp_path) as primary, Door(server.url) as door:
+    with Server(valkey(), tmp_path) as primary, RunningServer(server.url) as door:
         assert is_ready(door)
         server.call("REPLICAOF", "127.0.0.1", primary.port)
         wait_until(lambda: server.call("INFO", "replication")["master_link_status"] == "up", "the link is up")
@@ -168,7 +168,7 @@ def test_a_replica_is_said(server: Server, hurt: Queue, tmp_path: Path) -> None:
 
 
 def test_scripts_that_may_not_run_are_said(server: Server, hurt: Queue) -> None:
-    with Door(server.url) as door:
+    with RunningServer(server.url) as door:
         assert is_ready(door)
         server.call("ACL", "SETUSER", "default", "-evalsha", "-eval")
         try:
@@ -184,7 +184,7 @@ def test_scripts_that_may_not_run_are_said(server: Server, hurt: Queue) -> None:
 
 
 @pytest.mark.parametrize("engine", ["embedded"], indirect=True)
-def test_the_metrics_need_a_token_of_their_own(door: Door, queue: Queue, worker: str) -> None:
+def test_the_metrics_need_a_token_of_their_own(door: RunningServer, queue: Queue, worker: str) -> None:
     scraper = queue.shampoo.registry.issue_token("worker", scope="metrics").token
     found = door.ask("GET", "/metrics", token=scraper)
     assert found.status == 200
@@ -199,14 +199,14 @@ def test_the_metrics_need_a_token_of_their_own(door: Door, queue: Queue, worker:
 
 @pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 def test_the_metrics_are_open_to_this_machine_where_an_operator_says_so(queue: Queue) -> None:
-    with Door(queue.engine.url, Rules(open_metrics=True)) as door:
+    with RunningServer(queue.engine.url, Rules(open_metrics=True)) as door:
         assert door.ask("GET", "/metrics").status == 200
         assert door.ask("GET", "/metrics", headers={"Host": "evil.example"}).status == 400
 
 
 def test_the_metrics_of_the_process_are_told_while_redis_is_away(server: Server, hurt: Queue) -> None:
     worker = token(hurt, "worker")
-    with Door(server.url, Rules(open_metrics=True), retry_seconds=0.5) as door:
+    with RunningServer(server.url, Rules(open_metrics=True), retry_seconds=0.5) as door:
         assert door.call("job_claim", {}, worker).status == 200
         server.kill()
         found = door.ask("GET", "/metrics")

@@ -9,10 +9,10 @@ import pytest
 from jsonschema import Draft202012Validator  # type: ignore[import-untyped]
 
 from shampoo_queue import contract
-from shampoo_queue.contract.errors import DOOR_ERRORS, TOOL_ERRORS
+from shampoo_queue.contract.errors import REQUEST_ERRORS, TOOL_ERRORS
 from shampoo_queue.operations.extensions import EXTENSIONS
 from shampoo_queue.server import openapi
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
 ALL = (*contract.TOOLS, *EXTENSIONS)
@@ -56,8 +56,8 @@ def test_every_reference_leads_somewhere(document: dict[str, Any]) -> None:
 def test_every_status_and_every_code_of_a_tool_is_documented(document: dict[str, Any], tool: contract.Tool) -> None:
     responses = document["paths"][f"/v1/tools/{tool.name}"]["post"]["responses"]
     assert set(responses) >= STATUSES - {"409"}
-    kinds = {**TOOL_ERRORS, **DOOR_ERRORS}
-    for code in (*contract.COMMON_REFUSALS, *tool.refusals, *DOOR_ERRORS):
+    kinds = {**TOOL_ERRORS, **REQUEST_ERRORS}
+    for code in (*contract.COMMON_ERRORS, *tool.refusals, *REQUEST_ERRORS):
         response = responses[str(kinds[code].http_status)]
         response = found(document, response["$ref"]) if "$ref" in response else response
         error = response["content"]["application/json"]["schema"]["properties"]["error"]
@@ -81,7 +81,7 @@ def test_links_lead_from_create_and_claim_to_the_end(document: dict[str, Any]) -
 @pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 def test_extensions_are_served_only_where_an_operator_says_so(queue: Queue, conductor: str) -> None:
     for extensions, status in ((True, 200), (False, 404)):
-        with Door(queue.engine.url, extensions=extensions) as door:
+        with RunningServer(queue.engine.url, extensions=extensions) as door:
             job_id = door.call("job_create", {"kind": "k"}, conductor).json["job_id"]
             assert door.call("job_get", {"job_id": job_id}, conductor).status == status
             listed = [tool["name"] for tool in door.ask("GET", "/v1/tools").json["tools"]]

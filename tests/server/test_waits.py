@@ -13,7 +13,7 @@ from shampoo_queue.contract import limit
 from shampoo_queue.server.answers import Passage
 from shampoo_queue.server.guard import Rules
 from tests.server.conftest import token
-from tests.server.door import Door, Reply, answer
+from tests.support.http_server import Reply, RunningServer, answer
 from tests.support.queue import Queue
 from tests.support.servers import quickly, wait_until
 
@@ -33,17 +33,17 @@ def waiting(queue: Queue, count: int = 1, kind: str = "") -> None:
     wait_until(lambda: queue.command("ZCARD", queue.key("waiting", kind)) >= count, f"{count} wait")
 
 
-def nobody_waits(door: Door, queue: Queue, kind: str = "") -> None:
+def nobody_waits(door: RunningServer, queue: Queue, kind: str = "") -> None:
     """Wait until the server has ended every wait. Whom it left in the table of idle callers holds nothing of a job."""
     wait_until(lambda: door.guard.open == 0, "no request is open")
 
 
-def claim(threads: ThreadPoolExecutor, door: Door, token: str, seconds: int, **headers: str) -> Future[Reply]:
+def claim(threads: ThreadPoolExecutor, door: RunningServer, token: str, seconds: int, **headers: str) -> Future[Reply]:
     return threads.submit(door.call, "job_claim", {}, token, Prefer=f"wait={seconds}", **headers)
 
 
 def test_who_waits_is_woken_by_new_work(
-    door: Door, queue: Queue, conductor: str, worker: str, threads: ThreadPoolExecutor
+    door: RunningServer, queue: Queue, conductor: str, worker: str, threads: ThreadPoolExecutor
 ) -> None:
     def woken() -> Reply:
         found = claim(threads, door, worker, 20)
@@ -58,7 +58,7 @@ def test_who_waits_is_woken_by_new_work(
     assert reply.headers["preference-applied"] == "wait=20"
 
 
-def test_a_wait_without_work_ends_with_false(door: Door, worker: str) -> None:
+def test_a_wait_without_work_ends_with_false(door: RunningServer, worker: str) -> None:
     def waited() -> None:
         began = time.monotonic()
         reply = door.call("job_claim", {}, worker, Prefer="respond-async, wait=1; x=y")
@@ -71,30 +71,30 @@ def test_a_wait_without_work_ends_with_false(door: Door, worker: str) -> None:
 @pytest.mark.parametrize(
     "prefer", ["wait", "wait=", "wait=soon", "wait=-1", "wait=1.5", "respond-async", "waits=9", ""]
 )
-def test_a_preference_that_is_not_understood_does_not_count(door: Door, worker: str, prefer: str) -> None:
+def test_a_preference_that_is_not_understood_does_not_count(door: RunningServer, worker: str, prefer: str) -> None:
     reply = door.call("job_claim", {}, worker, Prefer=prefer)
     assert (reply.json, "preference-applied" in reply.headers) == ({"claimed": False}, False)
 
 
-def test_no_wait_is_longer_than_thirty_seconds(door: Door, conductor: str) -> None:
+def test_no_wait_is_longer_than_thirty_seconds(door: RunningServer, conductor: str) -> None:
     door.call("job_create", {"kind": "k"}, conductor)
     reply = door.call("job_claim", {}, conductor, Prefer="wait=" + "9" * 50)
     assert reply.headers["preference-applied"] == "wait=30"
 
 
-def test_only_a_claim_waits(door: Door, conductor: str) -> None:
+def test_only_a_claim_waits(door: RunningServer, conductor: str) -> None:
     reply = door.call("lane_list", {}, conductor, Prefer="wait=20")
     assert (reply.status, "preference-applied" in reply.headers) == (200, False)
 
 
-def test_a_bad_token_and_bad_arguments_do_not_wait(door: Door, worker: str) -> None:
+def test_a_bad_token_and_bad_arguments_do_not_wait(door: RunningServer, worker: str) -> None:
     began = time.monotonic()
     assert door.call("job_claim", {}, "x", Prefer="wait=20").status == 401
     assert door.call("job_claim", {"kind": ""}, worker, Prefer="wait=20").error == (422, "invalid_argument")
     assert time.monotonic() - began < 15  # either of them, if it waited, would take 20
 
 
-def test_who_hung_up_holds_nothing(door: Door, queue: Queue, conductor: str, worker: str) -> None:
+def test_who_hung_up_holds_nothing(door: RunningServer, queue: Queue, conductor: str, worker: str) -> None:
     """Field report: a proxy cut the line of a waiting executor, and the job it never saw was leased to it."""
     for _ in range(5):
         with door.connected() as connection:
@@ -107,7 +107,7 @@ def test_who_hung_up_holds_nothing(door: Door, queue: Queue, conductor: str, wor
     assert (claimed.json["job_id"], claimed.json["attempts"]) == (job_id, 1)
 
 
-def test_who_hung_up_after_asking_twice_holds_nothing(door: Door, queue: Queue, worker: str) -> None:
+def test_who_hung_up_after_asking_twice_holds_nothing(door: RunningServer, queue: Queue, worker: str) -> None:
     raw = door.spelled("POST", CLAIM, b"{}", {"Prefer": "wait=30"}, worker)
     with door.connected() as connection:
         connection.sendall(raw * 2)
@@ -116,7 +116,7 @@ def test_who_hung_up_after_asking_twice_holds_nothing(door: Door, queue: Queue, 
 
 
 def test_a_job_made_in_the_moment_of_hanging_up_is_not_held(
-    door: Door, queue: Queue, conductor: str, worker: str
+    door: RunningServer, queue: Queue, conductor: str, worker: str
 ) -> None:
     """Whoever won a claim that nobody hears gives it back: the job is queued, whichever came first."""
     for round_ in range(10):
@@ -141,13 +141,13 @@ def test_a_job_made_in_the_moment_of_hanging_up_is_not_held(
 
 
 def test_what_was_claimed_under_an_id_is_whoever_repeats_it(
-    door: Door, queue: Queue, conductor: str, worker: str
+    door: RunningServer, queue: Queue, conductor: str, worker: str
 ) -> None:
     """A client hangs up and repeats its claim at another server, which answers with a job: it stays the client's.
 
     The first server must not give that job back, or two hold it with a live lease.
     """
-    with Door(queue.engine.url) as second:
+    with RunningServer(queue.engine.url) as second:
         for round_ in range(20):
             asked = {"Prefer": "wait=30", "Idempotency-Key": f"try-{round_}"}
             with door.connected() as connection:
@@ -167,7 +167,7 @@ def test_what_was_claimed_under_an_id_is_whoever_repeats_it(
 
 @pytest.mark.parametrize("key", ["", "a-key"])
 def test_who_is_found_gone_just_before_the_answer_holds_nothing(
-    door: Door, queue: Queue, conductor: str, worker: str, monkeypatch: pytest.MonkeyPatch, key: str
+    door: RunningServer, queue: Queue, conductor: str, worker: str, monkeypatch: pytest.MonkeyPatch, key: str
 ) -> None:
     """The server below would drop the answer, and the job would stand under a lease that nobody knows of."""
     job_id = door.call("job_create", {"kind": "k"}, conductor).json["job_id"]
@@ -185,7 +185,7 @@ def test_who_is_found_gone_just_before_the_answer_holds_nothing(
 
 def test_many_who_wait_do_not_stop_others(queue: Queue, conductor: str, worker: str) -> None:
     """Each holds a connection to Redis; beyond so many a claim does not wait, and nobody is refused."""
-    with Door(queue.engine.url, waits=150) as door, ExitStack() as stack:
+    with RunningServer(queue.engine.url, waits=150) as door, ExitStack() as stack:
         raw = door.spelled("POST", CLAIM, b"{}", {"Prefer": "wait=30"}, worker)
         for _ in range(150):
             stack.enter_context(door.connected()).sendall(raw)
@@ -198,7 +198,7 @@ def test_many_who_wait_do_not_stop_others(queue: Queue, conductor: str, worker: 
 
 
 def test_a_wait_counts_from_its_beginning(queue: Queue, worker: str) -> None:
-    with Door(queue.engine.url, calls_per_second=2.0) as door, ExitStack() as stack:
+    with RunningServer(queue.engine.url, calls_per_second=2.0) as door, ExitStack() as stack:
         raw = door.spelled("POST", CLAIM, b"{}", {"Prefer": "wait=30"}, worker)
         for number in (1, 2):
             stack.enter_context(door.connected()).sendall(raw)
@@ -207,7 +207,7 @@ def test_a_wait_counts_from_its_beginning(queue: Queue, worker: str) -> None:
 
 
 def test_many_wait_and_each_gets_one(
-    door: Door, queue: Queue, conductor: str, worker: str, threads: ThreadPoolExecutor
+    door: RunningServer, queue: Queue, conductor: str, worker: str, threads: ThreadPoolExecutor
 ) -> None:
     found = [claim(threads, door, worker, 20) for _ in range(20)]
     waiting(queue, 20)
@@ -217,7 +217,7 @@ def test_many_wait_and_each_gets_one(
 
 def test_a_wait_is_no_running_call(queue: Queue, conductor: str, worker: str, threads: ThreadPoolExecutor) -> None:
     """However many wait, others are served: a wait takes no place of the limit on calls at once."""
-    with Door(queue.engine.url, Rules(concurrency=2)) as door:
+    with RunningServer(queue.engine.url, Rules(concurrency=2)) as door:
         found = []
         for count in range(1, 9):
             found.append(claim(threads, door, worker, 20))
@@ -232,7 +232,7 @@ def test_a_server_that_goes_down_lets_nobody_wait(queue: Queue, threads: ThreadP
     worker = token(queue, "worker")
 
     def left() -> None:
-        with Door(queue.engine.url) as door:
+        with RunningServer(queue.engine.url) as door:
             found = claim(threads, door, worker, 30)
             waiting(queue)
             door.soon(door.server.leave)

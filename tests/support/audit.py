@@ -15,9 +15,9 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from shampoo_queue.contract import EVENT_FACTS, EVENT_FIELDS, LANE_STATES
+from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, LANE_STATES
 from shampoo_queue.contract.tokens import SCOPES
-from shampoo_queue.operations.tools import immutable
+from shampoo_queue.operations.tools import creation_digest
 from shampoo_queue.storage.keys import COUNTED, KEYS, SCHEMA, prefix
 
 # Key to (type, content, milliseconds to live or -1). Content: dict, list of (member, score) or of (id, fields), text.
@@ -165,7 +165,7 @@ class Told:
         self.bytes += len(values.encode())
         self._chain(entry_id, event, f"{number}\n{values}")
         family, _, what = event.get("event", "").partition(".")
-        if tuple(event) != EVENT_FIELDS or rest != "0" or event["event"] not in EVENT_FACTS:
+        if tuple(event) != EVENT_FIELDS or rest != "0" or event["event"] not in FIELDS_BY_EVENT:
             self.problems.append(f"event {entry_id} is {event}")
             return
         known = self.entities[family]
@@ -305,7 +305,7 @@ class Told:
         wanted = {"project": quorum.get("project", event["project"])}
         if what == "opened":
             quorum |= {"project": event["project"], "standing": "open", "created_at": event["at"]}
-            return wanted | {"to": "open", "digest": immutable(event["entity_id"], event["project"])}
+            return wanted | {"to": "open", "digest": creation_digest(event["entity_id"], event["project"])}
         if what == "closed":
             quorum["standing"] = "closed"
             return wanted | {"from": "open", "to": "closed"}
@@ -422,10 +422,12 @@ def _is_pruned(job: Mapping[str, str], pruned: int) -> bool:
 def _digests(found: Profile, told: Told) -> Iterator[str]:
     for job_id, job in found["job"].items():
         facts = (job_id, job.get("kind", ""), job.get("lane_id", ""), found["payload"].get(job_id, ""))
-        if told.digests.get(("job", job_id)) != immutable(*facts):
+        if told.digests.get(("job", job_id)) != creation_digest(*facts):
             yield f"job {job_id} (kind, lane_id, payload) differs from the digest of its creation"
     for lane_id, lane in found["lane"].items():
-        if told.digests.get(("lane", lane_id)) != immutable(lane_id, *(lane.get(name, "") for name in LANE_LINKS)):
+        if told.digests.get(("lane", lane_id)) != creation_digest(
+            lane_id, *(lane.get(name, "") for name in LANE_LINKS)
+        ):
             yield f"lane {lane_id} (its links) differs from the digest of its creation"
     for job_id in found["payload"].keys() - found["job"].keys():
         yield f"payload {job_id} has no job"

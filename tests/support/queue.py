@@ -13,8 +13,8 @@ from typing import Any
 from redis.cluster import key_slot  # type: ignore[attr-defined]
 
 from shampoo_queue import Client, Shampoo
-from shampoo_queue.storage.commands import Command, Move, Operation
-from shampoo_queue.storage.keys import prefix, spell
+from shampoo_queue.storage.commands import Command, Operation, ScriptCall
+from shampoo_queue.storage.keys import build_key, prefix
 from shampoo_queue.transport import scripts
 from tests.support import audit
 
@@ -69,11 +69,11 @@ class Queue:
         options.setdefault("operator", "operator")
         opened = Shampoo.connect(self.engine.url, profile=self.profile, **options)
         if hasattr(self, "shampoo"):
-            opened._wire._lua = self.shampoo._wire._lua
+            opened._transport._lua = self.shampoo._transport._lua
         return opened
 
     def stop_clock(self, now: int = 1_800_000_000_000) -> Clock:
-        self.shampoo._wire._lua = _lua[-1]
+        self.shampoo._transport._lua = _lua[-1]
         return Clock(self, now)
 
     def principal(self, client_id: str, *grants: str, conductor: bool = False, holder: str | None = "h") -> Client:
@@ -86,7 +86,7 @@ class Queue:
         return [client.job_create(kind=kind, **facts).job_id for _ in range(count)]
 
     def key(self, name: str, *parts: str) -> str:
-        return spell(self.profile, name, *parts)
+        return build_key(self.profile, name, *parts)
 
     @property
     def slot(self) -> int:
@@ -95,11 +95,11 @@ class Queue:
 
     def command(self, *arguments: str | int) -> Any:
         """Send one plain command to the server that holds the profile."""
-        return self.shampoo._wire.run(_one(Command(tuple(arguments))))
+        return self.shampoo.execute(_one(Command(tuple(arguments))))
 
-    def move(self, script: str, *arguments: str) -> Any:
+    def run_script(self, script: str, *arguments: str) -> Any:
         """Run a script with raw arguments."""
-        return self.shampoo._wire.run(_one(Move(script, arguments)))
+        return self.shampoo.execute(_one(ScriptCall(script, arguments)))
 
     def events(self, entity_id: str | None = None) -> list[str]:
         """The names of the events of one entity, or of the whole profile, oldest first."""
@@ -114,7 +114,7 @@ class Queue:
         """What the audit says of the raw keys."""
         return audit.problems(self.profile, self.snapshot())
 
-    def facts(self) -> dict[str, Any]:
+    def contents(self) -> dict[str, Any]:
         """The raw keys without times to live, to compare before and after."""
         return {key: (kind, content) for key, (kind, content, _) in self.snapshot().items()}
 
@@ -126,7 +126,7 @@ class Queue:
         self.shampoo.close()
 
 
-def _one(move: Move | Command) -> Operation[Any]:
+def _one(move: ScriptCall | Command) -> Operation[Any]:
     return (yield move)
 
 

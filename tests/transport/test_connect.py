@@ -31,14 +31,14 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.fixture(params=["sync", "async"])
-def flavour(request: pytest.FixtureRequest) -> str:
+def mode(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-def reach(target: Any, flavour: str = "sync", **options: Any) -> list[str]:
+def reach(target: Any, mode: str = "sync", **options: Any) -> list[str]:
     """Open a queue, register a principal, create and claim a job, close; give the warnings of the start."""
     options.setdefault("profile", "p")
-    if flavour == "sync":
+    if mode == "sync":
         with Shampoo.connect(target, **options) as shampoo:
             shampoo.registry.add_principal("c", conductor=True, grants=["p"])
             client = shampoo.client("c")
@@ -102,7 +102,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 @pytest.mark.parametrize("user", ["", "user"])
 @pytest.mark.parametrize("kind", ["redis", "unix", "cluster", "query"])
 def test_a_wrong_password_is_one_clear_line_without_it(
-    guarded: Server, flavour: str, kind: str, user: str, discretion: Discretion
+    guarded: Server, mode: str, kind: str, user: str, discretion: Discretion
 ) -> None:
     """Field report 50: neither the message, its causes, the logs nor any repr hold the password in any spelling."""
     address = f"{HOST}:{guarded.port}"
@@ -113,25 +113,25 @@ def test_a_wrong_password_is_one_clear_line_without_it(
         "query": f"redis://{address}/0?username={user or 'default'}&password={IN_URL}",
     }[kind]
     with pytest.raises(EngineError, match="refuses the user or password") as failed:
-        reach(url, flavour)
+        reach(url, mode)
     assert "\n" not in str(failed.value)
     discretion.check(failed.value)
 
 
-def test_a_missing_password_is_one_clear_line(guarded: Server, flavour: str) -> None:
+def test_a_missing_password_is_one_clear_line(guarded: Server, mode: str) -> None:
     with pytest.raises(EngineError, match=r"refuses the user or password.*correct it in the URL"):
-        reach(f"redis://{HOST}:{guarded.port}/0", flavour)
+        reach(f"redis://{HOST}:{guarded.port}/0", mode)
 
 
 def test_no_secret_is_shown_while_everything_works_or_fails_later(
-    tmp_path: Path, flavour: str, discretion: Discretion
+    tmp_path: Path, mode: str, discretion: Discretion
 ) -> None:
     """Field report 50: a working queue shows its URL and itself without the password, also when its server dies."""
     with Server(redis() or valkey(), tmp_path, "--requirepass", SECRET) as server:
-        reach(server.url, flavour)
+        reach(server.url, mode)
         shampoo = Shampoo.connect(server.url, profile="p", retry_seconds=0.2)
         shown = [shampoo, shampoo.url, shampoo.warnings, shampoo.client("c"), shampoo.registry, shampoo.ops]
-        shown += [shampoo._route, shampoo._wire]
+        shown += [shampoo._route, shampoo._transport]
         assert shampoo.url == f"redis://***@{HOST}:{server.port}/0"
         server.kill()
         with pytest.raises(errors.Unavailable) as failed:
@@ -155,12 +155,12 @@ def test_no_secret_is_shown_while_everything_works_or_fails_later(
     ],
 )
 def test_an_unreachable_server_is_one_clear_line_with_its_address_and_without_secrets(
-    url: str, flavour: str, discretion: Discretion
+    url: str, mode: str, discretion: Discretion
 ) -> None:
     """Field report 50: the host and the port are shown, for they help; the secret is not, for it does not."""
     port = str(free_port())
     with pytest.raises(EngineError, match=r"^cannot reach ") as failed:
-        reach(url.replace("PORT", port), flavour)
+        reach(url.replace("PORT", port), mode)
     line = str(failed.value)
     assert ("/nowhere/socket" if url.startswith("unix") else port) in line
     assert "\n" not in line
@@ -243,9 +243,9 @@ def test_a_profile_of_the_right_form_is_taken(profile: str) -> None:
 
 
 @pytest.mark.parametrize("url", ["redis://nowhere.invalid:6379/0", "redis+cluster://nowhere.invalid:6379"])
-def test_a_host_that_has_no_address_is_named(url: str, flavour: str) -> None:
+def test_a_host_that_has_no_address_is_named(url: str, mode: str) -> None:
     with pytest.raises(EngineError, match=r"^cannot reach .*nowhere\.invalid"):
-        reach(url, flavour)
+        reach(url, mode)
 
 
 def test_an_operator_without_a_name_of_its_own_is_refused() -> None:
@@ -328,9 +328,9 @@ def pretended(info: dict[str, str], config: dict[str, str] | None = SAFE) -> Ite
         server.close()
 
 
-def warnings_of(url: str, flavour: str) -> list[str]:
+def warnings_of(url: str, mode: str) -> list[str]:
     """Start, and give the warnings, without calling a tool."""
-    if flavour == "sync":
+    if mode == "sync":
         with Shampoo.connect(url, profile="p") as shampoo:
             return shampoo.warnings
 
@@ -350,10 +350,10 @@ def warnings_of(url: str, flavour: str) -> list[str]:
         ({}, "Redis 0"),
     ],
 )
-def test_a_server_that_is_too_old_is_named_with_what_is_needed(info: dict[str, str], found: str, flavour: str) -> None:
-    """Field report 14: each flavour is judged by its own version, not by the one it pins for compatibility."""
+def test_a_server_that_is_too_old_is_named_with_what_is_needed(info: dict[str, str], found: str, mode: str) -> None:
+    """Field report 14: each mode is judged by its own version, not by the one it pins for compatibility."""
     with pretended(info) as url, pytest.raises(EngineError, match=f"{found}, too old.*Redis 7.0 or Valkey 8"):
-        warnings_of(url, flavour)
+        warnings_of(url, mode)
 
 
 def test_a_start_that_failed_leaves_no_connection_open() -> None:
@@ -386,19 +386,19 @@ def test_a_start_that_failed_leaves_no_connection_open() -> None:
         {"redis_version": "7.2.4", "server_name": "valkey", "valkey_version": "10.0.1"},
     ],
 )
-def test_a_server_that_is_new_enough_is_taken(info: dict[str, str], flavour: str) -> None:
+def test_a_server_that_is_new_enough_is_taken(info: dict[str, str], mode: str) -> None:
     """Field report 14: two digits of a version are more than one."""
     with pretended(info) as url:
-        assert warnings_of(url, flavour) == []
+        assert warnings_of(url, mode) == []
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru", "volatile-ttl", "allkeys-random"])
 def test_a_server_that_evicts_is_warned_of_once_in_the_log_and_kept_as_a_warning(
-    policy: str, flavour: str, caplog: pytest.LogCaptureFixture
+    policy: str, mode: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Field report 5: jobs that vanish under pressure are no queue."""
     with pretended({"redis_version": "7.0.15"}, {**SAFE, "maxmemory-policy": policy}) as url:
-        (warning,) = warnings_of(url, flavour)
+        (warning,) = warnings_of(url, mode)
     assert f"maxmemory-policy {policy}" in warning
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING] == [warning]
 
@@ -413,39 +413,39 @@ def test_a_server_that_evicts_is_warned_of_once_in_the_log_and_kept_as_a_warning
     ],
 )
 def test_a_server_that_keeps_nothing_on_disk_is_warned_of(
-    info: dict[str, str], save: str, warned: bool, flavour: str
+    info: dict[str, str], save: str, warned: bool, mode: str
 ) -> None:
     """Field report 23: without a log and without save points, a restart loses every job."""
     with pretended({"redis_version": "7.0.15", **info}, {**SAFE, "save": save}) as url:
-        warnings = warnings_of(url, flavour)
+        warnings = warnings_of(url, mode)
     assert [("keeps nothing on disk" in warning) for warning in warnings] == [True] * warned
 
 
 @pytest.mark.parametrize("role", ["slave", "replica"])
-def test_a_replica_is_warned_of(role: str, flavour: str) -> None:
+def test_a_replica_is_warned_of(role: str, mode: str) -> None:
     with pretended({"redis_version": "7.0.15", "role": role}) as url:
-        (warning,) = warnings_of(url, flavour)
+        (warning,) = warnings_of(url, mode)
     assert "is a replica and takes no writes" in warning
 
 
-def test_a_server_that_keeps_its_settings_to_itself_is_no_error_and_no_warning(flavour: str) -> None:
+def test_a_server_that_keeps_its_settings_to_itself_is_no_error_and_no_warning(mode: str) -> None:
     with pretended({"redis_version": "7.0.15", "aof_enabled": "0"}, None) as url:
-        assert warnings_of(url, flavour) == []
+        assert warnings_of(url, mode) == []
 
 
-def test_a_real_server_is_judged_as_it_is_set(tmp_path: Path, flavour: str) -> None:
+def test_a_real_server_is_judged_as_it_is_set(tmp_path: Path, mode: str) -> None:
     """Redis and Valkey both, under both protocols."""
     for n, binary in enumerate(filter(None, (redis(), valkey()))):
         with Server(binary, tmp_path / str(n), "--maxmemory-policy", "allkeys-lfu") as server:
             for options in ("", "?protocol=3&decode_responses=true"):
-                warnings = reach(server.url + options, flavour)
+                warnings = reach(server.url + options, mode)
                 assert ["allkeys-lfu" in warnings[0], "nothing on disk" in warnings[1]] == [True, True]
             server.call("CONFIG", "SET", "maxmemory-policy", "noeviction")
             server.call("CONFIG", "SET", "save", "3600 1")
-            assert reach(server.url, flavour) == []
+            assert reach(server.url, mode) == []
 
 
-def test_something_that_is_no_redis_is_refused_in_time(flavour: str) -> None:
+def test_something_that_is_no_redis_is_refused_in_time(mode: str) -> None:
     with socket.create_server((HOST, 0)) as listener:
         listener.settimeout(60)
 
@@ -458,15 +458,15 @@ def test_something_that_is_no_redis_is_refused_in_time(flavour: str) -> None:
         thread = threading.Thread(target=greet)
         thread.start()
         with pytest.raises(EngineError, match=r"^cannot reach"):
-            warnings_of(f"redis://{HOST}:{listener.getsockname()[1]}/0", flavour)
+            warnings_of(f"redis://{HOST}:{listener.getsockname()[1]}/0", mode)
         thread.join()
 
 
-def test_a_server_that_stays_silent_is_given_up_after_the_sockets_patience(flavour: str) -> None:
+def test_a_server_that_stays_silent_is_given_up_after_the_sockets_patience(mode: str) -> None:
     with socket.create_server((HOST, 0)) as listener:
         port = listener.getsockname()[1]
         with pytest.raises(EngineError, match=f"^cannot reach .*{port}"):
-            warnings_of(f"redis://{HOST}:{port}/0?socket_timeout=0.2", flavour)
+            warnings_of(f"redis://{HOST}:{port}/0?socket_timeout=0.2", mode)
 
 
 # Users with few rights ------------------------------------------------------------------------------------------
@@ -475,9 +475,7 @@ MOVES = ("+evalsha", "+script|load", "+time", "+@read", "+@write", "-@dangerous"
 
 
 @pytest.mark.parametrize("binary", ["redis", "valkey"])
-def test_a_user_who_may_touch_one_profiles_keys_and_no_settings_works(
-    tmp_path: Path, binary: str, flavour: str
-) -> None:
+def test_a_user_who_may_touch_one_profiles_keys_and_no_settings_works(tmp_path: Path, binary: str, mode: str) -> None:
     """CONFIG GET is refused to such a user, which is no error; neither is the profile beside this one."""
     path = redis() if binary == "redis" else valkey()
     if path is None:
@@ -485,9 +483,9 @@ def test_a_user_who_may_touch_one_profiles_keys_and_no_settings_works(
     with Server(path, tmp_path) as server:
         server.call("ACL", "SETUSER", "few", "on", ">pw", "~shampoo:{p}:*", *MOVES)
         url = server.url.replace("redis://", "redis://few:pw@")
-        assert reach(url, flavour) == []
+        assert reach(url, mode) == []
         with pytest.raises(errors.Unavailable, match="lacks a permission"):
-            reach(url, flavour, profile="q")
+            reach(url, mode, profile="q")
         assert server.call("KEYS", "shampoo:{q}:*") == []
 
 
@@ -563,52 +561,52 @@ def secure(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> It
     started.server.stop()
 
 
-def test_tls_works_with_the_authority_named(authority: Authority, secure: Secure, flavour: str) -> None:
+def test_tls_works_with_the_authority_named(authority: Authority, secure: Secure, mode: str) -> None:
     """Field report 55: the documented way in."""
-    assert len(reach(f"rediss://{HOST}:{secure.port}/0?{authority.trusted}", flavour)) == 1
+    assert len(reach(f"rediss://{HOST}:{secure.port}/0?{authority.trusted}", mode)) == 1
 
 
-def test_a_certificate_of_an_unknown_authority_is_refused_by_default(secure: Secure, flavour: str) -> None:
+def test_a_certificate_of_an_unknown_authority_is_refused_by_default(secure: Secure, mode: str) -> None:
     """Field report 55: verification is on unless it is turned off by name."""
     with pytest.raises(EngineError, match=r"(?i)^cannot reach .*certificate verify failed"):
-        reach(f"rediss://{HOST}:{secure.port}/0", flavour)
-    assert len(reach(f"rediss://{HOST}:{secure.port}/0?ssl_cert_reqs=none&ssl_check_hostname=false", flavour)) == 1
+        reach(f"rediss://{HOST}:{secure.port}/0", mode)
+    assert len(reach(f"rediss://{HOST}:{secure.port}/0?ssl_cert_reqs=none&ssl_check_hostname=false", mode)) == 1
 
 
-def test_a_certificate_of_another_host_is_refused(authority: Authority, tmp_path: Path, flavour: str) -> None:
+def test_a_certificate_of_another_host_is_refused(authority: Authority, tmp_path: Path, mode: str) -> None:
     """Field report 55: signed by the right authority, but for somebody else."""
     other = Secure(authority, tmp_path, "elsewhere")
     try:
         with pytest.raises(EngineError, match=f"(?i)^cannot reach .*{HOST}.*mismatch|not valid for"):
-            reach(f"rediss://{HOST}:{other.port}/0?{authority.trusted}", flavour)
+            reach(f"rediss://{HOST}:{other.port}/0?{authority.trusted}", mode)
     finally:
         other.server.stop()
 
 
-def test_an_authority_whose_file_is_missing_is_a_clear_line(secure: Secure, flavour: str) -> None:
+def test_an_authority_whose_file_is_missing_is_a_clear_line(secure: Secure, mode: str) -> None:
     """Field report 55: the file that could not be read is named."""
     with pytest.raises(EngineError, match=r"/no/such/ca.pem"):
-        reach(f"rediss://{HOST}:{secure.port}/0?ssl_ca_certs=/no/such/ca.pem", flavour)
+        reach(f"rediss://{HOST}:{secure.port}/0?ssl_ca_certs=/no/such/ca.pem", mode)
 
 
-def test_tls_and_plain_text_never_fall_back_to_each_other(secure: Secure, authority: Authority, flavour: str) -> None:
+def test_tls_and_plain_text_never_fall_back_to_each_other(secure: Secure, authority: Authority, mode: str) -> None:
     """Field report 55: each port takes its own kind of link, and the other kind is refused."""
     with pytest.raises(EngineError, match=r"^cannot reach"):
-        reach(f"redis://{HOST}:{secure.port}/0?{IMPATIENT}", flavour)
+        reach(f"redis://{HOST}:{secure.port}/0?{IMPATIENT}", mode)
     with pytest.raises(EngineError, match=r"^cannot reach"):
-        reach(f"rediss://{HOST}:{secure.server.port}/0?{authority.trusted}&{IMPATIENT}", flavour)
+        reach(f"rediss://{HOST}:{secure.server.port}/0?{authority.trusted}&{IMPATIENT}", mode)
 
 
 def test_a_client_certificate_is_presented_when_the_server_asks_for_one(
-    authority: Authority, tmp_path: Path, flavour: str
+    authority: Authority, tmp_path: Path, mode: str
 ) -> None:
     """Field report 55: with it the server serves, without it the start says so."""
     strict = Secure(authority, tmp_path, "good", "--tls-auth-clients", "yes")
     files = f"ssl_certfile={authority.folder}/elsewhere.pem&ssl_keyfile={authority.folder}/elsewhere.key"
     try:
-        assert reach(f"rediss://{HOST}:{strict.port}/0?{authority.trusted}&{files}", flavour)
+        assert reach(f"rediss://{HOST}:{strict.port}/0?{authority.trusted}&{files}", mode)
         with pytest.raises(EngineError, match=r"^cannot reach"):
-            reach(f"rediss://{HOST}:{strict.port}/0?{authority.trusted}", flavour)
+            reach(f"rediss://{HOST}:{strict.port}/0?{authority.trusted}", mode)
     finally:
         strict.server.stop()
 
@@ -676,14 +674,14 @@ def test_passwords_and_tls_reach_the_sentinels_and_the_primary(
         "?&", "?"
     )
     try:
-        for flavour in ("sync", "async"):
-            assert len(reach(url.rstrip("?"), flavour)) == 1
+        for mode in ("sync", "async"):
+            assert len(reach(url.rstrip("?"), mode)) == 1
     finally:
         watched.stop()
 
 
 def test_a_wrong_password_of_the_sentinels_or_of_the_primary_is_one_clear_line(
-    tmp_path: Path, flavour: str, discretion: Discretion
+    tmp_path: Path, mode: str, discretion: Discretion
 ) -> None:
     """Field report 50 and 55: it is said which link refuses, and none of the secrets is shown."""
     watched = Watched(tmp_path, "right", "watch")
@@ -695,30 +693,30 @@ def test_a_wrong_password_of_the_sentinels_or_of_the_primary_is_one_clear_line(
             f"redis+sentinel://:{IN_URL}@{address}",
         ):
             with pytest.raises(EngineError, match="refuses the user or password") as failed:
-                reach(url, flavour)
+                reach(url, mode)
             assert "\n" not in str(failed.value)
             discretion.check(failed.value)
     finally:
         watched.stop()
 
 
-def test_a_service_that_the_sentinels_do_not_know_is_named(tmp_path: Path, flavour: str) -> None:
+def test_a_service_that_the_sentinels_do_not_know_is_named(tmp_path: Path, mode: str) -> None:
     watched = Watched(tmp_path, None, None)
     try:
         with pytest.raises(EngineError, match=r"^cannot reach .*another"):
-            reach(f"redis+sentinel://{HOST}:{watched.port}/another", flavour)
+            reach(f"redis+sentinel://{HOST}:{watched.port}/another", mode)
     finally:
         watched.stop()
 
 
 def test_sentinels_over_tls_whose_certificates_cannot_be_verified_are_refused(
-    tmp_path: Path, authority: Authority, flavour: str
+    tmp_path: Path, authority: Authority, mode: str
 ) -> None:
     """Field report 55: no fall-back to plain text on the sentinels' link either."""
     watched = Watched(tmp_path, None, None, authority)
     try:
         with pytest.raises(EngineError, match=r"^cannot reach .*certificate verify failed"):
-            reach(f"rediss+sentinel://{HOST}:{watched.port}/{watched.service}", flavour)
+            reach(f"rediss+sentinel://{HOST}:{watched.port}/{watched.service}", mode)
     finally:
         watched.stop()
 
@@ -728,11 +726,11 @@ def test_a_cluster_with_a_password_works_from_any_node_and_refuses_a_wrong_one(
 ) -> None:
     """Field report 55: the password reaches every node, the one that was named and the one that holds the profile."""
     with Cluster(valkey(), tmp_path, "--requirepass", "right one", "--masterauth", "right one") as cluster:
-        for flavour in ("sync", "async"):
+        for mode in ("sync", "async"):
             for node in cluster.nodes:
-                reach(f"redis+cluster://:{quote('right one')}@{HOST}:{node.port}", flavour)
+                reach(f"redis+cluster://:{quote('right one')}@{HOST}:{node.port}", mode)
             with pytest.raises(EngineError, match="refuses the user or password") as failed:
-                reach(f"redis+cluster://:{IN_URL}@{HOST}:{cluster.nodes[1].port}", flavour)
+                reach(f"redis+cluster://:{IN_URL}@{HOST}:{cluster.nodes[1].port}", mode)
             discretion.check(failed.value)
         cluster.nodes[0].stop()
         named = ",".join(f"{HOST}:{node.port}" for node in cluster.nodes)
@@ -753,7 +751,7 @@ def test_a_cluster_over_tls_works(tmp_path: Path, authority: Authority) -> None:
     with Server(str(redis()), tmp_path, *options) as node:
         node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         wait_until(lambda: "cluster_state:ok" in str(node.call("CLUSTER", "INFO")), "the node serves")
-        for flavour in ("sync", "async"):
-            reach(f"rediss+cluster://{HOST}:{port}?{authority.trusted}", flavour)
+        for mode in ("sync", "async"):
+            reach(f"rediss+cluster://{HOST}:{port}?{authority.trusted}", mode)
             with pytest.raises(EngineError, match="certificate verify failed"):
-                reach(f"rediss+cluster://{HOST}:{port}", flavour)
+                reach(f"rediss+cluster://{HOST}:{port}", mode)

@@ -11,7 +11,7 @@ import pytest
 
 from shampoo_queue import AsyncShampoo
 from shampoo_queue.contract.errors import JobNotFound, Unavailable
-from shampoo_queue.storage.commands import Block, Command, Move
+from shampoo_queue.storage.commands import BlockingPop, Command, ScriptCall
 from tests.conftest import REAL
 from tests.support.queue import Queue
 
@@ -28,7 +28,7 @@ async def opened(queue: Queue) -> AsyncIterator[tuple[AsyncShampoo, Any]]:
 
 
 def connections(shampoo: AsyncShampoo) -> int:
-    pool = shampoo._wire._home().pool
+    pool = shampoo._transport._home().pool
     return len(pool._available_connections) + len(pool._in_use_connections)
 
 
@@ -146,6 +146,6 @@ def test_a_queue_that_is_closed_in_the_middle_of_a_call_says_so(queue: Queue) ->
 
 def test_no_number_is_left_to_the_packer(queue: Queue) -> None:
     """hiredis crashes the process when a signal's handler raises while it spells a number."""
-    wire = queue.shampoo._wire
-    for move in (Move("job_claim", ("c",)), Command(("SCAN", 0, "COUNT", 5)), Block("wake", "w", 1.5)):
+    wire = queue.shampoo._transport
+    for move in (ScriptCall("job_claim", ("c",)), Command(("SCAN", 0, "COUNT", 5)), BlockingPop("wake", "w", 1.5)):
         assert {type(word) for word in wire._spelled(move, wire._pool)} <= {str, bytes}

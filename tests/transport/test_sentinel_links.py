@@ -18,7 +18,7 @@ SERVICE = "shampoo"
 
 
 @pytest.fixture(params=["sync", "async"])
-def flavour(request: pytest.FixtureRequest) -> str:
+def mode(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
@@ -114,28 +114,28 @@ def test_a_sentinel_with_a_certificate_that_does_not_hold_is_refused_with_the_re
 ) -> None:
     """Field report 55: nothing falls back to plain text, although the sentinel has such a port too."""
     watched = watch(certificate)
-    for flavour in ("sync", "async"):
+    for mode in ("sync", "async"):
         with pytest.raises(EngineError, match=reason) as failed:
-            reach(watched.url(certificates.trusted), flavour)
+            reach(watched.url(certificates.trusted), mode)
         assert "\n" not in str(failed.value)
     unchecked = f"{certificates.trusted}&ssl_cert_reqs=none&ssl_check_hostname=false"
     assert reach(watched.url(unchecked))
 
 
 def test_an_authority_whose_file_is_missing_is_named_on_the_sentinels_link(
-    watch: Callable[..., Watch], flavour: str
+    watch: Callable[..., Watch], mode: str
 ) -> None:
     with pytest.raises(EngineError, match=r"/no/such/ca.pem"):
-        reach(watch().url("ssl_ca_certs=/no/such/ca.pem"), flavour)
+        reach(watch().url("ssl_ca_certs=/no/such/ca.pem"), mode)
 
 
 def test_a_client_certificate_reaches_the_sentinels_too(certificates: Authority, watch: Callable[..., Watch]) -> None:
     watched = watch("good", None, None, "--tls-auth-clients", "yes")
     files = f"&ssl_certfile={_file(certificates, 'elsewhere.pem')}&ssl_keyfile={_file(certificates, 'elsewhere.key')}"
-    for flavour in ("sync", "async"):
-        assert reach(watched.url(certificates.trusted + files), flavour)
+    for mode in ("sync", "async"):
+        assert reach(watched.url(certificates.trusted + files), mode)
         with pytest.raises(EngineError, match=r"^cannot reach"):
-            reach(watched.url(certificates.trusted), flavour)
+            reach(watched.url(certificates.trusted), mode)
 
 
 def _file(certificates: Authority, name: str) -> str:
@@ -168,5 +168,5 @@ def test_after_a_failover_the_new_primary_is_reached_with_the_same_settings(
                 assert shampoo.rollbacks == other.rollbacks == []
 
     asyncio.run(story())
-    for flavour in ("sync", "async"):
-        reach(url, flavour, profile="q")
+    for mode in ("sync", "async"):
+        reach(url, mode, profile="q")

@@ -49,8 +49,8 @@ def work(shampoo: Shampoo, name: str) -> None:
             else:
                 client.job_complete(job_id=claim.job_id, outcome="completed", result_ref=name, fence=claim.fence)
                 say("completed", claim.job_id)
-        except ToolError as refusal:  # the machine was too slow for the lease
-            say(refusal.code, claim.job_id)
+        except ToolError as error:  # the machine was too slow for the lease
+            say(error.code, claim.job_id)
 
 
 def main() -> None:

@@ -66,7 +66,7 @@ def test_a_user_whom_an_older_access_list_binds_is_woken_all_the_same(queue: Que
     """What a new version asks for beside what the one before did must not stop a rolling upgrade."""
     creator = queue.principal("c", "p", conductor=True)
     queue.command("ACL", "SETUSER", "bound", "on", ">secret", "~*", "&*", "+@all", "-lpop", "-zmscore")
-    known = queue.shampoo._wire._pool
+    known = queue.shampoo._transport._pool
     pool = redis.ConnectionPool(
         connection_class=known.connection_class,
         **{**known.connection_kwargs, "username": "bound", "password": "secret"},

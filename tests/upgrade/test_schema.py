@@ -12,7 +12,7 @@ from shampoo_queue.storage import keys
 from tests.cli.conftest import Cli
 from tests.conftest import REAL
 from tests.server.conftest import token
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
@@ -60,7 +60,7 @@ def test_the_command_line_refuses_in_one_line(newer: Queue) -> None:
 def test_a_door_serves_other_profiles_and_refuses_this_one(queue: Queue) -> None:
     credential = token(queue, "boss", conductor=True)
     queue.command("HSET", queue.key("profile"), "schema", FUTURE)
-    with Door(queue.engine.url) as door:
+    with RunningServer(queue.engine.url) as door:
         answer = door.call("lane_list", {}, credential)
         assert answer.status == 503, answer
 
@@ -70,7 +70,7 @@ def test_a_process_that_runs_when_the_profile_is_moved_on_is_told_once_in_the_lo
 ) -> None:
     client = newer.shampoo.client("c")
     for _ in range(3):
-        newer.shampoo._wire.assurance.watch.soon()
+        newer.shampoo._transport.assurance.watch.soon()
         with caplog.at_level(logging.WARNING, "shampoo_queue"):
             client.job_create(kind="k", project="p")
     said = [record.getMessage() for record in caplog.records if "newer than this version knows" in record.getMessage()]

@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from shampoo_queue import Shampoo
-from shampoo_queue.contract import JobStanding
+from shampoo_queue.contract import JobInfo
 from shampoo_queue.worker import Stats, Worker
 from tests.support.queue import Queue
 from tests.worker import handlers
@@ -148,21 +148,21 @@ class Bench:
         with self.run(worker, burst=True, **options) as running:
             return running.end()
 
-    def job(self, job_id: str) -> JobStanding:
+    def job(self, job_id: str) -> JobInfo:
         return self.conductor.job(job_id)
 
-    def ended(self, job_id: str, seconds: float = WAIT) -> JobStanding:
+    def ended(self, job_id: str, seconds: float = WAIT) -> JobInfo:
         """Wait until the job has ended."""
         return self.conductor.wait(job_id, timeout=seconds)
 
-    def until(self, job_id: str, state: str, attempts: int = 1, seconds: float = WAIT) -> JobStanding:
+    def until(self, job_id: str, state: str, attempts: int = 1, seconds: float = WAIT) -> JobInfo:
         """Wait until the job stands so."""
 
-        def stands() -> JobStanding | None:
+        def stands() -> JobInfo | None:
             found = self.job(job_id)
             return found if (found.state, found.attempts) == (state, attempts) else None
 
-        found: JobStanding = wait_for(stands, f"{job_id} is {state} at attempt {attempts}", seconds)
+        found: JobInfo = wait_for(stands, f"{job_id} is {state} at attempt {attempts}", seconds)
         return found
 
     def events(self, job_id: str) -> list[str]:

@@ -16,7 +16,7 @@ from tests.worker.bench import RUNS_IN, Bench, wait_for, worker_in
 def waiters(bench: Bench) -> list[str]:
     """The names of those who stand registered."""
     start = bench.queue.key("waiter", "")
-    return [key.removeprefix(start) for key in bench.queue.facts() if key.startswith(start)]
+    return [key.removeprefix(start) for key in bench.queue.contents() if key.startswith(start)]
 
 
 def until_idle(bench: Bench, scouts: bool = True) -> None:

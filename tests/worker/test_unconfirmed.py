@@ -13,7 +13,7 @@ import pytest
 from shampoo_queue import Shampoo
 from shampoo_queue.contract import JobClaimResult, JobReleaseResult
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.endings import Endings
 from shampoo_queue.worker.observe import Hooks, Spans, Teller
@@ -102,7 +102,7 @@ def test_claims_behind_endings_without_an_answer_are_not_taken_for_none() -> Non
     endings = Endings(client, Outage(lambda: None), Spans(), Teller(Hooks()))
     for _ in range(2):
         held: Any = SimpleNamespace(job=None, unknown=False)
-        endings.add(held, Ending(JobClaimResult(claimed=False), "released"))
+        endings.add(held, JobOutcome(JobClaimResult(claimed=False), "released"))
     handler: Any = SimpleNamespace(kind="k", lease_seconds=60)
     with pytest.raises(Unavailable) as unheard:
         endings.send_and_claim(1, handler)

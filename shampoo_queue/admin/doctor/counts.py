@@ -16,7 +16,7 @@ from shampoo_queue.admin.doctor.names import facts, is_number, key
 from shampoo_queue.admin.doctor.told import read_chains
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 
 Count = dict[str, Any]
@@ -53,10 +53,10 @@ def page(operator: Operator, profile: str, count: Count) -> Operation[int]:
 
 def scan_jobs(profile: str, scan: str) -> Operation[tuple[str, list[str]]]:
     """Give the next ids of jobs, and the cursor behind them."""
-    start = keys.spell(profile, "job", "")
+    start = keys.build_key(profile, "job", "")
     glob = "".join(f"\\{c}" if c in "*?[]^\\" else c for c in start) + "*"
     after, found = yield Command(("SCAN", scan, "MATCH", glob, "COUNT", str(SCANNED), "TYPE", "hash"))
-    return text(after), sorted({readable(name)[len(start) :] for name in found})
+    return decode_text(after), sorted({readable(name)[len(start) :] for name in found})
 
 
 def holds(operator: Operator, count: Count) -> Operation[bool]:

@@ -20,7 +20,7 @@ from shampoo_queue.admin.doctor.told import (
     hash_key,
     told_of,
 )
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import COUNTED
 
@@ -124,11 +124,11 @@ class Entries(Stepping):
     def _stage_kept(self) -> Operation[bool]:
         """Find entries that are gone and of which only the checkpoint tells."""
         command = ("HSCAN", self._profile_key("checkpoint"), self.cursor["scan"], "COUNT", str(SCANNED))
-        is_ = text((yield Command(("TYPE", self._profile_key("checkpoint")))))
+        is_ = decode_text((yield Command(("TYPE", self._profile_key("checkpoint")))))
         if is_ != "hash":
             return False
         after, members = yield Command(command)
-        self.cursor["scan"] = text(after)
+        self.cursor["scan"] = decode_text(after)
         flat = [part for pair in members.items() for part in pair] if isinstance(members, dict) else members
         kept = {readable(name): kept_facts([readable(told)]) for name, told in zip(flat[::2], flat[1::2], strict=True)}
         names = [member for member, told in kept.items() if told and is_number(told.get("last_event"))]

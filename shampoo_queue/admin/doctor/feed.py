@@ -14,7 +14,7 @@ from shampoo_queue.admin.doctor.told import Name, fold_all, hash_key
 from shampoo_queue.contract import EVENT_FIELDS
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.replay import RUN_MOST, Chain, Facts, Stored, family_of, link_of, read_entry
-from shampoo_queue.storage.commands import Move, Operation
+from shampoo_queue.storage.commands import Operation, ScriptCall
 from shampoo_queue.storage.keys import COUNTED, RUNS
 
 PAGE = 300
@@ -55,7 +55,7 @@ def begin(operator: Operator) -> Operation[Walk]:
 def read_feed(operator: Operator, after: int) -> Operation[list[Any]]:
     """Read the next raw events of the feed."""
     caller = (operator.operator, "", "", "", "", "")
-    page: list[Any] = yield Move("history_read", (*caller, "", str(after) if after else "", str(PAGE), ""))
+    page: list[Any] = yield ScriptCall("history_read", (*caller, "", str(after) if after else "", str(PAGE), ""))
     return page
 
 

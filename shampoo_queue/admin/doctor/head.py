@@ -46,7 +46,7 @@ def find_last(operator: Operator, profile: str) -> Operation[str]:
 
 def _newest(profile: str, wanted: Callable[[Stored], bool]) -> Operation[Stored | None]:
     """Walk the feed back to the first event that is wanted."""
-    before, history = "+", keys.spell(profile, "history")
+    before, history = "+", keys.build_key(profile, "history")
     while True:
         entries = yield Command(("XREVRANGE", history, before, "-", "COUNT", str(_TOGETHER)))
         event = next((event for event in map(read_entry, entries) if wanted(event)), None)

@@ -12,11 +12,11 @@ from typing import Any
 
 from shampoo_queue.admin.doctor.looking import ANOTHER_TYPE, Look, Shown, look_at
 from shampoo_queue.admin.doctor.names import key
-from shampoo_queue.contract.errors import Refusal, ShampooError, ToolError, Unavailable
+from shampoo_queue.contract.errors import CallError, ShampooError, ToolError, Unavailable
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.retention import PruneOperations
-from shampoo_queue.storage.codec import text
-from shampoo_queue.storage.commands import Abandoned, Command, Operation, T
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Command, Operation, OperationCancelled, T
 
 LEASE_SECONDS = 25.0  # a little less than a caller waits for it, so that a walk that was killed is waited out
 
@@ -44,7 +44,7 @@ def hold(operator: Operator, profile: str, cursor: dict[str, Any], required: boo
         return
     try:
         taken = yield from PruneOperations(operator, profile).take_upkeep(cursor["lease"], LEASE_SECONDS)
-    except Refusal as refusal:
+    except CallError as refusal:
         if required or refusal.retryable:
             raise
         cursor["lease"] = ""
@@ -58,7 +58,7 @@ def held(operator: Operator, cursor: dict[str, Any], step: Operation[T]) -> Oper
     """Take one step, and give the lease back where it fails; what is away is not asked once more for that."""
     try:
         return (yield from step)
-    except Abandoned:  # which may send one move more
+    except OperationCancelled:  # which may send one move more
         yield from _leave(operator, cursor)
         raise
     except Exception as error:
@@ -101,5 +101,5 @@ def server() -> Operation[str]:
         if refusal.retryable:
             raise
         return ""
-    lines = dict(line.split(":", 1) for line in text(reply).splitlines() if ":" in line)
+    lines = dict(line.split(":", 1) for line in decode_text(reply).splitlines() if ":" in line)
     return lines.get("run_id", "")

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.tools import immutable, is_unicode
-from shampoo_queue.storage.codec import text
-from shampoo_queue.storage.commands import Move, Operation
+from shampoo_queue.operations.tools import creation_digest, is_unicode
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Operation, ScriptCall
 
 # A command of the piece `inspect`, the key after the profile's prefix, and what else the command takes.
 Look = tuple[str, ...]
@@ -66,7 +66,7 @@ def look_at(operator: Operator, looks: Sequence[Look]) -> Operation[list[Shown]]
     if not looks:
         return []
     caller = (operator.operator, "", "", "", "", "")
-    reply = yield Move("doctor_look", tuple(as_bytes(part) for part in (*caller, *_spelled(looks))))
+    reply = yield ScriptCall("doctor_look", tuple(as_bytes(part) for part in (*caller, *_spelled(looks))))
     return [readable(shown) for shown in reply]
 
 
@@ -129,7 +129,7 @@ def mend(operator: Operator, judged: Iterable[Judged]) -> Operation[list[Drift]]
             parts.append(part)
     for together in _cut(parts):
         digits = yield from operator.move("doctor_mend", *(p for part in together for p in part.spelled))
-        for part, digit in zip(together, text(digits), strict=True):
+        for part, digit in zip(together, decode_text(digits), strict=True):
             told += [replace(drift, mended=digit == "1" and bool(drift.writes)) for drift in part.judged.drifts]
     return told
 
@@ -202,4 +202,4 @@ def as_bytes(part: str) -> bytes:
 
 def is_digest(digest: str | None, *facts: str) -> bool:
     """Tell whether an entry was created with these facts; with bytes that are no UTF-8 none was."""
-    return is_unicode("".join(facts)) and immutable(*facts) == digest
+    return is_unicode("".join(facts)) and creation_digest(*facts) == digest

@@ -17,7 +17,7 @@ from shampoo_queue.contract import EVENT_FIELDS
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached, Unavailable
 from shampoo_queue.operations.operating import Operating
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation
 
 _FROM = "1"
@@ -134,7 +134,7 @@ class MigrateOperations(Operating):
         """Weigh the events of one page of the feed, up to when the counters were read."""
         entries = yield from feed.read_feed(self._operator, cursor["after"])
         for entry_id, fields in entries:
-            cursor["after"] = int(text(entry_id).partition("-")[0])
+            cursor["after"] = int(decode_text(entry_id).partition("-")[0])
             if cursor["after"] <= cursor["count"]["at"]:
                 cursor["bytes"] += feed.weight(fields[1::2][: len(EVENT_FIELDS) - 1])
         if not entries or cursor["after"] >= cursor["count"]["at"]:

@@ -17,7 +17,7 @@ looks again in seconds, another process prunes. What they hold is therefore not 
 
 def key(family: str, *parts: str) -> str:
     """Spell a key after its profile's prefix."""
-    return keys.spell("p", family, *parts)[_ANY:]
+    return keys.build_key("p", family, *parts)[_ANY:]
 
 
 def split(name: str) -> tuple[str, list[str]] | None:

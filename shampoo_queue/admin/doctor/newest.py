@@ -26,8 +26,8 @@ from shampoo_queue.admin.doctor.step import SCANNED, Cursor, Stepping, members
 from shampoo_queue.contract import LANE_STATES
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.storage.codec import text
-from shampoo_queue.storage.commands import Command, Operation, Sent
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Command, Operation, RedisRequest
 from shampoo_queue.storage.keys import RUNS
 
 _ALL = [key("lanes", state, "all", "") for state in LANE_STATES]
@@ -143,11 +143,11 @@ class Newest(Stepping):
 
     def _members(self, scan: str) -> Operation[tuple[list[str], str]]:
         """Give the next members, and the cursor behind them; none where it is of another type by now."""
-        sent: list[Sent] = [Command(("ZSCAN", self._profile_key(key("newest")), scan, "COUNT", str(SCANNED)))]
+        sent: list[RedisRequest] = [Command(("ZSCAN", self._profile_key(key("newest")), scan, "COUNT", str(SCANNED)))]
         (reply,) = yield sent
         if isinstance(reply, ShampooError):
             return [], "0"
-        return members(reply[1]), text(reply[0])
+        return members(reply[1]), decode_text(reply[0])
 
     def _quorums(self, after: float) -> Operation[tuple[list[str], float]]:
         """Give the quorums of the next lanes, and the number of the last of these: none below it was left out."""

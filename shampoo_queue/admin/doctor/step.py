@@ -19,7 +19,7 @@ from shampoo_queue.admin.doctor.looking import (
 from shampoo_queue.admin.doctor.names import is_number, key
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 
 TYPES = ("hash", "zset", "string", "stream", "list", "set")
@@ -75,7 +75,7 @@ class Stepping:
         kind = TYPES[self.cursor["type"]]
         command = ("SCAN", self.cursor["scan"], "MATCH", glob, "COUNT", str(SCANNED), "TYPE", kind)
         scan, found = yield Command(command)
-        self.cursor["scan"] = text(scan)
+        self.cursor["scan"] = decode_text(scan)
         if self.cursor["scan"] == "0":
             self.cursor["type"] += 1
         self.looked += len(found)

@@ -14,7 +14,7 @@ from shampoo_queue.admin.doctor.names import facts as hash_facts
 from shampoo_queue.admin.doctor.names import is_number, key
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.replay import Facts, Stored, compare, family_of, fold, misfits, read_entry, told_fields
-from shampoo_queue.storage.commands import Move, Operation
+from shampoo_queue.storage.commands import Operation, ScriptCall
 
 # The fields that no event tells, beside those that events tell.
 UNTOLD = {
@@ -43,7 +43,7 @@ def read_chains(operator: Operator, heads: Iterable[str]) -> Operation[dict[Name
     caller, found = (operator.operator, "", "", "", "", ""), defaultdict[Name, dict[int, Stored]](dict)
     left = [head for head in heads if is_number(head)]
     while left:
-        entries, more = yield Move("history_read", (*caller, "-", "", "250", "1", *left[:500]))
+        entries, more = yield ScriptCall("history_read", (*caller, "-", "", "250", "1", *left[:500]))
         for event in map(read_entry, entries):
             if "event" in event and "entity_id" in event:
                 found[family_of(event), event["entity_id"]][int(event["number"])] = event

@@ -18,8 +18,8 @@ from shampoo_queue.admin.doctor.step import SCANNED, TYPES, Cursor, members
 from shampoo_queue.admin.doctor.strays import check_name, check_ttl
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import text
-from shampoo_queue.storage.commands import Command, Operation, Sent
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Command, Operation, RedisRequest
 
 __all__ = ["STAGES", "Cursor", "Walk"]
 
@@ -52,7 +52,7 @@ class Walk(Entries, Newest):
 
         Tell whether it is still there.
         """
-        is_ = text((yield Command(("TYPE", self._profile_key(name)))))
+        is_ = decode_text((yield Command(("TYPE", self._profile_key(name)))))
         if is_ in ("none", wanted):
             return False
         mended = bool(self._repair and (yield from self._operator.move("doctor_clear", name, wanted)))
@@ -132,7 +132,7 @@ class Walk(Entries, Newest):
     def _windows(self, windows: list[list[str]]) -> Operation[None]:
         """Hold some members of the next keys against what they name: a window of each."""
         some = windows[:_WINDOWS]
-        commands: list[Sent] = []
+        commands: list[RedisRequest] = []
         for name, scan in some:
             found = split(name)
             command = "ZSCAN" if found and keys.BY_NAME[found[0]].type == "zset" else "HSCAN"
@@ -147,8 +147,8 @@ class Walk(Entries, Newest):
             named = sorted(set(members(reply[1])))
             checks += [check for member in named for check in sorts.of_member(*found, member)]
             self.looked += len(named)
-            if text(reply[0]) != "0":
-                left.append([name, text(reply[0])])
+            if decode_text(reply[0]) != "0":
+                left.append([name, decode_text(reply[0])])
         for n in range(0, len(checks), 200):
             yield from self._judge(checks[n : n + 200])
         self.cursor["windows"] = [*left, *windows[_WINDOWS:]]

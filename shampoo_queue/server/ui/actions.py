@@ -8,7 +8,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
-from shampoo_queue.contract.errors import InvalidArgument, NotFound, Refusal
+from shampoo_queue.contract.errors import CallError, InvalidArgument, NotFound
 from shampoo_queue.server.ui import words
 from shampoo_queue.server.ui.door import Door, Form, back, lead_to
 
@@ -51,8 +51,8 @@ class Actions:
             if move == "requeue":
                 await visitor.requeue(job_id, fence=_fence(form))
                 return back(session, path, "requeued")
-        except Refusal as refusal:
-            return _said_on(session, path, refusal)
+        except CallError as error:
+            return _said_on(session, path, error)
         raise NotFound
 
     async def lane(self, request: Request, session: Session, form: Form) -> Response:
@@ -70,8 +70,8 @@ class Actions:
                 arguments = {"lane_id": lane_id, "outcome": form.get("outcome", "")}
                 await act("lane_merge", {**arguments, "result_commit": form.get("result_commit", "")})
                 return back(session, path, "merged")
-        except Refusal as refusal:
-            return _said_on(session, path, refusal)
+        except CallError as error:
+            return _said_on(session, path, error)
         raise NotFound
 
     async def revoke(self, request: Request, session: Session, form: Form) -> Response:
@@ -79,8 +79,8 @@ class Actions:
         path = "/ui/principals"
         try:
             changed = await session.visitor.revoke_token(request.path_params["token_id"])
-        except Refusal as refusal:
-            return _said_on(session, path, refusal)
+        except CallError as error:
+            return _said_on(session, path, error)
         return back(session, path, "revoked" if changed else "unchanged")
 
 
@@ -94,8 +94,8 @@ def _fence(form: Form) -> int | None:
     return int(fence)
 
 
-def _said_on(session: Session, path: str, refusal: Refusal) -> Response:
+def _said_on(session: Session, path: str, error: CallError) -> Response:
     """Let the entry's own page say a refusal; what needs its detail, or hides the entry, has a page of its own."""
-    if refusal.http_status in (403, 409):
-        return back(session, path, refusal.code)
-    raise refusal
+    if error.http_status in (403, 409):
+        return back(session, path, error.code)
+    raise error

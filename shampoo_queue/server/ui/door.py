@@ -15,7 +15,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from shampoo_queue.contract import limit
-from shampoo_queue.contract.errors import REFUSALS, Denied, NotFound, Refusal, Unauthenticated
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, Denied, NotFound, Unauthenticated
 from shampoo_queue.server import answers
 from shampoo_queue.server.answers import ClientGone
 from shampoo_queue.server.ui import words
@@ -111,7 +111,7 @@ class Door:
         live = [name for name in template.blocks if name.startswith("live")]
         return _fragments(request, {name: "".join(template.blocks[name](context)) for name in live})
 
-    def refuse(self, request: Request, refusal: Refusal, session: Session | None = None) -> Response:
+    def refuse(self, request: Request, refusal: CallError, session: Session | None = None) -> Response:
         """Say no, in the contract's words and with its status; nothing of the request is said again."""
         shown = self.show(request, "refusal.html", session, refusal.http_status, refusal=refusal)
         for name, value in answers.error_headers(refusal):
@@ -136,7 +136,7 @@ class Door:
                 # The token ended since: the session ends with this click.
                 await self.desk.sessions.end(cookie_of(request))
                 return self.sign_in_first(request)
-            except Refusal as refusal:
+            except CallError as refusal:
                 return self.refuse(request, refusal, session)
             except ClientGone:
                 raise
@@ -158,7 +158,7 @@ class Door:
             session = await self.desk.sessions.find(cookie_of(request), address=address_of(request))
             if session:
                 await session.visitor.prove()
-        except Refusal:
+        except CallError:
             return None
         return session
 
@@ -209,7 +209,7 @@ def _flash(request: Request, session: Session | None) -> dict[str, str] | None:
         return None
     if code in FLASHES:
         return {"text": FLASHES[code], "tone": "completed"}
-    return {"text": f"Refused: {REFUSALS[code].words}.", "tone": "failed"} if code in REFUSALS else None
+    return {"text": f"Refused: {ERRORS_BY_CODE[code].words}.", "tone": "failed"} if code in ERRORS_BY_CODE else None
 
 
 def _seal(session: Session, path: str, code: str) -> str:

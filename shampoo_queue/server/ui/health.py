@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from shampoo_queue.clock import now
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 
 
@@ -16,8 +16,8 @@ def redis_health() -> Operation[dict[str, Any]]:
     took = now() - began
     reply = yield Command(("INFO",))
     # A connection that was given may have parsed the answer already.
-    found = reply.items() if isinstance(reply, dict) else _lines(text(reply))
-    facts = {text(name): text(value) for name, value in found}
+    found = reply.items() if isinstance(reply, dict) else _lines(decode_text(reply))
+    facts = {decode_text(name): decode_text(value) for name, value in found}
     used, most = _whole(facts, "used_memory"), _whole(facts, "maxmemory")
     return {
         "name": "Valkey" if "valkey_version" in facts else "Redis",

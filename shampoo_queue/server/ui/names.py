@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 
 if TYPE_CHECKING:
@@ -35,5 +35,5 @@ class Names:
 
 
 def _read(profile: str, lane_id: str) -> Operation[tuple[str, str]]:
-    repo, branch = yield Command(("HMGET", keys.spell(profile, "lane", lane_id), "repo", "branch"))
-    return text(repo or b""), text(branch or b"")
+    repo, branch = yield Command(("HMGET", keys.build_key(profile, "lane", lane_id), "repo", "branch"))
+    return decode_text(repo or b""), decode_text(branch or b"")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from shampoo_queue.contract import LANE_MOVES
+from shampoo_queue.contract import LANE_TRANSITIONS
 
 if TYPE_CHECKING:
     from shampoo_queue.operations.registry import Token
@@ -36,7 +36,7 @@ def on_lane(visitor: Visitor, role: Role, lane: dict[str, Any]) -> dict[str, tup
     if not role.conductor:
         submits = decisions if decisions == ("submit",) and lane["assignee"] == visitor.client_id else ()
         return {"states": (), "decisions": submits, "outcomes": ()}
-    return {"states": LANE_MOVES.get(lane["state"], ()), "decisions": decisions, "outcomes": _outcomes(lane)}
+    return {"states": LANE_TRANSITIONS.get(lane["state"], ()), "decisions": decisions, "outcomes": _outcomes(lane)}
 
 
 def _outcomes(lane: dict[str, Any]) -> tuple[str, ...]:

@@ -15,7 +15,7 @@ from shampoo_queue.server.ui.door import Door
 from shampoo_queue.server.ui.health import redis_health
 from shampoo_queue.server.ui.names import Names
 from shampoo_queue.server.ui.words import PAYLOAD_BYTES
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 
 if TYPE_CHECKING:
     from shampoo_queue.operations.registry import Token
@@ -209,4 +209,4 @@ def _standing(token: Token, now: str) -> str:
 
 def _here() -> str:
     """Give this computer's time, where no answer of the server carries one."""
-    return iso(round(datetime.now(UTC).timestamp() * 1_000))
+    return format_timestamp(round(datetime.now(UTC).timestamp() * 1_000))

@@ -8,7 +8,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from shampoo_queue.contract.errors import Denied, Refusal
+from shampoo_queue.contract.errors import CallError, Denied
 from shampoo_queue.server.sessions import SESSION_SECONDS
 from shampoo_queue.server.ui import channel
 from shampoo_queue.server.ui.door import HEADERS, SIGN_IN, Door
@@ -21,7 +21,7 @@ def routes(door: Door) -> list[BaseRoute]:
     """Give the routes of signing in and out."""
 
     async def gate(request: Request) -> Response:
-        return door.show(request, "sign_in.html", refusal=None)
+        return door.show(request, "sign_in.html", error=None)
 
     async def sign_in(request: Request) -> Response:
         try:
@@ -30,8 +30,8 @@ def routes(door: Door) -> list[BaseRoute]:
             channel.check_channel(request)
             token = form.get("token", "").strip(_AROUND)
             cookie, _ = await door.desk.sessions.begin(token, address=channel.address_of(request))
-        except Refusal as refusal:
-            return door.show(request, "sign_in.html", status=refusal.http_status, refusal=refusal)
+        except CallError as error:
+            return door.show(request, "sign_in.html", status=error.http_status, error=error)
         # A session of before ends: two of one browser would only outlive each other.
         await door.desk.sessions.end(channel.cookie_of(request))
         entered = RedirectResponse("/ui", 303, HEADERS)
@@ -46,8 +46,8 @@ def routes(door: Door) -> list[BaseRoute]:
             if session and not hmac.compare_digest(form.get("csrf", "").encode(), session.csrf.encode()):
                 raise Denied("this form belongs to no session of yours; load the page again")
             await door.desk.sessions.end(channel.cookie_of(request))
-        except Refusal as refusal:
-            return door.refuse(request, refusal)
+        except CallError as error:
+            return door.refuse(request, error)
         return door.sign_in_first(request)
 
     return [

@@ -54,9 +54,9 @@ class Scene:
     def differences(self) -> int:
         """Say how many differences `verify` finds."""
         verify = VerifyOperations(Operator("doctor"), self.queue.profile)
-        page = self.shampoo._wire.run(verify.verify_page(payloads=True))
+        page = self.shampoo.execute(verify.verify_page(payloads=True))
         while page.cursor is not None:
-            page = self.shampoo._wire.run(verify.verify_page(page))
+            page = self.shampoo.execute(verify.verify_page(page))
         return page.found
 
     def walk(self, repair: bool = False) -> list[Drift]:
@@ -64,7 +64,7 @@ class Scene:
         found: list[Drift] = []
         cursor: dict[str, Any] | None = None
         while True:
-            page = self.shampoo._wire.run(self.doctor.doctor_page(cursor, repair=repair))
+            page = self.shampoo.execute(self.doctor.doctor_page(cursor, repair=repair))
             found += page.drifts
             cursor = page.cursor
             if cursor is None:

@@ -43,10 +43,10 @@ def test_a_drift_is_a_line_and_the_status_is_1(stage: Scene, cli: Cli) -> None:
 
 def test_a_dry_run_says_what_a_repair_would_do_and_does_nothing(stage: Scene, cli: Cli) -> None:
     stage.command("DEL", stage.key("spent"))
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     assert cli.run("doctor", "--dry-run").status == 1
-    assert stage.queue.facts() == before
-    assert cli.run("doctor", "--repair", "--dry-run").refusal == "2 invalid_argument"
+    assert stage.queue.contents() == before
+    assert cli.run("doctor", "--repair", "--dry-run").error == "2 invalid_argument"
 
 
 def test_a_repair_mends_walks_again_and_is_done_when_nothing_is_left(stage: Scene, cli: Cli) -> None:
@@ -85,7 +85,7 @@ def test_a_walk_is_taken_up_where_its_file_says(stage: Scene, cli: Cli, tmp_path
     ended = cli.run("doctor", "--resume", str(kept))
     assert (ended.status, ended.json["found"], ended.json["beyond_repair"]) == (1, 2, 1)
     kept.write_text(json.dumps({"stage": "nowhere"}))
-    assert cli.run("doctor", "--resume", str(kept)).refusal == "2 invalid_argument"
+    assert cli.run("doctor", "--resume", str(kept)).error == "2 invalid_argument"
 
 
 def test_migrate_says_what_it_did_and_that_nothing_is_left(stage: Scene, cli: Cli) -> None:
@@ -94,7 +94,7 @@ def test_migrate_says_what_it_did_and_that_nothing_is_left(stage: Scene, cli: Cl
     assert ended.json == {"from": 1, "to": keys.SCHEMA, "migrated": True}
     assert "older version must be gone" in ended.err
     assert cli.done("migrate") == {"from": keys.SCHEMA, "to": keys.SCHEMA, "migrated": False}
-    assert cli.run("migrate", "--to", "7").refusal == "2 invalid_argument"
+    assert cli.run("migrate", "--to", "7").error == "2 invalid_argument"
     assert "shampoo doctor --repair" in ended.err
     assert b'"newest_lags"' in cli.run("doctor", "--repair").out
     assert cli.done("doctor")["found"] == 0

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.admin.doctor.names import PASSING
-from shampoo_queue.client.maintenance import Upkeep
+from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import EngineError, Internal
 from tests.admin.doctor.damage import UNTOLD, Damage, Damager
 from tests.admin.doctor.scene import Scene
@@ -79,7 +79,7 @@ def trim(stage: Scene) -> None:
     """Let most of the history, and all jobs that ended but one, be kept no longer."""
     stage.shampoo.ops.change_setting("keep_history", 12)
     stage.shampoo.ops.change_setting("keep_jobs", 1)
-    stage.shampoo._wire.run(Upkeep(stage.queue.profile).once())
+    stage.shampoo.execute(Maintenance(stage.queue.profile).once())
     assert stage.command("XLEN", stage.key("history")) == 12
     assert stage.walk() == []
 

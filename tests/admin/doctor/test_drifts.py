@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.admin import doctor
-from shampoo_queue.client.maintenance import Upkeep
+from shampoo_queue.client.maintenance import Maintenance
 from tests.admin.doctor.scene import Scene
 from tests.conftest import REAL
 
@@ -141,7 +141,7 @@ def all_pruned(stage: Scene) -> None:
 def trim_all(stage: Scene) -> None:
     """Let the checkpoint carry whatever history has told, but of the newest events."""
     stage.shampoo.ops.change_setting("keep_history", 1)
-    stage.shampoo._wire.run(Upkeep(stage.queue.profile).once())
+    stage.shampoo.execute(Maintenance(stage.queue.profile).once())
 
 
 def trimmed_and_edited(stage: Scene) -> None:
@@ -291,9 +291,9 @@ def test_a_whole_profile_has_no_drift(stage: Scene) -> None:
 def test_without_repair_nothing_is_written(stage: Scene) -> None:
     for code in ("entry_lost", "open_without_index", "counter_differs"):
         next(make for name, _, make, _ in DRIFTS if name == code)(stage)
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     assert stage.walk()
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
 
 
 def test_every_drift_that_the_doctor_can_name_is_tested() -> None:

@@ -55,10 +55,10 @@ def test_an_old_profile_gets_lengths_counters_and_the_schema(stage: Scene) -> No
 
 @every_engine
 def test_a_profile_of_this_schema_has_nothing_to_migrate(stage: Scene) -> None:
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     page = stage.shampoo.ops.migrate_page()
     assert (page.from_schema, page.to_schema, page.migrated, page.cursor) == (keys.SCHEMA, keys.SCHEMA, False, None)
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
 
 
 @every_engine
@@ -121,7 +121,7 @@ def test_a_sum_is_added_only_upon_what_was_counted(stage: Scene) -> None:
     stage.shampoo.ops.change_setting("keep_jobs", 99)
     still = [value or "" for value in page.cursor["count"]["still"]]
     move = stage.doctor._operator.move("profile_migrate", "1", "1", *still, "backlog", "jobs:p", "7")
-    assert stage.shampoo._wire.run(move) == 0
+    assert stage.shampoo.execute(move) == 0
     while page.cursor is not None:
         page = stage.shampoo.ops.migrate_page(page.cursor)
     assert page.migrated

@@ -118,7 +118,7 @@ def test_it_never_says_that_it_knows_of_a_lane_that_it_does_not(many: Scene, see
     while page.cursor is not None:
         step = many.doctor.doctor_page(page.cursor, repair=True)
         disturbs = page.cursor["stage"] == "newest"
-        page = many.shampoo._wire.run(disturbed(step, disturb) if disturbs else step)
+        page = many.shampoo.execute(disturbed(step, disturb) if disturbs else step)
         lanes = sum(many.command("ZCARD", many.key("lanes", state, "all", "")) for state in LANE_STATES)
         said = many.command("ZSCORE", many.key("newest"), "")
         assert said is None or int(said) != lanes or many.queue.problems() == []

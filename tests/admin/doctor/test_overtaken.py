@@ -10,7 +10,7 @@ import pytest
 
 from shampoo_queue.admin.doctor import Drift
 from shampoo_queue.admin.doctor.holding import Held
-from shampoo_queue.client.maintenance import Upkeep
+from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import Unavailable
 from tests.admin.doctor.scene import Scene
 from tests.admin.doctor.test_migrate import age, learn_lanes
@@ -119,11 +119,11 @@ def test_nothing_is_pruned_while_the_doctor_walks(stage: Scene) -> None:
     stage.shampoo.ops.change_setting("keep_jobs", 0)
     before = stage.jobs().keys()
     page = stage.shampoo.ops.doctor_page()
-    stage.shampoo._wire.run(Upkeep(stage.queue.profile).once())
+    stage.shampoo.execute(Maintenance(stage.queue.profile).once())
     assert stage.jobs().keys() == before
     while page.cursor is not None:
         page = stage.shampoo.ops.doctor_page(page.cursor)
-    stage.shampoo._wire.run(Upkeep(stage.queue.profile).once())
+    stage.shampoo.execute(Maintenance(stage.queue.profile).once())
     assert stage.jobs().keys() < before
 
 
@@ -141,7 +141,7 @@ def test_a_step_that_fails_gives_the_lease_back(stage: Scene) -> None:
 def test_a_paused_profile_is_walked_and_not_mended(stage: Scene) -> None:
     stage.command("HSET", stage.key("backlog"), "jobs:p", 5)
     stage.shampoo.ops.pause_profile("moving")
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     assert stage.codes() == {"counter_differs"}
     with stage.queue.connect(retry_seconds=0) as hasty:
         with pytest.raises(Unavailable, match="paused"):
@@ -149,19 +149,19 @@ def test_a_paused_profile_is_walked_and_not_mended(stage: Scene) -> None:
         stage.command("RENAME", stage.key("history"), stage.key("kept"))
         stage.command("SET", stage.key("history"), "x")
         with pytest.raises(Unavailable, match="paused"):
-            hasty._wire.run(stage.doctor._operator.move("doctor_clear", "history", "stream"))
+            hasty.execute(stage.doctor._operator.move("doctor_clear", "history", "stream"))
     assert stage.command("TYPE", stage.key("history")) in (b"string", "string")
     stage.command("RENAME", stage.key("kept"), stage.key("history"))
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
 
 
 @every_engine
 @pytest.mark.parametrize("name", ["profile", "history"])
 def test_a_slower_doctor_takes_no_good_key_away(stage: Scene, name: str) -> None:
     kind = stage.command("TYPE", stage.key(name)).decode()
-    before = stage.queue.facts()
-    assert stage.shampoo._wire.run(stage.doctor._operator.move("doctor_clear", name, kind)) == 0
-    assert stage.queue.facts() == before
+    before = stage.queue.contents()
+    assert stage.shampoo.execute(stage.doctor._operator.move("doctor_clear", name, kind)) == 0
+    assert stage.queue.contents() == before
 
 
 @pytest.mark.parametrize("engine", REAL[:1], indirect=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shampoo_queue.client.maintenance import Upkeep
+from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.operations.replay import link_of
 from tests.admin.doctor.scene import Scene
 from tests.admin.doctor.test_drifts import every_engine, job, trim_all, trimmed_and_edited
@@ -55,7 +55,7 @@ def test_the_checkpoint_is_mended_where_its_link_proves_it(stage: Scene) -> None
 @every_engine
 def test_pruned_is_mended_to_what_its_events_tell(stage: Scene) -> None:
     stage.shampoo.ops.change_setting("keep_jobs", 1)
-    stage.shampoo._wire.run(Upkeep(stage.queue.profile).once())
+    stage.shampoo.execute(Maintenance(stage.queue.profile).once())
     before = stage.command("HGET", stage.key("profile"), "pruned")
     assert int(before) > 0
     stage.command("HSET", stage.key("profile"), "pruned", "1000000")

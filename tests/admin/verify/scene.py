@@ -9,7 +9,7 @@ from typing import Any
 
 from shampoo_queue import Client
 from shampoo_queue.admin.verify import Difference, Verified, VerifyOperations
-from shampoo_queue.contract import EVENT_FACTS
+from shampoo_queue.contract import FIELDS_BY_EVENT
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.replay import Stored, fold, link_of, read_entry
 from shampoo_queue.operations.retention import PruneOperations
@@ -128,7 +128,7 @@ def lapse(queue: Queue, job_id: str, kind: str, project: str) -> None:
 
 
 def run(queue: Queue, operation: Operation[T]) -> T:
-    return queue.shampoo._wire.run(operation)
+    return queue.shampoo.execute(operation)
 
 
 def operations(queue: Queue) -> VerifyOperations:
@@ -202,4 +202,4 @@ def facts_by(events: list[Stored]) -> dict[tuple[str, str], dict[str, str]]:
     return known
 
 
-assert set(EVENT_FACTS) > RARE
+assert set(FIELDS_BY_EVENT) > RARE

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.admin.verify.scene import everything, operations, run
-from tests.cli.conftest import Cli, Ended
+from tests.cli.conftest import Cli, CliResult
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
@@ -20,7 +20,7 @@ def cli(unaudited: Queue) -> Cli:
     return Cli(unaudited)
 
 
-def lines(ended: Ended) -> list[Any]:
+def lines(ended: CliResult) -> list[Any]:
     return [json.loads(line) for line in ended.out.splitlines()]
 
 
@@ -60,7 +60,7 @@ def test_a_link_that_was_kept_outside_must_be_there(cli: Cli) -> None:
 
 @pytest.mark.parametrize("wrong", ["10", "0:" + "0" * 40, "x:" + "0" * 40, "10:abc", "10:" + "g" * 40])
 def test_what_is_no_link_of_an_event_is_refused(cli: Cli, wrong: str) -> None:
-    assert cli.run("verify", "--expect", wrong).refusal == "2 invalid_argument"
+    assert cli.run("verify", "--expect", wrong).error == "2 invalid_argument"
 
 
 def test_a_walk_goes_on_from_its_file_and_leaves_none_at_its_end(cli: Cli, tmp_path: Path) -> None:
@@ -83,11 +83,11 @@ def test_a_file_that_is_none_of_a_walk_is_refused_in_one_line(cli: Cli, tmp_path
     kept = tmp_path / "walk"
     for content in ("", "{", "{}", "[]", "12", '{"after": 1}'):
         kept.write_text(content)
-        assert cli.run("verify", "--resume", str(kept)).refusal == "2 invalid_argument", content
-    assert cli.run("verify", "--resume", str(tmp_path)).refusal == "2 configuration"
+        assert cli.run("verify", "--resume", str(kept)).error == "2 invalid_argument", content
+    assert cli.run("verify", "--resume", str(tmp_path)).error == "2 configuration"
     assert cli.run("verify", "--resume", str(tmp_path / "missing" / "walk")).status == 2
     kept.write_text(json.dumps(run(cli.queue, operations(cli.queue).verify_page(events=1)).cursor))
-    assert cli.run("verify", "--payloads", "--resume", str(kept)).refusal == "2 invalid_argument"
+    assert cli.run("verify", "--payloads", "--resume", str(kept)).error == "2 invalid_argument"
 
 
 def test_a_queue_that_cannot_be_reached_ends_with_status_3(cli: Cli) -> None:

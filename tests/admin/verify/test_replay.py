@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from shampoo_queue.contract import EVENT_FACTS, EVENT_FIELDS
+from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
 from shampoo_queue.operations.replay import (
     BIRTHS,
     FAMILIES,
@@ -32,8 +32,8 @@ engines = pytest.mark.parametrize("engine", ["memory", *REAL], indirect=True)
 
 
 def test_every_family_that_events_tell_of_is_folded() -> None:
-    assert {name.partition(".")[0] for name in EVENT_FACTS} == set(FAMILIES)
-    assert {f"{family}.{birth}" for family, birth in BIRTHS.items()} <= set(EVENT_FACTS)
+    assert {name.partition(".")[0] for name in FIELDS_BY_EVENT} == set(FAMILIES)
+    assert {f"{family}.{birth}" for family, birth in BIRTHS.items()} <= set(FIELDS_BY_EVENT)
     assert set(SETTINGS) == set(SET)
 
 
@@ -41,7 +41,7 @@ def test_every_family_that_events_tell_of_is_folded() -> None:
 def test_all_that_happens_folds_to_what_is_stored(queue: Queue) -> None:
     everything(queue)
     events = stored_events(queue)
-    assert {event["event"] for event in events} == set(EVENT_FACTS) - RARE
+    assert {event["event"] for event in events} == set(FIELDS_BY_EVENT) - RARE
     known: dict[tuple[str, str], Facts] = {}
     for event in events:
         key = (event["event"].partition(".")[0], event["entity_id"])
@@ -82,7 +82,7 @@ def test_an_event_out_of_its_place_or_with_another_fact_does_not_fit(queue: Queu
         for altered in _altered(event):
             assert misfits(facts, altered), altered
         checked.add(event["event"])
-    assert checked == set(EVENT_FACTS) - RARE
+    assert checked == set(FIELDS_BY_EVENT) - RARE
 
 
 # Facts that nothing before the event tells; where an event has them, its link alone guards them.
@@ -108,7 +108,7 @@ _FREE = {
 def _altered(event: Stored) -> Iterator[Stored]:
     yield event | {"prev": "999999"}
     yield event | {"event": "job.vanished"}
-    for name in EVENT_FACTS[event["event"]]:
+    for name in FIELDS_BY_EVENT[event["event"]]:
         if name not in _FREE.get(event["event"], ()):
             yield event | {name: "another"}
 

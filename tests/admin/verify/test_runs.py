@@ -10,7 +10,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import EVENT_FIELDS
-from shampoo_queue.operations.batches import BatchOperations, Ending
+from shampoo_queue.operations.batches import BatchOperations, JobOutcome
 from shampoo_queue.operations.replay import RUN_MOST, Chain, Stored, link_of
 from shampoo_queue.operations.retention import EVENTS_TOGETHER
 from tests.admin.verify.scene import codes, operations, rewrite, run, stored_events, walked
@@ -34,7 +34,7 @@ def batched(queue: Queue) -> Client:
     _, claims = client.turn([], 4, kind="k")
     client.release(claims.pop())
     completed, failed, released = claims
-    endings = [Ending(completed, "completed"), Ending(failed, "failed"), Ending(released, "released")]
+    endings = [JobOutcome(completed, "completed"), JobOutcome(failed, "failed"), JobOutcome(released, "released")]
     client.turn(endings, 5, kind="k")
     return client
 

@@ -22,7 +22,7 @@ class Looks:
 
     def __init__(self, queue: Queue, caller: Caller | Operator | str, kept: Kept | None = None) -> None:
         self._operations = SightOperations(Caller(caller) if isinstance(caller, str) else caller, kept or KEPT)
-        self._run = queue.shampoo._wire.run
+        self._run = queue.shampoo.execute
 
     def __getattr__(self, name: str) -> Any:
         operation = getattr(self._operations, name)

@@ -97,7 +97,7 @@ def test_the_extension_tools_take_the_same_cursors(queue: Queue, tool: str) -> N
     beside = {"job_id": job_id} if tool == "job_history" else {}
 
     def read(cursor: Any) -> Page:
-        return queue.shampoo._wire.run(operation(Caller("a"), tool, {"cursor": cursor, **beside}))
+        return queue.shampoo.execute(operation(Caller("a"), tool, {"cursor": cursor, **beside}))
 
     for wrong in (*WRONG, *NOT_TEXT):
         with pytest.raises(InvalidArgument):

@@ -23,7 +23,7 @@ from tests.conftest import REAL
 from tests.operations.queries.looks import people, something_of_everything, spend
 from tests.operations.queries.programs import prometheus, promtool
 from tests.operations.queries.test_metrics import scrape
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Clock, Queue
 from tests.support.servers import free_port
 
@@ -162,7 +162,7 @@ def test_a_real_prometheus_scrapes_a_real_server(queue: Queue, tmp_path: Path) -
     called["a"].job_claim(kind="k", lease_seconds=1)
     issue = queue.shampoo.registry.issue_token
     tokens = {scope: issue("a", scope=scope).token for scope in ("metrics", "tools")}
-    with Door(queue.engine.url) as door:
+    with RunningServer(queue.engine.url) as door:
         body = b'{"kind": "none"}'
         assert door.ask("POST", "/v1/tools/job_claim", body, token=tokens["tools"]).status == 200
         assert door.ask("GET", "/metrics", token=tokens["tools"]).status == 403

@@ -25,7 +25,7 @@ from shampoo_queue.operations import extensions
 from shampoo_queue.operations.extensions import EXTENSIONS, operation
 from shampoo_queue.operations.queries import REASONS, STANDINGS
 from shampoo_queue.operations.tools import Caller
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import people, something_of_everything
 from tests.support.queue import Clock, Queue
@@ -35,7 +35,7 @@ real = pytest.mark.parametrize("engine", REAL, indirect=True)
 
 def call(queue: Queue, who: str, tool: str, arguments: Any = None, **beside: Any) -> Any:
     given = {} if arguments is None else arguments
-    return queue.shampoo._wire.run(operation(Caller(who), tool, given, **beside))
+    return queue.shampoo.execute(operation(Caller(who), tool, given, **beside))
 
 
 def test_the_extensions_are_six_and_none_of_the_nine() -> None:
@@ -62,7 +62,7 @@ def test_an_example_fits_its_schemas(tool: contract.Tool) -> None:
         assert schema["type"] == "object" and schema["additionalProperties"] is False
         jsonschema.validate(dict(example), schema)
     assert "title" not in str(argument_schema(tool)) and "default" not in argument_schema(tool)
-    contract.check(tool, tool.example)
+    contract.validate_arguments(tool, tool.example)
     tool.result.model_validate(tool.example_result)
 
 
@@ -81,7 +81,7 @@ def test_every_answer_fits_its_schema(queue: Queue, clock: Clock) -> None:
     for name, answer in found:
         jsonschema.Draft202012Validator(schemas[name]).validate(dict(answer))
         extensions.BY_NAME[name].result.model_validate(answer)
-    assert renewed == {"job_id": claimed["job_id"], "lease_until": iso(clock.now + 60_000)}
+    assert renewed == {"job_id": claimed["job_id"], "lease_until": format_timestamp(clock.now + 60_000)}
 
 
 @real
@@ -96,7 +96,7 @@ def test_renewing_needs_the_fence_of_a_live_lease(queue: Queue, clock: Clock) ->
         with pytest.raises(InvalidArgument):
             call(queue, "a", "job_renew", asked, fence=wrong)
     answer = call(queue, "a", "job_renew", asked, fence=claim.fence, request_id="r")
-    assert answer["lease_until"] == iso(clock.now + 300_000) and answer.meta.request_id == "r"
+    assert answer["lease_until"] == format_timestamp(clock.now + 300_000) and answer.meta.request_id == "r"
     refusals: list[tuple[str, dict[str, Any], int | None, type[ToolError]]] = [
         ("a", asked, 1, LeaseExpired),
         ("all", asked, claim.fence, JobNotClaimed),
@@ -105,8 +105,8 @@ def test_renewing_needs_the_fence_of_a_live_lease(queue: Queue, clock: Clock) ->
         ("one-b", asked, claim.fence, JobNotFound),
     ]
     queue.principal("one-b", "b")
-    for who, arguments, fence, refusal in refusals:
-        with pytest.raises(refusal):
+    for who, arguments, fence, error in refusals:
+        with pytest.raises(error):
             call(queue, who, "job_renew", arguments, fence=fence)
     called["a"].complete(claim)
     with pytest.raises(JobAlreadyTerminal):

@@ -11,7 +11,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract import limit
 from shampoo_queue.operations.queries import REASONS
 from shampoo_queue.operations.tools import Caller
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import Looks, people, spend
 from tests.operations.status.ops import Ops
@@ -51,16 +51,18 @@ def test_what_time_alone_changes(queue: Queue, clock: Clock) -> None:
     called = people(queue)
     doubt = Doubt(queue, "a", called["a"])
     job_id = queue.create(called["boss"], project="a")[0]
-    claim = doubt.claims(job_id, since=iso(clock.now), before=0, attempts=0, attempts_max=limit("attempts"))
-    doubt.holds(job_id, "leased", until=iso(clock.now + 300_000), attempts=1)
+    claim = doubt.claims(
+        job_id, since=format_timestamp(clock.now), before=0, attempts=0, attempts_max=limit("attempts")
+    )
+    doubt.holds(job_id, "leased", until=format_timestamp(clock.now + 300_000), attempts=1)
     clock.advance(299.999)
     doubt.holds(job_id, "leased")
     assert Looks(queue, "a").job_look(job_id)["job"]["standing"] == "claimed"
     clock.advance(0.001)
     assert Looks(queue, "a").job_look(job_id)["job"]["standing"] == "lapsed"
-    claim = doubt.claims(job_id, since=iso(clock.now), attempts=1)
+    claim = doubt.claims(job_id, since=format_timestamp(clock.now), attempts=1)
     called["a"].release(claim, delay_seconds=10)
-    doubt.holds(job_id, "delayed", until=iso(clock.now + 10_000))
+    doubt.holds(job_id, "delayed", until=format_timestamp(clock.now + 10_000))
     clock.advance(10)
     claim = doubt.claims(job_id, attempts=2)
     called["a"].complete(claim)
@@ -76,7 +78,7 @@ def test_a_job_without_attempts_is_exhausted_once_its_last_lease_is_over(
     queue.create(called["boss"], project="a")
     job_id = spend(called["a"], "k", last_lease)
     if last_lease:
-        doubt.holds(job_id, "leased", until=iso(clock.now + 3_600_000))
+        doubt.holds(job_id, "leased", until=format_timestamp(clock.now + 3_600_000))
         clock.advance(3_600)
     doubt.holds(job_id, "exhausted", until="", attempts=limit("attempts"))
     queue.shampoo.ops.requeue(job_id)
@@ -101,7 +103,7 @@ def test_a_kind_that_runs_as_often_as_may_holds_its_jobs_back(queue: Queue, cloc
     other = queue.principal("other", "b")
     assert other.job_claim(lease_seconds=20)
     doubt.holds(job_id, "kind_full", until="", kind_limit=1)  # no lease of a hidden project is told
-    assert Looks(queue, "star").job_explain(job_id)["until"] == iso(clock.now + 20_000)
+    assert Looks(queue, "star").job_explain(job_id)["until"] == format_timestamp(clock.now + 20_000)
     clock.advance(20)
     claim = doubt.claims(job_id, kind_limit=1)
     called["a"].release(claim)
@@ -230,5 +232,5 @@ def test_a_drained_holder_is_told_to_itself_alone(queue: Queue) -> None:
 def test_only_an_operator_is_told_of_others(queue: Queue) -> None:
     called = people(queue)
     job_id = queue.create(called["boss"], project="a")[0]
-    assert len(queue.move("job_explain", "a", "", "", "", "", "", "", job_id, "more")) == 8
-    assert len(queue.move("job_explain", "somebody", "", "", "", "", "", "operator", job_id, "more")) == 14
+    assert len(queue.run_script("job_explain", "a", "", "", "", "", "", "", job_id, "more")) == 8
+    assert len(queue.run_script("job_explain", "somebody", "", "", "", "", "", "operator", job_id, "more")) == 14

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import Looks, people
 from tests.support.queue import Clock, Queue
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 
 def test_a_job_is_shown_with_all_its_facts(queue: Queue, clock: Clock) -> None:
     called = people(queue)
-    created_at = iso(clock.now)
+    created_at = format_timestamp(clock.now)
     job_id = queue.create(called["boss"], kind="k", project="a", payload="ä" * 10)[0]
     clock.advance(5)
     claim = called["a"].job_claim(lease_seconds=60)
@@ -33,10 +33,10 @@ def test_a_job_is_shown_with_all_its_facts(queue: Queue, clock: Clock) -> None:
             "holder": "h",
             "attempts": 1,
             "fence": claim.fence,
-            "lease_until": iso(clock.now + 60_000),
+            "lease_until": format_timestamp(clock.now + 60_000),
             "due_at": "",
             "created_at": created_at,
-            "changed_at": iso(clock.now),
+            "changed_at": format_timestamp(clock.now),
             "result_ref": "",
             "reason": "",
         },
@@ -44,7 +44,7 @@ def test_a_job_is_shown_with_all_its_facts(queue: Queue, clock: Clock) -> None:
         "payload_bytes": 20,
         "truncated": False,
         "attempts_max": 5,
-        "now": iso(clock.now),
+        "now": format_timestamp(clock.now),
     }
     assert Looks(queue, "a").job_history(job_id)["events"][0]["id"] == event
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.operations.queries import STANDINGS
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import PROJECTS, Looks, people, something_of_everything, standing, stored
 from tests.support.queue import Clock, Queue
@@ -78,8 +78,12 @@ def test_the_oldest_is_the_one_claimable_longest(queue: Queue, clock: Clock) -> 
     clock.advance(20)
     status = Looks(queue, "star").queue_status()
     rows = {row["kind"]: (row["oldest_since"], row["oldest_seconds"]) for row in status["kinds"]}
-    assert rows == {"k": (iso(began), 120.0), "l": (iso(began + 100_000), 20.0), "m": ("", 0.0)}
-    assert (status["total"]["oldest_since"], status["total"]["oldest_seconds"]) == (iso(began), 120.0)
+    assert rows == {
+        "k": (format_timestamp(began), 120.0),
+        "l": (format_timestamp(began + 100_000), 20.0),
+        "m": ("", 0.0),
+    }
+    assert (status["total"]["oldest_since"], status["total"]["oldest_seconds"]) == (format_timestamp(began), 120.0)
     assert Looks(queue, "a").queue_status()["total"]["oldest_seconds"] == 120.0
     called["a"].job_claim()
     assert Looks(queue, "a").queue_status()["total"]["oldest_since"] == ""
@@ -157,7 +161,7 @@ def test_a_limit_that_was_lowered_tells_when_enough_leases_are_over(queue: Queue
         called["a"].job_claim(lease_seconds=lease)
     queue.shampoo.ops.limit_kind("k", 2)
     told = Looks(queue, "a").job_explain(jobs[3])
-    assert (told["reason"], told["until"]) == ("kind_full", iso(clock.now + 20_000))
+    assert (told["reason"], told["until"]) == ("kind_full", format_timestamp(clock.now + 20_000))
     clock.advance(19.999)
     assert Looks(queue, "a").job_explain(jobs[3])["reason"] == "kind_full"
     clock.advance(0.001)
@@ -183,7 +187,7 @@ def test_more_jobs_without_attempts_than_a_look_counts_are_told(queue: Queue) ->
     called = people(queue)
     called["boss"].create_many([{"kind": "k", "project": "a"}] * 502)
     for _ in range(5):
-        called["a"].end_many([Ending(claim, "released") for claim in called["a"].claim_many(502)])
+        called["a"].end_many([JobOutcome(claim, "released") for claim in called["a"].claim_many(502)])
     for who in ("star", "a"):
         status = Looks(queue, who).queue_status()
         assert status["partial"] and counts(status)["k"] == dict.fromkeys(COUNTED, 0) | {"exhausted": 500}

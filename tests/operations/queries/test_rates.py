@@ -10,7 +10,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.queries import SightOperations
 from shampoo_queue.operations.rates import Kept, Tally, last_minutes
 from shampoo_queue.operations.tools import Caller
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 from tests.conftest import REAL
 from tests.operations.queries.looks import Looks, people
@@ -53,7 +53,7 @@ def test_a_known_history_is_told_exactly(queue: Queue, clock: Clock) -> None:
         6: {"events": 1, "sampled": 1, "failed": 1.0, "run_ms": 121_000.0},
     }
     for n, minute in enumerate(told["minutes"][-7:]):
-        assert minute == {"at": iso(begun + n * MINUTE), **nothing, **expected.get(n, {})}
+        assert minute == {"at": format_timestamp(begun + n * MINUTE), **nothing, **expected.get(n, {})}
     assert all(minute["events"] == 0 for minute in told["minutes"][:-7])
     assert Looks(queue, "star").queue_rates(minutes=4)["minutes"] == told["minutes"][-4:]
 
@@ -99,7 +99,7 @@ def test_what_there_is_no_time_to_read_is_reckoned_from_a_thousand_events(
 ) -> None:
     busy(queue, clock, created, completed, failed)
     look = SightOperations(Caller("star"))._look
-    told = queue.shampoo._wire.run(last_minutes(look, 1, Kept(), spare=0))
+    told = queue.shampoo.execute(last_minutes(look, 1, Kept(), spare=0))
     (minute,) = told["minutes"]
     assert minute["events"] == created + 2 * (completed + failed) and minute["sampled"] == 1_000
     assert minute["created"] == pytest.approx(created, rel=0.05)
@@ -119,7 +119,7 @@ def test_a_sample_does_not_fall_in_with_a_rhythm(queue: Queue, clock: Clock) -> 
         for claim in called["a"].claim_many(50):
             called["a"].complete(claim)
     look = SightOperations(Caller("star"))._look
-    (minute,) = queue.shampoo._wire.run(last_minutes(look, 1, Kept(), spare=0))["minutes"]
+    (minute,) = queue.shampoo.execute(last_minutes(look, 1, Kept(), spare=0))["minutes"]
     assert (minute["events"], minute["sampled"]) == (2_000, 1_000)
     assert minute["claimed"] == pytest.approx(1_000, rel=0.15)
     assert minute["completed"] == pytest.approx(1_000, rel=0.15)
@@ -151,7 +151,7 @@ def test_a_long_row_is_read_by_one_look_after_another(queue: Queue, clock: Clock
     clock.advance(60)
     look, kept, sampled = SightOperations(Caller("star"))._look, Kept(), []
     for _ in range(6):
-        minute = queue.shampoo._wire.run(last_minutes(look, 2, kept, spare=2))["minutes"][0]
+        minute = queue.shampoo.execute(last_minutes(look, 2, kept, spare=2))["minutes"][0]
         sampled.append(minute["sampled"])
         assert minute["events"] == 4_760 and minute["created"] == pytest.approx(4_000, rel=0.1)
     assert sampled == [1_000] * 4 + [4_760] * 2
@@ -177,7 +177,7 @@ def test_a_grant_revoked_in_the_middle_of_a_look_ends_it(queue: Queue, clock: Cl
         queue.shampoo.registry.revoke("star", "*")
         return (yield from _rest(steps, reply))
 
-    assert queue.shampoo._wire.run(revoking()) == {"minutes": [], "available": False, "now": iso(clock.now)}
+    assert queue.shampoo.execute(revoking()) == {"minutes": [], "available": False, "now": format_timestamp(clock.now)}
 
 
 def _rest(steps: Operation[Any], reply: Any) -> Operation[Any]:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract import tokens
-from shampoo_queue.contract.errors import JobNotFound, Refusal, Unauthenticated, UnknownLane
+from shampoo_queue.contract.errors import CallError, JobNotFound, Unauthenticated, UnknownLane
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.tools import Caller
 from tests.conftest import REAL
@@ -34,7 +34,7 @@ LOOKS: dict[str, Callable[[Looks], Any]] = {
 }
 
 
-def bytes_of(refused: pytest.ExceptionInfo[Refusal]) -> tuple[str, str, int]:
+def bytes_of(refused: pytest.ExceptionInfo[CallError]) -> tuple[str, str, int]:
     return refused.value.code, refused.value.message, refused.value.http_status
 
 

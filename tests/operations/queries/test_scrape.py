@@ -11,7 +11,7 @@ from shampoo_queue.server.guard import Rules
 from tests.conftest import REAL
 from tests.operations.queries.looks import people
 from tests.operations.queries.test_metrics import named, one, samples
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, valkey
 
@@ -54,7 +54,7 @@ def profiles(text: bytes) -> set[str]:
 @real
 def test_a_token_is_told_of_its_own_profile_alone(queue: Queue, other: Queue) -> None:
     tokens = {queue.profile: filled(queue, "mine", 2), other.profile: filled(other, "theirs", 3)}
-    with Door(queue.engine.url) as door:
+    with RunningServer(queue.engine.url) as door:
         for profile in (queue.profile, other.profile, queue.profile, other.profile):
             text = door.ask("GET", "/metrics", token=tokens[profile]).body
             assert profiles(text) == {profile}
@@ -71,7 +71,7 @@ def test_a_token_is_told_of_its_own_profile_alone(queue: Queue, other: Queue) ->
 @real
 def test_an_open_scrape_is_told_of_all_profiles(queue: Queue, other: Queue) -> None:
     tokens = [filled(queue, "mine", 2), filled(other, "theirs", 3)]
-    with Door(queue.engine.url, Rules(open_metrics=True)) as door:
+    with RunningServer(queue.engine.url, Rules(open_metrics=True)) as door:
         for token in (None, *tokens):
             text = door.ask("GET", "/metrics", token=token).body
             assert profiles(text) >= {queue.profile, other.profile}
@@ -79,7 +79,7 @@ def test_an_open_scrape_is_told_of_all_profiles(queue: Queue, other: Queue) -> N
 
 def test_a_scrape_with_a_token_fails_while_redis_is_away_and_comes_back(server: Server, lost: Queue) -> None:
     token = filled(lost, "k", 1)
-    with Door(server.url, retry_seconds=0.5) as door:
+    with RunningServer(server.url, retry_seconds=0.5) as door:
         assert one(door.ask("GET", "/metrics", token=token).body, "shampoo_up") == 1
         server.pause()
         try:
@@ -93,7 +93,7 @@ def test_a_scrape_with_a_token_fails_while_redis_is_away_and_comes_back(server: 
 
 def test_an_open_scrape_tells_that_redis_is_away(server: Server, lost: Queue) -> None:
     filled(lost, "k", 1)
-    with Door(server.url, Rules(open_metrics=True), retry_seconds=0.5) as door:
+    with RunningServer(server.url, Rules(open_metrics=True), retry_seconds=0.5) as door:
         text = door.ask("GET", "/metrics").body
         assert one(text, "shampoo_up") == 1 and profiles(text) == {lost.profile}
         server.stop()

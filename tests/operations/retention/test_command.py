@@ -36,9 +36,9 @@ def test_it_deletes_what_is_due_and_tells_how_much_and_who(queue: Queue) -> None
 def test_a_dry_run_counts_the_same_and_deletes_nothing(queue: Queue) -> None:
     Ended(queue).end(5, payload="x" * 100)
     keep(queue, keep_jobs=1, keep_history=6)
-    before = queue.facts()
+    before = queue.contents()
     dry = Cli(queue).run("prune", "--dry-run").json
-    assert queue.facts() == before
+    assert queue.contents() == before
     assert Cli(queue).run("prune").json == dry | {"dry_run": False}
 
 
@@ -85,7 +85,7 @@ def test_nothing_is_deleted_that_cannot_be_archived(queue: Queue, tmp_path: Path
     keep(queue, keep_jobs=0)
     for name, why in ((str(tmp_path), "Is a directory"), ("/dev/full", "No space left")):
         ended = Cli(queue).run("prune", "--archive", name)
-        assert ended.refusal == "2 configuration"
+        assert ended.error == "2 configuration"
         assert why in ended.err
     assert job_ids(queue) == set(jobs)
     assert "profile.pruned" not in queue.events()
@@ -96,7 +96,7 @@ def test_while_somebody_prunes_nobody_else_does(queue: Queue, monkeypatch: pytes
     jobs = Ended(queue).end(2)
     keep(queue, keep_jobs=0)
     assert queue.shampoo.ops.take_upkeep("somebody", 60)
-    assert Cli(queue).run("prune").refusal == "3 unavailable"
+    assert Cli(queue).run("prune").error == "3 unavailable"
     assert job_ids(queue) == set(jobs)
     queue.shampoo.ops.end_upkeep("somebody", 0, 0)
     assert Cli(queue).run("prune").json["jobs"] == 2

@@ -134,10 +134,10 @@ def test_a_file_of_another_kind_is_left_as_it_is(queue: Queue, tmp_path: Path, h
     """Also where its last line has no end, as one that broke off."""
     cli, out = Cli(queue), tmp_path / "mine"
     out.write_text(held)
-    assert cli.run("export", "--resume", str(out)).refusal == "2 invalid_argument"
+    assert cli.run("export", "--resume", str(out)).error == "2 invalid_argument"
     assert out.read_text() == held
     if not held.startswith("{"):
-        assert cli.run("prune", "--archive", str(out)).refusal == "2 invalid_argument"
+        assert cli.run("prune", "--archive", str(out)).error == "2 invalid_argument"
         assert out.read_text() == held
 
 

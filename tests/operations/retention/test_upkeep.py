@@ -12,13 +12,13 @@ from contextlib import nullcontext
 import pytest
 
 from shampoo_queue import AsyncShampoo
-from shampoo_queue.client.maintenance import Upkeep, beside, tend
+from shampoo_queue.client.maintenance import Maintenance, maintenance_thread, run_maintenance
 from shampoo_queue.server.serve import _serve
 from shampoo_queue.storage import keys
 from tests.conftest import REAL
 from tests.operations.retention.pruning import Ended, job_ids, keep
 from tests.pump.queue import pump, pumping
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
 
@@ -43,7 +43,7 @@ def is_pruned(queue: Queue) -> bool:
 
 def test_it_prunes_beside_blocking_code_under_its_own_name(queue: Queue) -> None:
     left = due(queue)
-    with beside(queue.shampoo):
+    with maintenance_thread(queue.shampoo):
         wait_until(lambda: is_pruned(queue), "the upkeep has told of it")
     assert job_ids(queue) == left
     told = queue.shampoo.history(limit=1000)[-1]
@@ -55,7 +55,7 @@ def test_it_prunes_beside_blocking_code_under_its_own_name(queue: Queue) -> None
 def test_it_prunes_although_what_it_writes_is_less_safe_than_was_asked(queue: Queue) -> None:
     left = due(queue)
     with queue.connect(durability="replicated:1", durability_seconds=0.01) as shampoo:
-        shampoo._wire.run(Upkeep(queue.profile).once())
+        shampoo.execute(Maintenance(queue.profile).once())
     assert job_ids(queue) == left
     assert is_pruned(queue)
     assert queue.command("EXISTS", queue.key("upkeep")) == 0
@@ -73,7 +73,7 @@ def test_it_prunes_beside_asyncio_and_ends_at_once(queue: Queue) -> None:
             async def profiles() -> Mapping[str, AsyncShampoo]:
                 return {queue.profile: shampoo}
 
-            task = asyncio.ensure_future(tend(profiles))
+            task = asyncio.ensure_future(run_maintenance(profiles))
             await asyncio.to_thread(wait_until, lambda: is_pruned(queue), "the upkeep has told of it")
             task.cancel()
             begun = time.monotonic()
@@ -91,7 +91,7 @@ def test_of_many_processes_one_prunes_and_all_of_it_is_told_once(queue: Queue) -
 
     def once(shampoo: object) -> None:
         go.wait()
-        shampoo._wire.run(Upkeep(queue.profile).once())  # type: ignore[attr-defined]
+        shampoo.execute(Maintenance(queue.profile).once())  # type: ignore[attr-defined]
 
     threads = [threading.Thread(target=once, args=(shampoo,)) for shampoo in shampoos]
     for thread in threads:
@@ -108,10 +108,10 @@ def test_of_many_processes_one_prunes_and_all_of_it_is_told_once(queue: Queue) -
 def test_a_pass_waits_for_whoever_prunes(queue: Queue) -> None:
     due(queue)
     assert queue.shampoo.ops.take_upkeep("an operator", 60)
-    queue.shampoo._wire.run(Upkeep(queue.profile).once())
+    queue.shampoo.execute(Maintenance(queue.profile).once())
     assert len(job_ids(queue)) == 20
     queue.shampoo.ops.end_upkeep("an operator", 0, 0)
-    queue.shampoo._wire.run(Upkeep(queue.profile).once())
+    queue.shampoo.execute(Maintenance(queue.profile).once())
     assert len(job_ids(queue)) == 2
 
 
@@ -120,7 +120,7 @@ def test_a_pass_that_is_stopped_tells_what_it_has_done(queue: Queue, monkeypatch
     monkeypatch.setattr("shampoo_queue.operations.retention.walk_jobs.__kwdefaults__", {"whole": False, "most": 5})
     due(queue)
     looks = iter([False, False, True, True])
-    queue.shampoo._wire.run(Upkeep(queue.profile).once(lambda: next(looks)))
+    queue.shampoo.execute(Maintenance(queue.profile).once(lambda: next(looks)))
     assert len(job_ids(queue)) == 10
     assert queue.shampoo.history(limit=1000)[-1].reason == "jobs 10, events 0"
     assert queue.command("EXISTS", queue.key("upkeep")) == 0
@@ -129,11 +129,11 @@ def test_a_pass_that_is_stopped_tells_what_it_has_done(queue: Queue, monkeypatch
 def test_a_pass_that_is_cancelled_tells_what_it_has_done(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.client.maintenance.LEAST_PAUSE_SECONDS", 60.0)
     due(queue)
-    upkeep = Upkeep(queue.profile)
+    upkeep = Maintenance(queue.profile)
 
     async def run() -> None:
         async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
-            task = asyncio.ensure_future(shampoo._run(upkeep.once()))
+            task = asyncio.ensure_future(shampoo.execute(upkeep.once()))
             await asyncio.to_thread(wait_until, lambda: upkeep._jobs == 18, "it has heard that the jobs are gone")
             task.cancel()
             await asyncio.wait([task])
@@ -146,7 +146,7 @@ def test_a_pass_that_is_cancelled_tells_what_it_has_done(queue: Queue, monkeypat
 def test_a_failure_is_logged_once_and_ends_nothing(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     left = due(queue)
     queue.command("LPUSH", queue.key("upkeep"), "of another type")
-    with caplog.at_level(logging.WARNING, "shampoo_queue.client.maintenance"), beside(queue.shampoo):
+    with caplog.at_level(logging.WARNING, "shampoo_queue.client.maintenance"), maintenance_thread(queue.shampoo):
         wait_until(lambda: bool(caplog.records), "the failure is logged")
         wait_until(lambda: caplog.text.count("internal error ") > 3, "it is tried again")
         queue.command("DEL", queue.key("upkeep"))
@@ -155,7 +155,7 @@ def test_a_failure_is_logged_once_and_ends_nothing(queue: Queue, caplog: pytest.
     assert sum("is not pruned" in record.message for record in caplog.records) == 1
 
 
-class KeptUp(Door):
+class KeptUp(RunningServer):
     """The doors, served as `shampoo serve` does."""
 
     async def _main(self) -> None:
@@ -166,9 +166,9 @@ class KeptUp(Door):
 
 def forget_gone_profiles(queue: Queue) -> None:
     """Forget the profiles of earlier tests on this server, each of which would be kept up before this one."""
-    profiles = keys.spell(keys.OUTSIDE, "profiles")
+    profiles = keys.build_key(keys.GLOBAL_PROFILE, "profiles")
     for name in queue.command("SMEMBERS", profiles):
-        if not queue.command("EXISTS", keys.spell(name.decode(), "profile")):
+        if not queue.command("EXISTS", keys.build_key(name.decode(), "profile")):
             queue.command("SREM", profiles, name)
 
 

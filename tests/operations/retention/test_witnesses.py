@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from shampoo_queue.client.maintenance import Upkeep
+from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.retention import EventsPage, PruneOperations
 from shampoo_queue.storage.commands import Operation, T
@@ -164,7 +164,7 @@ def test_nothing_is_pruned_while_a_number_of_the_profile_cannot_be_right(
         assert f"{what}: the profile's {why}: shampoo doctor --repair" in ran.err
     assert (ran.json["jobs"], ran.json["events"]) == (0, 0)
     with caplog.at_level(logging.WARNING, "shampoo_queue.client.maintenance"):
-        edited.shampoo._wire.run(Upkeep(edited.profile).once())
+        edited.shampoo.execute(Maintenance(edited.profile).once())
     assert why in caplog.text
     assert job_ids(edited) == set(done)
     assert profile(edited)[field] == value
@@ -186,7 +186,7 @@ def stepped(queue: Queue, operation: Operation[T], between: Callable[[], object]
         except StopIteration as ended:
             found: T = ended.value
             return found
-        reply = queue.shampoo._wire.run(one(step))  # type: ignore[arg-type]
+        reply = queue.shampoo.execute(one(step))  # type: ignore[arg-type]
         between()
 
 

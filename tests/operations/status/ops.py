@@ -17,7 +17,7 @@ class Ops:
     def __init__(self, queue: Queue) -> None:
         operator = Operator("operator")
         self._parts = [kind(operator, queue.profile) for kind in (SeeOperations, BulkOperations, HoldingOperations)]
-        self._run = queue.shampoo._wire.run
+        self._run = queue.shampoo.execute
 
     def __getattr__(self, name: str) -> Any:
         operation = next(getattr(part, name) for part in self._parts if hasattr(part, name))

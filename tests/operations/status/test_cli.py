@@ -57,7 +57,7 @@ def test_top_without_a_terminal_is_a_document_a_look(filled: Cli) -> None:
 
 @pytest.mark.parametrize("line", ["top --count 0", "top --count x", "top --count 1 --every x", "job list --limit x"])
 def test_a_number_is_a_number(cli: Cli, line: str) -> None:  # noqa: F811
-    assert cli.run(*line.split()).refusal == "2 invalid_argument"
+    assert cli.run(*line.split()).error == "2 invalid_argument"
 
 
 def test_top_ends_when_its_reader_leaves(filled: Cli) -> None:
@@ -145,10 +145,10 @@ def test_an_empty_claim_is_explained(filled: Cli) -> None:
     ],
 )
 def test_what_makes_no_sense_is_refused(cli: Cli, line: str, status: int) -> None:  # noqa: F811
-    before = cli.queue.facts()
+    before = cli.queue.contents()
     ended = cli.run(*line.split())
     assert (ended.status, ended.out) == (status, b""), ended.err
-    assert cli.queue.facts() == before
+    assert cli.queue.contents() == before
 
 
 # Lists ----------------------------------------------------------------------------------------------------------

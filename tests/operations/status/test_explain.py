@@ -11,7 +11,7 @@ import pytest
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.operations.see import JOB_REASONS
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import spend
 from tests.operations.status.test_explain_claim import HOUR, Place, claims
@@ -176,7 +176,7 @@ def test_a_job_is_told_its_one_reason(queue: Queue, clock: Clock, reason: str, b
         return found
 
     found = told()
-    expected = iso(situation.until) if situation.until else ""
+    expected = format_timestamp(situation.until) if situation.until else ""
     assert (found.reason, found.until, found.besides) == (reason, expected, situation.besides)
     if situation.cure:
         with queue.connect(retry_seconds=0) as other:

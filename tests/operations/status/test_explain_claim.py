@@ -12,7 +12,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
 from shampoo_queue.operations.seen import CLAIM_REASONS
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import spend
 from tests.operations.status.ops import Ops
@@ -348,10 +348,10 @@ def test_an_empty_claim_is_told_its_one_reason(queue: Queue, clock: Clock, reaso
             assert found.claimable is (found.reason == "claimable") is bool(found.job_id)
             return found.reason, found.until
 
-        before = queue.facts()
-        expected = (reason, iso(situation.until) if situation.until else "")
+        before = queue.contents()
+        expected = (reason, format_timestamp(situation.until) if situation.until else "")
         assert told() == expected
-        assert queue.facts() == before
+        assert queue.contents() == before
         assert bool(claims(client, situation.kind)) is (reason == "claimable")
         if situation.cure is None:
             return

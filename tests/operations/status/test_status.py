@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable
-from shampoo_queue.storage.codec import iso
+from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.keys import SCHEMA
 from tests.conftest import REAL
 from tests.operations.queries.looks import PROJECTS, people, something_of_everything, spend, standing, stored
@@ -51,7 +51,7 @@ def test_counts_are_those_of_the_raw_keys(queue: Queue, clock: Clock) -> None:
     assert {row["kind"]: Counter({name: row[name] for name in names if row[name]}) for row in found.kinds} == of_kind
     open_jobs = Counter(job["project"] for job in stored(queue).values() if job["standing"] not in ENDED)
     assert {row["project"]: row["jobs"] for row in found.projects} == open_jobs
-    assert not found.partial and found.now == iso(clock.now)
+    assert not found.partial and found.now == format_timestamp(clock.now)
 
 
 @on_memory_too
@@ -97,7 +97,7 @@ def test_the_oldest_and_the_pace_are_told(queue: Queue, clock: Clock) -> None:
     queue.create(called["boss"], project="b")
     called["a"].complete(called["a"].job_claim())
     found = Ops(queue).status()
-    assert (found.oldest_since, found.oldest_seconds) == (iso(1_800_000_000_000), 61.0)
+    assert (found.oldest_since, found.oldest_seconds) == (format_timestamp(1_800_000_000_000), 61.0)
     assert found.throughput["minute"] | {"events": 0} == {
         "events": 0,
         "created": 3,
@@ -156,7 +156,7 @@ def test_holders_are_those_of_the_raw_keys(queue: Queue, clock: Clock) -> None:
     }
     assert not found.more
     ends = {row["client_id"]: row["earliest_lease_until"] for row in found.holders}
-    assert ends["all"] == iso(min(int(job["lease_until"]) for job in claimed if job["owner"] == "all"))
+    assert ends["all"] == format_timestamp(min(int(job["lease_until"]) for job in claimed if job["owner"] == "all"))
 
 
 @on_real_engines
@@ -206,9 +206,9 @@ def test_the_event_before_an_instant_is_found(queue: Queue, clock: Clock) -> Non
     events = queue.shampoo.history(limit=1000)
     ops = Ops(queue)
     for since, instant in (("10s", clock.now - 10_000), ("1m", clock.now - 60_000), ("2500ms", clock.now - 2_500)):
-        before = [event["id"] for event in events if event["at"] < iso(instant)]
+        before = [event["id"] for event in events if event["at"] < format_timestamp(instant)]
         assert ops.event_before(since) == str(max(before, default=0))
-        assert ops.event_before(iso(instant)) == ops.event_before(since)
+        assert ops.event_before(format_timestamp(instant)) == ops.event_before(since)
     assert ops.event_before("2w") == "0" and ops.event_before("2999-01-01") == str(events[-1]["id"])
     for wrong in ("", "yesterday", "5", "-5s", "5y", "1e9s", None, "9999-99-99"):
         with pytest.raises(InvalidArgument):
@@ -245,7 +245,7 @@ def test_a_batch_ends_where_the_queue_takes_no_move(queue: Queue) -> None:
     jobs = queue.create(called["boss"], 5, project="a")
     ops = Ops(queue)
     ops.pause_profile()
-    queue.shampoo._wire.retry_seconds = 0.0
+    queue.shampoo._transport.retry_seconds = 0.0
     with pytest.raises(Unavailable):
         ops.cancel_many(jobs, "enough")
     ops.resume_profile()

@@ -17,9 +17,9 @@ from redis import Redis
 from redis.exceptions import NoPermissionError, RedisError
 
 from shampoo_queue import Shampoo, acl
-from shampoo_queue.client.maintenance import Upkeep
+from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract import errors, tokens
-from shampoo_queue.operations.tools import NOTHING
+from shampoo_queue.operations.tools import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_word
@@ -27,7 +27,7 @@ from tests.cli.conftest import Cli
 from tests.conftest import no_redis
 from tests.contract import lua
 from tests.project.deploy.load import opened
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.support.servers import Server, redis, valkey
 from tests.system.faults.cases import Stage, call_every_tool, clear, nothing
@@ -108,7 +108,7 @@ def queue(server: Server) -> Iterator[Queue]:
     queue = opened(server.url, PROFILE)
     yield queue
     queue.close()
-    server.call("DEL", *server.call("KEYS", f"{keys.prefix(keys.OUTSIDE)}*"), "none")
+    server.call("DEL", *server.call("KEYS", f"{keys.prefix(keys.GLOBAL_PROFILE)}*"), "none")
 
 
 @pytest.fixture
@@ -262,7 +262,7 @@ def run(client: Redis, name: str, stage: Stage, arguments: list[str], token: str
     fence = str(stage.fence) if name in WITH_A_FENCE else ""
     known_as = f"~{uuid.uuid4().hex[:12]}.0.1"
     head = (caller, "h", known_as, known_as[1:].rpartition(".")[0], "0" * 24, fence)
-    return client.evalsha(sha, 1, keys.spell(PROFILE, "profile"), *head, *arguments)
+    return client.evalsha(sha, 1, keys.build_key(PROFILE, "profile"), *head, *arguments)
 
 
 @pytest.mark.parametrize("name", WRITING)
@@ -275,40 +275,40 @@ def test_a_script_runs_wholly_in_its_roles_and_leaves_nothing_in_others(
         clear(stage)
         prepare(stage)
         token = registry.issue_token("w" if name == "token_revoke" else "c").token
-        before, given = stage.queue.facts(), arguments(stage)
+        before, given = stage.queue.contents(), arguments(stage)
         with client_of(server, role.name) as client:
             presented = token if name in FOR_TOKENS and role.name == "door" else ""
             if presented or name not in role.scripts or role.name == "read":
-                with pytest.raises(RedisError) as refusal:
+                with pytest.raises(RedisError) as error:
                     run(client, name, stage, given)
-                assert error_word(refusal.value) == "NOPERM", refusal.value
-                assert stage.queue.facts() == before
+                assert error_word(error.value) == "NOPERM", error.value
+                assert stage.queue.contents() == before
             if name in role.scripts and role.name != "read":
                 run(client, name, stage, given, presented)
-                assert stage.queue.facts() != before
+                assert stage.queue.contents() != before
                 stage.queue.shampoo.ops.resume_profile()
 
 
 @pytest.mark.parametrize("role", ROLES)
 def test_a_role_may_name_the_keys_that_scripts_name_in_a_cluster(server: Server, role: str) -> None:
-    for profile in (PROFILE, keys.OUTSIDE) if role == "door" else (PROFILE,):
-        named = (keys.spell(profile, "profile"), keys.spell(profile, "job", NOTHING))
+    for profile in (PROFILE, keys.GLOBAL_PROFILE) if role == "door" else (PROFILE,):
+        named = (keys.build_key(profile, "profile"), keys.build_key(profile, "job", INVALID_ID))
         assert server.call("ACL", "DRYRUN", f"{role}-{PROFILE}", "EVALSHA", _OF_NOTHING, 2, *named) == "OK"
 
 
 @pytest.mark.parametrize("role", ["client", "door", "operator"])
 def test_every_tool_works(server: Server, stage: Stage, role: str) -> None:
-    flavour = Blocking(stage.queue, url_of(server, role))
-    call_every_tool(flavour, stage)
-    assert not flavour.client("w").claim_wait(timeout=0.05)
-    flavour.close()
+    mode = Blocking(stage.queue, url_of(server, role))
+    call_every_tool(mode, stage)
+    assert not mode.client("w").claim_wait(timeout=0.05)
+    mode.close()
     assert stage.queue.problems() == []
 
 
 def test_a_client_may_not_administer_nor_read_beside_its_work(server: Server, stage: Stage) -> None:
     stage.claimed()
     with Shampoo.connect(url_of(server, "client"), profile=PROFILE) as shampoo:
-        before = stage.queue.facts()
+        before = stage.queue.contents()
         for act in (
             lambda: shampoo.registry.add_principal("x"),
             lambda: shampoo.ops.requeue(stage.job),
@@ -319,7 +319,7 @@ def test_a_client_may_not_administer_nor_read_beside_its_work(server: Server, st
         ):
             with pytest.raises(errors.Unavailable, match="lacks a permission"):
                 act()
-        assert stage.queue.facts() == before
+        assert stage.queue.contents() == before
     with (
         Shampoo.connect(url_of(server, "client"), profile="another") as shampoo,
         pytest.raises(errors.Unavailable, match="lacks a permission"),
@@ -341,7 +341,7 @@ def test_a_client_may_not_administer_nor_read_beside_its_work(server: Server, st
 
 def test_a_reader_reads_everything_and_writes_nothing(server: Server, stage: Stage) -> None:
     stage.claimed()
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     with Shampoo.connect(url_of(server, "read"), profile=PROFILE) as shampoo:
         assert [event["event"] for event in shampoo.history(stage.job)] == ["job.created", "job.claimed"]
         assert (shampoo.ops.job(stage.job) or {})["owner"] == "w"
@@ -361,7 +361,7 @@ def test_a_reader_reads_everything_and_writes_nothing(server: Server, stage: Sta
         ):
             with pytest.raises(NoPermissionError):
                 client.execute_command(*command)
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
 
 
 LOOKS = (
@@ -414,7 +414,7 @@ def test_a_server_for_others_needs_no_more_than_the_doors_have(server: Server, s
     registry.grant("c", "*")
     tool, own, scrape = (registry.issue_token("c", scope=scope) for scope in ("tools", "ops:write", "metrics"))
     stage.failed()
-    with Door(url_of(server, "door")) as door:
+    with RunningServer(url_of(server, "door")) as door:
 
         async def pages() -> None:
             visitor = await door.desk.admit(own.token)
@@ -432,13 +432,13 @@ def test_a_server_for_others_needs_no_more_than_the_doors_have(server: Server, s
     stage.queue.shampoo.ops.change_setting("keep_jobs", 0)
     stage.worker.job_complete(job_id=stage.worker.job_claim().job_id, outcome="completed")
     with Shampoo.connect(url_of(server, "door"), profile=PROFILE) as shampoo:
-        shampoo._wire.run(Upkeep(PROFILE).once())
+        shampoo.execute(Maintenance(PROFILE).once())
         assert stage.queue.events()[-1] == "profile.pruned"
     with (
         Shampoo.connect(url_of(server, "client"), profile=PROFILE) as shampoo,
         pytest.raises(errors.Unavailable, match="lacks a permission"),
     ):
-        shampoo._wire.run(Upkeep(PROFILE).once())
+        shampoo.execute(Maintenance(PROFILE).once())
     assert stage.queue.problems() == []
 
 

@@ -110,9 +110,9 @@ def test_workers_and_a_pump_work_as_clients(server: Server, stage: Stage, tmp_pa
 @pytest.mark.parametrize("role", ["client", "door", "operator"])
 def test_the_tools_are_refused_nothing(server: Server, stage: Stage, role: str) -> None:
     with nothing_refused(server):
-        flavour = Blocking(stage.queue, url_of(server, role))
-        call_every_tool(flavour, stage)
-        flavour.close()
+        mode = Blocking(stage.queue, url_of(server, role))
+        call_every_tool(mode, stage)
+        mode.close()
         url = url_of(server, role)
         with Shampoo.connect(url, profile=PROFILE, durability="replicated:1", durability_seconds=0.01) as waiting:
             for _ in range(2):  # the second one is answered from memory, and writes something so that it can wait
@@ -229,8 +229,8 @@ def _dry_run(asking: Any, user: str, name: str) -> str:
 @pytest.mark.parametrize("role", ROLES)
 def test_what_reaches_beyond_the_keys_is_refused(server: Server, stage: Stage, role: str) -> None:
     stage.claimed()
-    own = keys.spell(PROFILE, "job", stage.job)
-    before = stage.queue.facts()
+    own = keys.build_key(PROFILE, "job", stage.job)
+    before = stage.queue.contents()
     with client_of(server, role) as client:
         for line in (
             *("FUNCTION FLUSH", "FUNCTION DELETE x", "FUNCTION LOAD x", "FUNCTION RESTORE x", "FCALL x 0"),
@@ -248,7 +248,7 @@ def test_what_reaches_beyond_the_keys_is_refused(server: Server, stage: Stage, r
         ):
             with pytest.raises(NoPermissionError):
                 client.execute_command(*line.split())
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
 
 
 # What the text says ----------------------------------------------------------------------------------------------
@@ -257,7 +257,9 @@ def test_what_reaches_beyond_the_keys_is_refused(server: Server, stage: Stage, r
 def test_the_directory_of_tokens_belongs_to_no_profile_and_the_text_says_so(server: Server, queue: Any) -> None:
     """Where a token leads is one table of the whole server; who may write there can mislead other profiles' callers."""
     for role, writes in {"client": False, "read": False, "door": False, "operator": True}.items():
-        said = server.call("ACL", "DRYRUN", f"{role}-{PROFILE}", "SET", keys.spell(keys.OUTSIDE, "token", "x"), "v")
+        said = server.call(
+            "ACL", "DRYRUN", f"{role}-{PROFILE}", "SET", keys.build_key(keys.GLOBAL_PROFILE, "token", "x"), "v"
+        )
         assert (said == "OK") == writes, role
     assert "belongs to no profile" in README.read_text("utf-8")
     assert FILES.is_dir()

@@ -16,7 +16,7 @@ from shampoo_queue.server.guard import Rules
 from tests.operations.queries.programs import promtool
 from tests.operations.queries.test_deploy import expressions
 from tests.project.deploy.programs import DEPLOY, check_line, documents, packaged, program, run, validate
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
 MANIFESTS = DEPLOY / "kubernetes"
@@ -167,12 +167,12 @@ def test_a_pod_is_scraped_under_whatever_name_and_serves_only_under_its_own(queu
     queue.principal("w", "p")
     tool, scrape = (queue.shampoo.registry.issue_token("w", scope=scope).token for scope in ("tools", "metrics"))
     host = {"Host": "serve.shampoo.svc:8080"}
-    with Door(queue.engine.url) as door:
+    with RunningServer(queue.engine.url) as door:
         assert door.ask("GET", "/metrics", headers=host, token=scrape).status == 200
         assert door.ask("GET", "/metrics", headers=host).error == (401, "unauthenticated")
         assert door.ask("GET", "/metrics", headers=host, token=tool).error == (403, "denied")
         assert door.ask("POST", "/v1/tools/job_claim", b"{}", host, tool).error == (400, "bad_request")
-    with Door(queue.engine.url, Rules(open_metrics=True)) as door:
+    with RunningServer(queue.engine.url, Rules(open_metrics=True)) as door:
         assert door.ask("GET", "/metrics", headers=host).error == (400, "bad_request")
         assert door.ask("GET", "/metrics").status == 200
 

@@ -127,21 +127,21 @@ def test_no_call_meets_half_a_profile_while_its_slot_moves_key_by_key(
     stage, refusals = Stage(queue), Counter[str]()
     stage.claimed()
     stage.in_progress()
-    before = queue.facts()
-    flavour = Blocking(queue, cluster.url, retry_seconds=0)
+    before = queue.contents()
+    mode = Blocking(queue, cluster.url, retry_seconds=0)
 
     def every_tool() -> None:
         for case in [*TOOLS, LISTING]:
             with pytest.raises(Unavailable, match="is moving to another node") as refused:
-                case.act(flavour, stage)
+                case.act(mode, stage)
             assert (refused.value.retryable, refused.value.outcome_unknown) == (True, False)
             refusals[case.name] += 1
 
     move_slot(cluster, queue.slot, at_once=1, meanwhile=every_tool)
     assert set(refusals.values()) == {len(before) + 1}
-    assert queue.facts() == before
+    assert queue.contents() == before
     assert stage.worker.job_complete(job_id=stage.job, outcome="completed").state == "completed"
-    flavour.close()
+    mode.close()
     queue.close()
 
 

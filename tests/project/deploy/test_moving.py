@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.move import LEFT_BEHIND, CopyDiffers, Transfer
-from shampoo_queue.storage.keys import OUTSIDE, spell
+from shampoo_queue.storage.keys import GLOBAL_PROFILE, build_key
 from tests.cli.conftest import Cli
 from tests.conftest import program
 from tests.project.deploy.load import Load, opened, peopled
@@ -73,7 +73,7 @@ def copied(transfer: Transfer) -> None:
 
 def lasting(queue: Queue) -> dict[str, tuple[str, object]]:
     """Give what a profile keeps for longer than a minute, and what is remembered of calls."""
-    return {key: facts for key, facts in queue.facts().items() if family(key) not in LEFT_BEHIND}
+    return {key: facts for key, facts in queue.contents().items() if family(key) not in LEFT_BEHIND}
 
 
 def family(key: str) -> str:
@@ -103,9 +103,9 @@ def test_a_profile_moves_to_another_server_under_load_and_goes_on(pair: tuple[Qu
     again = there.shampoo.client("c", holder="h").job_create(kind="k", project="p", request_id="once")
     assert again.job_id == first.job_id
     (token,) = there.shampoo.registry.tokens()
-    way = spell(OUTSIDE, "token", token.token_id)
+    way = build_key(GLOBAL_PROFILE, "token", token.token_id)
     assert there.command("GET", way) == f"tools {here.profile} w".encode()
-    assert there.command("SISMEMBER", spell(OUTSIDE, "profiles"), here.profile) == 1
+    assert there.command("SISMEMBER", build_key(GLOBAL_PROFILE, "profiles"), here.profile) == 1
     open_claims = {job_id for job_id, _ in load.won} - set(load.ended)
     with Load(there.engine.url, there.profile) as later:
         later.go_on()
@@ -114,7 +114,7 @@ def test_a_profile_moves_to_another_server_under_load_and_goes_on(pair: tuple[Qu
     assert not {job_id for job_id, _ in later.won} & open_claims
 
     # Here it stays paused until it is forgotten.
-    here.shampoo._wire.retry_seconds = 0
+    here.shampoo._transport.retry_seconds = 0
     with pytest.raises(Unavailable, match="paused"):
         stage.conductor.job_create(kind="k", project="p")
     again_ = Cli(here).run("move", "--to", there.engine.url)
@@ -123,7 +123,7 @@ def test_a_profile_moves_to_another_server_under_load_and_goes_on(pair: tuple[Qu
     assert refused.status == 1 and "profile_moved" in refused.err
     assert Cli(here).run("move", "--to", there.engine.url, "--forget").json["deleted"] >= len(stood)
     assert here.snapshot() == {} and here.command("EXISTS", way) == 0
-    there.command("DEL", way, spell(OUTSIDE, "profiles"))
+    there.command("DEL", way, build_key(GLOBAL_PROFILE, "profiles"))
 
 
 @one_way
@@ -137,7 +137,7 @@ def test_a_move_that_was_interrupted_is_taken_up(pair: tuple[Queue, Queue]) -> N
     for _ in range(20):
         next(steps)
     assert 0 < len(lasting(there)) < len(lasting(here))
-    there.shampoo._wire.retry_seconds = 0
+    there.shampoo._transport.retry_seconds = 0
     with pytest.raises(Unavailable, match="paused"):
         there.shampoo.client("c").job_create(kind="k", project="p")
     taken_up = Transfer(here.shampoo, there.shampoo)
@@ -196,10 +196,10 @@ def test_what_cannot_be_moved_is_refused_before_anything_is_written(pair: tuple[
     assert there.snapshot() == {}
     peopled(there)
     there.create(there.shampoo.client("c"), 9, project="p")
-    kept = there.facts()
+    kept = there.contents()
     assert gone in Cli(here).run(*line, "--forget").err
     assert "holds a profile" in Cli(here).run(*line).err
-    assert there.facts() == kept
+    assert there.contents() == kept
     here.shampoo.ops.resume_profile()
     assert here.problems() == []
 
@@ -250,7 +250,7 @@ def test_a_copy_that_differs_anywhere_does_not_run(pair: tuple[Queue, Queue]) ->
             there.command("RESTORE", key, 0, kept)
     there.command("SET", there.key("payload", stage.job), "another")
     assert Cli(here).run("move", "--to", there.engine.url).status == 1
-    there.shampoo._wire.retry_seconds = 0
+    there.shampoo._transport.retry_seconds = 0
     with pytest.raises(Unavailable, match="paused"):
         there.shampoo.client("c").job_create(kind="k", project="p")
     there.command("DEL", there.key("payload", stage.job))
@@ -299,8 +299,8 @@ def test_a_profile_moves_from_one_server_to_a_cluster_and_back(servers: dict[str
         assert Cli(source).run("move", "--to", target.engine.url).json["tokens"] == 1
         assert Cli(source).run("move", "--to", target.engine.url, "--forget").status == 0
         assert source.snapshot() == {} and target.problems() == []
-    assert here.command("GET", spell(OUTSIDE, "token", token.token_id)) == f"tools {here.profile} w".encode()
-    here.command("DEL", spell(OUTSIDE, "token", token.token_id), spell(OUTSIDE, "profiles"))
+    assert here.command("GET", build_key(GLOBAL_PROFILE, "token", token.token_id)) == f"tools {here.profile} w".encode()
+    here.command("DEL", build_key(GLOBAL_PROFILE, "token", token.token_id), build_key(GLOBAL_PROFILE, "profiles"))
     here.close()
 
 

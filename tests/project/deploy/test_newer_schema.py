@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue.storage import keys
 from tests.cli.conftest import Cli
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
 REASON = f"the profile's keys are of schema {keys.SCHEMA + 1}, newer than this server knows ({keys.SCHEMA})"
@@ -29,7 +29,7 @@ def newer(queue: Queue) -> Iterator[Queue]:
 @redis7
 def test_a_call_is_refused_with_the_reason_which_is_logged_once(newer: Queue, caplog: pytest.LogCaptureFixture) -> None:
     token, scrape = (newer.shampoo.registry.issue_token("w", scope=scope).token for scope in ("tools", "metrics"))
-    with Door(newer.engine.url) as door, caplog.at_level(logging.INFO, "shampoo_queue.server"):
+    with RunningServer(newer.engine.url) as door, caplog.at_level(logging.INFO, "shampoo_queue.server"):
         for _ in range(2):
             reply = door.call("job_claim", {}, token)
             assert reply.error == (503, "unavailable")

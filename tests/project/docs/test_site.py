@@ -22,7 +22,7 @@ import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli.program import shampoo
-from shampoo_queue.contract.errors import REFUSALS
+from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from shampoo_queue.generate import ROOT
 from shampoo_queue.reference import commands as reference
 from shampoo_queue.transport.embedded import default_path
@@ -229,7 +229,7 @@ def _step(line: str, shown: str, known: dict[str, str], env: dict[str, str], fol
     plain = terminal.plain(printed)
     pattern = re.escape(" ".join(shown.split())).replace("…", ".*?").replace(r"\ .*?", r"\ ?.*?")
     assert re.fullmatch(pattern, " ".join(plain.split())), f"$ {words}\n{printed}"
-    assert status == (1 if shown.partition(":")[0] in REFUSALS else 0), words
+    assert status == (1 if shown.partition(":")[0] in ERRORS_BY_CODE else 0), words
     for name, wanted in _PRINTED.items():
         if found := re.findall(wanted, plain):
             known[name] = found[-1]

@@ -19,7 +19,7 @@ import pytest
 
 from examples import agent, count_primes, text_statistics
 from shampoo_queue import Shampoo
-from shampoo_queue.contract import JobStanding
+from shampoo_queue.contract import JobInfo
 from shampoo_queue.worker import Fail, Job
 from tests.support.queue import Clock, Queue
 
@@ -91,7 +91,7 @@ def worked(terminals: Terminals, worker: str, producer: str) -> tuple[int, list[
     return ended
 
 
-def stored(shampoo: Shampoo) -> list[JobStanding]:
+def stored(shampoo: Shampoo) -> list[JobInfo]:
     """Every job of the profile, oldest first."""
     conductor = shampoo.client("conductor-1")
     created = [event.entity_id for event in shampoo.history(limit=1000) if event.event == "job.created"]

@@ -9,7 +9,7 @@ from typing import Any
 
 from shampoo_queue import Client
 from shampoo_queue.contract import tokens
-from shampoo_queue.contract.tokens import Presented
+from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.registry import IssuedToken
 from shampoo_queue.transport import scripts
 from tests.contract.test_scripts import move
@@ -19,21 +19,21 @@ from tests.support.queue import Clock, Queue
 TAKING_TOKENS = [name for name in scripts.names() if "token" in move(name).pieces]
 
 
-def presented(token: str | IssuedToken) -> Presented:
+def presented(token: str | IssuedToken) -> TokenCredential:
     found = tokens.read(token if isinstance(token, str) else token.token)
     assert found is not None
     return found
 
 
-def client(queue: Queue, token: str | IssuedToken | Presented, holder: str = "h") -> Client:
+def client(queue: Queue, token: str | IssuedToken | TokenCredential, holder: str = "h") -> Client:
     """Give the client of whoever presents a token."""
-    caller: Any = token if isinstance(token, Presented) else presented(token)
+    caller: Any = token if isinstance(token, TokenCredential) else presented(token)
     return queue.shampoo.client(caller, holder=holder)
 
 
 def raw(queue: Queue, script: str, caller: str, *arguments: str) -> Any:
     """Run a script in a caller's name; arguments that are not given are empty."""
-    return queue.move(script, caller, "h", "", "", "", "", *arguments, *[""] * (12 - len(arguments)))
+    return queue.run_script(script, caller, "h", "", "", "", "", *arguments, *[""] * (12 - len(arguments)))
 
 
 @contextmanager
@@ -101,15 +101,15 @@ SPOILED: dict[str, Callable[[Queue, Clock, IssuedToken], Any]] = {
 }
 
 
-def forged(token: IssuedToken, other: IssuedToken) -> dict[str, Presented]:
+def forged(token: IssuedToken, other: IssuedToken) -> dict[str, TokenCredential]:
     """Give what somebody may present who does not have the token."""
     return {
-        "a digest of nothing": Presented(token.token_id, hashlib.sha256(b"").hexdigest()),
-        "another token's digest": Presented(token.token_id, presented(other).digest),
-        "an unknown id": Presented("0" * 12, presented(token).digest),
-        "a digest in capitals": Presented(token.token_id, presented(token).digest.upper()),
-        "a digest cut short": Presented(token.token_id, presented(token).digest[:-1]),
-        "no digest": Presented(token.token_id, ""),
-        "no id": Presented("", presented(token).digest),
-        "an id that would be another key": Presented(f"{token.token_id}:x", presented(token).digest),
+        "a digest of nothing": TokenCredential(token.token_id, hashlib.sha256(b"").hexdigest()),
+        "another token's digest": TokenCredential(token.token_id, presented(other).digest),
+        "an unknown id": TokenCredential("0" * 12, presented(token).digest),
+        "a digest in capitals": TokenCredential(token.token_id, presented(token).digest.upper()),
+        "a digest cut short": TokenCredential(token.token_id, presented(token).digest[:-1]),
+        "no digest": TokenCredential(token.token_id, ""),
+        "no id": TokenCredential("", presented(token).digest),
+        "an id that would be another key": TokenCredential(f"{token.token_id}:x", presented(token).digest),
     }

@@ -24,7 +24,7 @@ from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command
 from shampoo_queue.transport import scripts
 from tests.conftest import REAL
-from tests.contract.cast import MISSING, PROJECT, quorum_with, refused
+from tests.contract.helpers import MISSING, PROJECT, quorum_with, rejected
 from tests.server.auth.cast import DISOWNED, SPOILED, TAKING_TOKENS, client, forged, presented, raw
 from tests.support.queue import Clock, Queue, _one
 from tests.support.servers import wait_until
@@ -53,15 +53,15 @@ def calls(known: Client) -> list[Callable[[], Any]]:
 
 def nobody(queue: Queue, known: Client, caller: str = "") -> None:
     """Every call is refused as unauthenticated, and nothing is written; scripts refuse such a caller at sight."""
-    before = queue.facts()
+    before = queue.contents()
     for call in calls(known):
-        with pytest.raises(Unauthenticated) as refusal:
+        with pytest.raises(Unauthenticated) as error:
             call()
-        assert (refusal.value.code, refusal.value.message) == ("unauthenticated", Unauthenticated.words)
+        assert (error.value.code, error.value.message) == ("unauthenticated", Unauthenticated.words)
     for script in TAKING_TOKENS if caller else ():
         with pytest.raises(Unauthenticated):
             raw(queue, script, caller)
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 @pytest.mark.parametrize("spoil", SPOILED.values(), ids=SPOILED.keys())
@@ -113,7 +113,7 @@ def test_a_token_is_good_until_the_very_millisecond_of_its_end(queue: Queue, clo
     clock.advance(0.999)
     assert known.lane_list().count == 0
     clock.advance(0.001)
-    refused(queue, "unauthenticated", known.lane_list)
+    rejected(queue, "unauthenticated", known.lane_list)
 
 
 def test_what_a_principal_may_do_is_read_by_every_call(queue: Queue, clock: Clock) -> None:
@@ -122,15 +122,15 @@ def test_what_a_principal_may_do_is_read_by_every_call(queue: Queue, clock: Cloc
     known = client(queue, registry.issue_token("c"))
     job_id = known.job_create(kind="k", project=PROJECT).job_id
     registry.set_conductor("c", False)
-    refused(queue, "denied", known.job_create, kind="k", project=PROJECT)
+    rejected(queue, "denied", known.job_create, kind="k", project=PROJECT)
     registry.set_conductor("c")
     registry.revoke("c", PROJECT)
-    refused(queue, "denied", known.job_create, kind="k", project=PROJECT)
+    rejected(queue, "denied", known.job_create, kind="k", project=PROJECT)
     assert not known.job_claim()
     registry.grant("c", PROJECT)
     assert known.job_claim().job_id == job_id
     registry.disable_principal("c")
-    refused(queue, "unauthenticated", known.job_complete, job_id=job_id, outcome="completed")
+    rejected(queue, "unauthenticated", known.job_complete, job_id=job_id, outcome="completed")
     registry.enable_principal("c")
     assert known.job_complete(job_id=job_id, outcome="completed").state == "completed"
 
@@ -195,7 +195,7 @@ def test_who_waits_with_a_token_is_woken(queue: Queue) -> None:
     with ThreadPoolExecutor(1) as threads:
         found = threads.submit(known.claim_wait, timeout=30)
         wait_until(lambda: queue.command("ZCARD", queue.key("waiting", "")) == 1, "the caller waits")
-        ((_, facts),) = [fact for key, fact in queue.facts().items() if ":waiter:" in key]
+        ((_, facts),) = [fact for key, fact in queue.contents().items() if ":waiter:" in key]
         assert facts["client_id"] == "w"
         (job_id,) = queue.create(conductor, project=PROJECT)
         assert found.result(60).job_id == job_id
@@ -207,7 +207,7 @@ def test_who_waits_is_refused_when_the_token_is_revoked_meanwhile(queue: Queue, 
     known = client(queue, token)
     assert not known.claim_wait(timeout=0)
     queue.shampoo.registry.revoke_token(token.token_id)
-    refused(queue, "unauthenticated", known.claim_wait, timeout=5)
+    rejected(queue, "unauthenticated", known.claim_wait, timeout=5)
 
 
 @on_real_servers
@@ -215,7 +215,7 @@ def test_a_call_with_a_token_is_one_evalsha_and_nothing_else(queue: Queue, clock
     queue.principal("c", PROJECT, conductor=True)
     known = client(queue, queue.shampoo.registry.issue_token("c"))
     for script in scripts.names():
-        queue.command("SCRIPT", "LOAD", scripts.script(script, queue.shampoo._wire._lua).text)
+        queue.command("SCRIPT", "LOAD", scripts.script(script, queue.shampoo._transport._lua).text)
     for call in calls(known)[:9]:
         queue.command("CONFIG", "RESETSTAT")
         with suppress(*_REFUSED):
@@ -231,7 +231,7 @@ _REFUSED = tuple(kind for code, kind in errors.TOOL_ERRORS.items() if code != "u
 
 
 def test_an_operator_behind_a_door_is_bound_by_its_role_and_its_grants(queue: Queue, clock: Clock) -> None:
-    registry, run = queue.shampoo.registry, queue.shampoo._wire.run
+    registry, run = queue.shampoo.registry, queue.shampoo.execute
     c = queue.principal("c", PROJECT, "q", conductor=True)
     for who, grant in (("all", "*"), ("some", PROJECT), ("w", PROJECT), ("star", "*")):
         queue.principal(who, grant, conductor=who in ("all", "some"))
@@ -268,15 +268,15 @@ def test_an_operator_behind_a_door_is_bound_by_its_role_and_its_grants(queue: Qu
 
 def way(queue: Queue, token_id: str) -> Any:
     """Read what leads from a token's id to its profile."""
-    command = Command(("GET", keys.spell(keys.OUTSIDE, "token", token_id)), outside=True)
-    return queue.shampoo._wire.run(_one(command))
+    command = Command(("GET", keys.build_key(keys.GLOBAL_PROFILE, "token", token_id)), outside=True)
+    return queue.shampoo.execute(_one(command))
 
 
 def test_the_way_to_the_profile_lies_outside_of_it(queue: Queue, clock: Clock) -> None:
     queue.principal("w w", PROJECT)
     token = queue.shampoo.registry.issue_token("w w", scope="metrics")
     assert way(queue, token.token_id) == f"metrics {queue.profile} w w".encode()
-    slots = [key_slot(keys.spell(where, "token", "x").encode()) for where in (queue.profile, keys.OUTSIDE)]
+    slots = [key_slot(keys.build_key(where, "token", "x").encode()) for where in (queue.profile, keys.GLOBAL_PROFILE)]
     assert queue.engine.name != "cluster" or slots[0] != slots[1]
     queue.shampoo.registry.revoke_token(token.token_id)
     assert way(queue, token.token_id)
@@ -285,7 +285,7 @@ def test_the_way_to_the_profile_lies_outside_of_it(queue: Queue, clock: Clock) -
 def test_a_token_that_was_not_issued_leaves_no_way(queue: Queue, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     token = tokens.mint()
     monkeypatch.setattr(tokens, "mint", lambda: token)
-    refused(queue, "unknown_principal", queue.shampoo.registry.issue_token, "nobody")
+    rejected(queue, "unknown_principal", queue.shampoo.registry.issue_token, "nobody")
     assert way(queue, token[4:16]) is None
 
 
@@ -299,9 +299,9 @@ def test_rotation_lets_both_be_good_for_the_overlap(queue: Queue, clock: Clock) 
     clock.advance(9.999)
     assert first.lane_list().count == second.lane_list().count == 0
     clock.advance(0.001)
-    refused(queue, "unauthenticated", first.lane_list)
+    rejected(queue, "unauthenticated", first.lane_list)
     assert second.lane_list().count == 0
-    refused(queue, "token_not_live", registry.rotate_token, old.token_id)
+    rejected(queue, "token_not_live", registry.rotate_token, old.token_id)
 
 
 def test_an_overlap_lengthens_no_life(queue: Queue, clock: Clock) -> None:
@@ -312,7 +312,7 @@ def test_an_overlap_lengthens_no_life(queue: Queue, clock: Clock) -> None:
     assert registry.tokens()[0].expires_at == "2027-01-15T08:00:05.000Z"
     gone = registry.issue_token("w")
     registry.rotate_token(gone.token_id, overlap_seconds=0)
-    refused(queue, "unauthenticated", client(queue, gone).lane_list)
+    rejected(queue, "unauthenticated", client(queue, gone).lane_list)
 
 
 def test_a_repeat_of_an_issue_issues_once(queue: Queue, clock: Clock) -> None:
@@ -332,10 +332,10 @@ def test_a_repeat_of_an_issue_issues_once(queue: Queue, clock: Clock) -> None:
         "",
         "0",
     )
-    first = queue.move("token_issue", *given)
-    before = queue.facts()
-    assert queue.move("token_issue", *given) == [*first, b"replay"]
-    assert queue.facts() == before
+    first = queue.run_script("token_issue", *given)
+    before = queue.contents()
+    assert queue.run_script("token_issue", *given) == [*first, b"replay"]
+    assert queue.contents() == before
 
 
 def test_the_newest_tokens_come_last_in_the_list(queue: Queue, clock: Clock) -> None:
@@ -357,11 +357,11 @@ def test_what_no_token_can_be_is_refused(queue: Queue) -> None:
     overlaps: list[Any] = [-1, 1.5, True, "1"]
     token_ids: list[Any] = ["", "x", "0" * 13, "\ud800", "*", 7, None]
     for stay in stays:
-        refused(queue, "invalid_argument", registry.issue_token, "w", expires_seconds=stay)
+        rejected(queue, "invalid_argument", registry.issue_token, "w", expires_seconds=stay)
     for scope in ("", "TOOLS", "tools ops:read", "*"):
-        refused(queue, "invalid_argument", registry.issue_token, "w", scope=scope)
+        rejected(queue, "invalid_argument", registry.issue_token, "w", scope=scope)
     for overlap in overlaps:
-        refused(queue, "invalid_argument", registry.rotate_token, "0" * 12, overlap_seconds=overlap)
+        rejected(queue, "invalid_argument", registry.rotate_token, "0" * 12, overlap_seconds=overlap)
     for token_id in token_ids:
-        refused(queue, "unknown_token", registry.revoke_token, token_id)
-        refused(queue, "unknown_token", registry.rotate_token, token_id)
+        rejected(queue, "unknown_token", registry.revoke_token, token_id)
+        rejected(queue, "unknown_token", registry.rotate_token, token_id)

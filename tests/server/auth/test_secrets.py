@@ -12,7 +12,7 @@ from redis import Redis
 from shampoo_queue.contract.errors import Unauthenticated
 from shampoo_queue.operations.registry import IssuedToken
 from tests.conftest import REAL
-from tests.contract.cast import PROJECT
+from tests.contract.helpers import PROJECT
 from tests.server.auth.cast import client, presented
 from tests.support.queue import Clock, Queue
 
@@ -23,7 +23,7 @@ on_real_servers = pytest.mark.parametrize("engine", REAL, indirect=True)
 def server(queue: Queue) -> Iterator[Any]:
     """A plain connection to the server behind a queue."""
     queue.command("PING")
-    pool = queue.shampoo._wire._pool
+    pool = queue.shampoo._transport._pool
     assert pool is not None
     kept = {
         name: pool.connection_kwargs.get(name) for name in ("host", "port", "path") if name in pool.connection_kwargs
@@ -119,9 +119,9 @@ def test_no_log_line_of_a_refused_call_shows_a_token(
     facts = queue.command("HGETALL", key)
     queue.command("DEL", key)
     queue.command("SET", key, "text")
-    with pytest.raises(Unauthenticated) as refusal:
+    with pytest.raises(Unauthenticated) as error:
         client(queue, token).job_claim()
     queue.command("DEL", key)
     queue.command("HSET", key, *facts)
-    said = caplog.text + repr(refusal.value) + str(refusal.value)
+    said = caplog.text + repr(error.value) + str(error.value)
     assert not [part for part in secrets(token) if part in said]

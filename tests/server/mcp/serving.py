@@ -110,7 +110,7 @@ class Answered:
         return self.result.structured_content
 
     @property
-    def refusal(self) -> str:
+    def error(self) -> str:
         """The code of the refusal; its message is `message`."""
         assert self.result.is_error
         assert self.result.structured_content is None
@@ -118,7 +118,7 @@ class Answered:
 
     @property
     def message(self) -> str:
-        assert self.refusal
+        assert self.error
         return str(json.loads(self.text)["error"]["message"])
 
     @property

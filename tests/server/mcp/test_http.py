@@ -72,7 +72,7 @@ def until(seen: Callable[[], bool], seconds: float = 60) -> None:
         time.sleep(0.005)
 
 
-def refusal(response: httpx2.Response) -> str:
+def error(response: httpx2.Response) -> str:
     """The code of a refusal that came as a tool's result."""
     result = response.json()["result"]
     assert result["isError"] is True
@@ -88,9 +88,9 @@ def test_a_lone_surrogate_among_the_arguments_is_refused_by_the_contract(poster:
         r'{"kind":"k","\ud800":1}',
         r'{"kind":{"\ud800":"\ud800"}}',
     ):
-        assert refusal(poster.create(arguments, era)) == "invalid_argument"
+        assert error(poster.create(arguments, era)) == "invalid_argument"
     for meta in (r'"shampoo/request_id":"\ud800"', r'"shampoo/holder":"\ud800"'):
-        assert refusal(poster.create('{"kind":"k"}', era, meta)) == "invalid_argument"
+        assert error(poster.create('{"kind":"k"}', era, meta)) == "invalid_argument"
     assert poster.create(r'{"kind":"k","payload":"😀"}', era).json()["result"]["structuredContent"]
     assert poster.queue.shampoo.client("boss").job_claim().payload == "😀"
 
@@ -138,8 +138,8 @@ def test_what_is_no_message_is_refused_and_echoes_nothing(poster: Poster, era: s
 
 def test_odd_arguments_are_refused_as_at_every_door(poster: Poster) -> None:
     for arguments in ('"k"', "[]", "7", "true", '{"kind":1e400}', '{"kind":' + "7" * 900 + "}"):
-        assert refusal(poster.create(arguments, ERAS[0])) == "invalid_argument"
-    assert refusal(poster.create("null", ERAS[0])) == "invalid_argument"  # kind is missing
+        assert error(poster.create(arguments, ERAS[0])) == "invalid_argument"
+    assert error(poster.create("null", ERAS[0])) == "invalid_argument"  # kind is missing
     assert not poster.queue.events()[1:] or "job.created" not in poster.queue.events()
 
 
@@ -237,13 +237,13 @@ def test_a_defect_shows_nothing_of_itself(
     monkeypatch.setattr("shampoo_queue.operations.tools.Caller.call", broken)
     for era in ERAS:
         answered = poster.create('{"kind":"k"}', era)
-        assert refusal(answered) == "internal"
+        assert error(answered) == "internal"
         assert planted not in answered.text
         assert "RuntimeError" not in answered.text
     monkeypatch.setattr("shampoo_queue.server.visitor.Visitor.call", broken)
     for era in ERAS:
         answered = poster.create('{"kind":"k"}', era)
-        assert refusal(answered) == "internal"
+        assert error(answered) == "internal"
         assert planted not in answered.text
 
 
@@ -267,7 +267,7 @@ def test_limits_are_told_as_the_doors_tell_them(queue: Queue) -> None:
         answers = [poster.create('{"kind":"k"}', era) for era in ERAS * 10]
         refused = [answered for answered in answers if answered.json()["result"]["isError"]]
         assert refused
-        assert {refusal(answered) for answered in refused} == {"rate_limited"}
+        assert {error(answered) for answered in refused} == {"rate_limited"}
         ping = {"jsonrpc": "2.0", "id": 1, "method": "ping"}
         statuses = [poster.post(ping, token="shp_nothing").status_code for _ in range(5)]
         assert statuses == [401, 401, 401, 429, 429]
@@ -290,7 +290,7 @@ def test_a_queue_that_is_away_is_a_result_for_a_call_and_503_for_the_rest(
         assert poster.create('{"kind":"k"}', ERAS[0]).json()["result"]["isError"] is False
         server.stop()
         for era in ERAS:
-            assert refusal(poster.create('{"kind":"k"}', era)) == "unavailable"
+            assert error(poster.create('{"kind":"k"}', era)) == "unavailable"
         away = poster.post({"jsonrpc": "2.0", "id": 1, "method": "tools/list"})
         assert (away.status_code, away.json()["error"]["code"]) == (503, "unavailable")
         assert int(away.headers["retry-after"]) > 0

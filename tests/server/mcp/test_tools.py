@@ -129,7 +129,7 @@ def test_what_travels_beside_the_arguments_comes_in_and_goes_out(way: Agents) ->
             assert (first.beside("replayed"), again.beside("replayed")) == (None, True)
             assert again.beside("request_id") == "once"
             other = await boss.call("job_create", {"request_id": "once", "holder": "desk 4"}, kind="other")
-            assert other.refusal == "request_id_reused"
+            assert other.error == "request_id_reused"
             assert other.beside("request_id") == "once"
 
             claim = await boss.call("job_claim", {"request_id": "c", "holder": "desk 4"})
@@ -138,7 +138,7 @@ def test_what_travels_beside_the_arguments_comes_in_and_goes_out(way: Agents) ->
             repeat = await boss.call("job_claim", {"request_id": "c", "holder": "desk 4"})
             assert (repeat.body, repeat.beside("fence"), repeat.beside("replayed")) == (claim.body, fence, True)
             late = await boss.call("job_complete", {"fence": fence - 1}, job_id=job_id, outcome="completed")
-            assert late.refusal == "lease_expired"
+            assert late.error == "lease_expired"
             done = await boss.call("job_complete", {"fence": fence}, job_id=job_id, outcome="completed")
             assert done.body == {"job_id": job_id, "state": "completed"}
             repeat = await boss.call("job_complete", {"fence": fence}, job_id=job_id, outcome="completed")
@@ -146,10 +146,10 @@ def test_what_travels_beside_the_arguments_comes_in_and_goes_out(way: Agents) ->
 
             for name, value in {"request_id": 7, "fence": "7", "holder": 7, "request_id ": None}.items():
                 answered = await boss.call("job_claim", {name: value})
-                assert answered.body == {"claimed": False} if value is None else answered.refusal == "invalid_argument"
-            assert (await boss.call("job_claim", {"fence": True})).refusal == "invalid_argument"
-            assert (await boss.call("job_claim", {"fence": 1.5})).refusal == "invalid_argument"
-            assert (await boss.call("job_claim", {"request_id": "two words"})).refusal == "invalid_argument"
+                assert answered.body == {"claimed": False} if value is None else answered.error == "invalid_argument"
+            assert (await boss.call("job_claim", {"fence": True})).error == "invalid_argument"
+            assert (await boss.call("job_claim", {"fence": 1.5})).error == "invalid_argument"
+            assert (await boss.call("job_claim", {"request_id": "two words"})).error == "invalid_argument"
 
     run(story)
     assert {
@@ -163,7 +163,7 @@ def test_refusals_are_results_and_say_what_the_contract_says(way: Agents) -> Non
 
     async def story() -> None:
         async with way.agent("worker-1") as worker:
-            before = way.queue.facts()
+            before = way.queue.contents()
             cases: list[tuple[str, dict[str, Any], str, str]] = [
                 ("job_create", {"kind": "k"}, "denied", "outside client scope"),
                 ("job_complete", {"job_id": "x", "outcome": "completed"}, "job_not_found", "job not found"),
@@ -179,9 +179,9 @@ def test_refusals_are_results_and_say_what_the_contract_says(way: Agents) -> Non
             ]
             for tool, arguments, code, message in cases:
                 answered = await worker.call(tool, **arguments)
-                assert (answered.refusal, answered.message[: len(message)]) == (code, message)
+                assert (answered.error, answered.message[: len(message)]) == (code, message)
             assert (await worker.call("job_claim", kind=None, lease_seconds=None)).body == {"claimed": False}
-            assert way.queue.facts() == before
+            assert way.queue.contents() == before
 
     run(story)
 
@@ -233,7 +233,7 @@ def test_a_revoked_token_is_refused_from_the_next_call_of_an_open_connection(way
                         await agent.call(tool, **arguments)
                 else:
                     refused = await agent.call(tool, **arguments)
-                    assert (refused.refusal, refused.message) == ("unauthenticated", "unauthenticated")
+                    assert (refused.error, refused.message) == ("unauthenticated", "unauthenticated")
 
     run(story)
 
@@ -246,8 +246,8 @@ def test_a_token_for_reading_reads_and_moves_nothing(way: Agents) -> None:
     async def story() -> None:
         async with way.agent("worker-1", token) as agent:
             assert (await agent.call("lane_list")).body == {"lanes": [], "count": 0}
-            assert (await agent.call("job_claim")).refusal == "denied"
-            assert (await agent.call("job_claim", kind=7)).refusal == "denied"
+            assert (await agent.call("job_claim")).error == "denied"
+            assert (await agent.call("job_claim", kind=7)).error == "denied"
 
     run(story)
 

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from shampoo_queue.contract.errors import REFUSALS
+from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from tests.conftest import REAL
 from tests.server.ui.conftest import People
 from tests.server.ui.site import Person, Strict
@@ -174,7 +174,7 @@ def test_an_executor_requeues_nothing(queue: Queue, people: People) -> None:
     job_id = claimed(queue)
     queue.shampoo.client("worker").job_complete(job_id=job_id, outcome="failed")
     bob = people("bob", "p", conductor=False)
-    assert bob.move(f"/ui/jobs/{job_id}/requeue") == f"Refused: {REFUSALS['denied'].words}."
+    assert bob.move(f"/ui/jobs/{job_id}/requeue") == f"Refused: {ERRORS_BY_CODE['denied'].words}."
     assert last(queue, job_id) == ("job.failed", "worker")
 
 
@@ -198,8 +198,8 @@ def test_a_long_result_is_bounded_in_bytes(queue: Queue, ada: Person) -> None:
 
 def test_refusals_are_said_in_the_contracts_words(queue: Queue, ada: Person, people: People) -> None:
     job_id = queue.create(queue.principal("boss", "p", conductor=True), project="p")[0]
-    assert ada.move(f"/ui/jobs/{job_id}/release") == f"Refused: {REFUSALS['job_not_claimed'].words}."
-    assert ada.move(f"/ui/jobs/{job_id}/requeue") == f"Refused: {REFUSALS['job_not_requeueable'].words}."
+    assert ada.move(f"/ui/jobs/{job_id}/release") == f"Refused: {ERRORS_BY_CODE['job_not_claimed'].words}."
+    assert ada.move(f"/ui/jobs/{job_id}/requeue") == f"Refused: {ERRORS_BY_CODE['job_not_requeueable'].words}."
     held = queue.principal("worker", "p").job_claim().job_id
     bob = people("bob", "p", conductor=False)
     assert bob.move(f"/ui/jobs/{held}/release", fence=fence_on(bob, held)) == "Refused: job is not claimed."
@@ -259,19 +259,19 @@ def every_move(queue: Queue) -> dict[str, dict[str, str]]:
 def test_no_move_without_the_scope_to_write(queue: Queue, people: People) -> None:
     moves = every_move(queue)
     bob = people("bob", "*", "p", scope="ops:read")
-    before = queue.facts()
+    before = queue.contents()
     for path, form in moves.items():
         answer = bob.post(path, **form)
         assert answer.status_code == 403
         assert "ops:write" in answer.text
         assert f'action="{path}"' not in bob.get(path.rpartition("/")[0].replace("/tokens", "/principals")).text
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 @pytest.mark.parametrize("csrf", ["", "x", "é", "a" * 32, None])
 def test_no_move_without_the_word_of_the_session(queue: Queue, ada: Person, csrf: str | None) -> None:
     moves = every_move(queue)
-    before = queue.facts()
+    before = queue.contents()
     ada.get("/ui")
     right = ada.csrf
     for path, form in moves.items():
@@ -279,7 +279,7 @@ def test_no_move_without_the_word_of_the_session(queue: Queue, ada: Person, csrf
         assert ada.post(path, **form | {"csrf": wrong}).status_code == 403
         assert ada.post(path, {"Sec-Fetch-Site": "cross-site"}, **form).status_code == 403
     assert ada.client.post("/ui/sign-out", data={"csrf": "x"}).status_code == 403
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 def test_no_move_of_a_stranger_or_of_another_session(
@@ -288,11 +288,11 @@ def test_no_move_of_a_stranger_or_of_another_session(
     moves = every_move(queue)
     eve = people("eve", "*", "p")
     ada.get("/ui")
-    before = queue.facts()
+    before = queue.contents()
     for path, form in moves.items():
         assert eve.post(path, **form | {"csrf": ada.csrf}).status_code == 403
         assert stranger.client.post(path, data=form).headers["location"] == "/ui/sign-in"
-    assert queue.facts() == before
+    assert queue.contents() == before
 
 
 def test_a_move_that_does_not_exist_is_not_found(queue: Queue, ada: Person) -> None:

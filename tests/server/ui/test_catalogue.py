@@ -8,7 +8,7 @@ import re
 import pytest
 
 from shampoo_queue import contract
-from shampoo_queue.contract.errors import REFUSALS
+from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from shampoo_queue.server import catalogue
 from tests.server.ui.site import Person, Strict
 
@@ -47,7 +47,7 @@ def test_each_tool_is_told_whole(stranger: Person, tool: contract.Tool) -> None:
             assert all(one.strip('" ') in text for one in choice.split(","))
     for code in tool.refusals:
         assert code in text
-        assert REFUSALS[code].words in text
+        assert ERRORS_BY_CODE[code].words in text
     for door in ("HTTP", "Python", "Command line", "MCP"):
         assert door in text
     for call in (
@@ -69,10 +69,10 @@ def test_names_within_a_text_are_shown_as_code(stranger: Person) -> None:
 def test_what_every_tool_answers_is_told_once(stranger: Person) -> None:
     html = stranger.get("/tools").text
     common = Strict(html[html.index('<section class="panel tool" id="every-tool"') :].partition("</section>")[0]).text
-    for code in contract.COMMON_REFUSALS:
+    for code in contract.COMMON_ERRORS:
         assert code in common
-        assert str(REFUSALS[code].http_status) in common
-        assert REFUSALS[code].words in common
+        assert str(ERRORS_BY_CODE[code].http_status) in common
+        assert ERRORS_BY_CODE[code].words in common
 
 
 @pytest.mark.parametrize(

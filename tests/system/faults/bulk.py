@@ -7,8 +7,8 @@ from typing import Any
 
 from redis import Redis
 
-from shampoo_queue.operations.tools import immutable
-from shampoo_queue.storage.commands import Move
+from shampoo_queue.operations.tools import creation_digest
+from shampoo_queue.storage.commands import ScriptCall
 from shampoo_queue.storage.keys import prefix
 from tests.support import audit
 from tests.support.proxy import Address
@@ -32,7 +32,7 @@ class Bulk:
 
     def run(self, script: str, caller: str, calls: Iterable[Sequence[str]]) -> list[Any]:
         """Run one script for each list of arguments and give the replies in order."""
-        text = self._queue.shampoo._wire._script(Move(script, ())).text
+        text = self._queue.shampoo._transport._script(ScriptCall(script, ())).text
         sha = self.redis.script_load(text)
         key, head = self._queue.key("profile"), (caller, "h", "", "", "", "")
         return list(self._piped(("EVALSHA", sha, 1, key, *head, *arguments) for arguments in calls))
@@ -41,7 +41,9 @@ class Bulk:
         """Create jobs as a conductor ``c`` and give their ids, which name the place of each in the whole."""
         ids = [f"{project.encode().hex()[:8]:0>8}-0000-4000-8000-{n:012x}" for n in range(first, first + count)]
         replies = self.run(
-            "job_create", "c", ((job_id, kind, "", project, "", immutable(job_id, kind, "", "")) for job_id in ids)
+            "job_create",
+            "c",
+            ((job_id, kind, "", project, "", creation_digest(job_id, kind, "", "")) for job_id in ids),
         )
         assert [reply[0] for reply in replies] == ids
         return ids

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.storage.commands import Move
+from shampoo_queue.storage.commands import ScriptCall
 from shampoo_queue.transport import scripts
 from tests.support.queue import Queue
-from tests.system.faults.flavours import Flavour
+from tests.system.faults.flavours import ClientMode
 
 COMMIT = "c0ffee"
 
@@ -70,7 +70,7 @@ class Stage:
     def load_scripts(self) -> None:
         """Let the server know every script, so that no call meets NOSCRIPT."""
         for name in scripts.names():
-            script = self.queue.shampoo._wire._script(Move(name, ()))
+            script = self.queue.shampoo._transport._script(ScriptCall(name, ()))
             self.queue.command("SCRIPT", "LOAD", script.text)
 
 
@@ -84,10 +84,10 @@ class Case:
 
     name: str
     prepare: Callable[[Stage], None]
-    act: Callable[[Flavour, Stage], Any]
+    act: Callable[[ClientMode, Stage], Any]
     answer: Callable[[Stage], Any]
     events: tuple[str, ...]
-    later: Callable[[Flavour, Stage], Any] = nothing
+    later: Callable[[ClientMode, Stage], Any] = nothing
 
     @property
     def tool(self) -> str:
@@ -106,62 +106,60 @@ def shown(answer: Any, expected: Any) -> Any:
     return ID if expected == ID and isinstance(answer, str) and answer else answer
 
 
-def _claim(client_id: str = "w") -> Callable[[Flavour, Stage], Any]:
-    return lambda flavour, stage: flavour.tool(client_id, "job_claim", lease_seconds=60)
+def _claim(client_id: str = "w") -> Callable[[ClientMode, Stage], Any]:
+    return lambda mode, stage: mode.tool(client_id, "job_claim", lease_seconds=60)
 
 
 def _claimed(stage: Stage) -> dict[str, Any]:
     return {"claimed": True, "job_id": stage.job, "kind": "k", "payload": "", "lease_until": ID, "attempts": 1}
 
 
-def _claim_and_release(flavour: Flavour, stage: Stage) -> None:
-    flavour.tool("w", "job_claim")
-    flavour.tool("w", "job_release", job_id=stage.other)
+def _claim_and_release(mode: ClientMode, stage: Stage) -> None:
+    mode.tool("w", "job_claim")
+    mode.tool("w", "job_release", job_id=stage.other)
 
 
-def _complete(outcome: str, fenced: bool = False) -> Callable[[Flavour, Stage], Any]:
-    def act(flavour: Flavour, stage: Stage) -> Any:
+def _complete(outcome: str, fenced: bool = False) -> Callable[[ClientMode, Stage], Any]:
+    def act(mode: ClientMode, stage: Stage) -> Any:
         fence = stage.fence if fenced else None
-        return flavour.tool("w", "job_complete", job_id=stage.job, outcome=outcome, result_ref="r", fence=fence)
+        return mode.tool("w", "job_complete", job_id=stage.job, outcome=outcome, result_ref="r", fence=fence)
 
     return act
 
 
-def _requeue_and_claim(flavour: Flavour, stage: Stage) -> None:
-    flavour.ops("cancel", stage.other, "out of the way")
-    flavour.ops("requeue", stage.job)
-    assert flavour.tool("w", "job_claim")["job_id"] == stage.job
+def _requeue_and_claim(mode: ClientMode, stage: Stage) -> None:
+    mode.ops("cancel", stage.other, "out of the way")
+    mode.ops("requeue", stage.job)
+    assert mode.tool("w", "job_claim")["job_id"] == stage.job
 
 
-def _claim_the_released(flavour: Flavour, stage: Stage) -> None:
-    flavour.ops("cancel", stage.other, "out of the way")
-    assert flavour.tool("w", "job_claim")["job_id"] == stage.job
+def _claim_the_released(mode: ClientMode, stage: Stage) -> None:
+    mode.ops("cancel", stage.other, "out of the way")
+    assert mode.tool("w", "job_claim")["job_id"] == stage.job
 
 
-def _claim_and_fail(flavour: Flavour, stage: Stage) -> None:
-    _claim_the_released(flavour, stage)
-    flavour.tool("w", "job_complete", job_id=stage.job, outcome="failed")
+def _claim_and_fail(mode: ClientMode, stage: Stage) -> None:
+    _claim_the_released(mode, stage)
+    mode.tool("w", "job_complete", job_id=stage.job, outcome="failed")
 
 
-def _set_state(state: str) -> Callable[[Flavour, Stage], Any]:
-    return lambda flavour, stage: flavour.tool("c", "lane_set_state", lane_id=stage.lane, state=state)
+def _set_state(state: str) -> Callable[[ClientMode, Stage], Any]:
+    return lambda mode, stage: mode.tool("c", "lane_set_state", lane_id=stage.lane, state=state)
 
 
-def _review(client_id: str, decision: str) -> Callable[[Flavour, Stage], Any]:
-    return lambda flavour, stage: flavour.tool(client_id, "lane_review", lane_id=stage.lane, decision=decision)
+def _review(client_id: str, decision: str) -> Callable[[ClientMode, Stage], Any]:
+    return lambda mode, stage: mode.tool(client_id, "lane_review", lane_id=stage.lane, decision=decision)
 
 
-def _merge(outcome: str, commit: str | None = None) -> Callable[[Flavour, Stage], Any]:
-    return lambda flavour, stage: flavour.tool(
-        "c", "lane_merge", lane_id=stage.lane, outcome=outcome, result_commit=commit
-    )
+def _merge(outcome: str, commit: str | None = None) -> Callable[[ClientMode, Stage], Any]:
+    return lambda mode, stage: mode.tool("c", "lane_merge", lane_id=stage.lane, outcome=outcome, result_commit=commit)
 
 
 TOOLS = [
     Case(
         "job_create",
         nothing,
-        lambda flavour, stage: flavour.tool("c", "job_create", kind="k", project="p", payload="x"),
+        lambda mode, stage: mode.tool("c", "job_create", kind="k", project="p", payload="x"),
         lambda stage: {"job_id": ID, "state": "queued"},
         ("job.created",),
         _claim(),
@@ -172,7 +170,7 @@ TOOLS = [
         _claim(),
         _claimed,
         ("job.claimed",),
-        lambda flavour, stage: flavour.tool("w", "job_complete", job_id=stage.job, outcome="completed"),
+        lambda mode, stage: mode.tool("w", "job_complete", job_id=stage.job, outcome="completed"),
     ),
     Case("job_claim before another", Stage.queued, _claim(), _claimed, ("job.claimed",), _claim_and_release),
     Case(
@@ -194,7 +192,7 @@ TOOLS = [
     Case(
         "job_release",
         Stage.claimed,
-        lambda flavour, stage: flavour.tool("w", "job_release", job_id=stage.job),
+        lambda mode, stage: mode.tool("w", "job_release", job_id=stage.job),
         lambda stage: {"job_id": stage.job, "state": "queued"},
         ("job.released",),
         _claim_the_released,
@@ -202,7 +200,7 @@ TOOLS = [
     Case(
         "lane_create",
         nothing,
-        lambda flavour, stage: flavour.tool("c", "lane_create", quorum_id=stage.quorum, task_id=stage.task),
+        lambda mode, stage: mode.tool("c", "lane_create", quorum_id=stage.quorum, task_id=stage.task),
         lambda stage: {"lane_id": ID, "project": "p", "state": "open"},
         ("lane.created",),
     ),
@@ -255,10 +253,10 @@ def _registered(
     return Case(
         name,
         (lambda stage: getattr(stage.queue.shampoo.registry, before)(*given(stage))) if before else nothing,
-        lambda flavour, stage: flavour.registry(name, *given(stage), **named),
+        lambda mode, stage: mode.registry(name, *given(stage), **named),
         lambda stage: ID if name == "open_quorum" else "t2" if name == "add_task" else True,
         events,
-        (lambda flavour, stage: flavour.registry(undo, *given(stage))) if undo else nothing,
+        (lambda mode, stage: mode.registry(undo, *given(stage))) if undo else nothing,
     )
 
 
@@ -269,10 +267,10 @@ REGISTRY = [
     Case(
         "set_conductor",
         nothing,
-        lambda flavour, stage: flavour.registry("set_conductor", "w", True),
+        lambda mode, stage: mode.registry("set_conductor", "w", True),
         lambda stage: True,
         ("principal.conductor_set",),
-        lambda flavour, stage: flavour.registry("set_conductor", "w", False),
+        lambda mode, stage: mode.registry("set_conductor", "w", False),
     ),
     _registered("disable_principal", lambda _: ("w",), "principal.disabled", undo="enable_principal"),
     _registered(
@@ -304,7 +302,7 @@ OPERATORS = [
     Case(
         "requeue",
         Stage.failed,
-        lambda flavour, stage: flavour.ops("requeue", stage.job),
+        lambda mode, stage: mode.ops("requeue", stage.job),
         lambda stage: None,
         ("job.requeued",),
         _claim_and_fail,
@@ -312,21 +310,21 @@ OPERATORS = [
     Case(
         "cancel",
         Stage.queued,
-        lambda flavour, stage: flavour.ops("cancel", stage.job, "not needed"),
+        lambda mode, stage: mode.ops("cancel", stage.job, "not needed"),
         lambda stage: None,
         ("job.failed",),
-        lambda flavour, stage: flavour.ops("requeue", stage.job),
+        lambda mode, stage: mode.ops("requeue", stage.job),
     ),
 ]
 
 
 def _beside(
-    name: str, *events: str, state: str = "queued", later: Callable[[Flavour, Stage], Any] = nothing, **named: Any
+    name: str, *events: str, state: str = "queued", later: Callable[[ClientMode, Stage], Any] = nothing, **named: Any
 ) -> Case:
     """A move of the library with the claim in hand, beside the tools."""
 
-    def act(flavour: Flavour, stage: Stage) -> Any:
-        found = flavour.library("w", name.partition(" ")[0], stage.claim, **named)
+    def act(mode: ClientMode, stage: Stage) -> Any:
+        found = mode.library("w", name.partition(" ")[0], stage.claim, **named)
         return {field: getattr(found, field) for field in answer(stage)}
 
     def answer(stage: Stage) -> Any:
@@ -335,13 +333,13 @@ def _beside(
     return Case(name, Stage.claimed, act, answer, events, later)
 
 
-def _release_and_claim(flavour: Flavour, stage: Stage) -> None:
-    flavour.tool("w", "job_release", job_id=stage.job)
-    _claim_the_released(flavour, stage)
+def _release_and_claim(mode: ClientMode, stage: Stage) -> None:
+    mode.tool("w", "job_release", job_id=stage.job)
+    _claim_the_released(mode, stage)
 
 
-def _create_delayed(flavour: Flavour, stage: Stage) -> Any:
-    found = flavour.library("c", "job_create", kind="k", project="p", payload="x", delay_seconds=5)
+def _create_delayed(mode: ClientMode, stage: Stage) -> Any:
+    found = mode.library("c", "job_create", kind="k", project="p", payload="x", delay_seconds=5)
     return {"job_id": found.job_id, "state": found.state}
 
 
@@ -349,10 +347,10 @@ LIBRARY = [
     Case("job_create with a delay", nothing, _create_delayed, lambda stage: {"job_id": ID, "state": "queued"},
          ("job.created",)),
     _beside("renew", later=_release_and_claim, lease_seconds=90),
-    _beside("renew after its end", later=lambda flavour, stage: flavour.tool("w", "job_complete", job_id=stage.job,
+    _beside("renew after its end", later=lambda mode, stage: mode.tool("w", "job_complete", job_id=stage.job,
                                                                             outcome="completed")),
     _beside("release with a delay", "job.released", delay_seconds=5, reason="no disk",
-            later=lambda flavour, stage: flavour.ops("cancel", stage.job, "enough")),
+            later=lambda mode, stage: mode.ops("cancel", stage.job, "enough")),
     _beside("release with a reason", "job.released", reason="no disk", later=_claim_the_released),
     _beside("fail with a reason", "job.failed", state="failed", reason="no disk", later=_requeue_and_claim),
     _beside("complete", "job.completed", state="completed", result_ref="r"),
@@ -362,10 +360,10 @@ OPERATORS += [
     Case(
         "limit_kind",
         nothing,
-        lambda flavour, stage: flavour.ops("limit_kind", "k", 4),
+        lambda mode, stage: mode.ops("limit_kind", "k", 4),
         lambda stage: True,
         ("kind.limited",),
-        lambda flavour, stage: flavour.ops("limit_kind", "k", 9),
+        lambda mode, stage: mode.ops("limit_kind", "k", 9),
     ),
 ]
 
@@ -383,16 +381,16 @@ def clear(stage: Stage) -> None:
     stage.job = stage.other = ""
 
 
-def call_every_tool(flavour: Flavour, stage: Stage, hurt: Callable[[], Any] = nothing) -> None:
+def call_every_tool(mode: ClientMode, stage: Stage, hurt: Callable[[], Any] = nothing) -> None:
     """Call each of the nine tools, ``hurt`` right before each, and hold it to the right answer and one effect."""
     for case in TOOLS:
         case.prepare(stage)
         before = stage.newest_event()
         hurt()
-        answer, wanted = case.act(flavour, stage), case.answer(stage)
+        answer, wanted = case.act(mode, stage), case.answer(stage)
         assert shown(answer, wanted) == wanted, case.name
         assert stage.events_after(before) == list(case.events), case.name
         clear(stage)
     lanes = stage.conductor.lane_list(limit=100).count
     hurt()
-    assert flavour.tool("c", "lane_list", limit=100)["count"] == lanes
+    assert mode.tool("c", "lane_list", limit=100)["count"] == lanes

@@ -148,7 +148,7 @@ def closing_all_of(servers: Sequence[Server]) -> Iterator[None]:
 
 def address(queue: Queue) -> Address:
     """Where the server of a profile listens."""
-    known: dict[str, Any] = queue.shampoo._wire._pool.connection_kwargs
+    known: dict[str, Any] = queue.shampoo._transport._pool.connection_kwargs
     return str(known["path"]) if "path" in known else (str(known["host"]), int(known["port"]))
 
 
@@ -161,7 +161,7 @@ def proxy(queue: Queue) -> Iterator[Proxy]:
 
 @pytest.fixture(params=["sync", "async"])
 def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., Blocking | Asyncio]]:
-    """Open a profile through a URL in each flavour of the library in turn."""
+    """Open a profile through a URL in each mode of the library in turn."""
     flavours: list[Blocking | Asyncio] = []
 
     def connect(queue: Queue, url: str, **options: Any) -> Blocking | Asyncio:
@@ -169,5 +169,5 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., Blocking |
         return flavours[-1]
 
     yield connect
-    for flavour in flavours:
-        flavour.close()
+    for mode in flavours:
+        mode.close()

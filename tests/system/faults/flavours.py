@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from shampoo_queue import AsyncClient, AsyncShampoo, Client, Shampoo
-from shampoo_queue.operations.tools import Answer
+from shampoo_queue.operations.tools import ToolResult
 from tests.support.queue import Queue
 
 
-class Flavour(Protocol):
+class ClientMode(Protocol):
     """One opened profile. Each principal has one client, as in a program."""
 
     def tool(self, client_id: str, name: str, **given: Any) -> Any:
@@ -41,13 +41,13 @@ class Blocking:
 
     def __init__(self, queue: Queue, url: str, **options: Any) -> None:
         self.shampoo = Shampoo.connect(url, profile=queue.profile, operator="operator", **options)
-        self.shampoo._wire._lua = queue.shampoo._wire._lua
+        self.shampoo._transport._lua = queue.shampoo._transport._lua
         self._clients: dict[str, Client] = {}
 
     def client(self, client_id: str) -> Client:
         return self._clients.setdefault(client_id, self.shampoo.client(client_id, holder="h"))
 
-    def tool(self, client_id: str, name: str, **given: Any) -> Answer:
+    def tool(self, client_id: str, name: str, **given: Any) -> ToolResult:
         arguments, beside = apart(given)
         return self.client(client_id).call(name, arguments, **beside)
 
@@ -70,7 +70,7 @@ class Asyncio:
     def __init__(self, queue: Queue, url: str, **options: Any) -> None:
         self._runner, self._closed = asyncio.Runner(), False
         self.shampoo = AsyncShampoo.connect(url, profile=queue.profile, operator="operator", **options)
-        self.shampoo._wire._lua = queue.shampoo._wire._lua
+        self.shampoo._transport._lua = queue.shampoo._transport._lua
         self._clients: dict[str, AsyncClient] = {}
         self.run(self.shampoo.__aenter__)
 
@@ -85,9 +85,9 @@ class Asyncio:
 
         return self._runner.run(awaited())
 
-    def tool(self, client_id: str, name: str, **given: Any) -> Answer:
+    def tool(self, client_id: str, name: str, **given: Any) -> ToolResult:
         arguments, beside = apart(given)
-        answer: Answer = self.run(self.client(client_id).call, name, arguments, **beside)
+        answer: ToolResult = self.run(self.client(client_id).call, name, arguments, **beside)
         return answer
 
     def library(self, client_id: str, name: str, *given: Any, **named: Any) -> Any:
@@ -110,10 +110,10 @@ FLAVOURS: dict[str, type[Blocking] | type[Asyncio]] = {"sync": Blocking, "async"
 
 
 class Around:
-    """A flavour around another, for tests that call tools in a way of their own."""
+    """A mode around another, for tests that call tools in a way of their own."""
 
-    def __init__(self, flavour: Blocking | Asyncio) -> None:
-        self._flavour = flavour
+    def __init__(self, mode: Blocking | Asyncio) -> None:
+        self._flavour = mode
 
     def tool(self, client_id: str, name: str, **given: Any) -> Any:
         return self._flavour.tool(client_id, name, **given)

@@ -153,7 +153,7 @@ def _opened(url: str, profile: str, lua: str) -> Any:
 
     shampoo = Shampoo.connect(url, profile=profile, retry_seconds=30)
     if lua:
-        shampoo._wire._lua = Path(lua)
+        shampoo._transport._lua = Path(lua)
     return shampoo
 
 

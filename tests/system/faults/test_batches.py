@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue import ToolError
 from shampoo_queue.contract.errors import NotDurable, Unavailable
-from shampoo_queue.operations.batches import BatchOperations, Ending
+from shampoo_queue.operations.batches import BatchOperations, JobOutcome
 from tests.conftest import REAL
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
@@ -56,9 +56,9 @@ def jobs(count: int = COUNT) -> list[dict[str, str]]:
 def test_creations_cut_anywhere_make_each_job_once(
     kind: Kind, nth: int, stage: Stage, proxy: Proxy, connect: Connect
 ) -> None:
-    flavour = connect(stage.queue, proxy.url)
+    mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind, nth=nth)
-    created = flavour.library("c", "create_many", jobs())
+    created = mode.library("c", "create_many", jobs())
     assert cut.met.is_set()
     assert states(created) == ["queued"] * COUNT
     assert stage.queue.events().count("job.created") == COUNT
@@ -71,9 +71,9 @@ def test_creations_cut_anywhere_make_each_job_once(
 def test_creations_cut_while_a_replica_is_waited_for_make_each_job_once(
     kind: Kind, stage: Stage, proxy: Proxy, connect: Connect
 ) -> None:
-    flavour = connect(stage.queue, proxy.url, durability="replicated:1", durability_seconds=0.01)
+    mode = connect(stage.queue, proxy.url, durability="replicated:1", durability_seconds=0.01)
     cut = proxy.plan(kind, nth=2)
-    created = flavour.library("c", "create_many", jobs())
+    created = mode.library("c", "create_many", jobs())
     assert cut.met.is_set()
     assert [type(one) for one in created] == [NotDurable] * COUNT
     assert stage.queue.events().count("job.created") == COUNT
@@ -86,9 +86,9 @@ def test_creations_cut_while_others_are_on_their_way_make_each_job_once(
 ) -> None:
     """Scripts are sent before those ahead of them have answered."""
     monkeypatch.setattr(BatchOperations, "together", 2)
-    flavour = connect(stage.queue, proxy.url)
+    mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind, nth=13)
-    created = flavour.library("c", "create_many", jobs())
+    created = mode.library("c", "create_many", jobs())
     assert cut.met.is_set()
     assert states(created) == ["queued"] * COUNT
     assert stage.queue.events().count("job.created") == COUNT
@@ -102,9 +102,9 @@ def test_one_broken_connection_costs_a_long_batch_no_more_than_that(
 ) -> None:
     """What was not sent yet goes on over another connection, and not one by one until the time is over."""
     monkeypatch.setattr(BatchOperations, "together", 1)
-    flavour = connect(stage.queue, proxy.url, retry_seconds=1.0)
+    mode = connect(stage.queue, proxy.url, retry_seconds=1.0)
     cut = proxy.plan(Kind.LOSE_REPLY, nth=5)
-    created = flavour.library("c", "create_many", jobs(600))
+    created = mode.library("c", "create_many", jobs(600))
     assert cut.met.is_set()
     assert states(created) == ["queued"] * 600
 
@@ -116,9 +116,9 @@ def test_claims_cut_anywhere_give_each_job_once(
     kind: Kind, nth: int, stage: Stage, proxy: Proxy, connect: Connect
 ) -> None:
     stage.conductor.create_many(jobs())
-    flavour = connect(stage.queue, proxy.url)
+    mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind, nth=nth)
-    claims = flavour.library("w", "claim_many", COUNT)
+    claims = mode.library("w", "claim_many", COUNT)
     assert cut.met.is_set()
     assert len({claim.job_id for claim in claims}) == COUNT
     assert {claim.attempts for claim in claims} == {1}
@@ -133,14 +133,14 @@ def test_claims_cut_anywhere_give_each_job_once(
 def test_endings_cut_anywhere_are_made_once(kind: Kind, nth: int, stage: Stage, proxy: Proxy, connect: Connect) -> None:
     stage.conductor.create_many(jobs())
     claims = stage.worker.claim_many(COUNT)
-    flavour = connect(stage.queue, proxy.url)
+    mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind, nth=nth)
     outcomes = ("completed", "failed", "released", "released")
     endings = [
-        Ending(claim, outcomes[n % 4], "r", "why", 0.0 if n % 4 == 2 else 60.0)  # type: ignore[arg-type]
+        JobOutcome(claim, outcomes[n % 4], "r", "why", 0.0 if n % 4 == 2 else 60.0)  # type: ignore[arg-type]
         for n, claim in enumerate(claims)
     ]
-    ended = flavour.library("w", "end_many", endings)
+    ended = mode.library("w", "end_many", endings)
     assert cut.met.is_set()
     assert states(ended) == ["completed", "failed", "queued", "queued"] * (COUNT // 4)
     events = stage.queue.events()
@@ -155,9 +155,9 @@ def test_a_turn_cut_anywhere_ends_each_claim_and_makes_the_next_once(
 ) -> None:
     stage.conductor.create_many(jobs(10))
     claims = stage.worker.claim_many(5)
-    flavour = connect(stage.queue, proxy.url)
+    mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind)
-    ended, following = flavour.library("w", "turn", [Ending(claim, "completed") for claim in claims], 5)
+    ended, following = mode.library("w", "turn", [JobOutcome(claim, "completed") for claim in claims], 5)
     assert cut.met.is_set()
     assert states(ended) == ["completed"] * 5
     assert len({claim.job_id for claim in (*claims, *following)}) == 10
@@ -170,10 +170,10 @@ def test_a_turn_cut_anywhere_ends_each_claim_and_makes_the_next_once(
 def test_renewals_cut_anywhere_all_hold(kind: Kind, stage: Stage, proxy: Proxy, connect: Connect, clock: Clock) -> None:
     stage.conductor.create_many(jobs())
     claims = stage.worker.claim_many(COUNT, lease_seconds=10)
-    flavour = connect(stage.queue, proxy.url)
+    mode = connect(stage.queue, proxy.url)
     clock.advance(9)
     cut = proxy.plan(kind, nth=COUNT // 2)
-    assert states(flavour.library("w", "renew_many", claims, lease_seconds=10)) == ["renewed"] * COUNT
+    assert states(mode.library("w", "renew_many", claims, lease_seconds=10)) == ["renewed"] * COUNT
     assert cut.met.is_set()
     clock.advance(9)
     assert stage.worker.claim_many(1) == []
@@ -184,14 +184,14 @@ def test_without_patience_those_without_an_answer_say_so_and_can_be_asked_again(
     stage: Stage, proxy: Proxy, connect: Connect
 ) -> None:
     """Each error carries the request id under which its own move can be repeated."""
-    flavour = connect(stage.queue, proxy.url, retry_seconds=0)
+    mode = connect(stage.queue, proxy.url, retry_seconds=0)
     proxy.plan(Kind.LOSE_REPLY, nth=4)
-    created = flavour.library("c", "create_many", jobs())
+    created = mode.library("c", "create_many", jobs())
     assert states(created[:30]) == ["queued"] * 30
     for n, each in enumerate(created[30:], 30):
         assert isinstance(each, Unavailable)
         assert each.outcome_unknown
-        again = flavour.tool("c", "job_create", **jobs()[n], request_id=each.request_id)
+        again = mode.tool("c", "job_create", **jobs()[n], request_id=each.request_id)
         assert again["state"] == "queued"
     assert stage.queue.events().count("job.created") == COUNT
 
@@ -200,12 +200,12 @@ def test_without_patience_those_without_an_answer_say_so_and_can_be_asked_again(
 def test_a_batch_that_the_network_held_back_makes_nothing_that_was_asked_for_again(
     stage: Stage, proxy: Proxy, connect: Connect
 ) -> None:
-    flavour = connect(stage.queue, proxy.url, retry_seconds=0)
+    mode = connect(stage.queue, proxy.url, retry_seconds=0)
     stale = proxy.plan(Kind.HOLD_REQUEST)
-    created = flavour.library("c", "create_many", jobs(3))
+    created = mode.library("c", "create_many", jobs(3))
     assert states(created) == ["unavailable"] * 3
     for n, each in enumerate(created):
-        flavour.tool("c", "job_create", **jobs(3)[n], request_id=each.request_id)
+        mode.tool("c", "job_create", **jobs(3)[n], request_id=each.request_id)
     assert stale.deliver()
     assert stage.queue.events().count("job.created") == 3
 
@@ -228,40 +228,40 @@ def test_a_copy_of_a_batched_move_that_the_network_held_back_changes_nothing(
     stage: Stage, proxy: Proxy, connect: Connect
 ) -> None:
     stage.conductor.create_many(jobs())
-    flavour = connect(stage.queue, proxy.url)
+    mode = connect(stage.queue, proxy.url)
     stale = proxy.plan(Kind.HOLD_REQUEST, nth=2)
-    claims = flavour.library("w", "claim_many", COUNT)
+    claims = mode.library("w", "claim_many", COUNT)
     assert len(claims) == COUNT
-    flavour.library("w", "complete_many", [(claim, None) for claim in claims])
-    before = stage.queue.facts()
+    mode.library("w", "complete_many", [(claim, None) for claim in claims])
+    before = stage.queue.contents()
     assert stale.deliver()
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
 
 
 def test_batches_ride_through_a_restart_of_the_server(start: Start, opened: Open, connect: Connect) -> None:
     server = start("--appendonly", "yes", "--appendfsync", "always")
     queue = opened(server.url)
-    stage, flavour = Stage(queue), connect(queue, server.url)
-    created = flavour.library("c", "create_many", jobs(250))
+    stage, mode = Stage(queue), connect(queue, server.url)
+    created = mode.library("c", "create_many", jobs(250))
     server.kill()
     server.revive()
-    claims = flavour.library("w", "claim_many", 250)
+    claims = mode.library("w", "claim_many", 250)
     server.kill()
     server.revive()
-    assert states(flavour.library("w", "renew_many", claims)) == ["renewed"] * 250
-    assert states(flavour.library("w", "complete_many", [(claim, None) for claim in claims])) == ["completed"] * 250
+    assert states(mode.library("w", "renew_many", claims)) == ["renewed"] * 250
+    assert states(mode.library("w", "complete_many", [(claim, None) for claim in claims])) == ["completed"] * 250
     assert {claim.job_id for claim in claims} == {each.job_id for each in created}
     assert stage.events_after(0).count("job.claimed") == 250
 
 
 def test_batches_ride_through_a_failover(trio: SentinelTrio, opened: Open, connect: Connect) -> None:
     queue = opened(trio.url)
-    stage, flavour = Stage(queue), connect(queue, trio.url)
-    created = flavour.library("c", "create_many", jobs(120))
+    stage, mode = Stage(queue), connect(queue, trio.url)
+    created = mode.library("c", "create_many", jobs(120))
     trio.failover()
-    claims = flavour.library("w", "claim_many", 120)
+    claims = mode.library("w", "claim_many", 120)
     assert {claim.job_id for claim in claims} == {each.job_id for each in created}
-    assert states(flavour.library("w", "complete_many", [(claim, None) for claim in claims])) == ["completed"] * 120
+    assert states(mode.library("w", "complete_many", [(claim, None) for claim in claims])) == ["completed"] * 120
     assert stage.events_after(0).count("job.completed") == 120
 
 
@@ -271,11 +271,11 @@ def test_an_unanswered_batch_of_claims_can_be_asked_for_by_the_id_of_its_first(
 ) -> None:
     """It holds also where there were fewer jobs than were asked for."""
     job_ids = [each.job_id for each in stage.conductor.create_many(jobs(3))]  # type: ignore[union-attr]
-    flavour = connect(stage.queue, proxy.url, retry_seconds=0)
+    mode = connect(stage.queue, proxy.url, retry_seconds=0)
     proxy.plan(Kind.LOSE_REPLY)
     with pytest.raises(Unavailable) as unanswered:
-        flavour.library("w", "claim_many", 10)
+        mode.library("w", "claim_many", 10)
     assert unanswered.value.outcome_unknown
-    again = flavour.tool("w", "job_claim", request_id=unanswered.value.request_id)
+    again = mode.tool("w", "job_claim", request_id=unanswered.value.request_id)
     assert again["job_id"] == job_ids[0]
     assert stage.queue.events().count("job.claimed") == 3

@@ -44,7 +44,7 @@ def nurseries() -> Iterator[dict[str, Nursery]]:
 def skewed(stage: Stage, nurseries: dict[str, Nursery]) -> dict[str, Child]:
     """A process of each clock, all in the name of one principal."""
     queue = stage.queue
-    order = ("caller", queue.engine.url, queue.profile, "w", "skewed", str(queue.shampoo._wire._lua))
+    order = ("caller", queue.engine.url, queue.profile, "w", "skewed", str(queue.shampoo._transport._lua))
     return {name: nursery.fork(*order) for name, nursery in nurseries.items()}
 
 
@@ -147,7 +147,7 @@ def test_every_tool_works_and_fences_rise_while_the_clock_is_set_back(stage: Sta
     """Field report 26: nothing crashes on a negative duration, and the history keeps the order of what happened."""
     stage.queued()
     stage.queue.shampoo.ops.cancel(stage.other, "out of the way")
-    flavour = Blocking(stage.queue, stage.queue.engine.url)
+    mode = Blocking(stage.queue, stage.queue.engine.url)
     fences = [stage.worker.job_claim().fence]
     for _ in range(3):
         clock.advance(-HOUR)
@@ -155,8 +155,8 @@ def test_every_tool_works_and_fences_rise_while_the_clock_is_set_back(stage: Sta
         fences.append(stage.worker.job_claim().fence)
     assert fences == sorted({fence for fence in fences if fence})
     stage.queue.shampoo.ops.cancel(stage.job, "done with")
-    call_every_tool(flavour, stage)
-    flavour.close()
+    call_every_tool(mode, stage)
+    mode.close()
     events = stage.queue.shampoo.history(limit=1000)
     assert [event.id for event in events] == list(range(1, len(events) + 1))
     stamps = [event["at"] for event in events]
@@ -207,15 +207,15 @@ def test_the_wait_of_the_library_does_not_follow_the_wall_clock(
     """Field report 26: the retry time is measured by a clock that nobody sets."""
     server = start()
     stage = Stage(opened(server.url))
-    flavour = Blocking(stage.queue, server.url, retry_seconds=1)
+    mode = Blocking(stage.queue, server.url, retry_seconds=1)
     server.kill()
     real = time.time
     steps = iter(range(1, 1_000_000))
     monkeypatch.setattr(time, "time", lambda: real() + step * next(steps))
     began = time.monotonic()
     with pytest.raises(Unavailable):
-        flavour.tool("c", "lane_list")
+        mode.tool("c", "lane_list")
     assert 0.3 < time.monotonic() - began < 60
     monkeypatch.undo()
-    flavour.close()
+    mode.close()
     server.start()

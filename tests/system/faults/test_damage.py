@@ -129,12 +129,12 @@ def test_a_server_that_evicts_is_warned_of_and_one_that_evicts_only_the_perishab
     for number in range(40):
         jobs += queue.create(stage.conductor, project="p", payload="x" * 1000)
         stage.conductor.job_create(kind="k", project="p", request_id=f"mine-{number}")
-    remembered = len([key for key in queue.facts() if ":replay:" in key])
+    remembered = len([key for key in queue.contents() if ":replay:" in key])
     server.call("CONFIG", "SET", "maxmemory", int(server.call("INFO", "memory")["used_memory"]) - 100_000)
     claims = [stage.worker.job_claim(lease_seconds=60).job_id for _ in range(80)]
     server.call("CONFIG", "SET", "maxmemory", 0)
     assert int(server.call("INFO", "stats")["evicted_keys"]) > 0
-    assert len([key for key in queue.facts() if ":replay:" in key]) < remembered
+    assert len([key for key in queue.contents() if ":replay:" in key]) < remembered
     assert len(set(claims)) == 80
     assert set(jobs) <= set(claims)
 
@@ -207,10 +207,10 @@ def test_a_move_that_meets_a_key_of_another_type_says_nothing_of_its_insides(
     key = stage.queue.key("profile")
     good = stage.queue.command("DUMP", key)
     stage.queue.command("SET", key, "no hash")
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     with pytest.raises(Internal) as failed:
         stage.worker.job_complete(job_id=stage.job, outcome="completed")
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
     stage.queue.command("RESTORE", key, 0, good, "REPLACE")
     number = failed.value.message.rpartition(" ")[2]
     assert failed.value.message == f"internal error: see the log for {number}"

@@ -82,23 +82,23 @@ def test_a_disk_that_takes_no_writes_stops_every_write_until_it_does(
 ) -> None:
     server = start(*AOF, "everysec")
     stage = Stage(opened(server.url))
-    flavour = connect(stage.queue, server.url, retry_seconds=0)
+    mode = connect(stage.queue, server.url, retry_seconds=0)
     with disk(server, error=error):
-        wait_until(lambda: refused(flavour), "the server has noticed")
-        before = stage.queue.facts()
+        wait_until(lambda: refused(mode), "the server has noticed")
+        before = stage.queue.contents()
         for case in TOOLS:
             with pytest.raises(Unavailable, match="cannot save to disk") as away:
-                case.act(flavour, stage)
+                case.act(mode, stage)
             assert (away.value.retryable, away.value.outcome_unknown) == (True, False)
-        assert flavour.tool("w", "lane_list")["count"] == 0
-        assert stage.queue.facts() == before
-    wait_until(lambda: not refused(flavour), "the server takes writes")
+        assert mode.tool("w", "lane_list")["count"] == 0
+        assert stage.queue.contents() == before
+    wait_until(lambda: not refused(mode), "the server takes writes")
 
 
-def refused(flavour: Blocking | Asyncio) -> bool:
+def refused(mode: Blocking | Asyncio) -> bool:
     """Try a write that changes nothing that a test looks at."""
     try:
-        flavour.tool("c", "job_create", kind="probe", project="p")
+        mode.tool("c", "job_create", kind="probe", project="p")
     except Unavailable:
         return True
     return False

@@ -53,15 +53,15 @@ def test_every_tool_works_again_after_its_server_was_a_replica_for_a_while(
     server, other = start(), start()
     queue = opened(server.url)
     queue.stop_clock()
-    stage, flavour = Stage(queue), connect(queue, server.url, retry_seconds=0)
-    call_every_tool(flavour, stage)
+    stage, mode = Stage(queue), connect(queue, server.url, retry_seconds=0)
+    call_every_tool(mode, stage)
     demote(server, other)
     for case in TOOLS:
         with pytest.raises(Unavailable, match="takes no writes") as refused:
-            case.act(flavour, stage)
+            case.act(mode, stage)
         assert (refused.value.retryable, refused.value.outcome_unknown) == (True, False)
     server.call("REPLICAOF", "NO", "ONE")
-    call_every_tool(flavour, stage)
+    call_every_tool(mode, stage)
 
 
 @pytest.mark.parametrize("binary", ["redis"], indirect=True)
@@ -69,12 +69,12 @@ def test_a_call_waits_until_its_server_is_a_primary_again(start: Start, opened: 
     """Field report 22: within the retry time the caller notices nothing but the delay."""
     server, other = start(), start()
     stage = Stage(opened(server.url))
-    flavour = connect(stage.queue, server.url, retry_seconds=20)
+    mode = connect(stage.queue, server.url, retry_seconds=20)
     stage.queued()
     demote(server, other)
     promotion = threading.Timer(0.3, lambda: server.call("REPLICAOF", "NO", "ONE"))
     promotion.start()
-    assert flavour.tool("w", "job_claim")["job_id"] == stage.job
+    assert mode.tool("w", "job_claim")["job_id"] == stage.job
     promotion.join()
 
 
@@ -117,16 +117,16 @@ def test_without_retries_a_connection_fails_at_most_once_after_a_failover(
     """Field report 22: the first call may find the old primary; every call after it works."""
     queue = opened(trio.url)
     queue.stop_clock()
-    stage, flavour = Stage(queue), connect(queue, trio.url, retry_seconds=0)
-    flavour.tool("c", "lane_list")
+    stage, mode = Stage(queue), connect(queue, trio.url, retry_seconds=0)
+    mode.tool("c", "lane_list")
     fail_over(trio)
     job = {"kind": "k", "project": "p", "request_id": "mine"}
     with suppress(Unavailable):
-        flavour.tool("c", "job_create", **job)
-    flavour.tool("c", "job_create", **job)
+        mode.tool("c", "job_create", **job)
+    mode.tool("c", "job_create", **job)
     assert queue.events().count("job.created") == 1
     clear(stage)
-    call_every_tool(flavour, stage)
+    call_every_tool(mode, stage)
 
 
 def test_closing_leaves_no_connection_to_servers_and_sentinels(
@@ -136,9 +136,9 @@ def test_closing_leaves_no_connection_to_servers_and_sentinels(
     queue = opened(trio.url)
     queue.principal("c", "p", conductor=True)
     with closing_all_of(trio.servers):
-        flavour = connect(queue, trio.url)
-        flavour.tool("c", "lane_list")
-        flavour.close()
+        mode = connect(queue, trio.url)
+        mode.tool("c", "lane_list")
+        mode.close()
 
 
 # States in which a server refuses for a while -------------------------------------------------------------------
@@ -173,24 +173,24 @@ def test_a_server_that_may_not_serve_refuses_retryably_and_then_goes_on(
     """Field report 22: NOREPLICAS and MASTERDOWN say that nothing was done, and need no new client."""
     server = start()
     stage = Stage(opened(server.url))
-    flavour = connect(stage.queue, server.url, retry_seconds=0)
+    mode = connect(stage.queue, server.url, retry_seconds=0)
     stage.claimed()
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     mend = disturb(server)
     try:
         for case in TOOLS:
             with pytest.raises(Unavailable, match=writes) as refused:
-                case.act(flavour, stage)
+                case.act(mode, stage)
             assert (refused.value.retryable, refused.value.outcome_unknown) == (True, False)
         if reads:
             with pytest.raises(Unavailable, match=reads):
-                flavour.tool("w", "lane_list")
+                mode.tool("w", "lane_list")
         else:
-            assert flavour.tool("w", "lane_list")["count"] == 0
+            assert mode.tool("w", "lane_list")["count"] == 0
     finally:
         mend()
-    assert stage.queue.facts() == before
-    assert flavour.tool("w", "job_complete", job_id=stage.job, outcome="completed")["state"] == "completed"
+    assert stage.queue.contents() == before
+    assert mode.tool("w", "job_complete", job_id=stage.job, outcome="completed")["state"] == "completed"
 
 
 @pytest.mark.parametrize("binary", ["redis"], indirect=True)
@@ -258,11 +258,11 @@ def pair(start: Start) -> Iterator[Pair]:
 def test_a_create_lost_in_a_failover_leaves_no_trace(pair: Pair) -> None:
     """Field report 23: neither job nor index nor event; the next create is as any other."""
     pair.part()
-    before = pair.queue.facts()
+    before = pair.queue.contents()
     lost = pair.stage.conductor.job_create(kind="k", project="p").job_id
     pair.fall_over()
     pair.clock.set(pair.clock.now - 1000)
-    assert pair.queue.facts() == before
+    assert pair.queue.contents() == before
     assert not pair.stage.worker.job_claim()
     with pytest.raises(JobNotFound):
         pair.stage.worker.job_complete(job_id=lost, outcome="completed")
@@ -348,12 +348,12 @@ def test_a_call_in_flight_while_the_primary_is_lost_is_made_once_on_the_replica(
     stage = pair.stage
     case.prepare(stage)
     stage.load_scripts()
-    flavour = connect(pair.queue, pair.proxy.url, retry_seconds=20)
+    mode = connect(pair.queue, pair.proxy.url, retry_seconds=20)
     pair.part()
     before = stage.newest_event()
     held = pair.proxy.plan(Kind.HOLD_REPLY)
     with ThreadPoolExecutor(1) as pool:
-        answer = pool.submit(case.act, flavour, stage)
+        answer = pool.submit(case.act, mode, stage)
         held.await_met()
         pair.fall_over()
         wanted = case.answer(stage)

@@ -61,24 +61,24 @@ def pair(start: Start) -> Iterator[Pair]:
     assert not found, "\n".join(found)
 
 
-def settle(flavour: Any) -> None:
+def settle(mode: Any) -> None:
     """Let an event loop that stands still between two calls put its connections back."""
-    if isinstance(flavour, Asyncio):
-        flavour.run(asyncio.sleep, 0.05)
+    if isinstance(mode, Asyncio):
+        mode.run(asyncio.sleep, 0.05)
 
 
-def one_of_each(flavour: Blocking | Asyncio, confirmed: dict[str, list[str]]) -> None:
+def one_of_each(mode: Blocking | Asyncio, confirmed: dict[str, list[str]]) -> None:
     """Create, claim, and complete or release a job; note what each job is known to have come to."""
-    created = flavour.tool("c", "job_create", **JOB)
+    created = mode.tool("c", "job_create", **JOB)
     confirmed[created["job_id"]] = ["job.created"]
-    claim = flavour.tool("c", "job_claim", kind="k")
+    claim = mode.tool("c", "job_claim", kind="k")
     confirmed[claim["job_id"]] = [*confirmed[claim["job_id"]], "job.claimed"]
     given = {"job_id": claim["job_id"], "fence": claim.meta.fence}
     if random.random() < 0.5:
-        flavour.tool("c", "job_complete", outcome="completed", **given)
+        mode.tool("c", "job_complete", outcome="completed", **given)
         confirmed[claim["job_id"]].append("job.completed")
     else:
-        flavour.tool("c", "job_release", **given)
+        mode.tool("c", "job_release", **given)
         confirmed[claim["job_id"]].append("job.released")
 
 
@@ -87,20 +87,20 @@ def one_of_each(flavour: Blocking | Asyncio, confirmed: dict[str, list[str]]) ->
 
 def test_what_was_replicated_survives_a_failover_and_nothing_else_was_promised(pair: Pair, connect: Connect) -> None:
     """Field report 23: replication stops in the middle; then each write says that it is not safe."""
-    flavour: Any = connect(pair.queue, pair.proxy.url, durability="replicated:1", durability_seconds=30)
+    mode: Any = connect(pair.queue, pair.proxy.url, durability="replicated:1", durability_seconds=30)
     hasty: Any = connect(pair.queue, pair.proxy.url, durability="replicated:1", durability_seconds=0.3)
     confirmed: dict[str, list[str]] = {}
     for _ in range(8):
-        one_of_each(flavour, confirmed)
-    claims = [flavour.tool("c", "job_claim", kind="k") for _ in range(2)]
+        one_of_each(mode, confirmed)
+    claims = [mode.tool("c", "job_claim", kind="k") for _ in range(2)]
     held = [claim for claim in claims if claim["claimed"]]
     if not held:
-        created = flavour.tool("c", "job_create", **JOB)
+        created = mode.tool("c", "job_create", **JOB)
         confirmed[created["job_id"]] = ["job.created"]
-        held = [flavour.tool("c", "job_claim", kind="k")]
+        held = [mode.tool("c", "job_claim", kind="k")]
     for claim in held:
         confirmed[claim["job_id"]].append("job.claimed")
-    ended = flavour.tool("c", "job_create", **JOB)["job_id"]
+    ended = mode.tool("c", "job_create", **JOB)["job_id"]
     confirmed[ended] = ["job.created"]
     await_replica(pair.replica, pair.primary)
     pair.replica.pause()
@@ -128,21 +128,21 @@ def test_a_failover_that_lost_events_is_noticed_with_their_number(
     pair: Pair, connect: Connect, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Field report 23: acknowledged, and gone; once, with what was seen, what is there, and both epochs."""
-    flavour: Any = connect(pair.queue, pair.proxy.url, retry_seconds=20)
+    mode: Any = connect(pair.queue, pair.proxy.url, retry_seconds=20)
     for _ in range(3):
-        flavour.tool("c", "job_create", **JOB)
+        mode.tool("c", "job_create", **JOB)
     pair.seal()
     kept = len(pair.queue.events())
-    lost = [flavour.tool("c", "job_create", **JOB)["job_id"] for _ in range(5)]
-    flavour.shampoo._wire.assurance.watch.soon()
-    lost.append(flavour.tool("c", "job_create", **JOB)["job_id"])  # the look goes ahead of it
-    assert flavour.shampoo.rollbacks == []
-    settle(flavour)
+    lost = [mode.tool("c", "job_create", **JOB)["job_id"] for _ in range(5)]
+    mode.shampoo._transport.assurance.watch.soon()
+    lost.append(mode.tool("c", "job_create", **JOB)["job_id"])  # the look goes ahead of it
+    assert mode.shampoo.rollbacks == []
+    settle(mode)
     pair.fall_over()
     with caplog.at_level(logging.WARNING, "shampoo_queue"):
-        flavour.tool("c", "job_create", **JOB)
-        flavour.tool("c", "job_create", **JOB)
-    (found,) = flavour.shampoo.rollbacks
+        mode.tool("c", "job_create", **JOB)
+        mode.tool("c", "job_create", **JOB)
+    (found,) = mode.shampoo.rollbacks
     assert (found.profile, found.seen, found.found, found.lost) == (pair.queue.profile, kept + 5, kept, 5)
     assert found.epoch_before
     assert found.epoch_after not in ("", found.epoch_before)
@@ -151,24 +151,22 @@ def test_a_failover_that_lost_events_is_noticed_with_their_number(
     assert f"seen={kept + 5} found={kept} lost=5" in said[0]
     for job_id in lost:
         with pytest.raises(JobNotFound):
-            flavour.tool("c", "job_release", job_id=job_id)
+            mode.tool("c", "job_release", job_id=job_id)
 
 
 def test_each_write_that_is_waited_for_brings_the_newest_number(pair: Pair, connect: Connect) -> None:
     """So that with a durability asked for, not one event can be lost unnoticed."""
-    flavour: Any = connect(
-        pair.queue, pair.proxy.url, durability="replicated:1", durability_seconds=0.2, retry_seconds=20
-    )
+    mode: Any = connect(pair.queue, pair.proxy.url, durability="replicated:1", durability_seconds=0.2, retry_seconds=20)
     with suppress(NotDurable):
-        flavour.tool("c", "job_create", **JOB)
+        mode.tool("c", "job_create", **JOB)
     pair.seal()
     kept = len(pair.queue.events())
     with pytest.raises(NotDurable):
-        flavour.tool("c", "job_create", **JOB)
+        mode.tool("c", "job_create", **JOB)
     pair.fall_over()
     with pytest.raises(NotDurable):  # the new primary has no replica
-        flavour.tool("c", "job_create", **JOB)
-    (found,) = flavour.shampoo.rollbacks
+        mode.tool("c", "job_create", **JOB)
+    (found,) = mode.shampoo.rollbacks
     assert (found.seen, found.found, found.lost) == (kept + 1, kept, 1)
 
 
@@ -220,21 +218,21 @@ def test_a_restored_backup_is_noticed_also_when_the_queue_has_grown_past_it(
     server = start(*AOF, "always")
     queue = opened(server.url)
     queue.principal("c", "p", conductor=True)
-    flavour: Any = connect(queue, server.url, retry_seconds=20)
+    mode: Any = connect(queue, server.url, retry_seconds=20)
     restore = keep(server)
     for _ in range(3):
-        flavour.tool("c", "job_create", **JOB)
-    flavour.shampoo._wire.assurance.watch.soon()
-    flavour.tool("c", "job_create", **JOB)
-    seen = flavour.shampoo._wire.assurance.watch.place.number
-    settle(flavour)
+        mode.tool("c", "job_create", **JOB)
+    mode.shampoo._transport.assurance.watch.soon()
+    mode.tool("c", "job_create", **JOB)
+    seen = mode.shampoo._transport.assurance.watch.place.number
+    settle(mode)
     restore()
     other = queue.connect()
     for _ in range(10):
         other.client("c").job_create(**JOB)
     other.close()
-    flavour.tool("c", "job_create", **JOB)
-    (found,) = flavour.shampoo.rollbacks
+    mode.tool("c", "job_create", **JOB)
+    (found,) = mode.shampoo.rollbacks
     assert (found.seen, found.lost) == (seen, None)
     assert found.found > seen
 
@@ -264,7 +262,7 @@ def test_nothing_is_noticed_where_nothing_went_back(
         for one in running:
             one.result(60)
     assert shampoo.rollbacks == []
-    assert shampoo._wire.assurance.watch.place.number > 300
+    assert shampoo._transport.assurance.watch.place.number > 300
     shampoo.close()
 
 
@@ -272,15 +270,15 @@ def test_a_trimmed_history_is_no_rollback(start: Start, opened: Open, connect: C
     server = start()
     queue = Queue(Engine("own", server.url, lambda: None))
     queue.principal("c", "p", conductor=True)
-    flavour: Any = connect(queue, server.url)
-    watch = flavour.shampoo._wire.assurance.watch
+    mode: Any = connect(queue, server.url)
+    watch = mode.shampoo._transport.assurance.watch
     for keep_events in (2, 1, 0):
         watch.soon()
-        flavour.tool("c", "job_create", **JOB)
+        mode.tool("c", "job_create", **JOB)
         queue.command("XTRIM", queue.key("history"), "MAXLEN", keep_events)
     watch.soon()
-    flavour.tool("c", "job_create", **JOB)
-    assert flavour.shampoo.rollbacks == []
+    mode.tool("c", "job_create", **JOB)
+    assert mode.shampoo.rollbacks == []
     queue.close()
 
 
@@ -291,10 +289,10 @@ def test_a_user_who_may_not_look_is_told_once_and_works_on(
     queue = opened(server.url)
     queue.principal("c", "p", conductor=True)
     server.call("ACL", "SETUSER", "few", "on", ">pw", "~*", "+@all", "-xrevrange")
-    flavour: Any = connect(queue, server.url.replace("redis://", "redis://few:pw@"))
+    mode: Any = connect(queue, server.url.replace("redis://", "redis://few:pw@"))
     for _ in range(3):
         with pytest.raises(ToolError):
-            flavour.tool("c", "job_release", job_id="none")
+            mode.tool("c", "job_release", job_id="none")
     said = [record for record in caplog.records if "may not look" in record.getMessage()]
     assert len(said) == 1
-    assert flavour.shampoo.rollbacks == []
+    assert mode.shampoo.rollbacks == []

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.client.maintenance import Upkeep
+from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import JobNotFound, Unavailable
 from tests.operations.retention.pruning import Ended, keep, prune_jobs, trim
 from tests.support.queue import Queue
@@ -91,7 +91,7 @@ def test_the_upkeep_makes_room_on_a_full_server(server: Server, opened: Open) ->
         ended.worker.job_complete(job_id=ended.worker.job_claim().job_id or "", outcome="completed")
     with pytest.raises(Unavailable):
         ended.create(payload="x" * 16_384)
-    queue.shampoo._wire.run(Upkeep(queue.profile).once())
+    queue.shampoo.execute(Maintenance(queue.profile).once())
     assert len(ended.create(10, payload="x" * 16_384)) == 10
     assert queue.events()[-11:-10] == ["profile.pruned"]
 

@@ -23,16 +23,16 @@ Since = Callable[[Stage], Any]
 
 
 def refused(act: Act) -> Act:
-    def acted(flavour: Blocking | Asyncio) -> None:
+    def acted(mode: Blocking | Asyncio) -> None:
         with pytest.raises(ToolError):
-            act(flavour)
+            act(mode)
 
     return acted
 
 
 def sent(queue: Queue, script: str, number: int, *arguments: str) -> Any:
     """Send a script as a library does in one of its slots."""
-    return queue.move(script, "c", "h", f"~a-client.0.{number}", "a-client.0", "-", "", *arguments)
+    return queue.run_script(script, "c", "h", f"~a-client.0.{number}", "a-client.0", "-", "", *arguments)
 
 
 def raise_quota(stage: Stage) -> None:
@@ -42,27 +42,27 @@ def raise_quota(stage: Stage) -> None:
 CASES: dict[str, tuple[Since, Act, Since]] = {  # what was before, the call, and what came since
     "a claim that found nothing": (
         bool,
-        lambda flavour: flavour.tool("w", "job_claim"),
+        lambda mode: mode.tool("w", "job_claim"),
         lambda stage: stage.queue.create(stage.conductor, project="p"),
     ),
     "claims that found nothing": (
         bool,
-        lambda flavour: flavour.library("w", "claim_many", 10),
+        lambda mode: mode.library("w", "claim_many", 10),
         lambda stage: stage.queue.create(stage.conductor, 10, project="p"),
     ),
     "a job that was refused": (
         lambda stage: stage.queue.shampoo.ops.change_setting("max_jobs", 0),
-        refused(lambda flavour: flavour.tool("c", "job_create", kind="k", project="p")),
+        refused(lambda mode: mode.tool("c", "job_create", kind="k", project="p")),
         raise_quota,
     ),
     "jobs of which one was refused": (
         lambda stage: stage.queue.shampoo.ops.change_setting("max_jobs", 1),
-        lambda flavour: flavour.library("c", "create_many", [{"kind": "k", "project": "p"}] * 2),
+        lambda mode: mode.library("c", "create_many", [{"kind": "k", "project": "p"}] * 2),
         raise_quota,
     ),
     "a grant that was there": (
         bool,
-        lambda flavour: flavour.registry("grant", "w", "p"),
+        lambda mode: mode.registry("grant", "w", "p"),
         lambda stage: stage.queue.shampoo.registry.revoke("w", "p"),
     ),
 }
@@ -76,13 +76,13 @@ def test_a_late_copy_of_a_call_that_left_nothing_to_remember_changes_nothing(
     stage = Stage(queue)
     stage.load_scripts()
     before(stage)
-    flavour = connect(queue, proxy.url)
+    mode = connect(queue, proxy.url)
     stale = proxy.plan(Kind.HOLD_REQUEST)
-    act(flavour)
+    act(mode)
     since(stage)
-    facts = queue.facts()
+    facts = queue.contents()
     assert stale.deliver()
-    assert queue.facts() == facts
+    assert queue.contents() == facts
 
 
 def test_a_late_copy_finds_that_its_call_is_over_beside_the_answers_of_an_earlier_one(
@@ -91,25 +91,25 @@ def test_a_late_copy_finds_that_its_call_is_over_beside_the_answers_of_an_earlie
     stage = Stage(queue)
     stage.load_scripts()
     queue.create(stage.conductor, 3, project="p")
-    flavour = connect(queue, proxy.url)
-    assert len(flavour.library("w", "claim_many", 10)) == 3
+    mode = connect(queue, proxy.url)
+    assert len(mode.library("w", "claim_many", 10)) == 3
     stale = proxy.plan(Kind.HOLD_REQUEST)
-    assert not flavour.library("w", "claim_many", 10)
+    assert not mode.library("w", "claim_many", 10)
     queue.create(stage.conductor, 3, project="p")
-    facts = queue.facts()
+    facts = queue.contents()
     assert stale.deliver()
-    assert queue.facts() == facts
+    assert queue.contents() == facts
 
 
 def test_a_late_closing_leaves_what_a_later_call_came_to(queue: Queue) -> None:
     """It would let a late copy of that one take it for an earlier one's, and act."""
     queue.principal("c", "p", conductor=True)
     assert sent(queue, "jobs_create", 2, *created_job({"kind": "k", "project": "p"}), "0", "-") == [b""]
-    facts = queue.facts()
+    facts = queue.contents()
     sent(queue, "call_close", 1)
-    assert queue.facts() == facts
+    assert queue.contents() == facts
     sent(queue, "call_close", 3)
-    assert queue.facts() != facts
+    assert queue.contents() != facts
 
 
 def test_what_a_closed_call_came_to_can_still_be_asked_for(
@@ -119,16 +119,16 @@ def test_what_a_closed_call_came_to_can_still_be_asked_for(
     stage = Stage(queue)
     stage.load_scripts()
     queue.create(stage.conductor, 2, project="p")
-    flavour = connect(queue, proxy.url)
+    mode = connect(queue, proxy.url)
     won: list[Any] = []
     for found in (2, 0):
         lost = proxy.plan(Kind.LOSE_REPLY)
-        claims = flavour.library("w", "claim_many", 10)
+        claims = mode.library("w", "claim_many", 10)
         assert lost.met.is_set()
         assert len(claims) == found
         won += claims
         for claim in won:
-            assert flavour.tool("w", "job_claim", request_id=claim.meta.request_id)["job_id"] == claim.job_id
+            assert mode.tool("w", "job_claim", request_id=claim.meta.request_id)["job_id"] == claim.job_id
 
 
 def test_each_job_of_a_repeated_batch_can_be_asked_for(queue: Queue) -> None:
@@ -149,10 +149,10 @@ def test_nothing_is_written_for_who_is_nobody(
     name: str, queue: Queue, proxy: Proxy, connect: Callable[..., Blocking | Asyncio]
 ) -> None:
     Stage(queue).load_scripts()
-    flavour = connect(queue, proxy.url)
+    mode = connect(queue, proxy.url)
     lost = proxy.plan(Kind.LOSE_REPLY)
     with pytest.raises(Unauthenticated):
-        flavour.library("nobody", name, *([5] if name == "claim_many" else []))
+        mode.library("nobody", name, *([5] if name == "claim_many" else []))
     assert lost.met.is_set()
     assert not [key for key in queue.snapshot() if key.endswith(":nobody")]
 
@@ -162,9 +162,9 @@ def test_what_a_call_came_to_can_still_be_asked_for(
 ) -> None:
     stage = Stage(queue)
     stage.load_scripts()
-    flavour = connect(queue, proxy.url)
+    mode = connect(queue, proxy.url)
     proxy.plan(Kind.LOSE_REPLY)
-    made = flavour.tool("c", "job_create", kind="k", project="p")
+    made = mode.tool("c", "job_create", kind="k", project="p")
     given = {"kind": "k", "project": "p", "request_id": made.meta.request_id}
-    assert flavour.tool("c", "job_create", **given) == made
-    assert flavour.tool("c", "job_create", kind="k", project="p") != made
+    assert mode.tool("c", "job_create", **given) == made
+    assert mode.tool("c", "job_create", kind="k", project="p") != made

@@ -67,28 +67,28 @@ def test_on_busy_every_tool_answers_a_retryable_error_and_then_works_again(
     """Field report 16: BUSY is an ordinary refusal that says nothing was done, and needs no new client."""
     queue = stage.queue
     queue.stop_clock()
-    flavour = connect(queue, server.url, retry_seconds=0)
+    mode = connect(queue, server.url, retry_seconds=0)
     for case in TOOLS:
         case.prepare(stage)
-        before = queue.facts()
+        before = queue.contents()
         with busy(server):
             with pytest.raises(Unavailable, match="busy") as refused:
-                case.act(flavour, stage)
+                case.act(mode, stage)
             assert (refused.value.retryable, refused.value.outcome_unknown) == (True, False)
-        assert queue.facts() == before
+        assert queue.contents() == before
         wanted = case.answer(stage)
-        assert shown(case.act(flavour, stage), wanted) == wanted
+        assert shown(case.act(mode, stage), wanted) == wanted
         clear(stage)
 
 
 def test_a_call_waits_out_a_short_block_by_itself(server: Server, stage: Stage, connect: Connect) -> None:
     """Field report 16: within the retry time the caller notices nothing but the delay."""
-    flavour = connect(stage.queue, server.url, retry_seconds=20)
+    mode = connect(stage.queue, server.url, retry_seconds=20)
     stage.queued()
     with busy(server):
         killer = threading.Timer(0.3, lambda: server.call("SCRIPT", "KILL"))
         killer.start()
-        assert flavour.tool("w", "job_claim")["job_id"] == stage.job
+        assert mode.tool("w", "job_claim")["job_id"] == stage.job
         killer.join()
     assert stage.queue.events(stage.job) == ["job.created", "job.claimed"]
 

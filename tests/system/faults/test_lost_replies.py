@@ -31,7 +31,7 @@ def stage(queue: Queue, clock: Clock) -> Stage:
 
 
 @pytest.fixture
-def flavour(stage: Stage, proxy: Proxy, connect: Connect) -> Blocking | Asyncio:
+def mode(stage: Stage, proxy: Proxy, connect: Connect) -> Blocking | Asyncio:
     """The library, reaching the server through the proxy, with every script loaded."""
     stage.load_scripts()
     return connect(stage.queue, proxy.url)
@@ -43,10 +43,10 @@ def expected(case: Case, stage: Stage, replayed: bool) -> Any:
     return answer | {"idempotent": True} if replayed and case.tool == "job_complete" else answer
 
 
-def hold_once(case: Case, stage: Stage, flavour: Blocking | Asyncio, replayed: bool) -> None:
+def hold_once(case: Case, stage: Stage, mode: Blocking | Asyncio, replayed: bool) -> None:
     """Make the write and hold it to one effect and the right answer."""
     before = stage.newest_event()
-    answer = case.act(flavour, stage)
+    answer = case.act(mode, stage)
     wanted = expected(case, stage, replayed)
     assert stage.events_after(before) == list(case.events)
     assert not stage.queue.problems()
@@ -58,12 +58,12 @@ def hold_once(case: Case, stage: Stage, flavour: Blocking | Asyncio, replayed: b
 @every_engine
 @every_write
 def test_a_write_whose_reply_is_lost_is_done_once_and_answered_right(
-    case: Case, stage: Stage, proxy: Proxy, flavour: Blocking | Asyncio
+    case: Case, stage: Stage, proxy: Proxy, mode: Blocking | Asyncio
 ) -> None:
     """Field reports 7 and 8: the reply of a committed move is lost, and the library asks again."""
     case.prepare(stage)
     lost = proxy.plan(Kind.LOSE_REPLY)
-    hold_once(case, stage, flavour, replayed=True)
+    hold_once(case, stage, mode, replayed=True)
     assert lost.met.is_set()
 
 
@@ -71,12 +71,12 @@ def test_a_write_whose_reply_is_lost_is_done_once_and_answered_right(
 @pytest.mark.parametrize("kind", ON_THE_WAY, ids=lambda kind: kind.name)
 @pytest.mark.parametrize("case", [*TOOLS, *LIBRARY, *OPERATORS], ids=lambda case: case.name)
 def test_a_write_cut_or_doubled_on_its_way_is_done_once(
-    case: Case, kind: Kind, stage: Stage, proxy: Proxy, flavour: Blocking | Asyncio
+    case: Case, kind: Kind, stage: Stage, proxy: Proxy, mode: Blocking | Asyncio
 ) -> None:
     """Field reports 7 and 8: the link breaks before the request, in it, or in the reply; or the request comes twice."""
     case.prepare(stage)
     fault = proxy.plan(kind)
-    hold_once(case, stage, flavour, replayed=kind in ACTED)
+    hold_once(case, stage, mode, replayed=kind in ACTED)
     assert fault.met.is_set()
 
 
@@ -89,11 +89,11 @@ def test_a_call_without_a_reply_in_time_is_made_again(
     """Field report 7: the server finishes the work later, and the late reply harms nobody; or the other end is gone."""
     stage.load_scripts()
     case.prepare(stage)
-    flavour = connect(stage.queue, f"{proxy.url}?socket_timeout=0.15")
+    mode = connect(stage.queue, f"{proxy.url}?socket_timeout=0.15")
     late = proxy.plan(kind)
-    hold_once(case, stage, flavour, replayed=kind in ACTED)
+    hold_once(case, stage, mode, replayed=kind in ACTED)
     late.release()
-    assert flavour.tool("w", "lane_list")["count"] == 0  # and not the late reply
+    assert mode.tool("w", "lane_list")["count"] == 0  # and not the late reply
 
 
 @every_engine
@@ -104,41 +104,41 @@ def test_a_reply_lost_while_a_script_is_loaded_leaves_one_effect(
 ) -> None:
     """Field reports 8 and 13: NOSCRIPT, the loading and the second try each lose their reply."""
     case.prepare(stage)
-    flavour = connect(stage.queue, proxy.url)
+    mode = connect(stage.queue, proxy.url)
     stage.queue.command("SCRIPT", "FLUSH")
     lost = proxy.plan(Kind.LOSE_REPLY, nth=nth, command=command)
-    hold_once(case, stage, flavour, replayed=nth == 2)
+    hold_once(case, stage, mode, replayed=nth == 2)
     assert lost.met.is_set()
 
 
 @every_engine
 @every_write
 def test_a_copy_that_the_network_held_back_changes_nothing(
-    case: Case, stage: Stage, proxy: Proxy, flavour: Blocking | Asyncio
+    case: Case, stage: Stage, proxy: Proxy, mode: Blocking | Asyncio
 ) -> None:
     """Field report 8: the first request arrives after its retry was answered and after later calls."""
     case.prepare(stage)
     stale = proxy.plan(Kind.HOLD_REQUEST)
-    case.act(flavour, stage)
-    case.later(flavour, stage)
-    before = stage.queue.facts()
+    case.act(mode, stage)
+    case.later(mode, stage)
+    before = stage.queue.contents()
     assert stale.deliver()
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
 
 
 @every_engine
 @pytest.mark.parametrize("case", [case for case in TOOLS if case.tool.endswith("_create")], ids=lambda case: case.name)
 def test_a_copy_of_a_creation_changes_nothing_however_late_it_comes(
-    case: Case, stage: Stage, clock: Clock, proxy: Proxy, flavour: Blocking | Asyncio
+    case: Case, stage: Stage, clock: Clock, proxy: Proxy, mode: Blocking | Asyncio
 ) -> None:
     """Its request id is forgotten by then, and what it made is there."""
     stale = proxy.plan(Kind.HOLD_REQUEST)
-    case.act(flavour, stage)
-    case.later(flavour, stage)
+    case.act(mode, stage)
+    case.later(mode, stage)
     clock.advance(3600)
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     assert stale.deliver()
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
 
 
 @every_engine
@@ -149,15 +149,15 @@ def test_the_callers_own_retry_learns_what_became_of_the_call(
     """Field reports 7 and 8: no retry in the library; the error carries the request id to ask again with."""
     stage.load_scripts()
     case.prepare(stage)
-    flavour = connect(stage.queue, proxy.url, retry_seconds=0)
+    mode = connect(stage.queue, proxy.url, retry_seconds=0)
     before = stage.newest_event()
     proxy.plan(Kind.LOSE_REPLY)
     with pytest.raises(Unavailable) as lost:
-        case.act(flavour, stage)
+        case.act(mode, stage)
     assert (lost.value.outcome_unknown, lost.value.retryable) == (True, True)
     given = lost.value.request_id
     assert given
-    answer = case.act(Under(flavour, given), stage)
+    answer = case.act(Under(mode, given), stage)
     wanted = expected(case, stage, replayed=True)
     assert shown(answer, wanted) == wanted
     assert (answer.meta.request_id, answer.meta.replayed) == (given, True)
@@ -165,10 +165,10 @@ def test_the_callers_own_retry_learns_what_became_of_the_call(
 
 
 class Under(Around):
-    """A flavour whose tool calls go out under a request id."""
+    """A mode whose tool calls go out under a request id."""
 
-    def __init__(self, flavour: Blocking | Asyncio, request_id: str) -> None:
-        super().__init__(flavour)
+    def __init__(self, mode: Blocking | Asyncio, request_id: str) -> None:
+        super().__init__(mode)
         self._request_id = request_id
 
     def tool(self, client_id: str, name: str, **given: Any) -> Any:
@@ -180,25 +180,25 @@ def test_what_became_of_a_call_is_remembered_beside_those_made_since(
     stage: Stage, proxy: Proxy, connect: Connect
 ) -> None:
     stage.load_scripts()
-    flavour = connect(stage.queue, proxy.url, retry_seconds=0)
+    mode = connect(stage.queue, proxy.url, retry_seconds=0)
     job = {"kind": "k", "project": "p"}
     proxy.plan(Kind.LOSE_REPLY)
     with pytest.raises(Unavailable) as lost:
-        flavour.tool("c", "job_create", **job)
+        mode.tool("c", "job_create", **job)
     for _ in range(3):
-        flavour.tool("c", "job_create", **job)
-    assert flavour.tool("c", "job_create", **job, request_id=lost.value.request_id).meta.replayed
+        mode.tool("c", "job_create", **job)
+    assert mode.tool("c", "job_create", **job, request_id=lost.value.request_id).meta.replayed
 
 
 @every_engine
 def test_a_call_that_was_never_sent_says_that_nothing_happened(stage: Stage, proxy: Proxy, connect: Connect) -> None:
     """Field report 7: an outcome is unknown only when the request may have left."""
-    flavour = connect(stage.queue, proxy.url, retry_seconds=0)
+    mode = connect(stage.queue, proxy.url, retry_seconds=0)
     proxy.close()
     with pytest.raises(Unavailable) as cut:
-        flavour.tool("c", "job_create", kind="k", project="p")  # on a connection that was open
+        mode.tool("c", "job_create", kind="k", project="p")  # on a connection that was open
     with pytest.raises(Unavailable) as refused:
-        flavour.tool("c", "job_create", kind="k", project="p")  # and now none can be opened
+        mode.tool("c", "job_create", kind="k", project="p")  # and now none can be opened
     assert cut.value.retryable
     assert (refused.value.retryable, refused.value.outcome_unknown) == (True, False)
 
@@ -210,17 +210,17 @@ def test_a_call_that_was_never_sent_says_that_nothing_happened(stage: Stage, pro
 def patient(stage: Stage, proxy: Proxy) -> Iterator[Asyncio]:
     """The asyncio library through the proxy."""
     stage.load_scripts()
-    flavour = Asyncio(stage.queue, proxy.url)
-    yield flavour
-    flavour.close()
+    mode = Asyncio(stage.queue, proxy.url)
+    yield mode
+    mode.close()
 
 
 class GivenUp(Around):
     """Give each call up once a fault is in effect, by cancelling it or by a timeout; answer with the fault."""
 
-    def __init__(self, flavour: Asyncio, proxy: Proxy, kind: Kind, how: str = "cancel") -> None:
-        super().__init__(flavour)
-        self._patient, self._proxy, self._kind, self._how = flavour, proxy, kind, how
+    def __init__(self, mode: Asyncio, proxy: Proxy, kind: Kind, how: str = "cancel") -> None:
+        super().__init__(mode)
+        self._patient, self._proxy, self._kind, self._how = mode, proxy, kind, how
 
     def tool(self, client_id: str, name: str, **given: Any) -> Any:
         arguments, beside = apart(given)
@@ -285,7 +285,7 @@ def test_a_completion_may_be_repeated_at_any_time_by_its_owner_and_by_a_conducto
     worker, conductor = stage.worker, stage.conductor
     done = {"job_id": stage.job, "outcome": "completed"}
     assert worker.call("job_complete", done | {"result_ref": "first"}) == {"job_id": stage.job, "state": "completed"}
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     again = {"job_id": stage.job, "state": "completed", "idempotent": True}
     assert worker.call("job_complete", done) == again
     assert worker.call("job_complete", done | {"result_ref": "second"}) == again
@@ -294,11 +294,11 @@ def test_a_completion_may_be_repeated_at_any_time_by_its_owner_and_by_a_conducto
     for client in (worker, conductor):
         with pytest.raises(JobAlreadyTerminal):
             client.job_complete(job_id=stage.job, outcome="failed")
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
     clock.advance(3600)
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     assert worker.call("job_complete", done) == again
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
 
 
 @every_engine

@@ -49,17 +49,17 @@ def test_at_the_limit_new_work_is_refused_by_name_and_leaves_nothing(
 ) -> None:
     """Field report 17: the refusal names the memory, is retryable, and nothing was written."""
     stage = Stage(opened(server.url))
-    flavour = connect(stage.queue, server.url)
+    mode = connect(stage.queue, server.url)
     case.prepare(stage)
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     fill(server)
     with pytest.raises(Unavailable, match="out of memory") as refused:
-        case.act(flavour, stage)
+        case.act(mode, stage)
     assert (refused.value.retryable, refused.value.outcome_unknown) == (True, False)
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
     make_room(server)
-    case.act(flavour, stage)
-    assert stage.queue.facts() != before
+    case.act(mode, stage)
+    assert stage.queue.contents() != before
 
 
 @pytest.mark.parametrize("case", [case for case in WRITES if case.tool in DRAINING], ids=lambda case: case.name)
@@ -68,11 +68,11 @@ def test_at_the_limit_what_drains_and_what_protects_goes_on(
 ) -> None:
     """Field report 17: claim, complete, release, cancel, revoke, disable and close are never held up."""
     stage = Stage(opened(server.url))
-    flavour = connect(stage.queue, server.url)
+    mode = connect(stage.queue, server.url)
     case.prepare(stage)
     number = stage.newest_event()
     fill(server)
-    case.act(flavour, stage)
+    case.act(mode, stage)
     assert stage.events_after(number) == list(case.events)
 
 
@@ -80,25 +80,25 @@ def test_at_the_limit_a_whole_backlog_is_worked_off(server: Server, opened: Open
     """Field report 17: two hundred jobs, some released, some lapsed, some failed, go through on no free memory."""
     queue = opened(server.url)
     stage, clock = Stage(queue), queue.stop_clock()
-    flavour = connect(queue, server.url)
+    mode = connect(queue, server.url)
     jobs = queue.create(stage.conductor, 200, project="p", payload="x" * 500)
     lapsing = {stage.worker.job_claim(lease_seconds=1).job_id for _ in range(20)}
     clock.advance(2)
     fill(server)
     done: dict[str, str] = {}
-    while (claim := flavour.tool("w", "job_claim"))["claimed"]:
+    while (claim := mode.tool("w", "job_claim"))["claimed"]:
         number = len(done)
         if number % 10 == 5 and claim["attempts"] == 1:
-            flavour.tool("w", "job_release", job_id=claim["job_id"])
+            mode.tool("w", "job_release", job_id=claim["job_id"])
             continue
         outcome = "failed" if number % 7 == 0 else "completed"
-        flavour.tool("w", "job_complete", job_id=claim["job_id"], outcome=outcome, result_ref="r", fence=None)
+        mode.tool("w", "job_complete", job_id=claim["job_id"], outcome=outcome, result_ref="r", fence=None)
         done[claim["job_id"]] = outcome
         with pytest.raises(Unavailable):
-            flavour.tool("c", "job_create", kind="k", project="p")
+            mode.tool("c", "job_create", kind="k", project="p")
     assert set(done) == set(jobs)
     assert lapsing <= set(done)
-    assert flavour.ops("expire").put_back == 0
+    assert mode.ops("expire").put_back == 0
 
 
 @pytest.mark.parametrize("margin", range(0, 3_200_000, 400_000))
@@ -106,7 +106,7 @@ def test_a_large_create_near_the_limit_is_whole_or_nothing(margin: int, server: 
     """Field report 17: the limit is crossed between any two writes of the script, which then goes on."""
     stage = Stage(opened(server.url))
     stage.load_scripts()
-    before = stage.queue.facts()
+    before = stage.queue.contents()
     server.call("CONFIG", "SET", "maxmemory", int(server.call("INFO", "memory")["used_memory"]) + margin)
     created = None
     with suppress(Unavailable):
@@ -114,7 +114,7 @@ def test_a_large_create_near_the_limit_is_whole_or_nothing(margin: int, server: 
     make_room(server)
     assert not stage.queue.problems()
     if created is None:
-        assert stage.queue.facts() == before
+        assert stage.queue.contents() == before
     else:
         assert stage.worker.job_claim().job_id == created
 
@@ -125,21 +125,21 @@ def test_a_disk_that_takes_nothing_is_named_and_nothing_is_written(
     """Field report 17: MISCONF, after a snapshot failed, is storage pressure too and not a fault of the call."""
     server = start("--save", "3600 1", "--stop-writes-on-bgsave-error", "yes")
     stage = Stage(opened(server.url))
-    flavour = connect(stage.queue, server.url)
-    before = stage.queue.facts()
+    mode = connect(stage.queue, server.url)
+    before = stage.queue.contents()
     in_the_way = server.folder / "dump.rdb"
     in_the_way.mkdir()
     server.call("BGSAVE")
     wait_until(lambda: server.call("INFO", "persistence")["rdb_last_bgsave_status"] == "err", "the snapshot fails")
     for case in TOOLS[:5]:
         with pytest.raises(Unavailable, match="cannot save to disk") as refused:
-            case.act(flavour, stage)
+            case.act(mode, stage)
         assert (refused.value.retryable, refused.value.outcome_unknown) == (True, False)
-    assert stage.queue.facts() == before
+    assert stage.queue.contents() == before
     in_the_way.rmdir()
     server.call("BGSAVE")
     wait_until(lambda: server.call("INFO", "persistence")["rdb_last_bgsave_status"] == "ok", "the snapshot is made")
-    assert flavour.tool("c", "job_create", kind="k", project="p")["state"] == "queued"
+    assert mode.tool("c", "job_create", kind="k", project="p")["state"] == "queued"
 
 
 # A command that fails inside a script ---------------------------------------------------------------------------
@@ -161,10 +161,10 @@ end }, { __index = real })
 @pytest.fixture
 def fail_at(queue: Queue, clock: Clock, tmp_path: Path) -> Callable[[int], Any]:
     """Let the nth write of every script from now on fail; 0 for none."""
-    shutil.copytree(queue.shampoo._wire._lua or scripts.folder(), tmp_path / "faulty")
+    shutil.copytree(queue.shampoo._transport._lua or scripts.folder(), tmp_path / "faulty")
     file = tmp_path / "faulty" / "_clock.lua"
     file.write_text(FAULTY + file.read_text())
-    queue.shampoo._wire._lua = tmp_path / "faulty"
+    queue.shampoo._transport._lua = tmp_path / "faulty"
     key = queue.key("test-fault")
     return lambda n: queue.command("SET", key, n) if n else queue.command("DEL", key)
 
@@ -177,12 +177,12 @@ def test_a_first_write_that_fails_leaves_nothing(
     """Field report 17: what alone can refuse, at the limit or for a missing right, is the first write of a script."""
     stage = Stage(queue)
     case.prepare(stage)
-    before = queue.facts()
+    before = queue.contents()
     fail_at(1)
     with pytest.raises(Internal) as failed:
         case.act(Blocking(queue, queue.engine.url), stage)
     fail_at(0)
-    assert queue.facts() == before
+    assert queue.contents() == before
     assert "a write that fails" in caplog.text
     assert "write" not in failed.value.message
 
@@ -196,8 +196,8 @@ def test_the_event_is_written_before_anything_that_it_tells_of(case: Case, queue
     case.prepare(stage)
     number = stage.newest_event()
     queue.command("HSET", queue.key("profile"), "seq", number - 1)
-    before = queue.facts()
+    before = queue.contents()
     with pytest.raises(Internal):
         case.act(Blocking(queue, queue.engine.url), stage)
-    assert queue.facts() == before
+    assert queue.contents() == before
     queue.command("HSET", queue.key("profile"), "seq", number)

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 LISTING = Case(
     "lane_list",
     Stage.opened,
-    lambda flavour, stage: flavour.tool("c", "lane_list"),
+    lambda mode, stage: mode.tool("c", "lane_list"),
     lambda stage: None,
     (),
 )
@@ -44,10 +44,10 @@ def test_every_call_is_one_evalsha(
 ) -> None:
     """Counted by the server, and by a proxy between, for a command that fails early is in no statistics."""
     case.prepare(stage)
-    flavour: Any = connect(stage.queue, proxy.url)
-    flavour.tool("c", "lane_list")  # opens the connection
+    mode: Any = connect(stage.queue, proxy.url)
+    mode.tool("c", "lane_list")  # opens the connection
     stage.queue.command("CONFIG", "RESETSTAT")
     before = proxy.requests
-    case.act(flavour, stage)
+    case.act(mode, stage)
     assert calls(stage.queue)["evalsha"] == 1
     assert proxy.requests - before == 1

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from shampoo_queue.storage.commands import Move
+from shampoo_queue.storage.commands import ScriptCall
 from shampoo_queue.transport import scripts
 from tests.conftest import REAL
 from tests.support.queue import Clock, Queue
@@ -20,15 +20,15 @@ Connect = Callable[..., Blocking | Asyncio]
 
 def known(queue: Queue) -> int:
     """How many of the scripts the server of the profile knows at the moment."""
-    every = [queue.shampoo._wire._script(Move(name, ())).sha for name in scripts.names()]
+    every = [queue.shampoo._transport._script(ScriptCall(name, ())).sha for name in scripts.names()]
     return sum(queue.command("SCRIPT", "EXISTS", *every))
 
 
 @pytest.mark.parametrize("engine", REAL, indirect=True)
 def test_every_tool_acts_once_after_a_flush_before_each_call(queue: Queue, clock: Clock, connect: Connect) -> None:
     """Field report 13: SCRIPT FLUSH, then each of the nine tools."""
-    flavour = connect(queue, queue.engine.url)
-    call_every_tool(flavour, Stage(queue), lambda: queue.command("SCRIPT", "FLUSH"))
+    mode = connect(queue, queue.engine.url)
+    call_every_tool(mode, Stage(queue), lambda: queue.command("SCRIPT", "FLUSH"))
 
 
 def test_every_tool_acts_once_after_a_restart_of_the_server(start: Start, opened: Open, connect: Connect) -> None:
@@ -37,11 +37,11 @@ def test_every_tool_acts_once_after_a_restart_of_the_server(start: Start, opened
     queue = opened(server.url)
     queue.stop_clock()
     stage = Stage(queue)
-    flavour = connect(queue, server.url)
-    call_every_tool(flavour, stage)
+    mode = connect(queue, server.url)
+    call_every_tool(mode, stage)
     server.restart()
     assert known(queue) == 0
-    call_every_tool(flavour, stage)
+    call_every_tool(mode, stage)
     assert known(queue) > 0
 
 
@@ -49,14 +49,14 @@ def test_a_move_cut_by_a_restart_of_the_server_is_made_once(start: Start, opened
     """Field report 13: a connection of the pool breaks between any two calls; the call itself is not refused."""
     server = start("--appendonly", "yes", "--appendfsync", "always")
     queue = opened(server.url)
-    stage, flavour = Stage(queue), connect(queue, server.url)
+    stage, mode = Stage(queue), connect(queue, server.url)
     jobs = []
     for _ in range(3):
-        jobs.append(flavour.tool("c", "job_create", kind="k", project="p")["job_id"])
+        jobs.append(mode.tool("c", "job_create", kind="k", project="p")["job_id"])
         server.kill()
         server.revive()
     for job_id in jobs:
-        assert flavour.tool("w", "job_claim")["job_id"] == job_id
+        assert mode.tool("w", "job_claim")["job_id"] == job_id
     assert stage.events_after(0).count("job.created") == len(jobs)
 
 
@@ -64,11 +64,11 @@ def test_every_tool_acts_once_after_a_failover(trio: SentinelTrio, opened: Open,
     """Field report 13: the new primary never saw a script."""
     queue = opened(trio.url)
     queue.stop_clock()
-    stage, flavour = Stage(queue), connect(queue, trio.url)
-    call_every_tool(flavour, stage)
+    stage, mode = Stage(queue), connect(queue, trio.url)
+    call_every_tool(mode, stage)
     trio.failover()
     trio.primary.call("SCRIPT", "FLUSH")  # it may have been primary in another test
-    call_every_tool(flavour, stage)
+    call_every_tool(mode, stage)
 
 
 def test_every_tool_acts_once_on_a_cluster_whose_nodes_forget(cluster: Cluster, opened: Open, connect: Connect) -> None:
@@ -89,12 +89,12 @@ def test_every_tool_acts_once_after_the_profile_moved_to_another_node(
     """Field report 13: the slot moves while nobody calls; the new node knows no script, and the old one redirects."""
     queue = opened(cluster.url)
     queue.stop_clock()
-    stage, flavour = Stage(queue), connect(queue, cluster.url)
-    call_every_tool(flavour, stage)
+    stage, mode = Stage(queue), connect(queue, cluster.url)
+    call_every_tool(mode, stage)
     slot = queue.slot
     there = move_slot(cluster, slot)
     there.call("SCRIPT", "FLUSH")
-    call_every_tool(flavour, stage)
+    call_every_tool(mode, stage)
     assert there.call("CLUSTER", "COUNTKEYSINSLOT", slot) == len(queue.snapshot())
 
 
@@ -106,11 +106,11 @@ def test_closing_leaves_no_connection_to_the_node_that_held_the_profile(
     stage = Stage(queue)
     slot = queue.slot
     with closing_all_of(cluster.nodes):
-        flavour = connect(queue, cluster.url)
-        flavour.tool("c", "lane_list")
+        mode = connect(queue, cluster.url)
+        mode.tool("c", "lane_list")
         move_slot(cluster, slot)
-        flavour.tool("c", "lane_list")
-        flavour.close()
+        mode.tool("c", "lane_list")
+        mode.close()
     assert stage.events_after(0)  # and the other clients found it too
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.contract.errors import EngineError, Refusal
+from shampoo_queue.contract.errors import CallError, EngineError
 from shampoo_queue.transport.topology import check_server
 from tests.conftest import REAL
 from tests.support.queue import Clock, Queue
@@ -115,7 +115,7 @@ def test_a_refusal_reads_the_same_on_every_server(
     """Field report 14: the contract's very words, without digest, line number or prefix of a server; no log line."""
     caplog.set_level(logging.INFO, "shampoo_queue")
     caplog.clear()
-    with pytest.raises(Refusal) as refused:
+    with pytest.raises(CallError) as refused:
         call(stage)
     assert refused.value.message == words
     assert (refused.value.retryable, refused.value.outcome_unknown) == (False, False)
@@ -126,7 +126,7 @@ def test_a_refusal_reads_the_same_on_every_server(
 def test_a_second_submission_is_refused_in_the_same_words(stage: Stage) -> None:
     """Field report 14."""
     stage.worker.lane_review(lane_id=stage.lane, decision="submit")
-    with pytest.raises(Refusal, match=r"^review closed$"):
+    with pytest.raises(CallError, match=r"^review closed$"):
         stage.worker.lane_review(lane_id=stage.lane, decision="submit")
 
 

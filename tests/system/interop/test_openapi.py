@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.system.interop import clients
 
@@ -18,12 +18,12 @@ pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 
 
 @pytest.fixture
-def door(queue: Queue) -> Iterator[Door]:
-    with Door(queue.engine.url, failed_per_minute=1_000_000) as door:
+def door(queue: Queue) -> Iterator[RunningServer]:
+    with RunningServer(queue.engine.url, failed_per_minute=1_000_000) as door:
         yield door
 
 
-def test_the_document_is_valid(door: Door, queue: Queue, tmp_path: Path) -> None:
+def test_the_document_is_valid(door: RunningServer, queue: Queue, tmp_path: Path) -> None:
     clients.wanted("openapi")
     document = tmp_path / "openapi.json"
     document.write_bytes(door.ask("GET", "/v1/openapi.json").body)
@@ -34,7 +34,7 @@ def test_the_document_is_valid(door: Door, queue: Queue, tmp_path: Path) -> None
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_every_call_that_schemathesis_makes_up_is_answered_as_documented(
-    door: Door, queue: Queue, tmp_path: Path
+    door: RunningServer, queue: Queue, tmp_path: Path
 ) -> None:
     """All checks, over examples, boundaries, random calls and whole stories along the links."""
     clients.wanted("schemathesis")

@@ -9,8 +9,8 @@ from typing import Any
 
 from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import JobClaimResult, Meta, Result
-from shampoo_queue.contract.errors import Refusal
-from shampoo_queue.operations.batches import Ending
+from shampoo_queue.contract.errors import CallError
+from shampoo_queue.operations.batches import JobOutcome
 from tests.support.queue import Queue
 from tests.system.model.model import Model
 from tests.system.model.registry import Refused, iso
@@ -57,10 +57,10 @@ def _complete(client: Client, claim: JobClaimResult, facts: Mapping[str, Any]) -
 LIBRARYS_MOVES = {"job_create": _create, "job_renew": _renew, "job_release": _release, "job_complete": _complete}
 
 
-def _ending(end: Mapping[str, Any]) -> Ending:
+def _ending(end: Mapping[str, Any]) -> JobOutcome:
     claim = JobClaimResult(claimed=True, job_id=end["job_id"])
     claim._meta = Meta(fence=end["fence"])
-    return Ending(claim, end["outcome"], reason=end.get("reason", ""), delay_seconds=end.get("delay", 0) / 1000)
+    return JobOutcome(claim, end["outcome"], reason=end.get("reason", ""), delay_seconds=end.get("delay", 0) / 1000)
 
 
 def _each(answer: Result | ToolError) -> Any:
@@ -203,8 +203,8 @@ class Pair:
     def _alike(self, what: str, real: Callable[[], Any], expected: Callable[[Any], Any]) -> Any:
         try:
             said = real()
-        except Refusal as refusal:
-            said = refusal.code
+        except CallError as error:
+            said = error.code
         try:
             wanted = expected(said)
         except Refused as refused:

@@ -22,7 +22,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Shampoo, replay
-from shampoo_queue.contract.errors import Refusal
+from shampoo_queue.contract.errors import CallError
 from tests.conftest import REAL
 from tests.support.queue import Queue
 from tests.system.model.model import Model
@@ -58,8 +58,8 @@ class Told:
         try:
             answer = shampoo.client(self.who).call(self.tool, self.arguments, **self.beside)
             self.said = (dict(answer), answer.meta.fence, answer.meta.replayed)
-        except Refusal as refusal:
-            self.said = refusal.code
+        except CallError as error:
+            self.said = error.code
         self.ended, self.ended_at = time.monotonic_ns(), time.time_ns() // 1_000_000
         return self.said
 

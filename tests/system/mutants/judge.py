@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import shampoo_queue
-from shampoo_queue.contract.errors import Internal, Refusal, Unavailable
+from shampoo_queue.contract.errors import CallError, Internal, Unavailable
 from shampoo_queue.transport import scripts
 
 
@@ -28,7 +28,7 @@ def kills(error: BaseException) -> bool:
         return not str(error).startswith("Timeout")
     if isinstance(error, Internal | Unavailable | ImportError | SyntaxError | TimeoutError):
         return False
-    return isinstance(error, AssertionError | Refusal) or _is_of_a_test(error)
+    return isinstance(error, AssertionError | CallError) or _is_of_a_test(error)
 
 
 def _is_of_a_test(error: BaseException) -> bool:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue import contract
-from tests.contract.cast import MISSING, PROJECT
+from tests.contract.helpers import MISSING, PROJECT
 from tests.contract.test_arguments import CONTROLS, EACH, REQUIRED, TABLE
 from tests.system.parity.doors import NOTHING, Beside
 

@@ -20,7 +20,7 @@ from urllib.parse import quote
 import httpx2
 
 from shampoo_queue import AsyncShampoo
-from shampoo_queue.contract.errors import Refusal
+from shampoo_queue.contract.errors import CallError
 from tests.cli.conftest import PROGRAM, Cli
 from tests.support.queue import Queue
 from tests.system.parity.serving import Serve, environment
@@ -81,8 +81,8 @@ class Door:
 def _called(call: Callable[[], Any]) -> Heard:
     try:
         answer = call()
-    except Refusal as refusal:
-        return Heard(refusal.code, refusal.message)
+    except CallError as error:
+        return Heard(error.code, error.message)
     return Heard("ok", "", dict(answer), answer.meta.fence, answer.meta.replayed)
 
 
@@ -156,12 +156,12 @@ class Http(Door):
 
 def refusal_in(body: Any, status: int | None = None) -> Heard:
     """Read a refusal in the one form that all doors spell it in."""
-    from shampoo_queue.contract.errors import DOOR_ERRORS, REFUSALS
+    from shampoo_queue.contract.errors import ERRORS_BY_CODE, REQUEST_ERRORS
 
     assert set(body) == {"error"}
     assert set(body["error"]) == {"code", "message"}
     code, message = body["error"]["code"], body["error"]["message"]
-    kind = (REFUSALS | DOOR_ERRORS)[code]
+    kind = (ERRORS_BY_CODE | REQUEST_ERRORS)[code]
     assert status in (None, kind.http_status)
     assert message.startswith(kind.words)
     return Heard(code, message)

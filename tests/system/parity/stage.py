@@ -7,7 +7,7 @@ import re
 import time
 from typing import Any
 
-from tests.contract.cast import PROJECT, lane
+from tests.contract.helpers import PROJECT, lane
 from tests.support.queue import Clock, Queue
 from tests.system.parity.doors import Door
 
@@ -28,7 +28,7 @@ def set_up(door: Door) -> dict[str, str]:
     ids = _entries(queue, clock)
     for client_id in CALLERS:  # at every door, so that all histories have the same length
         door.token(client_id)
-    queue.shampoo._wire._lua = None
+    queue.shampoo._transport._lua = None
     queue.command("DEL", queue.key("test-clock"))
     return ids
 
@@ -83,7 +83,7 @@ class Names:
     def facts(self) -> dict[str, Any]:
         """What stands in Redis, in an order of its own."""
         found: dict[str, Any] = {}
-        for key, (kind, content) in self._queue.facts().items():
+        for key, (kind, content) in self._queue.contents().items():
             if key.split(":")[2] not in APART and kind != "stream":
                 # Whoever calls stands in the events, and these two follow from their text.
                 fields = content.keys() - {"head", "history_bytes"} if kind == "hash" else ()

@@ -13,9 +13,9 @@ import pytest
 
 from shampoo_queue import contract
 from shampoo_queue.contract import tokens
-from tests.contract.cast import PROJECT
+from tests.contract.helpers import PROJECT
 from tests.contract.test_arguments import EMPTY_IS_ABSENT, REQUIRED
-from tests.server.door import answer
+from tests.support.http_server import answer
 from tests.support.queue import Engine, Queue
 from tests.system.parity.cases import STORY
 from tests.system.parity.conftest import Open
@@ -77,13 +77,13 @@ def test_only_whole_numbers_are_whole_numbers(opened: Open, name: str) -> None:
     (job_id,) = door.queue.create(door.queue.shampoo.client("c"), kind="n", project=PROJECT)
     for client_id in ("c", "w"):
         door.call(client_id, "lane_list", "{}")
-    before = door.queue.facts()
+    before = door.queue.contents()
     for spelled in (*NUMBERS, *FRACTIONS, *OUTSIDE):
         heard = door.call("w", "job_claim", f'{{"kind":"n","lease_seconds":{spelled}}}')
         assert (heard.code, "lease_seconds" in heard.message) == ("invalid_argument", True), (spelled, heard)
     for spelled in (*NUMBERS, *FRACTIONS):
         assert door.call("w", "lane_list", f'{{"limit":{spelled}}}').code == "invalid_argument", spelled
-    assert door.queue.facts() == before
+    assert door.queue.contents() == before
     for spelled in OUTSIDE:
         assert door.call("w", "lane_list", f'{{"limit":{spelled}}}').code == "ok"  # clamped
     for attempts, spelled in ((1, "1"), (2, "3600")):
@@ -182,7 +182,7 @@ def test_every_bad_credential_has_one_answer(queue: Queue, serving: Serve, path:
     replaced = registry.issue_token("w")
     registry.revoke_token(revoked.token_id)
     registry.rotate_token(replaced.token_id, overlap_seconds=0)
-    before = queue.facts()
+    before = queue.contents()
     bad = bad_credentials(good.token)
     bad |= {name: [b"Authorization: Bearer " + token.token.encode()] for name, token in
             {"revoked": revoked, "replaced": replaced}.items()}  # fmt: skip
@@ -192,7 +192,7 @@ def test_every_bad_credential_has_one_answer(queue: Queue, serving: Serve, path:
     faces = {name: (reply.status, reply.body, reply.headers.get("www-authenticate")) for name, reply in seen.items()}
     expected = (401, b'{"error":{"code":"unauthenticated","message":"unauthenticated"}}', "Bearer")
     assert set(faces.values()) == {expected}, faces
-    assert queue.facts() == before
+    assert queue.contents() == before
     for scheme in (b"Bearer ", b"bearer ", b"BEARER ", b"Bearer  "):
         line = b"Authorization: " + scheme + good.token.encode() + b" "
         assert ask(serving, path, [line], body).status != 401, scheme

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.contract.cast import PROJECT
+from tests.contract.helpers import PROJECT
 from tests.server.auth.issuer import AUDIENCE, ISSUER, Key, key_set
 from tests.support.queue import Engine, Queue
 from tests.system.parity.doors import HANDSHAKE, MODERN, NOTHING, Beside, Door, Http, McpHttp, McpHttpModern
@@ -51,13 +51,13 @@ def test_the_doors_let_in_what_the_issuer_signs_and_nothing_else(queue: Queue, b
         assert queue.shampoo.history()[-1].actor == who
         assert heard(door, reading, "lane_list", "{}") == "ok"
         assert heard(door, reading, "job_claim", "{}") == "denied"
-        before = queue.facts()
+        before = queue.contents()
         bad = [EVIL.sign(sub=who), RSA.sign(sub="nobody"), RSA.sign(sub=who, exp=int(time.time()) - 31)]
         bad += [RSA.sign(sub=who, aud="https://other.example/"), good[:-3] + "AAA", RSA.sign(sub=who, scope="openid")]
         for credential in bad:
             assert heard(door, credential, "job_create", create) == "unauthenticated"
             assert heard(door, credential, "nope", "{}") == "unauthenticated"
-        assert queue.facts() == before
+        assert queue.contents() == before
         registry.disable_principal(who)
         assert heard(door, good, "job_claim", '{"kind":""}') == "unauthenticated"
         registry.enable_principal(who)

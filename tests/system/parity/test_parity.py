@@ -66,9 +66,9 @@ def test_wrong_arguments_are_refused_in_the_same_words_and_change_nothing(opened
         ids = set_up(door)
         for client_id in ("c", "w"):
             door.call(client_id, "lane_list", "{}")
-        before = door.queue.facts()
+        before = door.queue.contents()
         ended.append((Names(door.queue), play(door, ids, cases)))
-        assert door.queue.facts() == before
+        assert door.queue.contents() == before
     same(*ended[0], *ended[1])
 
 
@@ -103,7 +103,7 @@ def test_who_is_not_live_is_refused_by_every_tool(opened: Open, name: str) -> No
     ids = set_up(door)
     assert door.call("w", "lane_list", "{}").code == "ok"
     door.queue.shampoo.registry.disable_principal("w")
-    before = door.queue.facts()
+    before = door.queue.contents()
     for case in STORY:
         if case.client_id == "w" and case.beside == NOTHING:
             heard = door.call("w", case.tool, case.text(ids))
@@ -112,7 +112,7 @@ def test_who_is_not_live_is_refused_by_every_tool(opened: Open, name: str) -> No
     assert door.call("w", "job_claim", '{"kind":""}').code == first
     first = {True: "unauthenticated", False: "unknown_tool"}[door.credential]
     assert door.call("w", "nope", "{}").code == first
-    assert door.queue.facts() == before
+    assert door.queue.contents() == before
 
 
 @pytest.mark.parametrize("name", MOST[3:])

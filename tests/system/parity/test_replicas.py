@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from tests.contract.cast import PROJECT
+from tests.contract.helpers import PROJECT
 from tests.support.queue import Engine, Queue
 from tests.support.servers import wait_until
 from tests.system.parity.serving import Serve
@@ -156,10 +156,10 @@ def test_a_call_whose_answer_was_lost_is_answered_by_the_other_server(queue: Que
         with socket.create_connection(("127.0.0.1", replicas[0].port), 20) as connection:
             connection.sendall(head.encode() + body)
             wait_until(lambda: len(queue.events()) > before, f"{tool} is carried out")  # noqa: B023
-        facts = queue.facts()
+        facts = queue.contents()
         answer, fence = known.call(tool, None, _key=tool, **arguments)
         assert known.replayed
-        assert queue.facts() == facts
+        assert queue.contents() == facts
         assert (fence is not None) == (tool == "job_claim")
         assert set(answer.values()) & {entity.entity_id for entity in queue.shampoo.history()}
         known.replayed = 0

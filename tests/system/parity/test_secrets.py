@@ -16,7 +16,7 @@ import pytest
 
 from tests.cli.conftest import PROGRAM
 from tests.conftest import no_redis
-from tests.contract.cast import PROJECT
+from tests.contract.helpers import PROJECT
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, free_port, redis
 from tests.system.parity.doors import HANDSHAKE, NOTHING, Agent, Http, message

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from shampoo_queue.operations.tools import Caller
-from tests.cli.conftest import Cli, Ended
+from tests.cli.conftest import Cli, CliResult
 from tests.support.queue import Queue
 
 # Every command that reads; a word in capitals is an id.
@@ -22,7 +22,7 @@ READS += [
 READS += ["principal list", "quorum list", "task list", "token list", "settings", "kind list"]
 
 
-def read(cli: Cli, ids: Mapping[str, str]) -> Iterator[tuple[str, Ended]]:
+def read(cli: Cli, ids: Mapping[str, str]) -> Iterator[tuple[str, CliResult]]:
     """Read with every command; give each line with how it ended."""
     for line in READS:
         yield line, cli.run(*(ids[word.lower()] if word.isupper() else word for word in line.split()))
@@ -51,5 +51,5 @@ def live(queue: Queue, name: str, text: str = "") -> dict[str, str]:
     for what, its_name in (("holder", name), ("project", project), ("principal", name)):
         ops.drain(what, its_name)
         ops.resume(what, its_name)
-    queue.shampoo._wire.run(Caller(name, name).move("job_wait", name, "60000", name))
+    queue.shampoo.execute(Caller(name, name).move("job_wait", name, "60000", name))
     return {"job": job_id, "lane": lane_id, "principal": name}

@@ -8,7 +8,7 @@ from itertools import chain
 from pathlib import Path
 
 from shampoo_queue.admin.export import parse_cursor
-from shampoo_queue.contract import TOOLS, check, tokens
+from shampoo_queue.contract import TOOLS, tokens, validate_arguments
 from shampoo_queue.contract.errors import BadRequest, ConfigurationError, InvalidArgument
 from shampoo_queue.operations.history import read_event
 from shampoo_queue.pump import payload
@@ -40,7 +40,7 @@ def _text(raw: bytes) -> str:
 
 def _arguments(raw: bytes) -> object:
     """Check the arguments of the tool that the first byte chooses."""
-    return check(TOOLS[raw[0] % len(TOOLS)] if raw else TOOLS[0], answers.parse(raw[1:])).given()
+    return validate_arguments(TOOLS[raw[0] % len(TOOLS)] if raw else TOOLS[0], answers.parse(raw[1:])).given()
 
 
 def _entry(raw: bytes) -> object:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import BY_NAME
-from tests.contract.cast import MISSING, PROJECT, raw, untouched
+from tests.contract.helpers import MISSING, PROJECT, raw, unchanged
 from tests.support.queue import Queue
 from tests.system.model.arguments import ARGUMENTS
 from tests.system.model.arguments import given as acceptable
@@ -68,9 +68,9 @@ def check(queue: Queue, clients: list[Client], tool: str, arguments: dict[str, A
         before = raw(queue)
         try:
             answer = client.call(tool, arguments)
-        except ToolError as refusal:
-            code = refusal.code
-            assert untouched(queue, before)
+        except ToolError as error:
+            code = error.code
+            assert unchanged(queue, before)
         else:
             code = "ok"
             assert set(answer) <= set(BY_NAME[tool].result_keys)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract import TOOLS
-from shampoo_queue.contract.errors import Refusal, ToolError
+from shampoo_queue.contract.errors import CallError, ToolError
 from shampoo_queue.operations.extensions import EXTENSIONS, operation
 from shampoo_queue.operations.tools import Caller
 from shampoo_queue.storage.keys import prefix
@@ -62,11 +62,11 @@ class Edited:
     def _heard(self, client_id: str, tool: str, given: dict[str, Any], extension: bool) -> str:
         try:
             if extension:
-                self.stage.shampoo._wire.run(operation(Caller(client_id), tool, given, fence=1))
+                self.stage.shampoo.execute(operation(Caller(client_id), tool, given, fence=1))
             else:
                 self.stage.shampoo.client(client_id).call(tool, given)
-        except Refusal as refusal:
-            return refusal.message
+        except CallError as error:
+            return error.message
         return ""
 
 

@@ -9,7 +9,7 @@ from collections import Counter
 
 import pytest
 
-from tests.contract.cast import PROJECT, raw, untouched
+from tests.contract.helpers import PROJECT, raw, unchanged
 from tests.support.queue import Queue
 from tests.system.parity.doors import HANDSHAKE, MODERN, NOTHING, message
 from tests.system.parity.serving import Serve
@@ -55,7 +55,7 @@ def fuzz(queue: Queue, serving: Serve, seed: int, count: int) -> None:
         statuses = sent(serving.port, broken)
         assert not [status for status in statuses if status >= 500], broken
         if not {200, 303} & set(statuses):
-            assert untouched(queue, before), broken
+            assert unchanged(queue, before), broken
         heard.update(statuses)
     assert heard[400] and heard[200] and len(heard) > 4, heard
     assert "internal error" not in serving.err and "Traceback" not in serving.err, serving.err

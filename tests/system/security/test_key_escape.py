@@ -7,7 +7,7 @@ from unicodedata import category
 
 import pytest
 
-from shampoo_queue.storage.keys import OUTSIDE, prefix
+from shampoo_queue.storage.keys import GLOBAL_PROFILE, prefix
 from tests.support.audit import PASSING
 from tests.support.queue import Engine, Queue
 from tests.system.security.living import live
@@ -36,7 +36,7 @@ EVERY = [*NAMES, *(of_plane(random.Random(plane), plane) for plane in range(17))
 def facts(queue: Queue) -> set[str]:
     """Give what stands in the profile, a fact an entry; not what expires, and not what is counted of the whole."""
     found = set()
-    for key, (kind, content) in queue.facts().items():
+    for key, (kind, content) in queue.contents().items():
         family = key.split(":")[2]
         if family not in (*PASSING, "profile"):
             parts = content.items() if kind == "hash" else [content] if kind == "string" else content
@@ -63,6 +63,6 @@ def test_what_happens_under_one_name_touches_no_other(engine: Engine, queue: Que
         assert before <= now, (name, before - now)
         assert others.items() <= others_now.items(), name
         added = others_now.keys() - others.keys()
-        assert all(key.startswith(f"{prefix(OUTSIDE)}token:".encode()) for key in added), name
+        assert all(key.startswith(f"{prefix(GLOBAL_PROFILE)}token:".encode()) for key in added), name
         before = now
     neighbour.close()

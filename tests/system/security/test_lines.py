@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue.cli.program import COMMANDS
 from tests.cli.conftest import Cli
-from tests.contract.cast import raw, untouched
+from tests.contract.helpers import raw, unchanged
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
@@ -42,7 +42,7 @@ def hold(queue: Queue, seed: int, count: int) -> None:
         ended = cli.run(*line, input=b"\xff{")
         assert ended.status in (0, 1, 2), f"{line}: {ended.err}"
         assert "internal" not in ended.err and "\x1b" not in ended.err, f"{line}: {ended.err}"
-        assert ended.status == 0 or untouched(queue, before), line
+        assert ended.status == 0 or unchanged(queue, before), line
 
 
 def test_a_sample_of_odd_lines_ends_in_order(queue: Queue) -> None:

@@ -39,7 +39,7 @@ def pair(
     def made(full: bool) -> World:
         door = opening()
         world = World(door, full, door.queue.stop_clock(START) if stopped else None)
-        wire = door.queue.shampoo._wire
+        wire = door.queue.shampoo._transport
         if changed and wire._lua:
             wire._lua = changed(wire._lua)
         furnish(world)
@@ -116,7 +116,7 @@ def test_a_planted_leak_is_found(engine: Engine, tmp_path: Path, leak: str) -> N
 
 def spent(server: Any, world: World, call: Call) -> Counter[str]:
     """Make a call, and give how often each command ran for it, those of scripts included."""
-    world.queue.shampoo._wire.assurance.watch.rest()  # what it looks for is no part of the call
+    world.queue.shampoo._transport.assurance.watch.rest()  # what it looks for is no part of the call
     server.config_resetstat()
     world.play(call)
     stats: dict[str, Any] = server.info("commandstats")

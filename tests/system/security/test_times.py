@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.transport import scripts
-from tests.server.door import Door
+from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
 from tests.system.parity.doors import Python
 from tests.system.security.leaks import planted
@@ -40,8 +40,8 @@ CALLS: dict[str, tuple[str, dict[str, Any]]] = {
 
 
 @pytest.fixture
-def door(engine: Engine) -> Iterator[Door]:
-    with Door(engine.url) as served:
+def door(engine: Engine) -> Iterator[RunningServer]:
+    with RunningServer(engine.url) as served:
         yield served
 
 
@@ -57,7 +57,7 @@ def worlds(engine: Engine) -> Iterator[list[World]]:
         world.queue.close()
 
 
-def timed(door: Door, worlds: list[World], tool: str) -> Compared:
+def timed(door: RunningServer, worlds: list[World], tool: str) -> Compared:
     """Let both worlds be asked for the same, under each of the hidden names by turns."""
     client_id, arguments = CALLS[tool]
     arms = []
@@ -81,7 +81,7 @@ def record() -> Iterator[dict[str, Compared]]:
 
 @pytest.mark.parametrize("tool", CALLS)
 def test_a_call_takes_equally_long_whatever_is_hidden(
-    door: Door, worlds: list[World], tool: str, record: dict[str, Compared], capsys: pytest.CaptureFixture[str]
+    door: RunningServer, worlds: list[World], tool: str, record: dict[str, Compared], capsys: pytest.CaptureFixture[str]
 ) -> None:
     found = record[tool] = timed(door, worlds, tool)
     with capsys.disabled():
@@ -91,11 +91,11 @@ def test_a_call_takes_equally_long_whatever_is_hidden(
 
 
 def test_a_planted_leak_of_time_is_found(
-    door: Door, worlds: list[World], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    door: RunningServer, worlds: list[World], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lua = planted(tmp_path, "time", scripts.folder())
     for world in worlds:
-        door.desk.queue(world.queue.profile)._wire._lua = lua
+        door.desk.queue(world.queue.profile)._transport._lua = lua
     found = timed(door, worlds, "job_release")
     with capsys.disabled():
         print(f"\nplanted: {found}")

@@ -8,8 +8,8 @@ from typing import Any, ParamSpec
 
 import pytest
 
-from shampoo_queue import Answer, Client, ToolError
-from shampoo_queue.contract.errors import REFUSALS, Refusal
+from shampoo_queue import Client, ToolError, ToolResult
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
 from tests.support.queue import Queue
 
 P = ParamSpec("P")
@@ -47,8 +47,8 @@ def outcome(call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> str
     """Make a call, and say how it ended: `done`, or the code of its refusal."""
     try:
         call(*args, **kwargs)
-    except ToolError as refusal:
-        return refusal.code
+    except ToolError as error:
+        return error.code
     return "done"
 
 
@@ -78,7 +78,7 @@ def raw(queue: Queue) -> dict[bytes, tuple[bytes, Any]]:
     return {key: (kind, _fields(content) if kind == b"hash" else content) for key, kind, content in found}
 
 
-def untouched(queue: Queue, before: dict[bytes, tuple[bytes, Any]]) -> bool:
+def unchanged(queue: Queue, before: dict[bytes, tuple[bytes, Any]]) -> bool:
     """Tell whether nothing was written since, in a test so long that remembered answers expire meanwhile."""
     now = raw(queue)
     return now.items() <= before.items() and all(b":replay:" in key for key in before.keys() - now.keys())
@@ -89,12 +89,12 @@ def _fields(flat: list[bytes]) -> dict[bytes, bytes]:
     return dict(zip(flat[::2], flat[1::2], strict=True))
 
 
-def refused(queue: Queue, code: str, call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Refusal:
+def rejected(queue: Queue, code: str, call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> CallError:
     """Make a call that must be refused with this code and change no key; give the refusal."""
     before = raw(queue)
-    refusal = _refusal(code, call, *args, **kwargs)
+    error = _refusal(code, call, *args, **kwargs)
     assert raw(queue) == before, f"{code} changed something"
-    return refusal
+    return error
 
 
 def refused_alike(queue: Queue, code: str, client: Client, tool: str, many: Iterable[Mapping[str, Any]]) -> None:
@@ -105,21 +105,21 @@ def refused_alike(queue: Queue, code: str, client: Client, tool: str, many: Iter
     assert raw(queue) == before, f"{code} changed something"
 
 
-def _refusal(code: str, call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Refusal:
-    with pytest.raises(Refusal) as caught:
+def _refusal(code: str, call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> CallError:
+    with pytest.raises(CallError) as caught:
         call(*args, **kwargs)
-    refusal = caught.value
-    assert refusal.code == code
-    assert type(refusal) is REFUSALS[code]
-    assert refusal.message.startswith(refusal.words)
-    assert (refusal.retryable, refusal.outcome_unknown) == (False, False)
-    return refusal
+    error = caught.value
+    assert error.code == code
+    assert type(error) is ERRORS_BY_CODE[code]
+    assert error.message.startswith(error.words)
+    assert (error.retryable, error.outcome_unknown) == (False, False)
+    return error
 
 
-def face(refusal: Refusal) -> tuple[object, ...]:
+def face(error: CallError) -> tuple[object, ...]:
     """Everything of a refusal that a caller could tell apart, but for the id of its own call."""
-    facts = {name: value for name, value in vars(refusal).items() if name != "request_id"}
-    return type(refusal), refusal.args, str(refusal), refusal.http_status, repr(sorted(facts.items()))
+    facts = {name: value for name, value in vars(error).items() if name != "request_id"}
+    return type(error), error.args, str(error), error.http_status, repr(sorted(facts.items()))
 
 
 def odd_ids(real: str) -> list[str]:
@@ -141,7 +141,7 @@ _ELSEWHERE: dict[str, dict[str, Any]] = {
 
 def repeats(
     queue: Queue, client: Client, tool: str, arguments: Mapping[str, Any], *others: Mapping[str, Any]
-) -> Answer:
+) -> ToolResult:
     """Make a call and its repeat: the first answer again, and nothing written; with anything else the id is taken.
 
     ``others`` are arguments that make it another call.
@@ -154,23 +154,23 @@ def repeats(
     assert (again.meta.fence, again.meta.request_id) == (first.meta.fence, "again")
     assert raw(queue) == before, "a repeat wrote something"
     for other in others:
-        refused(queue, "request_id_reused", client.call, tool, other, request_id="again")
-    refused(queue, "request_id_reused", client.call, tool, arguments, request_id="again", fence=7)
-    refused(queue, "request_id_reused", client.call, tool, arguments, request_id="again", holder="another")
+        rejected(queue, "request_id_reused", client.call, tool, other, request_id="again")
+    rejected(queue, "request_id_reused", client.call, tool, arguments, request_id="again", fence=7)
+    rejected(queue, "request_id_reused", client.call, tool, arguments, request_id="again", holder="another")
     for name, call in _ELSEWHERE.items():
         if name != tool:
-            refused(queue, "request_id_reused", client.call, name, call, request_id="again")
+            rejected(queue, "request_id_reused", client.call, name, call, request_id="again")
     assert client.call(tool, arguments, request_id="again") == first
     return first
 
 
 def not_remembered(
     queue: Queue, code: str, client: Client, tool: str, arguments: Mapping[str, Any]
-) -> Callable[[], Answer]:
+) -> Callable[[], ToolResult]:
     """Let a call be refused under a request id; give the same call under the same id, which is then a first one."""
-    refused(queue, code, client.call, tool, arguments, request_id="once-more")
+    rejected(queue, code, client.call, tool, arguments, request_id="once-more")
 
-    def again() -> Answer:
+    def again() -> ToolResult:
         answer = client.call(tool, arguments, request_id="once-more")
         assert not answer.meta.replayed
         return answer

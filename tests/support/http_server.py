@@ -41,7 +41,7 @@ class Reply:
         return self.status, found["error"]["code"]
 
 
-class Door:
+class RunningServer:
     """The routes of the tools and of health behind their guard, served by uvicorn in a thread of its own."""
 
     def __init__(self, target: str, rules: Rules | None = None, place: Place | None = None, **options: Any) -> None:
