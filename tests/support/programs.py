@@ -1,0 +1,54 @@
+"""External programs that the integration and slow tests need.
+
+``python -m tests.support.programs [all]`` lists the missing ones and exits with status 1 if there are any.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sys
+
+# Program name to the Debian package that provides it.
+INTEGRATION = {
+    "redis-server": "redis-server",
+    "redis-cli": "redis-tools",
+    "openssl": "openssl",
+    "chromium": "chromium",
+    "npm": "npm",
+    "promtool": "prometheus",
+}
+ALL = INTEGRATION | {
+    "prometheus": "prometheus",
+    "nginx": "nginx-light",
+    "kubectl": "kubernetes-client",
+    "systemd-analyze": "systemd",
+    "strace": "strace",
+    "faketime": "faketime",
+    "ip": "iproute2",
+    "nft": "nftables",
+}
+
+
+def require(program: str) -> str:
+    """Return the path of a program. Raises `FileNotFoundError`, naming the package to install."""
+    package = ALL[program]
+    path = shutil.which(program)
+    if path is None:
+        raise FileNotFoundError(f"{program} is not on PATH (Debian: apt-get install {package})")
+    return path
+
+
+def main() -> None:
+    """Exit with a list of everything that is missing, before any test has run."""
+    needed = ALL if sys.argv[1:] == ["all"] else INTEGRATION
+    missing = {program: package for program, package in needed.items() if not shutil.which(program)}
+    if missing:
+        sys.exit(
+            f"These tests need programs that are not on PATH: {', '.join(missing)}\n"
+            f"On Debian: apt-get install {' '.join(sorted(set(missing.values())))}\n"
+            "`make test` needs none of them."
+        )
+
+
+if __name__ == "__main__":
+    main()
