@@ -54,7 +54,6 @@ COMMANDS = {
     "serve": "serve",
     "mcp": "mcp",
     "demo": "demo",
-    "soak": "soak",
 }
 
 

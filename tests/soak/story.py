@@ -5,8 +5,8 @@ from __future__ import annotations
 from math import inf
 from typing import Any, Self
 
-from shampoo_queue.soak.judge import ACCEPTED, UNKNOWN, Call, Unexplained, job, lane, unexplained
-from shampoo_queue.soak.parts import Event
+from tests.soak.judge import ACCEPTED, UNKNOWN, Call, Unexplained, job, lane, unexplained
+from tests.soak.parts import Event
 
 LEASE = 10_000
 ROLES = {"boss": "conductor", "other": "conductor", "ops": "operator", "stranger": "stranger"}

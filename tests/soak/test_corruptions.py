@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Shampoo, ToolError
-from shampoo_queue.soak import client, soak
-from shampoo_queue.soak.journal import Made, Recorded
-from shampoo_queue.soak.reading import Roles, events_of, history_of
-from shampoo_queue.soak.settling import drained
-from shampoo_queue.soak.verdict import Judged, judge, recorded
+from tests.soak import client, soak
+from tests.soak.journal import Made, Recorded
+from tests.soak.reading import Roles, events_of, history_of
+from tests.soak.settling import drained
+from tests.soak.verdict import Judged, judge, recorded
 from tests.support.servers import wait_until
 
 ROLES = Roles(frozenset(soak.CONDUCTORS), frozenset([client.STRANGER]), "operator")

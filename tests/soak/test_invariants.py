@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.soak.invariants import broken, untold
-from shampoo_queue.soak.reading import Clock, History
-from shampoo_queue.soak.verdict import judge, overlapping
+from tests.soak.invariants import broken, untold
+from tests.soak.reading import Clock, History
 from tests.soak.story import LEASE, Story
+from tests.soak.verdict import judge, overlapping
 
 
 def claimed() -> Story:

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from shampoo_queue.soak.journal import Made
-from shampoo_queue.soak.reading import _joined
+from tests.soak.journal import Made
+from tests.soak.reading import _joined
 from tests.soak.story import LEASE, UNKNOWN, Story, inf, why
 
 Told = Callable[[], Story]

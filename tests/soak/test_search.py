@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from typing import Any
 
-from shampoo_queue.soak.judge import Call, Job, job, unexplained
+from tests.soak.judge import Call, Job, job, unexplained
 from tests.soak.story import ROLES
 
 LEASE = 4  # milliseconds, so that every instant can be tried

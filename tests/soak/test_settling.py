@@ -9,8 +9,8 @@ import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.operations import queries as sight
-from shampoo_queue.soak import settling, soak
 from tests.operations.queries.looks import spend
+from tests.soak import settling, soak
 
 
 def test_a_job_without_attempts_is_ended_behind_thousands_that_ended_since(

@@ -13,13 +13,13 @@ import pytest
 from click.testing import CliRunner
 
 from shampoo_queue.cli.program import shampoo
-from shampoo_queue.soak import soak
-from shampoo_queue.soak.faults import FAULTS
-from shampoo_queue.soak.server import Server
-from shampoo_queue.soak.verdict import judge
 from tests.conftest import no_redis
+from tests.soak import soak
+from tests.soak.faults import FAULTS
+from tests.soak.server import Server
 from tests.soak.story import Story
 from tests.soak.test_invariants import recorded
+from tests.soak.verdict import judge
 from tests.support.servers import redis
 
 MINUTES = float(os.environ.get("SOAK_MINUTES", "10"))

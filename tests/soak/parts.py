@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from shampoo_queue.soak.journal import Made
-from shampoo_queue.soak.judge import ACCEPTED, UNKNOWN
 from shampoo_queue.storage.codec import decode_text
+from tests.soak.journal import Made
+from tests.soak.judge import ACCEPTED, UNKNOWN
 
 
 class Event(NamedTuple):

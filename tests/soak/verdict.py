@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any
 
 from shampoo_queue.client import Shampoo
-from shampoo_queue.soak.invariants import Claimable, broken, untold
-from shampoo_queue.soak.journal import Made, read
-from shampoo_queue.soak.judge import ACCEPTED, UNKNOWN, Call, Unexplained, job, lane, unexplained
-from shampoo_queue.soak.parts import Event
-from shampoo_queue.soak.reading import History, Roles, events_of, history_of
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
+from tests.soak.invariants import Claimable, broken, untold
+from tests.soak.journal import Made, read
+from tests.soak.judge import ACCEPTED, UNKNOWN, Call, Unexplained, job, lane, unexplained
+from tests.soak.parts import Event
+from tests.soak.reading import History, Roles, events_of, history_of
 
 PAGE = 5_000
 MOST_TOLD = 20

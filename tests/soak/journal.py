@@ -132,7 +132,7 @@ def read(path: Path) -> Iterator[Made]:
     with open(path, "rb") as file:
         while True:
             try:
-                entry = marshal.load(file)  # noqa: S302 - written by `Journal`, into a folder of this user
+                entry = marshal.load(file)
             except (EOFError, ValueError, TypeError):  # the end, or half an entry before it
                 break
             if len(entry) == 4:

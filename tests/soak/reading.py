@@ -14,9 +14,9 @@ from itertools import accumulate
 from math import inf
 from typing import Any, NamedTuple
 
-from shampoo_queue.soak.journal import Made
-from shampoo_queue.soak.judge import ACCEPTED, UNKNOWN, Call
-from shampoo_queue.soak.parts import PARTS, Event, Part
+from tests.soak.journal import Made
+from tests.soak.judge import ACCEPTED, UNKNOWN, Call
+from tests.soak.parts import PARTS, Event, Part
 
 REPEATED_AFTER = 10_000_000  # nanoseconds at least, before the library sends a call again
 

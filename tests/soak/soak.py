@@ -16,14 +16,14 @@ from typing import Any
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import EngineError
-from shampoo_queue.soak.client import PROJECTS, STRANGER
-from shampoo_queue.soak.faults import Faults
-from shampoo_queue.soak.fleet import Fleet
-from shampoo_queue.soak.receiver import receiving
-from shampoo_queue.soak.report import COUNTS, Report
-from shampoo_queue.soak.server import Server, has_pump, memory_of
-from shampoo_queue.soak.settling import KEPT, LAST, checked, drained, pruned
 from shampoo_queue.storage.keys import build_key
+from tests.soak.client import PROJECTS, STRANGER
+from tests.soak.faults import Faults
+from tests.soak.fleet import Fleet
+from tests.soak.receiver import receiving
+from tests.soak.report import COUNTS, Report
+from tests.soak.server import Server, has_pump, memory_of
+from tests.soak.settling import KEPT, LAST, checked, drained, pruned
 
 ROUND_SECONDS = 30.0
 PROFILE = "soak"
@@ -108,7 +108,7 @@ def _judging(order: dict[str, Any]) -> subprocess.Popen[str]:
     """Begin to judge the round, in a process whose memory goes with it; return as soon as it has read everything."""
     order = {**order, "conductors": CONDUCTORS, "strangers": [STRANGER]}
     judge = subprocess.Popen(
-        [sys.executable, "-m", "shampoo_queue.soak.verdict", json.dumps(order)],
+        [sys.executable, "-m", "tests.soak.verdict", json.dumps(order)],
         cwd=Path(__file__).parents[2],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,

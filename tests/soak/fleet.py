@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
-from shampoo_queue.soak.server import has_pump
+from tests.soak.server import has_pump
 
 # Each process: its role, and the principal it acts as. Those of the same principal tell their claims apart by fences.
 LASTING = (("create", "boss-1"), ("turn", "w1"), ("run", "w3"), ("review", "boss-1"))  # they live through the soak
@@ -34,7 +34,7 @@ class Member:
         return self._process.pid
 
     def _start(self) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "shampoo_queue.soak.client", self.role, self.who]
+        command = [sys.executable, "-m", "tests.soak.client", self.role, self.who]
         with open(self._log, "ab") as log:
             return subprocess.Popen(
                 command,

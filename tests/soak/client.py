@@ -26,8 +26,8 @@ from typing import Any
 from shampoo_queue.contract import LANE_STATES, JobClaimResult
 from shampoo_queue.contract.errors import EngineError, ToolError
 from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT, JobOutcome
-from shampoo_queue.soak.journal import Recorded
 from shampoo_queue.worker import Fail, Job, Release, Worker
+from tests.soak.journal import Recorded
 
 PROJECTS = ("p", "q")
 KINDS = ("many", "one", "run")

@@ -16,8 +16,8 @@ import click
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.settings import Command
 from shampoo_queue.cli.terminal import answer, for_people
-from shampoo_queue.soak.faults import FAULTS
-from shampoo_queue.soak.report import Report
+from tests.soak.faults import FAULTS
+from tests.soak.report import Report
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -57,7 +57,7 @@ def soak(minutes: float, seed: int | None, faults: list[str], server: str | None
     A violation ends it with status 1, and is told by the smallest history that shows it. The same seed asks for the
     same again; what comes of it also depends on time.
     """
-    from shampoo_queue.soak.soak import Soak
+    from tests.soak.soak import Soak
 
     seed = random.SystemRandom().randrange(2**32) if seed is None else seed
     report = Report(seed, _repeat(minutes, seed, faults, server))

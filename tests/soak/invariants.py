@@ -9,9 +9,9 @@ from itertools import accumulate
 from math import inf
 
 from shampoo_queue.contract import limit
-from shampoo_queue.soak.judge import ENDED, Call
-from shampoo_queue.soak.parts import Event
-from shampoo_queue.soak.reading import History
+from tests.soak.judge import ENDED, Call
+from tests.soak.parts import Event
+from tests.soak.reading import History
 
 _EVENT = {
     "create": "created",

@@ -9,7 +9,7 @@ from pathlib import Path
 from shampoo_queue.client import Shampoo
 from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT, JobOutcome
 from shampoo_queue.operations.replay import RUN_MOST
-from shampoo_queue.soak.journal import Recorded
+from tests.soak.journal import Recorded
 
 DRAIN_SECONDS = 60.0  # longer than any lease or delay of the soak
 LAST = "last"  # the principal that ends what is left

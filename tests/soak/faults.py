@@ -9,8 +9,8 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection
 
-from shampoo_queue.soak.fleet import Fleet, Member
-from shampoo_queue.soak.server import Server
+from tests.soak.fleet import Fleet, Member
+from tests.soak.server import Server
 
 FAULTS = {
     "kill": "SIGKILL to a client process",
