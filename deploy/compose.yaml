@@ -83,10 +83,10 @@ services:
 
   worker:
     <<: *shampoo
-    command: [work, "examples.count_primes:worker", --as, worker-1, --no-upkeep, --grace, "30"]
+    command: [work, "examples.count_primes:worker", --as, worker-1, --no-maintenance, --grace, "30"]
     # Longer than --grace and the giving back of what still runs then.
     stop_grace_period: 60s
-    # It has no port: a worker that dies is started again, and what a hung one held lapses and goes to another.
+    # It has no port: a worker that dies is started again, and what a hung one held expires and goes to another.
     healthcheck: {disable: true}
     deploy: {replicas: 2, resources: {limits: {cpus: "1", memory: 1G}}}
 

@@ -56,7 +56,7 @@ def take_job(agent: Client, think: Callable[[str], str]) -> bool:
     try:
         try:
             summary = think(claim["payload"])
-        except BaseException:  # Ctrl-C too: who comes next need not wait until the lease lapses
+        except BaseException:  # Ctrl-C too: who comes next need not wait until the lease expires
             with suppress(ToolError):
                 agent.call("job_release", {"job_id": claim["job_id"]}, fence=fence)
             raise

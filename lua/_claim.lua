@@ -66,7 +66,7 @@ end
 local function pass_on(member, project, kind)
   if not waited_for(kind) then return end
   local following = read_job(member:sub(SEQ + 1))
-  if following.standing ~= 'queued' or following.due_at ~= '' then wake(project, kind) end
+  if following.state ~= 'queued' or following.due_at ~= '' then wake(project, kind) end
 end
 
 -- Count that one more job of a kind runs.
@@ -79,14 +79,14 @@ end
 local function take(job_id, job, payload)
   local attempts, claimed_fence = job.attempts + 1, whole(math.max((tonumber(job.fence) or 0) + 1, now))
   local tries = whole(attempts)
-  local prev, takeover = job.last_event, job.standing == 'claimed'
+  local prev, takeover = job.last_event, job.state == 'claimed'
   local number = next_event(takeover and 2 or 1)
   if takeover then
     prev = record(number - 1, 'job.reclaimed', job_id, { project = job.project, reason = job.owner, prev = prev })
   end
-  local event = record(number, 'job.claimed', job_id, { project = job.project, from = job.standing, to = 'claimed',
+  local event = record(number, 'job.claimed', job_id, { project = job.project, from = job.state, to = 'claimed',
     attempts = tries, fence = claimed_fence, prev = prev })
-  redis.call('HSET', key_job(job_id), 'standing', 'claimed', 'owner', client_id, 'holder', holder,
+  redis.call('HSET', key_job(job_id), 'state', 'claimed', 'owner', client_id, 'holder', holder,
     'lease_until', lease_until, 'attempts', tries, 'fence', claimed_fence,
     'changed_at', at_now, 'last_event', event)
   if job.due_at ~= '' then redis.call('HDEL', key_job(job_id), 'due_at') end
@@ -110,7 +110,7 @@ local function claimable(head, project, kind)
   local sound = not failed and is_whole(job, payload)
   if not sound or not leads_to(job, head[1], job_id, project, kind) then
     set_aside(job_id, project, kind, head)
-  elseif job.standing == 'claimed' and job.lease_until > now then
+  elseif job.state == 'claimed' and job.lease_until > now then
     stand(job_id, job.seq, project, kind, job.lease_until) -- the entry was wrong; the lease is live
   else
     return job_id, job, payload
@@ -121,7 +121,7 @@ local function win(job_id, job, payload, two, many_projects)
   local claim, at = take(job_id, job, payload), now + lease
   redis.call('ZADD', key_running(job.kind), whole(at), job_id)
   local following, following_at = stand(job_id, job.seq, job.project, job.kind, not claim.last and at or nil, two)
-  if claim.last then redis.call('ZADD', key_spent(), whole(at), job_id) end
+  if claim.last then redis.call('ZADD', key_exhausted(), whole(at), job_id) end
   redis.call('HSET', key_turns(), job.project, claim.event)
   if following == entry(job.seq, job_id) then following = nil end
   if following and tonumber(following_at) <= now + WAIT_LOOK then pass_on(following, job.project, job.kind) end
@@ -151,7 +151,7 @@ end
 local function claimed_before(answer)
   local job_id, claimed_fence = answer:match('^(.+)/(%d+)$')
   local job = redis.call('HMGET', key_job(job_id),
-    'standing', 'fence', 'lease_until', 'kind', 'attempts', 'project')
+    'state', 'fence', 'lease_until', 'kind', 'attempts', 'project')
   local covered = facts['grant:*'] or facts['grant:' .. (job[6] or '')]
   if job[1] ~= 'claimed' or job[2] ~= claimed_fence or (tonumber(job[3]) or 0) <= now or not covered then return end
   return { job_id, job[4], redis.call('GET', key_payload(job_id)) or '', job[3], job[5], job[2] }

@@ -13,7 +13,7 @@ local function read_principal()
   local names = profile.drained and redis.call('HGETALL', key_drained()) or {}
   for n = 1, #names, 2 do drained[names[n]] = true end
   drained_names = #names / 2
-  return facts.standing == 'live'
+  return facts.state == 'live'
 end
 
 -- Tell whether the caller itself claims nothing new, whatever there is.

@@ -27,7 +27,7 @@ end
 -- Write a job, claimable after a delay in milliseconds; give its number.
 local function write_job(job_id, kind, payload, project, lane_id, digest, delay)
   local event = record(next_event(), 'job.created', job_id, { project = project, to = 'queued', digest = digest })
-  local job = { 'kind', kind, 'project', project, 'standing', 'queued', 'attempts', '0',
+  local job = { 'kind', kind, 'project', project, 'state', 'queued', 'attempts', '0',
     'created_at', at_now, 'changed_at', at_now, 'seq', event, 'last_event', event }
   local function also(field, value)
     job[#job + 1] = field

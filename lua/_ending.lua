@@ -5,10 +5,10 @@ local function answer_to_end(job, outcome, its_fence, conductor, covered)
   local same_fence = its_fence == '' or its_fence == job.fence
   local mine = job.owner == client_id
   if job.terminal then
-    if job.standing == outcome and (mine or conductor) and same_fence then return 'idempotent' end
+    if job.state == outcome and (mine or conductor) and same_fence then return 'idempotent' end
     return 'JOB_ALREADY_TERMINAL'
   end
-  if job.standing ~= 'claimed' then return 'JOB_NOT_CLAIMED' end
+  if job.state ~= 'claimed' then return 'JOB_NOT_CLAIMED' end
   if not same_fence then return 'LEASE_EXPIRED' end
   if not conductor then
     if not mine then return 'JOB_NOT_CLAIMED' end
@@ -20,7 +20,7 @@ local function write_end(job_id, job, outcome, result_ref, reason)
   count_ended(1, job.bytes)
   local event = record(next_event(), 'job.' .. outcome, job_id, { project = job.project, from = 'claimed', to = outcome,
     attempts = whole(job.attempts), fence = job.fence, reason = reason, prev = job.last_event })
-  local changed = { 'standing', outcome, 'lease_until', '', 'changed_at', at_now, 'last_event', event }
+  local changed = { 'state', outcome, 'lease_until', '', 'changed_at', at_now, 'last_event', event }
   local function also(field, value)
     if value == '' then return end
     changed[#changed + 1] = field

@@ -2,7 +2,7 @@
 local function give_back(job_id, job, delay, reason)
   local event = record(next_event(), 'job.released', job_id, { project = job.project, from = 'claimed', to = 'queued',
     attempts = whole(job.attempts), fence = job.fence, reason = reason, prev = job.last_event })
-  redis.call('HSET', key_job(job_id), 'standing', 'queued', 'owner', '', 'holder', '', 'lease_until', '',
+  redis.call('HSET', key_job(job_id), 'state', 'queued', 'owner', '', 'holder', '', 'lease_until', '',
     'changed_at', whole(now), 'last_event', event)
   if delay > 0 then redis.call('HSET', key_job(job_id), 'due_at', whole(now + delay)) end
   restand(job_id, job, now + delay)

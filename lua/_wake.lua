@@ -9,7 +9,7 @@ local function wake_one(index, project, kind)
       if looked == 1000 then return false end
       looked = looked + 1
       local of = redis.call('HGET', key_waiter(waiter), 'client_id')
-      local found = redis.call('HMGET', key_principal(of or ''), 'standing', 'grant:*', 'grant:' .. project)
+      local found = redis.call('HMGET', key_principal(of or ''), 'state', 'grant:*', 'grant:' .. project)
       if found[1] == 'live' and (found[2] or found[3]) then
         withdraw(waiter)
         sign(waiter, kind)

@@ -12,7 +12,7 @@ local family, entity_id, number, most = ARGV[8], ARGV[9], ARGV[10], math.min(200
 
 -- check
 local key = family == 'job' and key_job(entity_id) or key_lane(entity_id)
-local entity = redis.pcall('HMGET', key, family == 'job' and 'standing' or 'state', 'project', 'last_event')
+local entity = redis.pcall('HMGET', key, 'state', 'project', 'last_event')
 local there, project = entity[1], entity[2] or ''
 if family == 'job' and not (there and covers(project)) then return refuse('JOB_NOT_FOUND') end
 if family == 'lane' and not (there and sees_lane(project, entity_id)) then return refuse('UNKNOWN_LANE') end

@@ -8,7 +8,7 @@
 --          the word of the pair, until when; 'star' when the principal has star scope; where this look ended when it
 --          could not see all
 -- Refuses: nothing
--- Touches: profile, principal, drained, ready, kinds, projects, projects_of, limits, running, job, payload, spent,
+-- Touches: profile, principal, drained, ready, kinds, projects, projects_of, limits, running, job, payload, exhausted,
 --          damaged, backlog
 -- Cost:    O(G + P log N): G grants of the principal, at most 1,000, P pairs of project and kind, at most 500, N jobs
 --          of one; at most 1,000 entries that are not due, 1,000 exhausted and 100 damaged jobs are looked at
@@ -35,7 +35,7 @@ local function reply(word, until_, job_id)
 end
 
 if profile.paused then return reply('profile_paused') end
-if not facts.standing then return reply('unknown_principal') end
+if not facts.state then return reply('unknown_principal') end
 if not live then return reply('disabled') end
 if facts.drained then return reply('principal_drained') end
 if drained['holder:' .. holder] then return reply('holder_drained') end
@@ -107,7 +107,7 @@ local function look_into(pair)
     local fits = is_sound(job) and job.project == pair.project and job.kind == pair.kind and job.attempts < MAX_ATTEMPTS
       and entry(job.seq, job_id) == member and ({ none = 1, string = 1 })[redis.call('TYPE', key_payload(job_id)).ok]
       and (job.bytes == 0 or redis.call('STRLEN', key_payload(job_id)) == job.bytes)
-    if fits and not (job.standing == 'claimed' and job.lease_until > now) then
+    if fits and not (job.state == 'claimed' and job.lease_until > now) then
       pair.word, pair.job_id = 'claimable', job_id
       return
     elseif fits then
@@ -147,11 +147,11 @@ end
 local last_leases = 0
 local function count_others()
   for _, range in ipairs({ { '-inf', whole(now) }, { AFTER, '+inf' } }) do
-    local spent = redis.call('ZRANGE', key_spent(), range[1], range[2], 'BYSCORE', 'LIMIT', 0, 500)
+    local spent = redis.call('ZRANGE', key_exhausted(), range[1], range[2], 'BYSCORE', 'LIMIT', 0, 500)
     for _, job_id in ipairs(spent) do
       local job = read_job(job_id)
       if job.exists and covers(job.project) and (wanted == '' or wanted == job.kind) then
-        local held_now = job.standing == 'claimed' and job.lease_until > now
+        local held_now = job.state == 'claimed' and job.lease_until > now
         if held_now then last_leases = last_leases + 1 else total.exhausted = total.exhausted + 1 end
       end
     end
@@ -201,4 +201,4 @@ if total.exhausted > 0 then return reply('all_exhausted') end
 if total.damaged > 0 then return reply('damaged') end
 if has_backlog() then return reply('unindexed') end
 local index = wanted == '' and key_projects() or key_projects_of(wanted)
-return reply(not star and redis.call('ZCARD', index) > 0 and 'foreign_projects' or 'nothing_queued')
+return reply(not star and redis.call('ZCARD', index) > 0 and 'other_projects' or 'nothing_queued')

@@ -1,28 +1,28 @@
 #!lua flags=no-writes
--- List covered claims, live or lapsed, those first whose lease ends first.
--- Request: 'operator' or ''; standing: claimed, lapsed or '' for both; kind ('' for all), how many; to go on: until
+-- List covered claims, live or expired, those first whose lease ends first.
+-- Request: 'operator' or ''; status: claimed, expired or '' for both; kind ('' for all), how many; to go on: until
 --          which lease end an earlier look has told all; owner, holder or project and its name, for these alone
 -- Reply:   server time, 'more' when there may be more, a list of jobs, each as shown; until which lease end this tells
 --          all, '' when to the end
 -- Refuses: UNAUTHENTICATED
--- Touches: principal, job, ready, kinds, projects, running, spent, token
+-- Touches: principal, job, ready, kinds, projects, running, exhausted, token
 -- Cost:    O(P + I log N + L): P pairs of project and kind, at most 1,000; I indexes of N entries, at most 100; L
 --          entries looked at, at most 3,000 and those whose leases end in the same millisecond
 -- Again:   the claims as they are then
 -- Pieces:  clock, call, token, caller, ready, sight, shown, covered
-local standing, kind, most = ARGV[8], ARGV[9], tonumber(ARGV[10])
+local status, kind, most = ARGV[8], ARGV[9], tonumber(ARGV[10])
 local told, of, who = tonumber(ARGV[11]), ARGV[12] or '', ARGV[13]
 local RANGES = {
-  lapsed = { told and '(' .. whole(told) or '-inf', whole(now) },
+  expired = { told and '(' .. whole(told) or '-inf', whole(now) },
   claimed = { '(' .. whole(math.max(now, told or 0)), '+inf' },
 }
-if standing ~= '' then RANGES = { [standing] = RANGES[standing] } end
+if status ~= '' then RANGES = { [status] = RANGES[status] } end
 local claims, there, more = {}, {}, false
 -- Of an index that was not read to its end, nothing is known beyond the last entry: its part of the list ends there.
-local known_until = { lapsed = math.huge, claimed = math.huge }
+local known_until = { expired = math.huge, claimed = math.huge }
 
 local function add(job_id, at)
-  local part = at > now and 'claimed' or 'lapsed'
+  local part = at > now and 'claimed' or 'expired'
   if there[job_id] or not RANGES[part] then return end
   there[job_id] = true
   claims[#claims + 1] = { at, job_id, part }
@@ -71,12 +71,12 @@ for _, index in ipairs(indexes) do
   local ready = project and key_ready(project, of_kind)
   take(ready or key_running(of_kind), math.floor(1000 / #indexes), project and key_running(of_kind))
 end
-take(key_spent(), 500)
+take(key_exhausted(), 500)
 table.sort(claims, function(a, b) return a[1] < b[1] or (a[1] == b[1] and a[2] < b[2]) end)
-local rows, upto = {}, math.min(known_until.lapsed, known_until.claimed)
+local rows, upto = {}, math.min(known_until.expired, known_until.claimed)
 for _, claim in ipairs(claims) do
   local job = claim[1] <= known_until[claim[3]] and look(claim[2])
-  local asked = job and job.standing == 'claimed' and (kind == '' or kind == job.kind) and (of == '' or job[of] == who)
+  local asked = job and job.state == 'claimed' and (kind == '' or kind == job.kind) and (of == '' or job[of] == who)
   if asked and covers(job.project) then
     if #rows == most then
       more, upto = true, claim[1] - 1

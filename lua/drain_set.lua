@@ -15,7 +15,7 @@ local key = what == 'principal' and key_principal(name) or what == 'holder' and 
 local answer, reused = recall()
 if reused then return reused end
 if answer then return 1 end
-local stored = redis.call('HMGET', key, 'drained', 'last_event', 'standing')
+local stored = redis.call('HMGET', key, 'drained', 'last_event', 'state')
 if what == 'principal' and not stored[3] then return refuse('UNKNOWN_PRINCIPAL') end
 if (stored[1] and true or false) == drains then return 0 end
 if drains and redis.call('HLEN', key_drained()) >= MAX_DRAINED then return refuse('LIMIT_REACHED') end

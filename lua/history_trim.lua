@@ -6,14 +6,14 @@
 --          then, 'ended' when it may be gone because it was pruned; at most 200
 -- Reply:   1, or 0 when the first or the second number is another by now, or the third is in the midst of a run
 -- Refuses: REQUEST_ID_REUSED
--- Touches: upkeep, replay, profile, history, job, carried, checkpoint
+-- Touches: maintenance, replay, profile, history, job, carried, checkpoint
 -- Cost:    O(B log N): B events, N entities with trimmed events
 -- Again:   under the same request id 1; else 0, for the first number is another by then
 -- Pieces:  clock, call, profile, unpaused, replay
 local from, first, to, head, bytes = ARGV[7], ARGV[8], ARGV[9], ARGV[10], tonumber(ARGV[11])
 
 -- check
-redis.call('EXISTS', key_upkeep()) -- an access list that keeps it from a Redis user stops the move here
+redis.call('EXISTS', key_maintenance()) -- an access list that keeps it from a Redis user stops the move here
 local answer, reused = recall()
 if reused then return reused end
 if answer then return 1 end

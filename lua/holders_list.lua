@@ -1,19 +1,19 @@
 #!lua flags=no-writes
--- List who holds claims, live or lapsed, and how many of them.
+-- List who holds claims, live or expired, and how many of them.
 -- Request: 'operator' or ''
 -- Reply:   server time, 'more' when not all claims were looked at; a list, each: client_id, holder, jobs under a
---          live lease, lapsed ones, when the earliest live lease ends ('' when none is live), its job, at most 10 kinds
+--          live lease, expired ones, when the earliest live lease ends ('' when none is live), its job, at most 10 kinds
 -- Refuses: UNAUTHENTICATED
--- Touches: principal, job, kinds, projects, running, spent, token
+-- Touches: principal, job, kinds, projects, running, exhausted, token
 -- Cost:    O(P + I log N + L): P pairs of project and kind, at most 1,000; I kinds of N running jobs, at most 100; L
 --          claims looked at, at most 1,800
 -- Again:   the claims as they are then
--- Pieces:  clock, call, token, caller, ready, sight, covered, spent
+-- Pieces:  clock, call, token, caller, ready, sight, covered, exhausted
 local of, rows, there, more = {}, {}, {}, false
 
 -- check
 local function add(job_id)
-  local job = not there[job_id] and redis.pcall('HMGET', key_job(job_id), 'standing', 'owner', 'holder', 'kind',
+  local job = not there[job_id] and redis.pcall('HMGET', key_job(job_id), 'state', 'owner', 'holder', 'kind',
     'lease_until', 'project')
   there[job_id] = true
   if not job or job[1] ~= 'claimed' or not covers(job[6] or '') then return end
@@ -45,6 +45,6 @@ for n, kind in ipairs(kinds) do
   left = left - math.min(share, many[kind])
   if many[kind] > share then more = true end
 end
-local spent, more_spent = find_spent()
-for _, one in ipairs(spent) do add(one[1]) end
-return { whole(now), (more or more_pairs or more_spent) and 'more' or '', rows }
+local exhausted, more_exhausted = find_exhausted()
+for _, one in ipairs(exhausted) do add(one[1]) end
+return { whole(now), (more or more_pairs or more_exhausted) and 'more' or '', rows }

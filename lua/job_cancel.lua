@@ -3,7 +3,7 @@
 -- Request: job_id, reason
 -- Reply:   'failed', 'replay' when it answers a repeat
 -- Refuses: REQUEST_ID_REUSED, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL
--- Touches: operators, principal, replay, job, backlog, ready, kinds, projects, projects_of, spent, running, limits,
+-- Touches: operators, principal, replay, job, backlog, ready, kinds, projects, projects_of, exhausted, running, limits,
 --          waiting, waiter, wake, watched, profile, history
 -- Cost:    O(log N) in the jobs of the same project and kind
 -- Again:   under the same request id the first answer, nothing written; else JOB_ALREADY_TERMINAL
@@ -22,14 +22,14 @@ local backlog = read_backlog(job.project)
 
 -- write
 count_ended(1, job.bytes)
-local event = record(next_event(), 'job.failed', job_id, { project = job.project, from = job.standing, to = 'failed',
+local event = record(next_event(), 'job.failed', job_id, { project = job.project, from = job.state, to = 'failed',
   attempts = whole(job.attempts), fence = job.fence, reason = reason, prev = job.last_event })
-redis.call('HSET', key_job(job_id), 'standing', 'failed', 'lease_until', '', 'reason', reason,
+redis.call('HSET', key_job(job_id), 'state', 'failed', 'lease_until', '', 'reason', reason,
   'changed_at', whole(now), 'last_event', event)
 redis.call('HDEL', key_job(job_id), 'due_at')
 count_backlog(backlog, -1, job.bytes)
 restand(job_id, job, nil)
-if job.standing == 'claimed' then
+if job.state == 'claimed' then
   stop_running(job_id, job)
   wake_for_room(job.kind)
 end

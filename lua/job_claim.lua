@@ -5,7 +5,7 @@
 -- Reply:   job_id, kind, payload, lease_until, attempts, fence, 'replay' or '', ids set aside as damaged, 'more' when
 --          there may be more; or none, and 'after ' and where this look ended when it could not see all
 -- Refuses: UNAUTHENTICATED, REQUEST_ID_REUSED
--- Touches: token, principal, drained, replay, ready, kinds, projects, projects_of, turns, job, payload, spent, damaged,
+-- Touches: token, principal, drained, replay, ready, kinds, projects, projects_of, turns, job, payload, exhausted, damaged,
 --          limits, running, waiting, waiter, wake, watched, profile, history
 -- Cost:    O(G + log N): G the caller's grants (at most 1,000; 64 projects for a star), N jobs of a project and kind;
 --          without a kind O(L) more for each of them, L the kinds held back (at most 50); 1,000 for a star then

@@ -3,7 +3,7 @@
 -- Request: job_id, outcome, result_ref; of the library also a reason
 -- Reply:   outcome, 'idempotent' when it already stood so
 -- Refuses: UNAUTHENTICATED, REQUEST_ID_REUSED, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
--- Touches: token, principal, replay, job, backlog, ready, kinds, projects, projects_of, spent, running, limits,
+-- Touches: token, principal, replay, job, backlog, ready, kinds, projects, projects_of, exhausted, running, limits,
 --          waiting, waiter, wake, watched, profile, history
 -- Cost:    O(log N) in the jobs of the same project and kind
 -- Again:   the same outcome by the owner or a conductor is 'idempotent', whatever the lease; nothing written

@@ -1,5 +1,5 @@
 #!lua
--- Create one durable job in queued standing.
+-- Create one durable job in queued state.
 -- Request: job_id, kind, payload, project, lane_id ('' where not given), digest of the immutable facts, milliseconds
 --          of delay if any
 -- Reply:   job_id, 'replay' when it answers a repeat

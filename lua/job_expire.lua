@@ -1,25 +1,25 @@
 #!lua flags=allow-oom
--- Hold a batch of jobs against the indexes, and put back what is missing there; no standing and no owner changes.
+-- Hold a batch of jobs against the indexes, and put back what is missing there; no state and no owner changes.
 -- Request: job ids, at most 1,000
--- Reply:   how many have lapsed, how many stand exhausted, how many entries were put back, ids beyond use
+-- Reply:   how many have expired, how many stand exhausted, how many entries were put back, ids beyond use
 -- Refuses: nothing
--- Touches: operators, profile, job, ready, kinds, projects, projects_of, spent, damaged, running, jobs_of, principal,
+-- Touches: operators, profile, job, ready, kinds, projects, projects_of, exhausted, damaged, running, jobs_of, principal,
 --          waiting, waiter, wake, watched
 -- Cost:    O(B log N): B ids, N jobs of a project and kind
 -- Again:   nothing is left to put back
 -- Pieces:  clock, call, operator, profile, unpaused, ready, waiter, wake, job, sound
-local lapsed, exhausted, put_back, beyond_use = 0, 0, 0, {}
+local expired, exhausted, put_back, beyond_use = 0, 0, 0, {}
 
 -- check
 local function since(job)
-  if job.standing == 'claimed' then return job.lease_until end
+  if job.state == 'claimed' then return job.lease_until end
   return tonumber(job.due_at ~= '' and job.due_at or job.changed_at)
 end
 
 -- Tell whether the jobs that run show this one as it is.
 local function shown_running(job_id, job)
   local until_ = redis.call('ZSCORE', key_running(job.kind), job_id)
-  return until_ == (job.standing == 'claimed' and whole(job.lease_until))
+  return until_ == (job.state == 'claimed' and whole(job.lease_until))
 end
 
 -- Tell whether the indexes above show the earliest job of (project, kind) as it is.
@@ -45,11 +45,11 @@ for n = 7, #ARGV do
   local at = is_sound(job) and since(job)
   if at then
     if job.attempts >= MAX_ATTEMPTS then
-      if job.standing == 'queued' or at <= now then exhausted = exhausted + 1 end
-    elseif job.standing == 'claimed' and at <= now then
-      lapsed = lapsed + 1
+      if job.state == 'queued' or at <= now then exhausted = exhausted + 1 end
+    elseif job.state == 'claimed' and at <= now then
+      expired = expired + 1
     end
-    local index, member = key_spent(), job_id
+    local index, member = key_exhausted(), job_id
     if job.attempts < MAX_ATTEMPTS then
       index, member = key_ready(job.project, job.kind), entry(job.seq, job_id)
     end
@@ -60,7 +60,7 @@ for n = 7, #ARGV do
     end
     if not shown_running(job_id, job) then
       redis.call('ZREM', key_running(job.kind), job_id)
-      if job.standing == 'claimed' then redis.call('ZADD', key_running(job.kind), whole(at), job_id) end
+      if job.state == 'claimed' then redis.call('ZADD', key_running(job.kind), whole(at), job_id) end
       put_back = put_back + 1
     end
     if job.attempts < MAX_ATTEMPTS and not shown_above(job.project, job.kind) then
@@ -80,4 +80,4 @@ for n = 7, #ARGV do
     beyond_use[#beyond_use + 1] = job_id
   end
 end
-return { lapsed, exhausted, put_back, table.concat(beyond_use, ' ') }
+return { expired, exhausted, put_back, table.concat(beyond_use, ' ') }

@@ -30,7 +30,7 @@ local function shown_above()
     and shows(key_projects(), job.project, earliest(key_kinds(job.project)))
 end
 
--- Tell whether as many jobs of this kind run as may, and when they are fewer, should they lapse: an instant that is
+-- Tell whether as many jobs of this kind run as may, and when they are fewer, should they expire: an instant that is
 -- told only of a lease that is covered.
 local function is_full()
   local from = '(' .. whole(now)
@@ -60,7 +60,7 @@ end
 local function nobody()
   local all, star_found, drained_found = redis.call('ZRANGE', key_principals(), 0, 999), nil, false
   for _, of in ipairs(all) do
-    local found = redis.call('HMGET', key_principal(of), 'standing', 'drained', 'grant:' .. job.project, 'grant:*')
+    local found = redis.call('HMGET', key_principal(of), 'state', 'drained', 'grant:' .. job.project, 'grant:*')
     if found[1] == 'live' and (found[3] or found[4]) then
       if found[2] then drained_found = true
       elseif found[3] then claimer = of return nil
@@ -104,11 +104,11 @@ if failed and not failed:find('WRONGTYPE', 1, true) then return length end -- a 
 local is_cut = job.bytes > 0 and length ~= job.bytes
 if not is_sound(job) or failed or is_cut then return because('damaged') end
 besides = holds()
-if job.standing == 'claimed' and job.lease_until > now then return because('leased', job.lease_until) end
+if job.state == 'claimed' and job.lease_until > now then return because('leased', job.lease_until) end
 if job.attempts >= MAX_ATTEMPTS then return because('exhausted') end
 local member = entry(job.seq, job_id)
 local at = redis.call('ZSCORE', key_ready(job.project, job.kind), member)
-local due_at = job.standing == 'queued' and tonumber(job.due_at) or 0
+local due_at = job.state == 'queued' and tonumber(job.due_at) or 0
 if at and due_at > now then return because('delayed', due_at) end
 if not at or tonumber(at) > now or not shown_above() then return because('unindexed') end
 since = at

@@ -1,13 +1,13 @@
 #!lua flags=no-writes
 -- Tell how one job stands, to a caller who covers its project.
 -- Request: job_id
--- Reply:   kind, project, lane_id, standing, attempts, result_ref, reason, created_at, changed_at, due_at ('' where unset)
+-- Reply:   kind, project, lane_id, state, attempts, result_ref, reason, created_at, changed_at, due_at ('' where unset)
 -- Refuses: UNAUTHENTICATED, JOB_NOT_FOUND
 -- Touches: token, principal, job
 -- Cost:    O(1)
 -- Again:   how it stands then
 -- Pieces:  clock, call, token, caller
-local found = redis.call('HMGET', key_job(ARGV[7]), 'kind', 'project', 'lane_id', 'standing', 'attempts', 'result_ref',
+local found = redis.call('HMGET', key_job(ARGV[7]), 'kind', 'project', 'lane_id', 'state', 'attempts', 'result_ref',
   'reason', 'created_at', 'changed_at', 'due_at')
 
 -- check

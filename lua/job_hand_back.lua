@@ -3,7 +3,7 @@
 -- Request: job_id, reason; the fence is required
 -- Reply:   'queued', 'replay' when it answers a repeat
 -- Refuses: REQUEST_ID_REUSED, JOB_NOT_FOUND, JOB_NOT_CLAIMED, LEASE_EXPIRED
--- Touches: operators, replay, job, ready, kinds, projects, projects_of, spent, running, limits, principal, waiting,
+-- Touches: operators, replay, job, ready, kinds, projects, projects_of, exhausted, running, limits, principal, waiting,
 --          waiter, wake, watched, profile, history
 -- Cost:    O(log N) in the jobs of the same project and kind
 -- Again:   under the same request id the first answer, nothing written; else JOB_NOT_CLAIMED
@@ -16,7 +16,7 @@ if reused then return reused end
 if answer then return { 'queued', 'replay' } end
 local job = read_job(job_id)
 if not job.exists then return refuse('JOB_NOT_FOUND') end
-if job.standing ~= 'claimed' then return refuse('JOB_NOT_CLAIMED') end
+if job.state ~= 'claimed' then return refuse('JOB_NOT_CLAIMED') end
 if fence ~= job.fence then return refuse('LEASE_EXPIRED') end
 
 -- write

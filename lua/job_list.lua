@@ -1,7 +1,7 @@
 #!lua flags=no-writes
 -- List the covered jobs, newest change first, or those of one lane, newest creation first.
 -- Request: 'operator' or ''; the event number before which to begin ('' for the newest), how many; then the filters,
---          '' for none: standing, kind, 'project' when the next one filters, project, lane_id, owner
+--          '' for none: status, kind, 'project' when the next one filters, project, lane_id, owner
 -- Reply:   server time, the event number before which to go on ('' at the end), a list of jobs, each as shown and then
 --          the event number where it stands in the list
 -- Refuses: UNAUTHENTICATED
@@ -9,14 +9,14 @@
 -- Cost:    O(log N + L): N events, or jobs of the lane, L those looked at: at most 600 events and 250 jobs
 -- Again:   the jobs as they are then
 -- Pieces:  clock, call, token, caller, sight, shown
-local before, most, standing, kind = ARGV[8], tonumber(ARGV[9]), ARGV[10], ARGV[11]
+local before, most, status, kind = ARGV[8], tonumber(ARGV[9]), ARGV[10], ARGV[11]
 local has_project, project, lane_id, owner = ARGV[12] == 'project', ARGV[13], ARGV[14], ARGV[15]
 
 -- check
 local jobs, looked, read, passed = {}, 0, 0, {}
 
 local function fits(job)
-  return (standing == '' or standing == job.is) and (kind == '' or kind == job.kind)
+  return (status == '' or status == job.is) and (kind == '' or kind == job.kind)
     and (not has_project or project == job.project) and (lane_id == '' or lane_id == job.lane_id)
     and (owner == '' or owner == job.owner) and covers(job.project)
 end

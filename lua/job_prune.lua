@@ -6,14 +6,14 @@
 -- Reply:   how many are gone and the bytes of their payloads; -1 and 0, and nothing is deleted, when the first number is
 --          another by now, or an event was trimmed since it was read
 -- Refuses: REQUEST_ID_REUSED
--- Touches: upkeep, replay, profile, history, job, payload, jobs_of, carried, checkpoint
+-- Touches: maintenance, replay, profile, history, job, payload, jobs_of, carried, checkpoint
 -- Cost:    O(B log N): B jobs, N events, jobs of a lane or entities with trimmed events; payloads are freed beside
 -- Again:   under the same request id the first answer; else nothing, for the first number is another by then
 -- Pieces:  clock, call, profile, unpaused, replay, feed
 local from, to = ARGV[7], ARGV[8]
 
 -- check
-redis.call('EXISTS', key_upkeep()) -- an access list that keeps it from a Redis user stops the move here
+redis.call('EXISTS', key_maintenance()) -- an access list that keeps it from a Redis user stops the move here
 local answer, reused = recall()
 if reused then return reused end
 if answer then
@@ -38,7 +38,7 @@ end
 local gone, bytes = {}, 0
 for n = 9, #ARGV, 3 do
   local job_id, number = ARGV[n], ARGV[n + 1]
-  local job = redis.pcall('HMGET', key_job(job_id), 'standing', 'last_event', 'lane_id', 'bytes')
+  local job = redis.pcall('HMGET', key_job(job_id), 'state', 'last_event', 'lane_id', 'bytes')
   -- What has moved since, for instance a failed job that was queued again, stays.
   if (job[1] == 'completed' or job[1] == 'failed') and job[2] == number then
     local ended, read = told(job_id, number, ARGV[n + 2])

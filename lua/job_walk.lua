@@ -4,7 +4,7 @@
 --          event number after which to begin, how many jobs, at most 200, or 100 whole ones
 -- Reply:   server time, the event number up to which the walk has come, 'more' or '' at the end, a list of jobs, each:
 --          the number of its last event, job_id, what the checkpoint carries of a job with an outcome whose last event
---          was trimmed, else '', then either standing, changed_at, bytes, or all facts below in their order and the
+--          was trimmed, else '', then either state, changed_at, bytes, or all facts below in their order and the
 --          payload
 -- Refuses: nothing
 -- Touches: history, carried, checkpoint, job, payload
@@ -13,9 +13,9 @@
 -- Pieces:  clock, call
 local ended, whole_jobs, after = ARGV[7] == 'ended', ARGV[8] == 'whole', ARGV[9]
 local most = math.min(whole_jobs and 100 or 200, ARGV[10])
-local WHOLE = { 'standing', 'changed_at', 'bytes', 'kind', 'project', 'lane_id', 'owner', 'holder', 'attempts', 'fence',
+local WHOLE = { 'state', 'changed_at', 'bytes', 'kind', 'project', 'lane_id', 'owner', 'holder', 'attempts', 'fence',
   'lease_until', 'due_at', 'created_at', 'result_ref', 'reason', 'seq', 'last_event' }
-local BRIEF = { 'standing', 'changed_at', 'bytes' }
+local BRIEF = { 'state', 'changed_at', 'bytes' }
 local FACTS, OUTCOMES = whole_jobs and WHOLE or BRIEF, { completed = true, failed = true }
 
 -- check

@@ -1,5 +1,5 @@
 #!lua
--- Create many durable jobs in queued standing, each as job_create would by itself.
+-- Create many durable jobs in queued state, each as job_create would by itself.
 -- Request: for each job job_id, kind, payload, project, lane_id ('' where not given), digest of the immutable facts,
 --          milliseconds of delay, digest of the call; at most 25 jobs
 -- Reply:   for each job '', its job_id where it was there, or its refusal: a code and what about

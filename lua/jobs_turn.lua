@@ -6,7 +6,7 @@
 --          for each claim job_id, kind, payload, lease_until, attempts, fence; ids set aside as damaged;
 --          'more' when there may be more; 'replay' when it answers a repeat
 -- Refuses: UNAUTHENTICATED, REQUEST_ID_REUSED
--- Touches: token, principal, drained, replay, backlog, ready, kinds, projects, projects_of, turns, job, payload, spent,
+-- Touches: token, principal, drained, replay, backlog, ready, kinds, projects, projects_of, turns, job, payload, exhausted,
 --          damaged, limits, running, waiting, waiter, wake, watched, profile, history
 -- Cost:    O(G + (E + C) log N): G the caller's grants (at most 1,000; 64 projects for a star), E the endings, C the
 --          claims, N jobs of a project and kind; as job_claim without a kind where kinds are held
@@ -28,7 +28,7 @@ if reused then return reused end
 local repeated = next(known) ~= nil
 
 -- write
-local backlogs, over, spent, released = {}, {}, {}, {}
+local backlogs, over, exhausted, released = {}, {}, {}, {}
 local claims, begun, turns, taken, bytes = {}, {}, {}, {}, 0
 
 local function drop(index, members) redis.call('ZREM', index, unpack(members)) end
@@ -65,7 +65,7 @@ local function let_go(job_id, outcome, its_fence, result_ref, reason, delay)
   if job.attempts < MAX_ATTEMPTS then
     let_stand(entry(job.seq, job_id), job.project, job.kind, nil)
   else
-    spent[#spent + 1] = job_id
+    exhausted[#exhausted + 1] = job_id
   end
   local ids = list_of(over, job.kind)
   ids[#ids + 1] = job_id
@@ -76,7 +76,7 @@ local function end_all()
   local answers = make_each(let_go, FIRST, SIZE, moves)
   for _, backlog in pairs(backlogs) do safely(count_backlog, backlog, 0, 0) end
   for _, pair in ipairs(gathered()) do safely(place_all, pair) end
-  if spent[1] then safely(drop, key_spent(), spent) end
+  if exhausted[1] then safely(drop, key_exhausted(), exhausted) end
   for kind, ids in pairs(over) do safely(drop, key_running(kind), ids) end
   return answers
 end
@@ -131,7 +131,7 @@ local function claim_job(member, job_id, job, payload)
   taken[member], bytes = true, bytes + #(payload or '')
   remember_move(call, job_id .. '/' .. claim[6])
   let_stand(member, job.project, job.kind, not claim.last and at or nil)
-  if claim.last then redis.call('ZADD', key_spent(), whole(at), job_id) end
+  if claim.last then redis.call('ZADD', key_exhausted(), whole(at), job_id) end
   turns[job.project] = claim.event
   local ran = list_of(begun, job.kind)
   ran[#ran + 1] = lease_until

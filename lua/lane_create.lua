@@ -1,5 +1,5 @@
 #!lua
--- Create one lane in open standing under an open quorum.
+-- Create one lane in open state under an open quorum.
 -- Request: lane_id, quorum_id, assignee, task_id, depends_on, repo, branch, base_ref, worktree ('' where not given), digest of the immutable facts
 -- Reply:   lane_id, project, 'replay' when it answers a repeat
 -- Refuses: UNAUTHENTICATED, REQUEST_ID_REUSED, DENIED, UNKNOWN_LANE, QUORUM_NOT_OPEN, UNKNOWN_CLIENT, TASK_NOT_FOUND, DEPENDENCY_NOT_IN_QUORUM
@@ -10,7 +10,7 @@
 local lane_id, quorum_id, assignee, task_id, depends_on = ARGV[7], ARGV[8], ARGV[9], ARGV[10], ARGV[11]
 
 -- check
-local quorum = redis.call('HMGET', key_quorum(quorum_id), 'project', 'standing')
+local quorum = redis.call('HMGET', key_quorum(quorum_id), 'project', 'state')
 local project = quorum[1] or ''
 local live, conductor, covered, explicit = caller(project)
 if not live then return refuse('UNAUTHENTICATED') end
@@ -22,10 +22,10 @@ if not conductor then return refuse('DENIED') end
 if not quorum[2] or not covered then return refuse('UNKNOWN_LANE') end
 if not explicit then return refuse('DENIED') end
 if quorum[2] ~= 'open' then return refuse('QUORUM_NOT_OPEN') end
-if assignee ~= '' and redis.call('HGET', key_principal(assignee), 'standing') ~= 'live' then
+if assignee ~= '' and redis.call('HGET', key_principal(assignee), 'state') ~= 'live' then
   return refuse('UNKNOWN_CLIENT')
 end
-if task_id ~= '' and redis.call('HGET', key_task(task_id), 'standing') ~= 'live' then
+if task_id ~= '' and redis.call('HGET', key_task(task_id), 'state') ~= 'live' then
   return refuse('TASK_NOT_FOUND')
 end
 if depends_on ~= '' and redis.call('HGET', key_lane(depends_on), 'quorum_id') ~= quorum_id then

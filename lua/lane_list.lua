@@ -16,7 +16,7 @@ local FEW = 8 -- quorums whose indexes are opened without a look at `newest`
 local TOGETHER = 1000 -- numbers that one command gives
 
 -- check
-local principal = redis.call('HMGET', key_principal(client_id), 'standing', 'conductor', 'grant:*')
+local principal = redis.call('HMGET', key_principal(client_id), 'state', 'conductor', 'grant:*')
 if principal[1] ~= 'live' then return refuse('UNAUTHENTICATED') end
 local sees_all = principal[2] == '1' or principal[3]
 

@@ -25,7 +25,7 @@ if #existing > 0 then
     if not facts['grant:' .. ARGV[n]] then return refuse('PRINCIPAL_EXISTS') end
     asked = asked + 1
   end
-  if held ~= asked or facts.conductor ~= conductor or facts.standing ~= 'live' then return refuse('PRINCIPAL_EXISTS') end
+  if held ~= asked or facts.conductor ~= conductor or facts.state ~= 'live' then return refuse('PRINCIPAL_EXISTS') end
   return 0
 end
 
@@ -33,7 +33,7 @@ end
 local number = next_event(1 + #ARGV - 8)
 local first = number - (#ARGV - 8)
 local last = record(first, 'principal.added', id, { to = conductor == '1' and 'conductor' or 'live' })
-local facts = { 'standing', 'live', 'conductor', conductor, 'created_at', whole(now) }
+local facts = { 'state', 'live', 'conductor', conductor, 'created_at', whole(now) }
 for n = 9, #ARGV do
   last = record(first + n - 8, 'principal.granted', id, { project = ARGV[n], prev = last })
   facts[#facts + 1] = 'grant:' .. ARGV[n]

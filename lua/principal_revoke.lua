@@ -13,7 +13,7 @@ local id, project = ARGV[7], ARGV[8]
 local answer, reused = recall()
 if reused then return reused end
 if answer then return 1 end
-local principal = redis.call('HMGET', key_principal(id), 'standing', 'last_event', 'grant:' .. project)
+local principal = redis.call('HMGET', key_principal(id), 'state', 'last_event', 'grant:' .. project)
 if not principal[1] then return refuse('UNKNOWN_PRINCIPAL') end
 if not principal[3] then return 0 end
 

@@ -13,7 +13,7 @@ local id, conductor = ARGV[7], ARGV[8]
 local answer, reused = recall()
 if reused then return reused end
 if answer then return 1 end
-local principal = redis.call('HMGET', key_principal(id), 'standing', 'last_event', 'conductor')
+local principal = redis.call('HMGET', key_principal(id), 'state', 'last_event', 'conductor')
 if not principal[1] then return refuse('UNKNOWN_PRINCIPAL') end
 if principal[3] == conductor then return 0 end
 

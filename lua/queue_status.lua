@@ -2,19 +2,19 @@
 -- Count the covered jobs that have no outcome yet, by kind.
 -- Request: 'operator' or ''
 -- Reply:   server time, 'partial' when a bound below was reached, how many are damaged ('' unless all is covered); a
---          list of kinds, each: kind, queued, claimed, delayed, lapsed, exhausted, since when the earliest is
+--          list of kinds, each: kind, queued, claimed, delayed, expired, exhausted, since when the earliest is
 --          claimable ('' when none is), the kind's limit ('' when it has none)
 -- Refuses: UNAUTHENTICATED
--- Touches: principal, job, ready, kinds, projects, spent, damaged, running, limits, token
+-- Touches: principal, job, ready, kinds, projects, exhausted, damaged, running, limits, token
 -- Cost:    O(P log N): P pairs of project and kind and as many exhausted jobs, at most 1,000 of each; whoever does not
 --          cover all walks at most 2,000 entries more
 -- Again:   the counts as they are then
--- Pieces:  clock, call, token, caller, ready, sight, covered, spent
+-- Pieces:  clock, call, token, caller, ready, sight, covered, exhausted
 local NOW, AFTER = whole(now), '(' .. whole(now)
 local partial, of = false, {}
 
 local function counts(kind)
-  of[kind] = of[kind] or { kind = kind, due = 0, later = 0, live = 0, lapsed = 0, spent_live = 0, spent_lapsed = 0,
+  of[kind] = of[kind] or { kind = kind, due = 0, later = 0, live = 0, expired = 0, spent_live = 0, spent_expired = 0,
     exhausted = 0 }
   return of[kind]
 end
@@ -44,15 +44,15 @@ local function walk_pairs(from, to, into)
 end
 
 -- Jobs with no attempt left: those whose last lease is live are claimed, the others exhausted.
-local function count_spent()
-  local spent, more = find_spent()
+local function count_exhausted()
+  local spent, more = find_exhausted()
   for _, one in ipairs(spent) do
-    local job = redis.pcall('HMGET', key_job(one[1]), 'kind', 'project', 'standing')
+    local job = redis.pcall('HMGET', key_job(one[1]), 'kind', 'project', 'state')
     if job[1] and covers(job[2] or '') then
       local row, claimed, live = counts(job[1]), job[3] == 'claimed', one[2] > now
       local what = claimed and live and 'spent_live' or 'exhausted'
       row[what] = row[what] + 1
-      if claimed and not live then row.spent_lapsed = row.spent_lapsed + 1 end
+      if claimed and not live then row.spent_expired = row.spent_expired + 1 end
     end
   end
   partial = partial or more
@@ -65,9 +65,9 @@ find_pairs()
 for _, pair in ipairs(pairs_) do count_pair(pair[1], pair[2]) end
 if not star then
   walk_pairs(AFTER, '+inf', 'live')
-  walk_pairs('-inf', NOW, 'lapsed')
+  walk_pairs('-inf', NOW, 'expired')
 end
-count_spent()
+count_exhausted()
 partial = partial or more_pairs
 local limits, limit_of = redis.call('HGETALL', key_limits()), {}
 for n = 1, #limits, 2 do limit_of[limits[n]] = limits[n + 1] end
@@ -75,9 +75,9 @@ local rows = {}
 for kind, row in pairs(of) do
   if star then
     row.live = redis.call('ZCOUNT', key_running(kind), AFTER, '+inf') - row.spent_live
-    row.lapsed = redis.call('ZCOUNT', key_running(kind), '-inf', NOW) - row.spent_lapsed
+    row.expired = redis.call('ZCOUNT', key_running(kind), '-inf', NOW) - row.spent_expired
   end
-  rows[#rows + 1] = { kind, count(row.due - row.lapsed), count(row.live + row.spent_live), count(row.later - row.live),
-    count(row.lapsed), count(row.exhausted), row.since and whole(row.since) or '', limit_of[kind] or '' }
+  rows[#rows + 1] = { kind, count(row.due - row.expired), count(row.live + row.spent_live), count(row.later - row.live),
+    count(row.expired), count(row.exhausted), row.since and whole(row.since) or '', limit_of[kind] or '' }
 end
 return { NOW, partial and 'partial' or '', star and whole(redis.call('ZCARD', key_damaged())) or '', rows }

@@ -13,7 +13,7 @@ local id, participant = ARGV[7], ARGV[8]
 local answer, reused = recall()
 if reused then return reused end
 if answer then return 1 end
-local quorum = redis.call('HMGET', key_quorum(id), 'standing', 'project', 'last_event', 'participant:' .. participant)
+local quorum = redis.call('HMGET', key_quorum(id), 'state', 'project', 'last_event', 'participant:' .. participant)
 if not quorum[1] then return refuse('UNKNOWN_QUORUM') end
 if redis.call('EXISTS', key_principal(participant)) == 0 then return refuse('UNKNOWN_PRINCIPAL') end
 if quorum[4] then return 0 end

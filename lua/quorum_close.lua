@@ -13,13 +13,13 @@ local id = ARGV[7]
 local answer, reused = recall()
 if reused then return reused end
 if answer then return 1 end
-local quorum = redis.call('HMGET', key_quorum(id), 'standing', 'project', 'last_event')
+local quorum = redis.call('HMGET', key_quorum(id), 'state', 'project', 'last_event')
 if not quorum[1] then return refuse('UNKNOWN_QUORUM') end
 if quorum[1] == 'closed' then return 0 end
 
 -- write
 local event = record(next_event(), 'quorum.closed', id,
   { project = quorum[2], from = quorum[1], to = 'closed', prev = quorum[3] })
-redis.call('HSET', key_quorum(id), 'standing', 'closed', 'last_event', event)
+redis.call('HSET', key_quorum(id), 'state', 'closed', 'last_event', event)
 remember('1')
 return 1

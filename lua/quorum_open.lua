@@ -22,7 +22,7 @@ end
 local number = next_event(1 + #ARGV - 9)
 local first = number - (#ARGV - 9)
 local last = record(first, 'quorum.opened', id, { project = project, to = 'open', digest = ARGV[9] })
-redis.call('HSET', key_quorum(id), 'project', project, 'standing', 'open', 'created_at', whole(now))
+redis.call('HSET', key_quorum(id), 'project', project, 'state', 'open', 'created_at', whole(now))
 for n = 10, #ARGV do
   last = record(first + n - 9, 'quorum.participant_added', id, { project = project, reason = ARGV[n], prev = last })
   redis.call('HSET', key_quorum(id), 'participant:' .. ARGV[n], '1')

@@ -13,13 +13,13 @@ local id = ARGV[7]
 local answer, reused = recall()
 if reused then return reused end
 if answer then return 1 end
-local standing = redis.call('HGET', key_task(id), 'standing')
-if standing == 'live' then return 0 end
-if standing then return refuse('UNKNOWN_TASK') end
+local state = redis.call('HGET', key_task(id), 'state')
+if state == 'live' then return 0 end
+if state then return refuse('UNKNOWN_TASK') end
 
 -- write
 local event = record(next_event(), 'task.added', id, { to = 'live' })
-redis.call('HSET', key_task(id), 'standing', 'live', 'created_at', whole(now), 'last_event', event)
+redis.call('HSET', key_task(id), 'state', 'live', 'created_at', whole(now), 'last_event', event)
 redis.call('ZADD', key_tasks(), event, id)
 remember('1')
 return 1

@@ -13,12 +13,12 @@ local id = ARGV[7]
 local answer, reused = recall()
 if reused then return reused end
 if answer then return 1 end
-local task = redis.call('HMGET', key_task(id), 'standing', 'last_event')
+local task = redis.call('HMGET', key_task(id), 'state', 'last_event')
 if not task[1] then return refuse('UNKNOWN_TASK') end
 if task[1] == 'closed' then return 0 end
 
 -- write
 local event = record(next_event(), 'task.closed', id, { from = task[1], to = 'closed', prev = task[2] })
-redis.call('HSET', key_task(id), 'standing', 'closed', 'last_event', event)
+redis.call('HSET', key_task(id), 'state', 'closed', 'last_event', event)
 remember('1')
 return 1

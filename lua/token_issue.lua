@@ -14,8 +14,8 @@ local id, owner, scope, digest, stay, replaced, overlap =
 local answer, reused = recall()
 if reused then return reused end
 if answer then return { answer, 'replay' } end
-if not redis.call('HGET', key_principal(owner), 'standing') then return refuse('UNKNOWN_PRINCIPAL') end
-local before = redis.call('HMGET', key_token(replaced), 'client_id', 'scope', 'standing', 'expires_at', 'last_event')
+if not redis.call('HGET', key_principal(owner), 'state') then return refuse('UNKNOWN_PRINCIPAL') end
+local before = redis.call('HMGET', key_token(replaced), 'client_id', 'scope', 'state', 'expires_at', 'last_event')
 if replaced ~= '' then
   if before[1] ~= owner or before[2] ~= scope then return refuse('UNKNOWN_TOKEN') end
   if before[3] ~= 'live' or (tonumber(before[4]) or math.huge) <= now then return refuse('TOKEN_NOT_LIVE') end
@@ -31,7 +31,7 @@ if replaced ~= '' then
   redis.call('HSET', key_token(replaced), 'expires_at', ends_at, 'last_event', event)
 end
 local event = record(number, 'token.issued', id, { to = 'live', reason = owner })
-redis.call('HSET', key_token(id), 'standing', 'live', 'client_id', owner, 'scope', scope, 'digest', digest,
+redis.call('HSET', key_token(id), 'state', 'live', 'client_id', owner, 'scope', scope, 'digest', digest,
   'created_at', whole(now), 'expires_at', expires_at, 'last_event', event)
 redis.call('ZADD', key_tokens(), event, id)
 remember(expires_at)

@@ -10,7 +10,7 @@
 local id = ARGV[7]
 
 -- check
-local facts = redis.call('HMGET', key_token(id), 'standing', 'client_id', 'last_event')
+local facts = redis.call('HMGET', key_token(id), 'state', 'client_id', 'last_event')
 if presented then -- behind a door everybody revokes its own tokens, a conductor with star scope all
   local live, conductor, star = caller('*')
   if not live then return refuse('UNAUTHENTICATED') end
@@ -27,6 +27,6 @@ if facts[1] ~= 'live' then return 0 end
 -- write
 local event = record(next_event(), 'token.revoked', id,
   { from = 'live', to = 'revoked', reason = facts[2], prev = facts[3] })
-redis.call('HSET', key_token(id), 'standing', 'revoked', 'last_event', event)
+redis.call('HSET', key_token(id), 'state', 'revoked', 'last_event', event)
 remember('1')
 return 1

@@ -25,9 +25,9 @@ local function is_of(number, id)
 end
 
 local function look(id, number)
-  local last = redis.pcall('HMGET', spell(id), 'last_event', 'standing', 'state')
+  local last = redis.pcall('HMGET', spell(id), 'last_event', 'state')
   if last.err then return { 'type' } end
-  if not (last[1] or last[2] or last[3]) then return { 'missing' } end
+  if not (last[1] or last[2]) then return { 'missing' } end
   last = last[1] or ''
   if last == number then
     if #fields == 0 then return { 'here', redis.call('HGETALL', spell(id)) } end

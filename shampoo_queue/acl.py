@@ -121,8 +121,8 @@ _CALLERS = (
     "jobs_turn",
 )
 # What the servers for others run too: for people with tokens, and to keep the profile small.
-_UPKEEP = (*(name for name in _ALL if name.startswith("upkeep_")), "job_prune", "history_trim")
-_DOORS = (*_CALLERS, "job_requeue", "token_revoke", *_UPKEEP)
+_MAINTENANCE = (*(name for name in _ALL if name.startswith("maintenance_")), "job_prune", "history_trim")
+_DOORS = (*_CALLERS, "job_requeue", "token_revoke", *_MAINTENANCE)
 # What scripts write with, and what the directory of tokens takes; @write as a whole holds MOVE, FUNCTION and others.
 _WRITES = {command.lower() for name in _ALL for command in sent(name) - READS} - {"time"} | {*_BESIDE, "sadd", "srem"}
 _OUTSIDE = keys.prefix(keys.GLOBAL_PROFILE)

@@ -67,7 +67,7 @@ def _stop_with_input() -> None:
 
 
 def hashed(path: Path) -> tuple[str, str]:
-    """Do the work of one job without a queue: give the standing it leads to, and the digest or why there is none."""
+    """Do the work of one job without a queue: give the state it leads to, and the digest or why there is none."""
     try:
         return "completed", hash_file(Job(payload=json.dumps({"path": str(path)})))
     except Fail as failure:
@@ -211,7 +211,7 @@ class Demo:
         self.shampoo, self.fleet, self.say, self.screen, self.check = shampoo, fleet, screen.say, screen, check
         self.jobs: dict[str, Path] = {}
         self.killed: list[Facts] = []  # the jobs that the killed worker held, each with its lease_left
-        self.told: dict[str, Facts] = {}  # the standings that the history has told so far
+        self.told: dict[str, Facts] = {}  # the states that the history has told so far
         self.last: int | None = None
         self.ended = 0
 
@@ -304,9 +304,9 @@ class Demo:
         """Give the jobs that a frozen worker holds."""
         self.catch_up()
         self.catch_up()  # what the worker had sent by now is done before this second call
-        claimed = [job_id for job_id, facts in self.told.items() if facts.get("standing") == "claimed"]
+        claimed = [job_id for job_id, facts in self.told.items() if facts.get("state") == "claimed"]
         held = filter(None, map(self.shampoo.ops.job, claimed))
-        return [job for job in held if job["standing"] == "claimed" and job["owner"] == name]
+        return [job for job in held if job["state"] == "claimed" and job["owner"] == name]
 
     def watch(self, progress: Callable[[int], None]) -> bool:
         """Follow the history until every job has ended; false when that will not happen."""
@@ -316,7 +316,9 @@ class Demo:
             for event in self.catch_up():
                 news = time.monotonic()
                 if event.event == "job.reclaimed":
-                    self.say(f"{event.actor} took over job {event.entity_id} from {event.reason}: the lease had lapsed")
+                    self.say(
+                        f"{event.actor} took over job {event.entity_id} from {event.reason}: the lease had expired"
+                    )
             progress(self.ended)
             if not self.fleet.lives() or time.monotonic() - news > PATIENCE:
                 self.say("gave up: no worker gets on", "bold red")
@@ -350,19 +352,19 @@ def verdicts(
     return {
         f"each of {len(jobs):,} jobs was completed exactly once": [job for job in jobs if endings[job] != 1],
         "the stored digests equal a sequential pass over the files": [shown(jobs[job]) for job in wrong],
-        f"replaying {len(events):,} events arrives at every stored standing": [
+        f"replaying {len(events):,} events arrives at every stored state": [
             name for name in stored | told if not told.get(name, {"": ""}).items() <= stored.get(name, {}).items()
         ],
         f"{death}, and every job it held was taken over by {listed(takers.values())}": left,
         "no worker holds anything": [
-            name for name, facts in (*stored.items(), *told.items()) if facts.get("standing") == "claimed"
+            name for name, facts in (*stored.items(), *told.items()) if facts.get("state") == "claimed"
         ],
     }
 
 
 def outcome(job: Facts) -> tuple[str, str]:
     """Give what `hashed` gives, of a job as it is stored."""
-    return job.get("standing", ""), job.get("result_ref") or job.get("reason", "")
+    return job.get("state", ""), job.get("result_ref") or job.get("reason", "")
 
 
 def digest_of_digests(jobs: dict[str, Path], stored: dict[str, Facts]) -> str:

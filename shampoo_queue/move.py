@@ -18,7 +18,7 @@ from shampoo_queue.storage.commands import Command, Operation, RedisRequest
 from shampoo_queue.storage.keys import GLOBAL_PROFILE, build_key, prefix
 
 # Of what is left behind nothing outlives a minute.
-LEFT_BEHIND = ("waiting", "waiter", "wake", "watched", "upkeep")
+LEFT_BEHIND = ("waiting", "waiter", "wake", "watched", "maintenance")
 MARK = "moving"  # a field of the target's `profile` until its copy is proved
 MOVED = "moved"  # a field of the source's from then on: where to
 CAME = "came"  # a field of the target's from then on: the state in which it came

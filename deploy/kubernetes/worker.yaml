@@ -1,5 +1,5 @@
 # Workers: give the image and the module of your own. There is no probe, for a worker has no port: one that dies is
-# started again, and what a hung one held lapses and goes to another.
+# started again, and what a hung one held expires and goes to another.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -18,7 +18,7 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       # Longer than --grace and the giving back of what still runs then. Nothing is lost when it is too short:
-      # leases lapse, and the jobs run again.
+      # leases expire, and the jobs run again.
       terminationGracePeriodSeconds: 75
       securityContext:
         runAsNonRoot: true
@@ -34,7 +34,7 @@ spec:
       containers:
         - name: worker
           image: shampoo_queue
-          args: [work, "examples.count_primes:worker", --as, worker-1, --no-upkeep, --grace, "30"]
+          args: [work, "examples.count_primes:worker", --as, worker-1, --no-maintenance, --grace, "30"]
           env:
             - name: SHAMPOO_URL
               valueFrom: {secretKeyRef: {name: shampoo, key: url}}

@@ -11,9 +11,9 @@ tests:
       - { series: 'up{job="shampoo", instance="a"}', values: "1x20" }
       - { series: 'shampoo_up{instance="a"}', values: "1x20" }
       - { series: 'shampoo_oldest_queued_seconds{profile="p", kind="k", instance="a"}', values: "2x20" }
-      - { series: 'shampoo_jobs{profile="p", kind="k", standing="queued", instance="a"}', values: "900x20" }
-      - { series: 'shampoo_jobs{profile="p", kind="k", standing="lapsed", instance="a"}', values: "0 1 0x18" }
-      - { series: 'shampoo_jobs{profile="p", kind="k", standing="exhausted", instance="a"}', values: "0x20" }
+      - { series: 'shampoo_jobs{profile="p", kind="k", status="queued", instance="a"}', values: "900x20" }
+      - { series: 'shampoo_jobs{profile="p", kind="k", status="expired", instance="a"}', values: "0 1 0x18" }
+      - { series: 'shampoo_jobs{profile="p", kind="k", status="exhausted", instance="a"}', values: "0x20" }
       - { series: 'shampoo_damaged_jobs{profile="p", instance="a"}', values: "0x20" }
       - { series: 'shampoo_tool_calls_total{tool="job_claim", door="http", code="ok", instance="a"}', values: "0+600x20" }
       - { series: 'shampoo_tool_calls_total{tool="job_claim", door="http", code="unavailable", instance="a"}', values: "0+6x20" }
@@ -27,7 +27,7 @@ tests:
       - { eval_time: 20m, alertname: ShampooRedisAway }
       - { eval_time: 20m, alertname: ShampooJobsWaitTooLong }
       - { eval_time: 20m, alertname: ShampooJobsExhausted }
-      - { eval_time: 20m, alertname: ShampooLeasesLapsed }
+      - { eval_time: 20m, alertname: ShampooLeasesExpired }
       - { eval_time: 20m, alertname: ShampooJobsDamaged }
       - { eval_time: 20m, alertname: ShampooInternalErrors }
       - { eval_time: 20m, alertname: ShampooCallsUnavailable }
@@ -72,14 +72,14 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations: { summary: "No replica can read the queue in Redis" }
 
-  - name: jobs stand, exhausted, lapsed and damaged, and two replicas that see them are one alert
+  - name: jobs stand, exhausted, expired and damaged, and two replicas that see them are one alert
     interval: 1m
     input_series:
       - { series: 'shampoo_oldest_queued_seconds{profile="p", kind="k", instance="a"}', values: "0+60x30" }
       - { series: 'shampoo_oldest_queued_seconds{profile="p", kind="k", instance="b"}', values: "0+60x30" }
-      - { series: 'shampoo_jobs{profile="p", kind="k", standing="exhausted", instance="a"}', values: "0x5 3x25" }
-      - { series: 'shampoo_jobs{profile="p", kind="k", standing="exhausted", instance="b"}', values: "0x5 3x25" }
-      - { series: 'shampoo_jobs{profile="p", kind="k", standing="lapsed", instance="a"}', values: "2x30" }
+      - { series: 'shampoo_jobs{profile="p", kind="k", status="exhausted", instance="a"}', values: "0x5 3x25" }
+      - { series: 'shampoo_jobs{profile="p", kind="k", status="exhausted", instance="b"}', values: "0x5 3x25" }
+      - { series: 'shampoo_jobs{profile="p", kind="k", status="expired", instance="a"}', values: "2x30" }
       - { series: 'shampoo_damaged_jobs{profile="p", instance="a"}', values: "1x30" }
     alert_rule_test:
       - { eval_time: 10m, alertname: ShampooJobsWaitTooLong }
@@ -98,7 +98,7 @@ tests:
               summary: "3 k jobs of p have no attempt left"
               description: "Nobody claims them again until an operator requeues them or ends them as failed."
       - eval_time: 20m
-        alertname: ShampooLeasesLapsed
+        alertname: ShampooLeasesExpired
         exp_alerts:
           - exp_labels: { severity: warning, profile: p, kind: k }
             exp_annotations: { summary: "2 k jobs of p lost their holder and nobody took over" }

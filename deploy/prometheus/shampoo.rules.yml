@@ -27,15 +27,15 @@ groups:
           description: "Too few executors, none that covers its project, or a limit of its kind: see why on its page."
 
       - alert: ShampooJobsExhausted
-        expr: max by (profile, kind) (shampoo_jobs{standing="exhausted"}) > 0
+        expr: max by (profile, kind) (shampoo_jobs{status="exhausted"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} {{ $labels.kind }} jobs of {{ $labels.profile }} have no attempt left"
           description: "Nobody claims them again until an operator requeues them or ends them as failed."
 
-      - alert: ShampooLeasesLapsed
-        expr: max by (profile, kind) (shampoo_jobs{standing="lapsed"}) > 0
+      - alert: ShampooLeasesExpired
+        expr: max by (profile, kind) (shampoo_jobs{status="expired"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -62,7 +62,7 @@ class Verified:
 
 
 class VerifyOperations(Operating):
-    """Hold the stored standings against the history."""
+    """Hold the stored states against the history."""
 
     def history_head(self) -> Operation[tuple[int, str]]:
         """Give the newest event's number and the head there, to be kept outside, and expected by `verify_page` one day.
@@ -165,7 +165,7 @@ class VerifyOperations(Operating):
 
     def _lost(self, page: Page) -> Operation[None]:
         """Look whether anything stands of a profile that has neither events nor a counter of them."""
-        told = ("backlog", "carried", "checkpoint", "projects", "spent")
+        told = ("backlog", "carried", "checkpoint", "projects", "exhausted")
         if (yield Command(("EXISTS", *map(self._key, told)))):
             page.tell("history", 0, "missing_events", "all events are missing, and what they told of stands")
 
@@ -353,7 +353,7 @@ class VerifyOperations(Operating):
             if facts and facts["last_event"] == str(at) and family in FAMILIES:
                 page.known[family, entity_id] = facts
                 looks.setdefault(family, []).append((entity_id, str(at)))
-                ended |= {str(at)} if facts.get("standing") in ("completed", "failed") else set()
+                ended |= {str(at)} if facts.get("state") in ("completed", "failed") else set()
             elif (yield from self._is_carried(member, at)):
                 page.tell(member.replace(":", " ", 1), at, "checkpoint", "what is kept of its events cannot be read")
         for family, part in looks.items():

@@ -22,7 +22,7 @@ COLOURS = {
     "queued": "cyan",
     "delayed": "blue",
     "claimed": "yellow",
-    "lapsed": "magenta",
+    "expired": "magenta",
     "exhausted": "red",
     "damaged": "bold red",
 }
@@ -48,7 +48,7 @@ def holders(found: Holders, *, rows: int = ROWS) -> list[RenderableType]:
     if not found.holders:
         return []
     columns = (
-        *(Column("holder", least=8), Column("jobs", right=True), Column("lapsed", right=True)),
+        *(Column("holder", least=8), Column("jobs", right=True), Column("expired", right=True)),
         *(Column("lease ends", right=True, leaves=2), Column("kinds", least=6, leaves=1)),
     )
     drawn: list[Sequence[Cell]] = []
@@ -56,7 +56,7 @@ def holders(found: Holders, *, rows: int = ROWS) -> list[RenderableType]:
         name = f"{row['client_id']} ({row['holder']})" if row["holder"] else row["client_id"]
         ends = between(found.now, row["earliest_lease_until"]) if row["earliest_lease_until"] else "-"
         kinds = ", ".join(row["kinds"])
-        drawn.append((shown(name), f"{row['claimed']:,}", f"{row['lapsed']:,}", ends, shown(kinds)))
+        drawn.append((shown(name), f"{row['claimed']:,}", f"{row['expired']:,}", ends, shown(kinds)))
     return [_table(columns, drawn, _rest(len(found.holders) - rows, "holders", found.more))]
 
 
@@ -87,8 +87,8 @@ def _head(found: Status) -> Text:
     used, most = memory["used_bytes"] or 0, memory["max_bytes"] or 0
     head.append(f"memory {size(used)}" + (f" of {size(most)}" if most else ", no limit"))
     head.append(f" {memory['eviction']}", style="" if memory["eviction"] == "noeviction" else "red")
-    if memory["bytes_a_job"]:
-        head.append(f"  {size(memory['bytes_a_job'])} a job beside indexes and history")
+    if memory["bytes_per_job"]:
+        head.append(f"  {size(memory['bytes_per_job'])} a job beside indexes and history")
     return head
 
 
@@ -171,7 +171,7 @@ def _projects(found: Status, rows: int) -> RenderableType:
 
 
 def bar(row: Mapping[str, Any], largest: int, wide: int) -> Text:
-    """Draw a kind's jobs by standing, as long as its share of the largest kind."""
+    """Draw a kind's jobs by status, as long as its share of the largest kind."""
     from rich.text import Text
 
     drawn = Text()

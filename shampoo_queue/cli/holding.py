@@ -121,8 +121,8 @@ def drain(
         held, more = queue.ops.held_by(what, name)
         live, _ = queue.ops.leases_of(what, name)
         told = {what: name, "drained": True, "changed": changed, "handed_back": handed}
-        lapsed = max(0, len(held) - len(live))
-        answer({**told, "still_held": len(live), "lapsed": lapsed, "partial": more}, moved=True)
+        expired = max(0, len(held) - len(live))
+        answer({**told, "still_held": len(live), "expired": expired, "partial": more}, moved=True)
 
 
 def _list(ops: Ops) -> None:
@@ -144,7 +144,7 @@ def _hand_back(ops: Ops, what: str, name: str) -> int:
 
 
 def _wait(ops: Ops, what: str, name: str) -> None:
-    """Wait until no lease is live. What lapsed does not run: it is claimable again, or its holder is gone."""
+    """Wait until no lease is live. What expired does not run: it is claimable again, or its holder is gone."""
     before = None
     while True:
         began = now()

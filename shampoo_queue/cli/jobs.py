@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from shampoo_queue.client import Shampoo
     from shampoo_queue.operations.seen import Bulk, Page
 
-COLUMNS = ("job_id", "standing", "kind", "project", "attempts", "owner", "changed_at")
-OPEN = frozenset({"queued", "delayed", "claimed", "lapsed", "exhausted", "damaged"})
+COLUMNS = ("job_id", "status", "kind", "project", "attempts", "owner", "changed_at")
+OPEN = frozenset({"queued", "delayed", "claimed", "expired", "exhausted", "damaged"})
 REFUSED = 1
 
 
@@ -30,8 +30,8 @@ def job() -> None:
 
 @job.command("list")
 @click.option(
-    "--standing",
-    help="Only jobs that stand so: queued, delayed, claimed, lapsed, exhausted, completed, failed or damaged.",
+    "--status",
+    help="Only jobs that stand so: queued, delayed, claimed, expired, exhausted, completed, failed or damaged.",
 )
 @click.option("--kind", callback=given, help="Only this kind.")
 @click.option("--project", help="Only this project; '' is untagged jobs.")
@@ -39,7 +39,7 @@ def job() -> None:
 @click.option("--owner", metavar="CLIENT", callback=given, help="Only jobs that this principal holds or ended.")
 @pages.options
 def job_list(
-    standing: str | None,
+    status: str | None,
     kind: str | None,
     project: str | None,
     lane_id: str | None,
@@ -53,7 +53,7 @@ def job_list(
     with current().look() as queue:
         pages.show(
             lambda limit, cursor: queue.ops.jobs(
-                standing=standing,
+                status=status,
                 kind=kind,
                 project=project,
                 lane_id=lane_id,
@@ -74,14 +74,14 @@ def job_list(
 def job_show(job_id: str, payload: bool, with_history: bool) -> None:
     """Print a job with all that is stored of it.
 
-    As in lists, 'standing' is how it stands now, lapsed for instance, and 'state' how it is stored.
+    As in lists, 'status' is how it stands now, expired for instance, and 'state' how it is stored.
     """
     with current().open() as queue:
         stored = queue.ops.job(job_id)
         if stored is None:
             raise JobNotFound
-        now, state = queue.ops.look(job_id)["standing"], stored.pop("standing", "")
-        stored = {"job_id": job_id, "standing": now, "state": state, **stored}
+        now, state = queue.ops.look(job_id)["status"], stored.pop("state", "")
+        stored = {"job_id": job_id, "status": now, "state": state, **stored}
         if payload:
             stored["payload"] = queue.ops.payload(job_id)
         pages.entity(queue, job_id, stored, with_history)
@@ -92,19 +92,19 @@ def job_show(job_id: str, payload: bool, with_history: bool) -> None:
 
 @job.command("requeue")
 @click.argument("job_id", required=False)
-@click.option("--exhausted", "standing", flag_value="exhausted", help="All jobs that have no attempt left.")
-@click.option("--failed", "standing", flag_value="failed", help="All jobs that failed.")
+@click.option("--exhausted", "status", flag_value="exhausted", help="All jobs that have no attempt left.")
+@click.option("--failed", "status", flag_value="failed", help="All jobs that failed.")
 @click.option("--kind", callback=given, help="Of these, only this kind.")
 @click.option("--project", help="Of these, only this project; '' is untagged jobs.")
-def job_requeue(job_id: str | None, standing: str | None, kind: str | None, project: str | None) -> int | None:
-    """Queue an exhausted or failed job again, with no attempt spent; or all of them."""
-    if (standing is None) == (job_id is None):
+def job_requeue(job_id: str | None, status: str | None, kind: str | None, project: str | None) -> int | None:
+    """Queue an exhausted or failed job again, with no attempt used; or all of them."""
+    if (status is None) == (job_id is None):
         raise click.UsageError("Give either a JOB_ID, --exhausted or --failed.")
     if job_id is not None and (kind is not None or project is not None):
         raise click.UsageError("--kind and --project belong to --exhausted and --failed.")
     with current().open() as queue:
         if job_id is None:
-            found = _pages(queue, standing=standing, kind=kind, project=project)
+            found = _pages(queue, status=status, kind=kind, project=project)
             return _in_bulk(found, lambda job_ids: queue.ops.requeue_many(job_ids), "requeued", OPEN | {"failed"})
         queue.ops.requeue(job_id)
         answer({"job_id": job_id, "state": "queued"}, moved=True)
@@ -124,7 +124,7 @@ def job_cancel(job_id: str | None, kind: str | None, project: str | None, reason
         raise click.UsageError("--project belongs to --kind.")
     with current().open() as queue:
         if job_id is None:
-            found = _until_none_is_left(lambda: _pages(queue, standing=None, kind=kind, project=project))
+            found = _until_none_is_left(lambda: _pages(queue, status=None, kind=kind, project=project))
             return _in_bulk(found, lambda job_ids: queue.ops.cancel_many(job_ids, reason), "cancelled")
         queue.ops.cancel(job_id, reason)
         answer({"job_id": job_id, "state": "failed"}, moved=True)
@@ -147,14 +147,14 @@ def _until_none_is_left(walk: Callable[[], Iterator[Page]]) -> Iterator[Page]:
         for page in walk():
             fresh = tuple(entry for entry in page.entries if entry["event"] > before)
             seen = max([seen, *(entry["event"] for entry in fresh)])
-            met = met or any(entry["standing"] in OPEN for entry in fresh)
+            met = met or any(entry["status"] in OPEN for entry in fresh)
             yield replace(page, entries=fresh)
             if int(page.cursor or 0) <= before:
                 break
 
 
 def _in_bulk(
-    found: Iterator[Page], move: Callable[[list[str]], Bulk], what: str, standings: frozenset[str] = OPEN
+    found: Iterator[Page], move: Callable[[list[str]], Bulk], what: str, statuses: frozenset[str] = OPEN
 ) -> int | None:
     """Move the jobs that stand so, page by page. Those refused have moved on by themselves; they are counted by
     code."""
@@ -164,7 +164,7 @@ def _in_bulk(
             for page in found:
                 events = [entry["event"] for entry in page.entries]
                 newest = newest or max([*events, int(page.cursor or 0)], default=0)
-                done = move([entry["job_id"] for entry in page.entries if entry["standing"] in standings])
+                done = move([entry["job_id"] for entry in page.entries if entry["status"] in statuses])
                 moved += len(done.moved)
                 refused.update(code for _, code in done.refused)
                 show("events looked through", newest - int(page.cursor or 0), newest)
@@ -179,7 +179,7 @@ def _in_bulk(
 def expire() -> None:
     """Put back what the indexes miss.
 
-    Every job is held against them; no standing and no owner changes. A claim finds lapsed work without this.
+    Every job is held against them; no state and no owner changes. A claim finds expired work without this.
     """
     with current().open() as queue:
         answer(asdict(queue.ops.expire()), moved=True)

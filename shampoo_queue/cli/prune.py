@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 DONE, FOUND = 0, 1
 LEASE_SECONDS = 60.0
-WAIT_SECONDS = 30.0  # for a pass of the upkeep that is under way
+WAIT_SECONDS = 30.0  # for a pass of the maintenance that is under way
 Archive = Callable[[Iterable[Mapping[str, Any]]], None]
 
 
@@ -135,7 +135,7 @@ def _lease(queue: Shampoo, tally: Tally) -> Iterator[Callable[[], None]]:
     Gives what keeps it held. Raises `Unavailable` when somebody else keeps it.
     """
     name, until, renewed = uuid.uuid4().hex, now() + WAIT_SECONDS, now()
-    while not queue.ops.take_upkeep(name, LEASE_SECONDS):
+    while not queue.ops.take_maintenance(name, LEASE_SECONDS):
         if now() > until:
             raise Unavailable("somebody else prunes this profile at the moment")
         time.sleep(0.2)
@@ -143,14 +143,14 @@ def _lease(queue: Shampoo, tally: Tally) -> Iterator[Callable[[], None]]:
     def hold() -> None:
         nonlocal renewed
         if now() - renewed > LEASE_SECONDS / 4:
-            if not queue.ops.take_upkeep(name, LEASE_SECONDS):
+            if not queue.ops.take_maintenance(name, LEASE_SECONDS):
                 raise Unavailable("somebody else has begun to prune this profile")
             renewed = now()
 
     try:
         yield hold
     finally:
-        queue.ops.end_upkeep(name, tally.jobs, tally.events)
+        queue.ops.end_maintenance(name, tally.jobs, tally.events)
 
 
 # The archive ------------------------------------------------------------------------------------------------------

@@ -46,7 +46,7 @@ EXTRA = ("anyio", "httpcore2", "standardwebhooks")
     help="The lease of a job; it bounds a delivery, too.",
 )
 @click.option("--burst", is_flag=True, help="End when no claimable work is left.")
-@click.option("--no-upkeep", is_flag=True, help="Do not prune the profile beside the deliveries.")
+@click.option("--no-maintenance", is_flag=True, help="Do not prune the profile beside the deliveries.")
 @click.option("--grace", type=click.FloatRange(min=0), metavar="SECONDS", help="What running deliveries get at a stop.")
 def pump(
     kind: str,
@@ -55,7 +55,7 @@ def pump(
     concurrency: int,
     lease: int,
     burst: bool,
-    no_upkeep: bool,
+    no_maintenance: bool,
     grace: float | None,
 ) -> int:
     """Deliver jobs over HTTP.
@@ -70,7 +70,7 @@ def pump(
     """
     client_id = runs.caller()
     secrets = secrets or _variable("SHAMPOO_PUMP_SECRETS")
-    made = _pump(kind, networks, secrets, concurrency, lease, keeps_up=not no_upkeep)
+    made = _pump(kind, networks, secrets, concurrency, lease, keeps_up=not no_maintenance)
     with runs.shown(made.worker.stats, "pump") as queue:
         ended = made.run(queue, client_id, holder=current().wanted("holder"), burst=burst, grace_seconds=grace)
     return runs.leave(ended)

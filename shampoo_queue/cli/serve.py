@@ -82,7 +82,9 @@ The options of 'shampoo --help' may stand here too; of which profile a call is, 
     show_default=True,
     help="What running calls get at a stop.",
 )
-@click.option("--no-upkeep", is_flag=True, help="Do not prune the profiles beside the calls; another process does.")
+@click.option(
+    "--no-maintenance", is_flag=True, help="Do not prune the profiles beside the calls; another process does."
+)
 @click.option(
     "--log-level",
     type=click.Choice(LEVELS),
@@ -104,7 +106,7 @@ def serve(
     failed_logins_per_minute: int,
     limit_concurrency: int,
     grace: float,
-    no_upkeep: bool,
+    no_maintenance: bool,
     log_level: str,
     **jwt: str | None,
 ) -> None:
@@ -143,7 +145,7 @@ def serve(
         rules = Rules((bound, *hosts), origins, behind_proxy, limit_concurrency, open_metrics)
         url = serve.url(place, listening)
         doors, announce = app.build(desk, rules), lambda: _announce(url)
-        serve.serve(desk, doors, place, listening, started=announce, at_once=_end, keeps_up=not no_upkeep)
+        serve.serve(desk, doors, place, listening, started=announce, at_once=_end, keeps_up=not no_maintenance)
 
 
 def _verifiers(given: Mapping[str, str | None]) -> list[Verifier]:

@@ -27,7 +27,7 @@ SHORTEST = 0.2  # seconds between two looks of `top`
 def status() -> None:
     """Tell how the queue and its server stand.
 
-    Jobs by standing, kind and project; the oldest; what moved lately; memory, durability, replication; what operators
+    Jobs by status, kind and project; the oldest; what moved lately; memory, durability, replication; what operators
     hold back.
     """
     from rich.console import Group

@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 @click.argument("worker", metavar="MODULE:WORKER")
 @click.option("--concurrency", type=click.IntRange(min=1), help="How many jobs at once, of all kinds together.")
 @click.option("--burst", is_flag=True, help="End when no claimable work is left.")
-@click.option("--no-upkeep", is_flag=True, help="Do not prune the profile beside the work.")
+@click.option("--no-maintenance", is_flag=True, help="Do not prune the profile beside the work.")
 @click.option("--grace", type=click.FloatRange(min=0), metavar="SECONDS", help="What running handlers get at a stop.")
-def work(worker: str, concurrency: int | None, burst: bool, no_upkeep: bool, grace: float | None) -> int:
+def work(worker: str, concurrency: int | None, burst: bool, no_maintenance: bool, grace: float | None) -> int:
     """Work on jobs with the handlers of a worker.
 
     MODULE:WORKER names a `Worker` in a module, for which the current folder is searched too; WORKER is "worker"
@@ -39,7 +39,7 @@ def work(worker: str, concurrency: int | None, burst: bool, no_upkeep: bool, gra
     by itself, its job is given back nevertheless and the process leaves without it.
     """
     found, client_id = find(worker), runs.caller()
-    with runs.shown(found.stats, worker) as queue, nullcontext() if no_upkeep else maintenance_thread(queue):
+    with runs.shown(found.stats, worker) as queue, nullcontext() if no_maintenance else maintenance_thread(queue):
         ended = found.run(
             queue,
             client_id,

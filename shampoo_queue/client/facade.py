@@ -90,9 +90,9 @@ class Client:
         lease_seconds: int | None = None,
         request_id: str | None = None,
     ) -> contract.JobClaimResult:
-        """Take one queued or lapsed job under a lease that only one caller can win.
+        """Take one queued or expired job under a lease that only one caller can win.
 
-        queued, or claimed with a lapsed lease, to claimed: the caller owns it, attempts rise by one, the fence
+        queued, or claimed with an expired lease, to claimed: the caller owns it, attempts rise by one, the fence
         rises. A takeover also records job.reclaimed, naming the former owner.
 
         kind: claim only this kind.
@@ -235,7 +235,7 @@ class Client:
         limit: page size, clamped to 1..100; 50 when absent.
         project: only this project; empty means untagged lanes.
         quorum_id: only this quorum.
-        state: only this execution standing.
+        state: only this execution state.
 
         Raises `Unauthenticated`, `InvalidArgument`, `Unavailable`, `Internal`.
         """
@@ -253,7 +253,7 @@ class Client:
     ) -> contract.LaneMergeResult:
         """Record how merging a lane ended; nothing is executed.
 
-        Records the outcome, and the commit when one is given. Execution and review standing stay.
+        Records the outcome, and the commit when one is given. Execution and review state stay.
 
         lane_id: an id; any text that was not made here names nothing.
         result_commit: commit pointer; merged needs one.
@@ -275,7 +275,7 @@ class Client:
         """Submit a lane for review, approve it, or ask for changes.
 
         Empty or changes_requested to pending on submit; pending to approved or changes_requested on a verdict.
-        Execution standing stays.
+        Execution state stays.
 
         lane_id: an id; any text that was not made here names nothing.
 
@@ -348,7 +348,7 @@ class Client:
 
         ``kind`` is one kind, several, or None for any. The wait itself takes no job: ending it early loses nothing,
         but for a claim made in that very moment. A caller that vanishes while it waits takes one job at most; it comes
-        back when its lease lapses. Raises as ``job_claim``.
+        back when its lease expires. Raises as ``job_claim``.
         """
         return self._run(self._operations.claim_wait(kind, lease_seconds=lease_seconds, timeout=timeout))
 
@@ -529,7 +529,7 @@ class Ops:
         self._operations, self._run = operations, run
 
     def requeue(self, job_id: str, *, fence: int | None = None) -> None:
-        """Queue an exhausted or failed job again, with no attempt spent.
+        """Queue an exhausted or failed job again, with no attempt used.
 
         With the ``fence`` that somebody saw, only when the job was not claimed since. Raises `JobNotFound`,
         `JobNotRequeueable`, `LeaseExpired` for another fence, or `Unavailable`.
@@ -546,7 +546,7 @@ class Ops:
     def expire(self) -> Expired:
         """Hold every job against the indexes, in bounded batches, and put back what is missing there.
 
-        No standing and no owner changes, and progress never waits for this: a claim finds lapsed work by itself.
+        No state and no owner changes, and progress never waits for this: a claim finds expired work by itself.
         It finds what an edit by hand or a lost key made invisible. Takes one pass over the profile's keys.
         """
         return self._run(self._operations.expire())
@@ -564,7 +564,7 @@ class Ops:
         return self._run(self._operations.payload(job_id))
 
     def requeue_many(self, job_ids: Iterable[str]) -> Bulk:
-        """Queue exhausted or failed jobs again, with no attempt spent: at most 1,000 at a time.
+        """Queue exhausted or failed jobs again, with no attempt used: at most 1,000 at a time.
 
         Gives which were moved, and which were refused and why. Raises `Unavailable` when the queue takes no move;
         what was moved before that stands, and a repeat goes on from there.
@@ -686,7 +686,7 @@ class Ops:
     def jobs(
         self,
         *,
-        standing: str | None = None,
+        status: str | None = None,
         kind: str | None = None,
         project: str | None = None,
         lane_id: str | None = None,
@@ -696,19 +696,19 @@ class Ops:
     ) -> Page:
         """Give one page of jobs, newest change first; of a lane, newest creation first.
 
-        ``standing`` is one of queued, delayed, claimed, lapsed, exhausted, completed, failed, damaged.
+        ``status`` is one of queued, delayed, claimed, expired, exhausted, completed, failed, damaged.
         ``project=""`` asks for untagged jobs; of the other filters an empty text is refused. ``limit`` is clamped to
         1..100. A page may be short before the end: go on until ``cursor`` is empty. A job that moves while pages are
         read comes to the front.
         """
         return self._run(
             self._operations.jobs(
-                standing=standing, kind=kind, project=project, lane_id=lane_id, owner=owner, limit=limit, cursor=cursor
+                status=status, kind=kind, project=project, lane_id=lane_id, owner=owner, limit=limit, cursor=cursor
             )
         )
 
     def look(self, job_id: str) -> dict[str, Any]:
-        """Give one job as `jobs` lists it: ``standing`` is how it stands now, ``state`` what is stored.
+        """Give one job as `jobs` lists it: ``status`` is how it stands now, ``state`` what is stored.
 
         Raises `JobNotFound`.
         """
@@ -847,13 +847,13 @@ class Ops:
         """Trim the events of a page; give whether that was done, for somebody else may have trimmed meanwhile."""
         return self._run(self._operations.trim_history(page))
 
-    def take_upkeep(self, name: str, seconds: float) -> bool:
+    def take_maintenance(self, name: str, seconds: float) -> bool:
         """Take the lease under which one at a time prunes, or keep it for longer; give whether it is ``name``'s."""
-        return self._run(self._operations.take_upkeep(name, seconds))
+        return self._run(self._operations.take_maintenance(name, seconds))
 
-    def end_upkeep(self, name: str, jobs: int, events: int) -> bool:
+    def end_maintenance(self, name: str, jobs: int, events: int) -> bool:
         """Give that lease up, and tell in history how many jobs and events are gone, if any are."""
-        return self._run(self._operations.end_upkeep(name, jobs, events))
+        return self._run(self._operations.end_maintenance(name, jobs, events))
 
     def export_page(self, cursor: str) -> ExportPage:
         """Read the page after a cursor, ``jobs:0`` or ``history:0`` at the beginning. Raises `InvalidArgument`.
@@ -908,9 +908,9 @@ class AsyncClient:
         lease_seconds: int | None = None,
         request_id: str | None = None,
     ) -> contract.JobClaimResult:
-        """Take one queued or lapsed job under a lease that only one caller can win.
+        """Take one queued or expired job under a lease that only one caller can win.
 
-        queued, or claimed with a lapsed lease, to claimed: the caller owns it, attempts rise by one, the fence
+        queued, or claimed with an expired lease, to claimed: the caller owns it, attempts rise by one, the fence
         rises. A takeover also records job.reclaimed, naming the former owner.
 
         kind: claim only this kind.
@@ -1053,7 +1053,7 @@ class AsyncClient:
         limit: page size, clamped to 1..100; 50 when absent.
         project: only this project; empty means untagged lanes.
         quorum_id: only this quorum.
-        state: only this execution standing.
+        state: only this execution state.
 
         Raises `Unauthenticated`, `InvalidArgument`, `Unavailable`, `Internal`.
         """
@@ -1071,7 +1071,7 @@ class AsyncClient:
     ) -> contract.LaneMergeResult:
         """Record how merging a lane ended; nothing is executed.
 
-        Records the outcome, and the commit when one is given. Execution and review standing stay.
+        Records the outcome, and the commit when one is given. Execution and review state stay.
 
         lane_id: an id; any text that was not made here names nothing.
         result_commit: commit pointer; merged needs one.
@@ -1093,7 +1093,7 @@ class AsyncClient:
         """Submit a lane for review, approve it, or ask for changes.
 
         Empty or changes_requested to pending on submit; pending to approved or changes_requested on a verdict.
-        Execution standing stays.
+        Execution state stays.
 
         lane_id: an id; any text that was not made here names nothing.
 
@@ -1168,7 +1168,7 @@ class AsyncClient:
 
         ``kind`` is one kind, several, or None for any. The wait itself takes no job: ending it early loses nothing,
         but for a claim made in that very moment. A caller that vanishes while it waits takes one job at most; it comes
-        back when its lease lapses. Raises as ``job_claim``.
+        back when its lease expires. Raises as ``job_claim``.
         """
         return await self._run(self._operations.claim_wait(kind, lease_seconds=lease_seconds, timeout=timeout))
 
@@ -1353,7 +1353,7 @@ class AsyncOps:
         self._operations, self._run = operations, run
 
     async def requeue(self, job_id: str, *, fence: int | None = None) -> None:
-        """Queue an exhausted or failed job again, with no attempt spent.
+        """Queue an exhausted or failed job again, with no attempt used.
 
         With the ``fence`` that somebody saw, only when the job was not claimed since. Raises `JobNotFound`,
         `JobNotRequeueable`, `LeaseExpired` for another fence, or `Unavailable`.
@@ -1370,7 +1370,7 @@ class AsyncOps:
     async def expire(self) -> Expired:
         """Hold every job against the indexes, in bounded batches, and put back what is missing there.
 
-        No standing and no owner changes, and progress never waits for this: a claim finds lapsed work by itself.
+        No state and no owner changes, and progress never waits for this: a claim finds expired work by itself.
         It finds what an edit by hand or a lost key made invisible. Takes one pass over the profile's keys.
         """
         return await self._run(self._operations.expire())
@@ -1388,7 +1388,7 @@ class AsyncOps:
         return await self._run(self._operations.payload(job_id))
 
     async def requeue_many(self, job_ids: Iterable[str]) -> Bulk:
-        """Queue exhausted or failed jobs again, with no attempt spent: at most 1,000 at a time.
+        """Queue exhausted or failed jobs again, with no attempt used: at most 1,000 at a time.
 
         Gives which were moved, and which were refused and why. Raises `Unavailable` when the queue takes no move;
         what was moved before that stands, and a repeat goes on from there.
@@ -1510,7 +1510,7 @@ class AsyncOps:
     async def jobs(
         self,
         *,
-        standing: str | None = None,
+        status: str | None = None,
         kind: str | None = None,
         project: str | None = None,
         lane_id: str | None = None,
@@ -1520,19 +1520,19 @@ class AsyncOps:
     ) -> Page:
         """Give one page of jobs, newest change first; of a lane, newest creation first.
 
-        ``standing`` is one of queued, delayed, claimed, lapsed, exhausted, completed, failed, damaged.
+        ``status`` is one of queued, delayed, claimed, expired, exhausted, completed, failed, damaged.
         ``project=""`` asks for untagged jobs; of the other filters an empty text is refused. ``limit`` is clamped to
         1..100. A page may be short before the end: go on until ``cursor`` is empty. A job that moves while pages are
         read comes to the front.
         """
         return await self._run(
             self._operations.jobs(
-                standing=standing, kind=kind, project=project, lane_id=lane_id, owner=owner, limit=limit, cursor=cursor
+                status=status, kind=kind, project=project, lane_id=lane_id, owner=owner, limit=limit, cursor=cursor
             )
         )
 
     async def look(self, job_id: str) -> dict[str, Any]:
-        """Give one job as `jobs` lists it: ``standing`` is how it stands now, ``state`` what is stored.
+        """Give one job as `jobs` lists it: ``status`` is how it stands now, ``state`` what is stored.
 
         Raises `JobNotFound`.
         """
@@ -1671,13 +1671,13 @@ class AsyncOps:
         """Trim the events of a page; give whether that was done, for somebody else may have trimmed meanwhile."""
         return await self._run(self._operations.trim_history(page))
 
-    async def take_upkeep(self, name: str, seconds: float) -> bool:
+    async def take_maintenance(self, name: str, seconds: float) -> bool:
         """Take the lease under which one at a time prunes, or keep it for longer; give whether it is ``name``'s."""
-        return await self._run(self._operations.take_upkeep(name, seconds))
+        return await self._run(self._operations.take_maintenance(name, seconds))
 
-    async def end_upkeep(self, name: str, jobs: int, events: int) -> bool:
+    async def end_maintenance(self, name: str, jobs: int, events: int) -> bool:
         """Give that lease up, and tell in history how many jobs and events are gone, if any are."""
-        return await self._run(self._operations.end_upkeep(name, jobs, events))
+        return await self._run(self._operations.end_maintenance(name, jobs, events))
 
     async def export_page(self, cursor: str) -> ExportPage:
         """Read the page after a cursor, ``jobs:0`` or ``history:0`` at the beginning. Raises `InvalidArgument`.

@@ -1,7 +1,7 @@
 """Prune beside other work: one process of all, now and then, and in so small parts that a live queue does not feel it.
 
-A pass holds a lease of the profile, so that only one process prunes at a time; a lease lapses by itself. What goes
-wrong is logged once, and never ends what the upkeep runs beside.
+A pass holds a lease of the profile, so that only one process prunes at a time; a lease expires by itself. What goes
+wrong is logged once, and never ends what the maintenance runs beside.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from shampoo_queue.transport.durability import to_the_end
 if TYPE_CHECKING:
     from shampoo_queue.client import AsyncShampoo, Shampoo
 
-OPERATOR = "upkeep"
+OPERATOR = "maintenance"
 EVERY_SECONDS = 60.0
 LEASE_SECONDS = 60.0
 PASS_SECONDS = 20.0  # after which a pass ends, and the next one goes on
@@ -41,7 +41,7 @@ def _never() -> bool:
 
 
 class Maintenance:
-    """The upkeep of one profile by this process."""
+    """The maintenance of one profile by this process."""
 
     def __init__(self, profile: str) -> None:
         self._profile = profile
@@ -56,7 +56,7 @@ class Maintenance:
             yield from to_the_end(self._pass(stopped))
 
     def _pass(self, stopped: Callable[[], bool]) -> Operation[None]:
-        if not (yield from self._operations.take_upkeep(self._name, LEASE_SECONDS)):
+        if not (yield from self._operations.take_maintenance(self._name, LEASE_SECONDS)):
             return
         try:
             yield from self._prune(stopped, now() + PASS_SECONDS)
@@ -71,7 +71,7 @@ class Maintenance:
         self._say(kind, str(error) if isinstance(error, ShampooError) else kind)
 
     def _end(self) -> Operation[None]:
-        yield from self._operations.end_upkeep(self._name, self._jobs, self._events)
+        yield from self._operations.end_maintenance(self._name, self._jobs, self._events)
         self._jobs, self._events = 0, 0
 
     def _prune(self, stopped: Callable[[], bool], until: float) -> Operation[None]:
@@ -121,11 +121,11 @@ async def run_maintenance(profiles: Callable[[], Awaitable[Mapping[str, AsyncSha
                 log.warning("no profile is pruned: %s", error)
             continue
         for profile, queue in found.items():
-            upkeep = kept.setdefault(profile, Maintenance(profile))
+            maintenance = kept.setdefault(profile, Maintenance(profile))
             try:
-                await queue.execute(upkeep.once())
+                await queue.execute(maintenance.once())
             except Exception as error:  # whatever it is, the doors go on
-                upkeep.failed(error)
+                maintenance.failed(error)
 
 
 # Beside blocking code ----------------------------------------------------------------------------------------------
@@ -135,7 +135,7 @@ async def run_maintenance(profiles: Callable[[], Awaitable[Mapping[str, AsyncSha
 def maintenance_thread(shampoo: Shampoo) -> Iterator[None]:
     """Keep up a profile from a thread of its own while something else runs."""
     stop = threading.Event()
-    thread = threading.Thread(target=_tend_one, args=(shampoo, stop), name="upkeep", daemon=True)
+    thread = threading.Thread(target=_tend_one, args=(shampoo, stop), name="maintenance", daemon=True)
     thread.start()
     try:
         yield
@@ -145,13 +145,13 @@ def maintenance_thread(shampoo: Shampoo) -> Iterator[None]:
 
 
 def _tend_one(shampoo: Shampoo, stop: threading.Event) -> None:
-    upkeep = Maintenance(shampoo.profile)
+    maintenance = Maintenance(shampoo.profile)
     while not stop.wait(_soon()):
         try:
-            shampoo.execute(upkeep.once(stop.is_set))
+            shampoo.execute(maintenance.once(stop.is_set))
         except Exception as error:  # whatever it is, the work goes on
             if not stop.is_set():
-                upkeep.failed(error)
+                maintenance.failed(error)
 
 
 def _soon() -> float:

@@ -165,7 +165,7 @@ class LaneListArguments(Arguments):
     limit: ListLimit | None = Field(None, description="page size, clamped to 1..100; 50 when absent")
     project: AnyProject | None = Field(None, description="only this project; empty means untagged lanes")
     quorum_id: Id | None = Field(None, description="only this quorum")
-    state: Text | None = Field(None, description="only this execution standing")
+    state: Text | None = Field(None, description="only this execution state")
 
 
 class LaneMergeArguments(Arguments):
@@ -426,12 +426,12 @@ TOOLS: tuple[Tool, ...] = (
     Tool(
         name="job_claim",
         access="Write · Advanced",
-        summary="Take one queued or lapsed job under a lease that only one caller can win.",
+        summary="Take one queued or expired job under a lease that only one caller can win.",
         arguments=JobClaimArguments,
         result=JobClaimResult,
         boundaries="Only jobs whose project the caller's grants cover. Nothing there and nothing allowed answer alike. "
-        "A job has 5 attempts; claim passes over one that has spent them.",
-        lifecycle="queued, or claimed with a lapsed lease, to claimed: the caller owns it, attempts rise by one, the "
+        "A job has 5 attempts; claim passes over one that has exhausted them.",
+        lifecycle="queued, or claimed with an expired lease, to claimed: the caller owns it, attempts rise by one, the "
         "fence rises. A takeover also records job.reclaimed, naming the former owner.",
         refusals=("request_id_reused",),
         events=("job.claimed", "job.reclaimed"),
@@ -487,7 +487,7 @@ TOOLS: tuple[Tool, ...] = (
         arguments=JobReleaseArguments,
         result=JobReleaseResult,
         boundaries="The owner or a conductor, in scope; a job out of scope reads as missing. The owner may release "
-        "after its lease lapsed, as long as nobody took over.",
+        "after its lease expired, as long as nobody took over.",
         lifecycle="claimed to queued: owner and lease are cleared, attempts are kept.",
         refusals=("request_id_reused", "job_not_found", "job_not_claimed", "lease_expired"),
         events=("job.released",),
@@ -555,8 +555,8 @@ TOOLS: tuple[Tool, ...] = (
         arguments=LaneMergeArguments,
         result=LaneMergeResult,
         boundaries="Conductors only. merged needs done, approved and a commit; conflicted needs in_progress or done; "
-        "skipped needs any standing but done. A recorded merged is final.",
-        lifecycle="Records the outcome, and the commit when one is given. Execution and review standing stay.",
+        "skipped needs any state but done. A recorded merged is final.",
+        lifecycle="Records the outcome, and the commit when one is given. Execution and review state stay.",
         refusals=("denied", "request_id_reused", "unknown_lane", "lane_not_mergeable"),
         events=("lane.merged",),
         example={"lane_id": _UUID, "outcome": "merged", "result_commit": "abc123"},
@@ -571,7 +571,7 @@ TOOLS: tuple[Tool, ...] = (
         boundaries="Verdicts are for conductors, checked before any look-up. Submitting is for a conductor or the "
         "lane's assignee, who must see the lane.",
         lifecycle="Empty or changes_requested to pending on submit; pending to approved or changes_requested on a "
-        "verdict. Execution standing stays.",
+        "verdict. Execution state stays.",
         refusals=("denied", "request_id_reused", "unknown_lane", "review_closed", "nothing_under_review"),
         events=("lane.reviewed",),
         example={"decision": "approve", "lane_id": _UUID},
@@ -583,7 +583,7 @@ TOOLS: tuple[Tool, ...] = (
         summary="Move one lane along its execution axis.",
         arguments=LaneSetStateArguments,
         result=LaneSetStateResult,
-        boundaries="Conductors only. A missing lane and a standing that does not exist both read as unknown_lane.",
+        boundaries="Conductors only. A missing lane and a state that does not exist both read as unknown_lane.",
         lifecycle="open to in_progress; in_progress to done or failed; open or in_progress to cancelled. done, failed "
         "and cancelled never change.",
         refusals=("denied", "request_id_reused", "unknown_lane", "illegal_lane_transition"),

@@ -97,7 +97,7 @@ class JobNotClaimed(ToolError, code="job_not_claimed", words="job is not claimed
 
 
 class LeaseExpired(ToolError, code="lease_expired", words="lease expired"):
-    """The lease lapsed, or the fence belongs to an earlier claim: claim again first."""
+    """The lease expired, or the fence belongs to an earlier claim: claim again first."""
 
 
 class JobAlreadyTerminal(ToolError, code="job_already_terminal", words="job already terminal"):
@@ -113,7 +113,7 @@ class ProjectMismatch(ToolError, code="project_mismatch", words="project does no
 
 
 class UnknownLane(ToolError, code="unknown_lane", words="unknown_lane", http=404):
-    """No such lane or quorum, one the caller may not see, or a standing that does not exist."""
+    """No such lane or quorum, one the caller may not see, or a state that does not exist."""
 
 
 class QuorumNotOpen(ToolError, code="quorum_not_open", words="quorum is not open"):

@@ -21,7 +21,7 @@ class BulkOperations(Operating):
     """The operators' moves on a batch of jobs."""
 
     def requeue_many(self, job_ids: Iterable[str]) -> Operation[Bulk]:
-        """Queue exhausted or failed jobs again, with no attempt spent: at most 1,000 at a time.
+        """Queue exhausted or failed jobs again, with no attempt used: at most 1,000 at a time.
 
         Gives which were moved, and which were refused and why. Raises `Unavailable` when the queue takes no move;
         what was moved before that stands, and a repeat goes on from there.

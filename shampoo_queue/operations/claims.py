@@ -143,7 +143,7 @@ class ClaimOperations(BatchOperations):
 
         ``kind`` is one kind, several, or None for any. The wait itself takes no job: ending it early loses nothing,
         but for a claim made in that very moment. A caller that vanishes while it waits takes one job at most; it comes
-        back when its lease lapses. Raises as ``job_claim``.
+        back when its lease expires. Raises as ``job_claim``.
         """
         kinds = _kinds(kind)
         until = _until(timeout)

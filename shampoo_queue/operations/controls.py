@@ -20,7 +20,7 @@ from shampoo_queue.storage.commands import Command, Operation, ScriptCall
 
 DRAINABLE = ("principal", "holder", "project")
 _MOST_RUNNING = 1_000_000
-# Where the facts stand in a row of claims: job_id, finer standing, then kind, project, lane_id, standing, owner, …
+# Where the facts stand in a row of claims: job_id, finer status, then kind, project, lane_id, state, owner, …
 _JOB_ID, _FENCE, _LEASE_UNTIL = 0, 9, 10
 _FACTS = {"project": "project", "principal": "owner", "holder": "holder"}  # of a job, which name what is drained
 _SHOWN = 1_000_000  # claims of one look: all, as a look ends by itself after some thousand
@@ -112,12 +112,12 @@ class HoldingOperations(Operating):
         rows, more = yield from self._claims_of(what, name, "claimed")
         return sorted(decode_timestamp(row[_LEASE_UNTIL]) for row in rows), more
 
-    def _claims_of(self, what: str, name: str, standing: str) -> Operation[tuple[list[list[str]], bool]]:
+    def _claims_of(self, what: str, name: str, status: str) -> Operation[tuple[list[list[str]], bool]]:
         checked = _drainable(what, name)[1]
         rows: dict[str, list[str]] = {}
         told = ""
         while True:
-            asked = ("operator", standing, "", str(_SHOWN), told, _FACTS[what], checked)
+            asked = ("operator", status, "", str(_SHOWN), told, _FACTS[what], checked)
             reply = yield ScriptCall("claims_list", (self._operator.operator, "", "", "", "", "", *asked))
             for row in reply[2]:  # one that was renewed meanwhile comes again
                 facts = [decode_text(fact) for fact in row]

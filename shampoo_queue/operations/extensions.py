@@ -36,7 +36,7 @@ from shampoo_queue.operations.tools import Caller, ToolResult, _id
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 
-Standing = Literal["queued", "delayed", "claimed", "lapsed", "exhausted", "completed", "failed", "damaged"]
+Status = Literal["queued", "delayed", "claimed", "expired", "exhausted", "completed", "failed", "damaged"]
 Reason = Literal[
     "claimable",
     "leased",
@@ -76,7 +76,7 @@ class JobGetArguments(ExtensionArguments):
 
 
 class JobListArguments(ExtensionArguments):
-    standing: Standing | None = Field(None, description="only jobs that stand so")
+    status: Status | None = Field(None, description="only jobs that stand so")
     kind: Kind | None = Field(None, description="only this kind")
     project: AnyProject | None = Field(None, description="only this project; empty means untagged jobs")
     lane_id: Id | None = Field(None, description="only jobs of this lane")
@@ -110,7 +110,7 @@ class JobEntry(_Entry):
     """One job as `job_list` shows it; what is unset is an empty string."""
 
     job_id: str
-    standing: Standing
+    status: Status
     kind: str
     project: str
     lane_id: str
@@ -153,7 +153,7 @@ class Counts(_Entry):
     queued: int
     claimed: int
     delayed: int
-    lapsed: int
+    expired: int
     exhausted: int
     oldest_since: str
     oldest_seconds: float
@@ -207,7 +207,7 @@ _COUNTS = {
     "queued": 3,
     "claimed": 1,
     "delayed": 0,
-    "lapsed": 0,
+    "expired": 0,
     "exhausted": 0,
     "oldest_since": _AT,
     "oldest_seconds": 1.5,
@@ -224,7 +224,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         result=JobRenewResult,
         boundaries="The owner of a live lease alone, under the fence of its claim, which stands beside the arguments "
         "and must be given. A job out of scope reads as missing.",
-        lifecycle="The lease ends the given time after the call. No standing changes and no event is recorded.",
+        lifecycle="The lease ends the given time after the call. No state changes and no event is recorded.",
         refusals=("job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired"),
         events=(),
         example={"job_id": _UUID, "lease_seconds": 300},
@@ -266,12 +266,12 @@ EXTENSIONS: tuple[Tool, ...] = (
         lifecycle=_READS,
         refusals=(),
         events=(),
-        example={"standing": "exhausted", "limit": 20},
+        example={"status": "exhausted", "limit": 20},
         example_result={
             "jobs": [
                 {
                     "job_id": _UUID,
-                    "standing": "exhausted",
+                    "status": "exhausted",
                     "kind": "delivery",
                     "project": "shared-ops",
                     "lane_id": "",

@@ -18,10 +18,10 @@ _BATCH = 500
 
 @dataclass(frozen=True, slots=True)
 class Expired:
-    """What one pass of `expire` found: lapsed leases that are claimable again, jobs with no attempt left, index
+    """What one pass of `expire` found: expired leases that are claimable again, jobs with no attempt left, index
     entries put back, and jobs edited beyond use."""
 
-    lapsed: int
+    expired: int
     exhausted: int
     put_back: int
     damaged: tuple[str, ...]
@@ -35,7 +35,7 @@ class JobOperations(Operating):
     """Requeue, cancel and expire jobs; show what is stored."""
 
     def requeue(self, job_id: str, *, fence: int | None = None) -> Operation[None]:
-        """Queue an exhausted or failed job again, with no attempt spent.
+        """Queue an exhausted or failed job again, with no attempt used.
 
         With the ``fence`` that somebody saw, only when the job was not claimed since. Raises `JobNotFound`,
         `JobNotRequeueable`, `LeaseExpired` for another fence, or `Unavailable`.
@@ -54,10 +54,10 @@ class JobOperations(Operating):
     def expire(self) -> Operation[Expired]:
         """Hold every job against the indexes, in bounded batches, and put back what is missing there.
 
-        No standing and no owner changes, and progress never waits for this: a claim finds lapsed work by itself.
+        No state and no owner changes, and progress never waits for this: a claim finds expired work by itself.
         It finds what an edit by hand or a lost key made invisible. Takes one pass over the profile's keys.
         """
-        lapsed, exhausted, put_back = 0, 0, 0
+        expired, exhausted, put_back = 0, 0, 0
         damaged: set[str] = set()
         start = keys.build_key(self._profile, "job", "")
         cursor: Any = b"0"
@@ -66,10 +66,10 @@ class JobOperations(Operating):
             job_ids = [decode_text(key)[len(start) :] for key in found]
             for n in range(0, len(job_ids), _BATCH):
                 reply = yield from self._operator.move("job_expire", *job_ids[n : n + _BATCH])
-                lapsed, exhausted, put_back = lapsed + reply[0], exhausted + reply[1], put_back + reply[2]
+                expired, exhausted, put_back = expired + reply[0], exhausted + reply[1], put_back + reply[2]
                 damaged |= set(decode_text(reply[3]).split())
             if decode_text(cursor) == "0":
-                return Expired(lapsed, exhausted, put_back, tuple(sorted(damaged)))
+                return Expired(expired, exhausted, put_back, tuple(sorted(damaged)))
 
     def job(self, job_id: str) -> Operation[dict[str, Any] | None]:
         """Give one job as it is stored, or None; the payload stays where it is."""

@@ -23,13 +23,13 @@ from shampoo_queue.operations.tools import _UUID, INVALID_ID, Caller, is_unicode
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp, format_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
-STANDINGS = ("queued", "delayed", "claimed", "lapsed", "exhausted", "completed", "failed", "damaged")
+STATUSES = ("queued", "delayed", "claimed", "expired", "exhausted", "completed", "failed", "damaged")
 """How a job stands, more finely than it is stored: a job that is stored as queued may be delayed or exhausted, one
-that is stored as claimed lapsed or exhausted, and what was edited beyond use is damaged."""
+that is stored as claimed expired or exhausted, and what was edited beyond use is damaged."""
 
 REASONS = {
     "claimable": "It can be claimed now.",
-    "leased": "It is claimed under a live lease; when that lapses it can be claimed again.",
+    "leased": "It is claimed under a live lease; when that expires it can be claimed again.",
     "delayed": "It is not due yet.",
     "exhausted": "It has no attempt left; an operator can requeue it.",
     "terminal": "It has ended.",
@@ -50,9 +50,9 @@ REASONS = {
 PAYLOAD_BYTES = 65_536  # of a payload that are shown unless told otherwise
 _PAGE_SECONDS = 1.0  # after which a page is given as it is; each run of a script looks at some hundred events
 
-_COUNTS = ("queued", "claimed", "delayed", "lapsed", "exhausted")
+_COUNTS = ("queued", "claimed", "delayed", "expired", "exhausted")
 _JOB = (
-    *("job_id", "standing", "kind", "project", "lane_id", "state", "owner", "holder", "attempts", "fence"),
+    *("job_id", "status", "kind", "project", "lane_id", "state", "owner", "holder", "attempts", "fence"),
     *("lease_until", "due_at", "created_at", "changed_at", "result_ref", "reason", "event"),
 )
 _LANE = (
@@ -85,7 +85,7 @@ class SightOperations:
     def job_list(
         self,
         *,
-        standing: str | None = None,
+        status: str | None = None,
         kind: str | None = None,
         project: str | None = None,
         lane_id: str | None = None,
@@ -95,17 +95,17 @@ class SightOperations:
     ) -> Operation[Shown]:
         """List jobs, newest change first: ``{"jobs": [job…], "cursor": text, "now": instant}``.
 
-        ``standing`` is one of `STANDINGS`, the finer word that is shown.
+        ``status`` is one of `STATUSES`, the finer word that is shown.
         ``project=""`` asks for untagged jobs. ``limit`` is clamped to 1..100. Go on with ``cursor`` until it is
         empty: a page may be short, or even empty, before that, since one is given after about a second's search.
 
         A job is listed once, where its last event stands. One that moves while pages are read comes to the front.
         With a ``lane_id`` jobs are listed newest creation first, and do not change their places.
         """
-        if standing is not None and standing not in STANDINGS:
-            raise InvalidArgument(f"standing must be {', '.join(STANDINGS[:-1])} or {STANDINGS[-1]}")
+        if status is not None and status not in STATUSES:
+            raise InvalidArgument(f"status must be {', '.join(STATUSES[:-1])} or {STATUSES[-1]}")
         filters = (
-            *(standing or "", _filter("kind", kind)),
+            *(status or "", _filter("kind", kind)),
             *("" if project is None else "project", _filter("project", project)),
             *(_link(lane_id), _filter("owner", owner)),
         )
@@ -168,18 +168,16 @@ class SightOperations:
             "now": decode_timestamp(now),
         }
 
-    def claims_list(
-        self, *, standing: str | None = None, kind: str | None = None, limit: int = 100
-    ) -> Operation[Shown]:
+    def claims_list(self, *, status: str | None = None, kind: str | None = None, limit: int = 100) -> Operation[Shown]:
         """List claims, those first whose lease ends first: ``{"claims": [job…], "more": bool, "now": instant}``.
 
-        ``standing`` is ``claimed`` for live leases, ``lapsed`` for those whose lease is over, None for both. ``limit``
+        ``status`` is ``claimed`` for live leases, ``expired`` for those whose lease is over, None for both. ``limit``
         is clamped to 1..100; ``more`` tells that there may be others behind them.
         """
-        if standing not in (None, "claimed", "lapsed"):
-            raise InvalidArgument("standing must be claimed or lapsed")
+        if status not in (None, "claimed", "expired"):
+            raise InvalidArgument("status must be claimed or expired")
         most = str(_most("limit", limit, 100))
-        reply = yield from self._look("claims_list", standing or "", _filter("kind", kind), most)
+        reply = yield from self._look("claims_list", status or "", _filter("kind", kind), most)
         return {
             "claims": [_job(row) for row in reply[2]],
             "more": bool(reply[1]),
@@ -192,7 +190,7 @@ class SightOperations:
         """Count the jobs without an outcome: ``{"kinds": [counts…], "total": counts, "partial": bool, …}``.
 
         Counts are disjoint: ``queued`` jobs are due, ``delayed`` ones not yet, ``claimed`` ones under a live lease,
-        ``lapsed`` ones claimable again, ``exhausted`` ones have no attempt left. ``oldest_since`` is when the earliest
+        ``expired`` ones claimable again, ``exhausted`` ones have no attempt left. ``oldest_since`` is when the earliest
         claimable job became so, ``oldest_seconds`` how long ago. A kind also has ``kind`` and ``limit`` (None without);
         the largest come first. ``partial`` tells that a bound was reached: some jobs are not counted, or claimed ones
         as queued or delayed. ``damaged`` is how many jobs were set aside, None unless the caller covers all projects.

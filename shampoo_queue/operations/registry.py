@@ -206,14 +206,14 @@ class RegistryOperations:
 
     def disable_principal(self, client_id: str) -> Operation[bool]:
         """Let every call of a principal be refused as unauthenticated; give whether it was live."""
-        return bool((yield from self._standing(client_id, "disabled")))
+        return bool((yield from self._state(client_id, "disabled")))
 
     def enable_principal(self, client_id: str) -> Operation[bool]:
         """Let a disabled principal call again; give whether it was disabled."""
-        return bool((yield from self._standing(client_id, "live")))
+        return bool((yield from self._state(client_id, "live")))
 
-    def _standing(self, client_id: str, standing: str) -> Operation[Any]:
-        return self._operator.move("principal_set_standing", _name("client_id", client_id), standing)
+    def _state(self, client_id: str, state: str) -> Operation[Any]:
+        return self._operator.move("principal_set_state", _name("client_id", client_id), state)
 
     def principals(self) -> Operation[list[Principal]]:
         """List every principal, in the order in which they were added."""
@@ -257,7 +257,7 @@ class RegistryOperations:
             Quorum(
                 name,
                 facts.get("project", ""),
-                facts.get("standing") == "open",
+                facts.get("state") == "open",
                 tuple(
                     sorted(field.removeprefix("participant:") for field in facts if field.startswith("participant:"))
                 ),
@@ -280,7 +280,7 @@ class RegistryOperations:
         """List every task, in the order in which they were added."""
         found = yield from self._listed("tasks")
         return [
-            Task(name, facts.get("standing") == "live", decode_timestamp(facts.get("created_at", "")))
+            Task(name, facts.get("state") == "live", decode_timestamp(facts.get("created_at", "")))
             for name, facts in found
         ]
 
@@ -375,7 +375,7 @@ def _cursor(after: str | None) -> str:
 def _principal(name: str, facts: dict[str, str]) -> Principal:
     return Principal(
         name,
-        facts.get("standing") == "live",
+        facts.get("state") == "live",
         facts.get("conductor") == "1",
         tuple(sorted(field.removeprefix("grant:") for field in facts if field.startswith("grant:"))),
         decode_timestamp(facts.get("created_at", "")),
@@ -387,7 +387,7 @@ def _token(name: str, facts: dict[str, str]) -> Token:
         name,
         facts.get("client_id", ""),
         facts.get("scope", ""),
-        facts.get("standing") == "live",
+        facts.get("state") == "live",
         decode_timestamp(facts.get("created_at", "")),
         decode_timestamp(facts.get("expires_at", "")),
     )

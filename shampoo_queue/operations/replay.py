@@ -44,14 +44,14 @@ SETTINGS = (
 # The fields of each hash that history tells, beside one field a grant or a participant.
 _TOLD = {
     "job": (
-        *("project", "standing", "owner", "holder", "attempts", "fence", "reason", "created_at", "changed_at"),
+        *("project", "state", "owner", "holder", "attempts", "fence", "reason", "created_at", "changed_at"),
         *("seq", "last_event"),
     ),
     "lane": ("project", "state", "review_state", "merge_state", "created_at", "changed_at", "seq", "last_event"),
-    "principal": ("standing", "conductor", "drained", "created_at", "last_event"),
-    "quorum": ("project", "standing", "created_at", "last_event"),
-    "task": ("standing", "created_at", "last_event"),
-    "token": ("standing", "client_id", "created_at", "last_event"),
+    "principal": ("state", "conductor", "drained", "created_at", "last_event"),
+    "quorum": ("project", "state", "created_at", "last_event"),
+    "task": ("state", "created_at", "last_event"),
+    "token": ("state", "client_id", "created_at", "last_event"),
     "kind": ("limit", "paused", "last_event"),
     "project": ("max_jobs", "max_bytes", "drained", "last_event"),
     "holder": ("drained", "last_event"),
@@ -208,7 +208,7 @@ def fold(facts: Facts | None, event: Stored) -> Facts:
 def _fold_job(job: Facts, what: str, event: Stored) -> None:
     if what == "reclaimed":  # tells only that the claim behind it is a takeover
         return
-    job["standing"], job["changed_at"] = event["to"], event["at"]
+    job["state"], job["changed_at"] = event["to"], event["at"]
     if what == "created":
         job |= {"project": event["project"], "attempts": "0", "created_at": event["at"], "digest": event["digest"]}
         return
@@ -234,7 +234,7 @@ def _fold_lane(lane: Facts, what: str, event: Stored) -> None:
 def _fold_principal(principal: Facts, what: str, event: Stored) -> None:
     if what == "added":
         conductor = "1" if event["to"] == "conductor" else "0"
-        principal |= {"standing": "live", "conductor": conductor, "created_at": event["at"]}
+        principal |= {"state": "live", "conductor": conductor, "created_at": event["at"]}
     elif what == "granted":
         principal[f"grant:{event['project']}"] = "1"
     elif what == "revoked":
@@ -242,7 +242,7 @@ def _fold_principal(principal: Facts, what: str, event: Stored) -> None:
     elif what == "conductor_set":
         principal["conductor"] = event["to"]
     elif what in ("enabled", "disabled"):
-        principal["standing"] = event["to"]
+        principal["state"] = event["to"]
     else:
         _fold_drained(principal, what, event)
 
@@ -267,10 +267,10 @@ def _put(entity: Facts, name: str, value: str) -> None:
 def _fold_quorum(quorum: Facts, what: str, event: Stored) -> None:
     participant = f"participant:{event['reason']}"
     if what == "opened":
-        quorum |= {"project": event["project"], "standing": "open", "created_at": event["at"]}
+        quorum |= {"project": event["project"], "state": "open", "created_at": event["at"]}
         quorum["digest"] = event["digest"]
     elif what == "closed":
-        quorum["standing"] = "closed"
+        quorum["state"] = "closed"
     elif what == "participant_added":
         quorum[participant] = "1"
     elif what == "participant_removed":
@@ -278,13 +278,13 @@ def _fold_quorum(quorum: Facts, what: str, event: Stored) -> None:
 
 
 def _fold_task(task: Facts, what: str, event: Stored) -> None:
-    task["standing"] = event["to"]
+    task["state"] = event["to"]
     if what == "added":
         task["created_at"] = event["at"]
 
 
 def _fold_token(token: Facts, what: str, event: Stored) -> None:
-    token["standing"] = event["to"]
+    token["state"] = event["to"]
     if what == "issued":
         token |= {"client_id": event["reason"], "created_at": event["at"]}
 
@@ -362,14 +362,14 @@ def _due_job(job: Facts, what: str, event: Stored) -> Facts:
         attempts = "0"
     elif what == "claimed" and attempts.isdigit():
         attempts = str(int(attempts) + 1)
-    due = {"project": job.get("project", ""), "from": job.get("standing", ""), "attempts": attempts}
+    due = {"project": job.get("project", ""), "from": job.get("state", ""), "attempts": attempts}
     due["to"] = {"released": "queued", "requeued": "queued"}.get(what, what)
     if what != "claimed":
         due["fence"] = job.get("fence", "")
     return due
 
 
-# From which standings an event may move a job; an operator cancels and requeues what is queued too.
+# From which states an event may move a job; an operator cancels and requeues what is queued too.
 _JOB_MOVES = {
     "reclaimed": ("claimed",),
     "claimed": ("queued", "claimed"),
@@ -383,9 +383,9 @@ _JOB_MOVES = {
 def _job_misfits(job: Facts, what: str, event: Stored) -> Iterator[str]:
     if not event["actor"]:
         yield "names no actor"
-    standing = job.get("standing", "")
-    if what in _JOB_MOVES and standing in JOB_STATES and standing not in _JOB_MOVES[what]:
-        yield f"moves a job that is {standing}"
+    state = job.get("state", "")
+    if what in _JOB_MOVES and state in JOB_STATES and state not in _JOB_MOVES[what]:
+        yield f"moves a job that is {state}"
     if what == "claimed":
         last, fence = job.get("fence", ""), event["fence"]
         if not fence.isdigit() or int(fence) <= (int(last) if last.isdigit() else 0):
@@ -402,7 +402,7 @@ def _due_principal(principal: Facts, what: str, event: Stored) -> Facts:
     if what == "conductor_set":
         return {"from": principal.get("conductor", "")}
     if what in ("enabled", "disabled"):
-        return {"from": principal.get("standing", ""), "to": "live" if what == "enabled" else "disabled"}
+        return {"from": principal.get("state", ""), "to": "live" if what == "enabled" else "disabled"}
     return {}
 
 
@@ -410,17 +410,17 @@ def _due_quorum(quorum: Facts, what: str, event: Stored) -> Facts:
     if what == "opened":
         return {"to": "open", "digest": creation_digest(event["entity_id"], event["project"])}
     due = {"project": quorum.get("project", "")}
-    return due | {"from": quorum.get("standing", ""), "to": "closed"} if what == "closed" else due
+    return due | {"from": quorum.get("state", ""), "to": "closed"} if what == "closed" else due
 
 
 def _due_task(task: Facts, what: str, event: Stored) -> Facts:
-    return {"to": "live"} if what == "added" else {"from": task.get("standing", ""), "to": "closed"}
+    return {"to": "live"} if what == "added" else {"from": task.get("state", ""), "to": "closed"}
 
 
 def _due_token(token: Facts, what: str, event: Stored) -> Facts:
     if what == "issued":
         return {"to": "live"}
-    due = {"from": token.get("standing", ""), "reason": token.get("client_id", "")}
+    due = {"from": token.get("state", ""), "reason": token.get("client_id", "")}
     return due | {"to": "revoked" if what == "revoked" else "live"}
 
 
@@ -451,7 +451,7 @@ def replay(
 ) -> dict[str, dict[str, Any]]:
     """Apply events, oldest first, to ``entities`` (or to none) and give what jobs and lanes must now be.
 
-    A job has standing, owner, attempts and fence; a lane has state, review_state and merge_state.
+    A job has state, owner, attempts and fence; a lane has state, review_state and merge_state.
     """
     known = {} if entities is None else entities
     for event in events:
@@ -468,7 +468,7 @@ def replay(
 
 def _shown_job(facts: Facts) -> dict[str, Any]:
     numbers = {name: int(facts.get(name) or 0) for name in ("attempts", "fence")}
-    return {"standing": facts.get("standing", ""), "owner": facts.get("owner", ""), **numbers}
+    return {"state": facts.get("state", ""), "owner": facts.get("owner", ""), **numbers}
 
 
 def _shown_lane(facts: Facts) -> dict[str, Any]:

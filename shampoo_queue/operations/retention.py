@@ -28,7 +28,7 @@ _COUNTS = ("seq", "pruned", "checkpoint", "ended", "ended_bytes", "history_bytes
 _KEEPS = tuple(name for name in SETTINGS if name.startswith("keep_"))
 # What the script `job_walk` gives of a job that is asked for whole.
 _WHOLE = (
-    *("standing", "changed_at", "bytes", "kind", "project", "lane_id", "owner", "holder", "attempts", "fence"),
+    *("state", "changed_at", "bytes", "kind", "project", "lane_id", "owner", "holder", "attempts", "fence"),
     *("lease_until", "due_at", "created_at", "result_ref", "reason", "seq", "last_event"),
 )
 _VALUES = 14  # of an event, beside its link
@@ -67,7 +67,7 @@ class WalkedJob:
     job_id: str
     event: int
     carried: str
-    standing: str
+    state: str
     changed_at: int
     bytes: int
     facts: dict[str, str]
@@ -187,13 +187,13 @@ class PruneOperations(Operating):
         bounds = (page.after, page.events[0]["number"], page.upto, page.link, page.bytes)
         return bool((yield from self._operator.move("history_trim", *map(str, bounds), *named)))
 
-    def take_upkeep(self, name: str, seconds: float) -> Operation[bool]:
+    def take_maintenance(self, name: str, seconds: float) -> Operation[bool]:
         """Take the lease under which one at a time prunes, or keep it for longer; give whether it is ``name``'s."""
-        return bool((yield from self._operator.move("upkeep_take", name, str(round(seconds * 1000)))))
+        return bool((yield from self._operator.move("maintenance_take", name, str(round(seconds * 1000)))))
 
-    def end_upkeep(self, name: str, jobs: int, events: int) -> Operation[bool]:
+    def end_maintenance(self, name: str, jobs: int, events: int) -> Operation[bool]:
         """Give that lease up, and tell in history how many jobs and events are gone, if any are."""
-        return bool((yield from self._operator.move("upkeep_end", name, str(jobs), str(events))))
+        return bool((yield from self._operator.move("maintenance_end", name, str(jobs), str(events))))
 
     def _due_events(self, last: EventsPage | None) -> Operation[_DueEvents]:
         """Read the oldest events. They are judged when nobody has trimmed between that and what is said of them."""
@@ -245,11 +245,11 @@ def walk_jobs(
 
 def _walked(row: Iterable[Any], whole: bool) -> WalkedJob:
     event, job_id, carried, *facts = map(decode_text, row)
-    standing, changed_at, size = facts[:3]
+    state, changed_at, size = facts[:3]
     named = {name: fact for name, fact in zip(_WHOLE, facts, strict=False) if fact} if whole else {}
     payload = facts[-1] if whole else ""
     return WalkedJob(
-        job_id, decode_int(event), carried, standing, decode_int(changed_at), decode_int(size), named, payload
+        job_id, decode_int(event), carried, state, decode_int(changed_at), decode_int(size), named, payload
     )
 
 
@@ -258,7 +258,7 @@ def _is_told_ended(job: WalkedJob) -> bool:
     if not job.carried:
         return True
     facts = facts_of(job.carried) or {}
-    return facts.get("standing") in _OUTCOMES and facts["last_event"] == str(job.event)
+    return facts.get("state") in _OUTCOMES and facts["last_event"] == str(job.event)
 
 
 def _is_due(job: WalkedJob, keep: dict[str, int | None], now: int, left: int, size: int) -> bool:
@@ -381,7 +381,7 @@ def _facts(stored: Any) -> Facts | None:
 
 def _spelled(carried: Carried, upto: int, pruned: int) -> Iterator[str]:
     """Spell what one entity is carried with; the last word tells whether its hash may be missing by right."""
-    ended = carried.facts.get("standing") in _OUTCOMES or pruned > upto
+    ended = carried.facts.get("state") in _OUTCOMES or pruned > upto
     gone = carried.member.startswith("job:") and ended and int(carried.number) <= pruned
     facts = json.dumps(carried.facts, ensure_ascii=False, separators=(",", ":"))
     yield from (carried.member, carried.number, facts, "ended" if gone else "")

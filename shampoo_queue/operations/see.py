@@ -50,7 +50,7 @@ class SeeOperations(Operating):
     def jobs(
         self,
         *,
-        standing: str | None = None,
+        status: str | None = None,
         kind: str | None = None,
         project: str | None = None,
         lane_id: str | None = None,
@@ -60,19 +60,19 @@ class SeeOperations(Operating):
     ) -> Operation[Page]:
         """Give one page of jobs, newest change first; of a lane, newest creation first.
 
-        ``standing`` is one of queued, delayed, claimed, lapsed, exhausted, completed, failed, damaged.
+        ``status`` is one of queued, delayed, claimed, expired, exhausted, completed, failed, damaged.
         ``project=""`` asks for untagged jobs; of the other filters an empty text is refused. ``limit`` is clamped to
         1..100. A page may be short before the end: go on until ``cursor`` is empty. A job that moves while pages are
         read comes to the front.
         """
         _not_empty(kind=kind, lane_id=lane_id, owner=owner)
         page = yield from SightOperations(self._operator).job_list(
-            standing=standing, kind=kind, project=project, lane_id=lane_id, owner=owner, limit=limit, cursor=cursor
+            status=status, kind=kind, project=project, lane_id=lane_id, owner=owner, limit=limit, cursor=cursor
         )
         return Page(tuple(page["jobs"]), page["cursor"], page["now"])
 
     def look(self, job_id: str) -> Operation[dict[str, Any]]:
-        """Give one job as `jobs` lists it: ``standing`` is how it stands now, ``state`` what is stored.
+        """Give one job as `jobs` lists it: ``status`` is how it stands now, ``state`` what is stored.
 
         Raises `JobNotFound`.
         """

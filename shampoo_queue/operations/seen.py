@@ -14,7 +14,7 @@ from shampoo_queue.version import __version__
 Shown = dict[str, Any]
 
 _MOVES = ("events", "created", "claimed", "completed", "failed")
-STANDING_COUNTS = ("queued", "delayed", "claimed", "lapsed", "exhausted")
+STATUS_COUNTS = ("queued", "delayed", "claimed", "expired", "exhausted")
 
 CLAIM_REASONS = {
     "claimable": "A claim gives a job now.",
@@ -34,7 +34,7 @@ CLAIM_REASONS = {
     "damaged": "What stands first in its projects was edited beyond use; a claim sets it aside, and `shampoo doctor` "
     "tells what can be mended.",
     "unindexed": "There are jobs in its projects that the indexes do not show; `shampoo doctor` puts them back.",
-    "foreign_projects": "Nothing waits in its projects; work waits in projects that it does not cover.",
+    "other_projects": "Nothing waits in its projects; work waits in projects that it does not cover.",
     "nothing_queued": "Nothing waits: no job that it may claim is without an outcome.",
 }
 """What `SeeOperations.explain_claim` can answer, each with its sentence."""
@@ -51,7 +51,7 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class Holders:
-    """Who holds claims, most live leases first: dicts of ``client_id``, ``holder``, ``claimed``, ``lapsed``, ``kinds``
+    """Who holds claims, most live leases first: dicts of ``client_id``, ``holder``, ``claimed``, ``expired``, ``kinds``
     (at most 10), ``earliest_lease_until`` and its ``earliest_job_id``. ``more`` tells that not all claims were seen."""
 
     holders: tuple[Shown, ...]
@@ -118,7 +118,7 @@ class ClaimExplained:
 class Status:
     """How a profile and its server stand; every part is a plain dict or a tuple of them, sizes in bytes.
 
-    ``jobs`` counts by standing, each job once, ``ended`` those with an outcome (None before anything counted them).
+    ``jobs`` counts by status, each job once, ``ended`` those with an outcome (None before anything counted them).
     ``kinds`` and ``projects`` are the largest 1,000, ``partial`` tells that a bound was reached and counts are too low.
     Counts are taken one after the other while the queue moves on. ``throughput`` has ``minute`` (the last whole one),
     ``hour`` and ``minutes``, reckoned from the history. What the server keeps to itself is None.
@@ -173,12 +173,12 @@ def info(reply: Any) -> dict[str, str]:
 
 def holder_row(row: Sequence[Any]) -> Shown:
     """Read one row of ``holders_list``."""
-    client_id, holder, claimed, lapsed, ends, job_id = map(decode_text, row[:6])
+    client_id, holder, claimed, expired, ends, job_id = map(decode_text, row[:6])
     return {
         "client_id": client_id,
         "holder": holder,
         "claimed": decode_int(claimed),
-        "lapsed": decode_int(lapsed),
+        "expired": decode_int(expired),
         "kinds": sorted(map(decode_text, row[6])),
         "earliest_lease_until": decode_timestamp(ends),
         "earliest_job_id": job_id,
@@ -256,8 +256,8 @@ def memory(facts: Mapping[str, str], settings: Mapping[str, str], sizes: Sequenc
         "max_bytes": _int(facts, "maxmemory"),
         "eviction": facts.get("maxmemory_policy") or settings.get("maxmemory-policy"),
         "evicted_keys": _int(facts, "evicted_keys"),
-        "bytes_a_job": round(sum(sizes) / jobs) if jobs and sizes else None,
-        "bytes_a_job_means": f"MEMORY USAGE of hash and payload, the mean of the {jobs} jobs that changed last; "
+        "bytes_per_job": round(sum(sizes) / jobs) if jobs and sizes else None,
+        "bytes_per_job_note": f"MEMORY USAGE of hash and payload, the mean of the {jobs} jobs that changed last; "
         "indexes and history are beside that",
     }
 

@@ -52,7 +52,7 @@ class Stock(Operating):
         stored = {name: decode_text(value) for name, value in zip(_PROFILE, set_, strict=True) if value is not None}
         projects, beyond = yield from self._count_projects()
         names = _drained_names(decode_hash(drained))
-        jobs: Shown = {name: sum(row[name] for row in kinds) for name in seen.STANDING_COUNTS}
+        jobs: Shown = {name: sum(row[name] for row in kinds) for name in seen.STATUS_COUNTS}
         jobs |= {"damaged": int(damaged), "ended": decode_int(stored["ended"]) if "ended" in stored else None}
         oldest = min((row["oldest_since"] for row in kinds if row["oldest_since"]), default="")
         rates = yield from sight.queue_rates(minutes=60)
@@ -90,14 +90,14 @@ class Stock(Operating):
         while rank and runs:
             _, rank, kind_rank, rows = yield from self._ask("kinds_count", rank, kind_rank, str(_PAIRS))
             rank, kind_rank, runs = decode_text(rank), decode_text(kind_rank), runs - 1
-            counts.add_standing(rows)
+            counts.add_status(rows)
         for asked in _cut(list(counts.of) or [""], _KINDS):
-            now, short, rows, spent = yield from self._ask("kinds_running", *asked)
+            now, short, rows, exhausted = yield from self._ask("kinds_running", *asked)
             counts.now, partial = int(now), bool(short)
             counts.add_running(asked, rows)
-        counts.add_spent(spent)
+        counts.add_exhausted(exhausted)
         # What has only jobs with no attempt left was not asked for above.
-        if unasked := [decode_text(kind) for kind, *_ in spent if counts.of[decode_text(kind)]["last_leases"]]:
+        if unasked := [decode_text(kind) for kind, *_ in exhausted if counts.of[decode_text(kind)]["last_leases"]]:
             for asked in _cut(unasked, _KINDS):
                 _, _, rows, _ = yield from self._ask("kinds_running", *asked)
                 counts.add_running(asked, rows)
@@ -194,17 +194,19 @@ def _seconds_since(instant: str, now: int) -> float:
 
 
 class KindCounts:
-    """What is counted of all kinds, run by run: first what has attempts left, then what runs, then what is spent."""
+    """Job counts by kind."""
 
     def __init__(self) -> None:
         self.of: dict[str, dict[str, Any]] = {}
         self.now = 0
 
     def _row(self, kind: str) -> dict[str, Any]:
-        counted = dict.fromkeys(("due", "later", "since", "live", "lapsed", "spent", "spent_claimed", "last_leases"), 0)
+        counted = dict.fromkeys(
+            ("due", "later", "since", "live", "expired", "exhausted", "exhausted_claimed", "last_leases"), 0
+        )
         return self.of.setdefault(kind, {**counted, "limit": None, "paused": False})
 
-    def add_standing(self, rows: Iterable[Sequence[Any]]) -> None:
+    def add_status(self, rows: Iterable[Sequence[Any]]) -> None:
         """Take the rows of one run of ``kinds_count``."""
         for kind, due, later, since in (map(decode_text, row) for row in rows):
             row = self._row(kind)
@@ -212,34 +214,34 @@ class KindCounts:
             row["later"] += decode_int(later)
             row["since"] = min(filter(None, (row["since"], decode_int(since))), default=0)
 
-    def add_spent(self, rows: Iterable[Sequence[Any]]) -> None:
+    def add_exhausted(self, rows: Iterable[Sequence[Any]]) -> None:
         """Take what ``kinds_running`` tells of jobs with no attempt left."""
         for kind, *counts in rows:
             row = self._row(decode_text(kind))
-            row["spent"], row["spent_claimed"], row["last_leases"] = map(int, counts)
+            row["exhausted"], row["exhausted_claimed"], row["last_leases"] = map(int, counts)
 
     def add_running(self, kinds: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
         """Take what ``kinds_running`` tells of the kinds asked for."""
-        for kind, (live, lapsed, most, paused) in zip(kinds, rows, strict=True):
+        for kind, (live, expired, most, paused) in zip(kinds, rows, strict=True):
             limit = decode_text(most)
             row = self._row(kind)
-            row |= {"live": int(live), "lapsed": int(lapsed), "paused": bool(paused)}
+            row |= {"live": int(live), "expired": int(expired), "paused": bool(paused)}
             row["limit"] = decode_int(limit) if limit else None
 
     def shown(self) -> list[Shown]:
         """Give one dict a kind, the largest first. Claimed jobs stand among the due and later ones: taken out there."""
         found = [self._shown(kind, row) for kind, row in self.of.items()]
-        return sorted(found, key=lambda row: (-sum(row[name] for name in seen.STANDING_COUNTS), row["kind"]))
+        return sorted(found, key=lambda row: (-sum(row[name] for name in seen.STATUS_COUNTS), row["kind"]))
 
     def _shown(self, kind: str, row: Mapping[str, Any]) -> Shown:
-        lapsed = max(0, row["lapsed"] - row["spent_claimed"])
+        expired = max(0, row["expired"] - row["exhausted_claimed"])
         return {
             "kind": kind,
-            "queued": max(0, row["due"] - lapsed),
+            "queued": max(0, row["due"] - expired),
             "delayed": max(0, row["later"] - (row["live"] - row["last_leases"])),
             "claimed": row["live"],
-            "lapsed": lapsed,
-            "exhausted": row["spent"],
+            "expired": expired,
+            "exhausted": row["exhausted"],
             "oldest_since": decode_timestamp(str(row["since"])) if row["since"] else "",
             "limit": row["limit"],
             "paused": row["paused"],

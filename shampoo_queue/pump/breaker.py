@@ -1,6 +1,6 @@
 """Let each host hold back only itself: so many deliveries at once, and none but a probe while the host is down.
 
-A claim has spent an attempt already, so a job whose host is full or down is kept here, under its lease, instead of
+A claim has exhausted an attempt already, so a job whose host is full or down is kept here, under its lease, instead of
 being tried or given back. A job is given back untried only when too many are kept, or when it is kept for too long for
 a host that shows no sign of life: that costs it one attempt. The last attempt is never given back, but made.
 """

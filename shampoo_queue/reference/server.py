@@ -39,7 +39,7 @@ def measured() -> str:
     """Render the metrics of ``shampoo serve``."""
     counted = metrics.Metrics()
     counted.tool_call(contract.TOOLS[0].name, metrics.DOORS[0], "ok", 0.0)
-    kind = {"kind": "", "oldest_seconds": 0.0, **dict.fromkeys(metrics.STANDINGS, 0)}
+    kind = {"kind": "", "oldest_seconds": 0.0, **dict.fromkeys(metrics.STATUSES, 0)}
     status = {"kinds": [kind], "damaged": 0, "partial": False}
     queues = metrics._Queues({"default": metrics._Profile(status, {"used_memory": "0"})})
     rows = []
@@ -53,8 +53,8 @@ def measured() -> str:
         "# Metrics\n\nWhat `/metrics` of `shampoo serve` tells, in Prometheus' text format. No label names a "
         f"principal, a project or a token. Of each profile the {metrics.LARGEST_KINDS} largest kinds are told apart; "
         "the rest are `other`. Every replica reads the same counts of the queues: take `max` of those over replicas, "
-        "and `sum` of what a replica counts itself. Standings are "
-        + listed(metrics.STANDINGS)
+        "and `sum` of what a replica counts itself. Statuses are "
+        + listed(metrics.STATUSES)
         + ".\n\n"
         + table(("metric", "type", "labels", "meaning"), rows)
     )

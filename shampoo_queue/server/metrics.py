@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 DOORS = ("http", "mcp", "stdio", "ui")
 LARGEST_KINDS = 20
-STANDINGS = ("queued", "claimed", "delayed", "lapsed", "exhausted")
+STATUSES = ("queued", "claimed", "delayed", "expired", "exhausted")
 
 _BUCKETS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 _TOOLS = frozenset(tool.name for tool in (*TOOLS, *EXTENSIONS))
@@ -166,7 +166,7 @@ class _Queues:
         up = GaugeMetricFamily("shampoo_up", "1 when every profile could be read, else 0.")
         up.add_metric((), int(self._up))
         yield up
-        jobs = GaugeMetricFamily("shampoo_jobs", "Jobs without an outcome.", labels=("profile", "kind", "standing"))
+        jobs = GaugeMetricFamily("shampoo_jobs", "Jobs without an outcome.", labels=("profile", "kind", "status"))
         oldest = GaugeMetricFamily(
             "shampoo_oldest_queued_seconds", "How long the earliest claimable job stands.", labels=("profile", "kind")
         )
@@ -178,8 +178,8 @@ class _Queues:
         )
         for profile, one in self._profiles.items():
             for kind, row in _by_kind(one.status["kinds"]).items():
-                for standing in STANDINGS:
-                    jobs.add_metric((profile, kind, standing), row[standing])
+                for status in STATUSES:
+                    jobs.add_metric((profile, kind, status), row[status])
                 oldest.add_metric((profile, kind), row["oldest_seconds"])
             damaged.add_metric((profile,), one.status["damaged"] or 0)
             partial.add_metric((profile,), int(one.status["partial"]))
@@ -195,11 +195,11 @@ class _Queues:
 
 def _by_kind(rows: list[dict[str, Any]]) -> dict[str, dict[str, float]]:
     """Keep the largest kinds apart and put the rest, and a kind that is called so, together as ``other``."""
-    kinds: dict[str, dict[str, float]] = defaultdict(lambda: dict.fromkeys((*STANDINGS, "oldest_seconds"), 0.0))
+    kinds: dict[str, dict[str, float]] = defaultdict(lambda: dict.fromkeys((*STATUSES, "oldest_seconds"), 0.0))
     for n, row in enumerate(rows):
         kind = kinds[row["kind"] if n < LARGEST_KINDS else "other"]
-        for standing in STANDINGS:
-            kind[standing] += row[standing]
+        for status in STATUSES:
+            kind[status] += row[status]
         kind["oldest_seconds"] = max(kind["oldest_seconds"], row["oldest_seconds"])
     return kinds
 

@@ -127,13 +127,13 @@ def serve(
 
 async def _serve(desk: Desk, server: Server, listening: socket.socket, *, keeps_up: bool) -> None:
     async with desk:
-        upkeep = asyncio.ensure_future(run_maintenance(desk.queues)) if keeps_up else None
+        maintenance = asyncio.ensure_future(run_maintenance(desk.queues)) if keeps_up else None
         try:
             await server.serve([listening])
         finally:
-            if upkeep:
-                upkeep.cancel()
-                await asyncio.wait([upkeep])
+            if maintenance:
+                maintenance.cancel()
+                await asyncio.wait([maintenance])
 
 
 class Server(uvicorn.Server):

@@ -51,7 +51,7 @@ PIECES = (
     "visible",
     "shown",
     "covered",
-    "spent",
+    "exhausted",
 )
 
 _LIMITS_IN_LUA = {

@@ -146,7 +146,7 @@ class Endings:
         """Tell that what is left cannot be sent any more."""
         if self._unsent:
             self.counts["unsent"] = len(self._unsent)
-            log.error("the queue could not be told of %d jobs; their leases lapse", len(self._unsent))
+            log.error("the queue could not be told of %d jobs; their leases expire", len(self._unsent))
 
     def note_abandoned(self, held: Held) -> None:
         """Tell that a handler is left behind."""

@@ -51,7 +51,7 @@ class Stats:
     """What a worker does at one instant, and what it has done since it started.
 
     ``slots`` gives each kind's concurrency. ``abandoned`` handlers did not end when the worker stopped, and
-    ``unsent`` endings could not be told to the queue: the leases of those jobs lapse.
+    ``unsent`` endings could not be told to the queue: the leases of those jobs expire.
     ``interrupted`` says that a second SIGINT ended it.
     """
 

@@ -214,7 +214,7 @@ class Runtime:
             self._finish()
 
     def _die(self, error: BaseException) -> None:
-        """Leave after a defect, or because the queue will never take us; what runs is told, its leases lapse."""
+        """Leave after a defect, or because the queue will never take us; what runs is told, its leases expire."""
         self.fatal = error
         if not isinstance(error, ToolError):
             log.exception("the dispatcher failed")
@@ -297,7 +297,7 @@ class Runtime:
             self._begin(kind, claims, sent_at)
 
     def _claim_unheard(self) -> None:
-        """Ask again for claims whose answer never came: their jobs would lie idle until the leases lapse."""
+        """Ask again for claims whose answer never came: their jobs would lie idle until the leases expire."""
         while self._unheard and now() >= self._claim_at:
             error, kind, sent_at = self._unheard[0]
             if now() < sent_at + self._heard_within:

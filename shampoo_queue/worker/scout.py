@@ -31,7 +31,7 @@ Found = Callable[[Kinds, JobClaimResult | None, float], None]
 class Scout(threading.Thread):
     """Sit in ``wait_for_work`` for the kinds that the dispatcher wants, and tell it when there may be some.
 
-    A sign is spent once it has come, until the dispatcher has `taken` it and wants more. Signs in vain, for
+    A sign is exhausted once it has come, until the dispatcher has `taken` it and wants more. Signs in vain, for
     instance for work that others were quicker to claim, make it rest a little before it looks again.
     """
 

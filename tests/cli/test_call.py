@@ -336,8 +336,8 @@ def test_a_caller_who_is_nobody_is_unauthenticated(cli: Cli, caller: str) -> Non
     assert cli.run("call", "job_claim", f"--as={caller}").error == "1 unauthenticated"
 
 
-def test_a_lapsed_lease_is_refused_and_the_job_taken_over(cli: Cli) -> None:
-    cli.queue.stop_clock(1_600_000_000_000)  # a lease of that year has lapsed by the server's own clock
+def test_an_expired_lease_is_refused_and_the_job_taken_over(cli: Cli) -> None:
+    cli.queue.stop_clock(1_600_000_000_000)  # a lease of that year has expired by the server's own clock
     job_id = cli.queue.create(cli.queue.shampoo.client("c"), project="p")[0]
     assert cli.queue.shampoo.client("w").job_claim().job_id == job_id
     complete = ["call", "job_complete", "--job-id", job_id, "--outcome", "completed", "--as"]

@@ -32,7 +32,7 @@ sys.exit(main(Path(folder) if folder else None, 3, [Path(line) for line in listi
 CLAIMS = (
     "each of 60 jobs was completed exactly once",
     "the stored digests equal a sequential pass over the files",
-    r"replaying \d+ events arrives at every stored standing",
+    r"replaying \d+ events arrives at every stored state",
     r"worker-3 died with \d live leases?, and every job it held was taken over by worker-[12](, worker-2)?",
     "no worker holds anything",
 )
@@ -112,7 +112,7 @@ def test_a_run_does_the_work_survives_a_killed_worker_and_says_so_in_plain_lines
         r"killed worker-3 \(process \d+\) while it held (\d) jobs? for [12]\.\d s more, first job (\S+): .*file", output
     )
     assert held, output
-    taken = re.findall(r"worker-[12] took over job (\S+) from worker-3: the lease had lapsed", output)
+    taken = re.findall(r"worker-[12] took over job (\S+) from worker-3: the lease had expired", output)
     assert len(taken) == len(set(taken)) == int(held[1]) > 0
     assert held[2] in taken
     assert f"worker-3 died with {held[1]} live lease" in output
@@ -276,8 +276,8 @@ class Evidence:
         clock.advance(2)
         self.expected = {job_id: demo.hashed(path) for job_id, path in self.jobs.items()}
         while claim := living.job_claim():
-            standing, what = self.expected[claim.job_id]
-            if standing == "completed":
+            state, what = self.expected[claim.job_id]
+            if state == "completed":
                 living.complete(claim, result_ref=what)
             else:
                 living.fail(claim, reason=what)
@@ -326,7 +326,7 @@ def _another_lane(evidence: Evidence) -> list[list[str]]:
 
 
 def _a_job_out_of_nowhere(evidence: Evidence) -> list[list[str]]:
-    evidence.stored["other"] = {"standing": "queued"}
+    evidence.stored["other"] = {"state": "queued"}
     return [[], [], ["other"], [], []]
 
 
@@ -346,7 +346,7 @@ def _another_former_owner(evidence: Evidence) -> list[list[str]]:
     return [[], [], [], [evidence.second], []]
 
 
-def _a_lapsed_lease(evidence: Evidence) -> list[list[str]]:
+def _an_expired_lease(evidence: Evidence) -> list[list[str]]:
     evidence.killed[1]["lease_left"] = -0.1
     return [[], [], [], [evidence.second], []]
 
@@ -359,7 +359,7 @@ def _nobody_killed(evidence: Evidence) -> list[list[str]]:
 def _still_held(evidence: Evidence) -> list[list[str]]:
     created, claimed = (Event(evidence.event(name), entity_id="other") for name in ("job.created", "job.claimed"))
     evidence.events += [created, claimed]
-    facts = {"standing": "claimed", "owner": claimed.actor, "attempts": claimed.attempts, "fence": claimed.fence}
+    facts = {"state": "claimed", "owner": claimed.actor, "attempts": claimed.attempts, "fence": claimed.fence}
     evidence.stored["other"] = facts
     return [[], [], [], [], ["other", "other"]]
 
@@ -377,7 +377,7 @@ def _still_held(evidence: Evidence) -> list[list[str]]:
         _no_takeover,
         _one_takeover_of_two,
         _another_former_owner,
-        _a_lapsed_lease,
+        _an_expired_lease,
         _nobody_killed,
         _still_held,
     ],

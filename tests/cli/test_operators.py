@@ -97,7 +97,7 @@ def test_tasks_are_kept(cli: Cli) -> None:
         ("history --limit 1.5", "invalid_argument"),
         ("history --limit 0", "invalid_argument"),
         ("history --since bogus", "invalid_argument"),
-        ("job list --standing bogus", "invalid_argument"),
+        ("job list --status bogus", "invalid_argument"),
         ("settings bogus=1", "invalid_argument"),
         ("settings keep_jobs=5 bogus=1", "invalid_argument"),
         ("settings keep_jobs=5 keep_history=many", "invalid_argument"),
@@ -138,7 +138,7 @@ def test_a_job_is_shown_as_it_is_stored(cli: Cli) -> None:
     job_id = cli.queue.create(cli.queue.shampoo.client("c"), project="p", payload="päy\nload")[0]
     cli.queue.shampoo.client("w").job_claim()
     shown = cli.done("job", "show", job_id)
-    expected = {"job_id": job_id, "kind": "k", "project": "p", "standing": "claimed", "owner": "w", "attempts": 1}
+    expected = {"job_id": job_id, "kind": "k", "project": "p", "state": "claimed", "owner": "w", "attempts": 1}
     assert shown.items() >= expected.items()
     assert "payload" not in shown
     assert cli.done("job", "show", job_id, "--payload") == {**shown, "payload": "päy\nload"}
@@ -165,7 +165,7 @@ def test_the_sweep_puts_back_what_the_indexes_miss(cli: Cli) -> None:
     for index in ("ready", "kinds", "projects", "projects_of"):
         parts = {"ready": ("p", "k"), "kinds": ("p",), "projects": (), "projects_of": ("k",)}[index]
         cli.queue.command("DEL", cli.queue.key(index, *parts))
-    assert cli.done("expire") == {"lapsed": 0, "exhausted": 0, "put_back": 1, "damaged": []}
+    assert cli.done("expire") == {"expired": 0, "exhausted": 0, "put_back": 1, "damaged": []}
     assert cli.done("call", "job_claim", "--as", "w")["job_id"] == job_id
 
 
@@ -174,7 +174,7 @@ def test_the_sweep_puts_back_what_the_indexes_miss(cli: Cli) -> None:
     [
         ("attempts", b"many"),
         ("seq", b"x"),
-        ("standing", b"lost"),
+        ("state", b"lost"),
         ("lease_until", b"9" * 30),
         ("created_at", "²".encode()),
         ("kind", b"\xff"),
@@ -188,7 +188,7 @@ def test_a_job_edited_by_hand_can_still_be_shown(cli: Cli, field: str, value: by
     ended = cli.run("job", "show", job_id)
     cli.queue.command("RENAME", cli.queue.key("test-clock"), key)
     assert ended.status == 0, ended.err
-    shown = "state" if field == "standing" else field
+    shown = "state" if field == "state" else field
     assert field == "seq" or ended.json[shown] == value.decode(errors="replace")
 
 

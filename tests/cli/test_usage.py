@@ -33,7 +33,7 @@ JOB = "00000000-0000-4000-8000-000000000000"
         "job list --kind EMPTY",
         "job list --lane EMPTY",
         "job list --owner EMPTY",
-        "job list --standing EMPTY",
+        "job list --status EMPTY",
         "lane list --quorum-id EMPTY",
         "lane list --assignee EMPTY",
         "lane list --state EMPTY",
@@ -71,7 +71,7 @@ def test_the_librarys_looks_refuse_an_empty_name_too(cli: Cli) -> None:
         lambda: ops.jobs(kind=""),
         lambda: ops.jobs(lane_id=""),
         lambda: ops.jobs(owner=""),
-        lambda: ops.jobs(standing=""),
+        lambda: ops.jobs(status=""),
         lambda: ops.lanes(assignee=""),
         lambda: ops.lanes(quorum_id=""),
         lambda: ops.explain_claim("w", ""),
@@ -223,25 +223,25 @@ def test_a_refusal_in_bulk_keeps_its_status_when_nobody_reads(cli: Cli) -> None:
     assert (_status(ReaderGone(), []), _status(ReaderGone(finding=True), [])) == (0, 1)
 
 
-# Standings and draining -----------------------------------------------------------------------------------------
+# Statuses and draining -----------------------------------------------------------------------------------------
 
 
 def test_a_job_is_listed_and_shown_under_the_same_word(cli: Cli) -> None:
     clock, ops = cli.queue.stop_clock(), cli.queue.shampoo.ops
     conductor, worker = cli.queue.shampoo.client("c"), cli.queue.shampoo.client("w")
-    cli.queue.create(conductor, kind="spent", project="p")
+    cli.queue.create(conductor, kind="exhausted", project="p")
     for _ in range(limit("attempts")):
-        assert worker.job_claim(kind="spent", lease_seconds=60)
+        assert worker.job_claim(kind="exhausted", lease_seconds=60)
         clock.advance(61)
-    cli.queue.create(conductor, kind="lapsed", project="p")
-    assert worker.job_claim(kind="lapsed", lease_seconds=60)
+    cli.queue.create(conductor, kind="expired", project="p")
+    assert worker.job_claim(kind="expired", lease_seconds=60)
     clock.advance(61)
     cli.queue.create(conductor, 2, kind="due", project="p")
     assert worker.job_claim(kind="due", lease_seconds=600)
-    for standing, kind in {"queued": "due", "claimed": "due", "lapsed": "lapsed", "exhausted": "spent"}.items():
-        (job,) = ops.jobs(standing=standing).entries
-        assert (job["kind"], job["standing"]) == (kind, standing)
-        assert ops.look(job["job_id"])["standing"] == standing
+    for status, kind in {"queued": "due", "claimed": "due", "expired": "expired", "exhausted": "exhausted"}.items():
+        (job,) = ops.jobs(status=status).entries
+        assert (job["kind"], job["status"]) == (kind, status)
+        assert ops.look(job["job_id"])["status"] == status
 
 
 def test_the_finer_word_is_shown_beside_what_is_stored(cli: Cli) -> None:
@@ -250,13 +250,13 @@ def test_the_finer_word_is_shown_beside_what_is_stored(cli: Cli) -> None:
     for _ in range(limit("attempts")):
         claim = worker.job_claim()
         worker.job_release(job_id=job_id, fence=claim.meta.fence)
-    (listed,) = cli.done("job", "list", "--standing", "exhausted")["jobs"]
+    (listed,) = cli.done("job", "list", "--status", "exhausted")["jobs"]
     shown = cli.done("job", "show", job_id)
-    assert {(one["standing"], one["state"]) for one in (listed, shown)} == {("exhausted", "queued")}
-    assert cli.done("job", "list", "--standing", "queued")["jobs"] == []
+    assert {(one["status"], one["state"]) for one in (listed, shown)} == {("exhausted", "queued")}
+    assert cli.done("job", "list", "--status", "queued")["jobs"] == []
 
 
-def test_draining_waits_for_live_leases_only_and_hands_lapsed_ones_back(
+def test_draining_waits_for_live_leases_only_and_hands_expired_ones_back(
     cli: Cli, capsys: pytest.CaptureFixture[str]
 ) -> None:
     clock, ops = cli.queue.stop_clock(), cli.queue.shampoo.ops

@@ -29,7 +29,7 @@ PRINCIPALS: dict[str, tuple[bool, tuple[str, ...]]] = {  # client_id: conductor,
 }
 WAITERS = (("w0", "all", ("k",)), ("w1", "star", ("k", "l")), ("w2", "few", ("",)), ("w3", "all", ("l", "k0")))
 # The families of keys that a job's moves write, but for what is remembered of calls and who waits.
-WRITTEN = {"job", "payload", "jobs_of", "ready", "kinds", "projects", "projects_of", "turns", "running", "spent"}
+WRITTEN = {"job", "payload", "jobs_of", "ready", "kinds", "projects", "projects_of", "turns", "running", "exhausted"}
 WRITTEN |= {"damaged", "backlog", "profile"}
 
 Action = tuple[str, Any]
@@ -108,7 +108,7 @@ class Side:
 
     def _expire(self) -> Any:
         found = self.queue.shampoo.ops.expire()
-        return found.lapsed, found.exhausted, found.put_back
+        return found.expired, found.exhausted, found.put_back
 
     def enlist(self) -> None:
         """Let idle callers wait, those for whom nothing is there."""
@@ -275,7 +275,7 @@ class Script:
 
     def _other(self) -> Action:
         dice = self.dice
-        draw = dice.choice(("limit", "drain", "resume", "requeue", "cancel", "expire", "quota", "grants", "standing"))
+        draw = dice.choice(("limit", "drain", "resume", "requeue", "cancel", "expire", "quota", "grants", "state"))
         if draw == "limit":
             return "operator", {
                 "of": "ops",
@@ -291,7 +291,7 @@ class Script:
         if draw == "grants":
             who, move = dice.choice(tuple(PRINCIPALS)), dice.choice(("grant", "grant", "revoke"))
             return "operator", {"of": "registry", "move": move, "given": (who, dice.choice(("p", "q")))}
-        if draw == "standing":
+        if draw == "state":
             move = "disable_principal" if dice.random() < 0.4 else "enable_principal"
             return "operator", {"of": "registry", "move": move, "given": (dice.choice(("few", "boss", "star")),)}
         return ("expire", {}) if draw == "expire" else ("job", {"move": draw, "n": dice.randrange(90)})

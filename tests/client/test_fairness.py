@@ -87,8 +87,8 @@ def test_jobs_of_the_same_instant_come_out_in_the_order_of_their_creation(queue:
 
 
 @THREE
-def test_lapsed_work_is_found_by_a_claim_alone(queue: Queue, clock: Clock, mode: ClientMode) -> None:
-    """Field report 11: an idle queue with one lapsed lease needs no other event to hand the job out again."""
+def test_expired_work_is_found_by_a_claim_alone(queue: Queue, clock: Clock, mode: ClientMode) -> None:
+    """Field report 11: an idle queue with one expired lease needs no other event to hand the job out again."""
     worker = queue.principal("w", "p")
     (job_id,) = queue.create(queue.principal("c", "p", conductor=True), project="p")
     held = worker.job_claim(lease_seconds=2)
@@ -102,8 +102,8 @@ def test_lapsed_work_is_found_by_a_claim_alone(queue: Queue, clock: Clock, mode:
     assert queue.events(job_id)[-2:] == ["job.reclaimed", "job.claimed"]
 
 
-def test_lapsed_work_is_found_by_a_claim_alone_after_a_restart_of_the_server(own: Queue, server: Server) -> None:
-    """Field report 11: a lease that lapses while the server is down, or just after, is due like any other."""
+def test_expired_work_is_found_by_a_claim_alone_after_a_restart_of_the_server(own: Queue, server: Server) -> None:
+    """Field report 11: a lease that expires while the server is down, or just after, is due like any other."""
     clock = own.stop_clock()
     worker = own.principal("w", "p")
     jobs = own.create(own.principal("c", "p", conductor=True), 2, project="p")
@@ -117,7 +117,7 @@ def test_lapsed_work_is_found_by_a_claim_alone_after_a_restart_of_the_server(own
     assert (late.job_id, late.attempts) == (jobs[1], 2)
 
 
-def test_lapsed_work_is_found_by_a_claim_alone_after_a_restart_of_the_embedded_server(tmp_path: Path) -> None:
+def test_expired_work_is_found_by_a_claim_alone_after_a_restart_of_the_embedded_server(tmp_path: Path) -> None:
     """Field report 11: closing the last user ends the embedded server; the next one finds what is due."""
     engine = Engine("embedded", f"embedded://{tmp_path}/queue", lambda: None)
     first = Queue(engine)

@@ -126,8 +126,8 @@ def test_a_lane_is_merged_only_while_it_is_done_approved_and_has_a_commit(queue:
             events = queue.shampoo.history(lane_id)
             merges = [n for n, event in enumerate(events) if event["event"] == "lane.merged"]
             for n in merges:
-                standing = replay(events[:n])[lane_id]
-                assert (standing["state"], standing["review_state"]) == ("done", "approved")
+                state = replay(events[:n])[lane_id]
+                assert (state["state"], state["review_state"]) == ("done", "approved")
             assert len(events) == 3 + sum(answer.startswith("won") for answer in answers)
             assert len(merges) <= 1
             assert (shown(conductor, lane_id)[2:] == ("merged", "abc")) == bool(merges)
@@ -146,7 +146,7 @@ def one_of_many_moves(conductor: Client, assignee: Client, lane_id: str, n: int)
 
 
 @THREE
-def test_a_merge_outcome_moves_no_other_standing_and_keeps_a_recorded_commit(queue: Queue, clock: Clock) -> None:
+def test_a_merge_outcome_moves_no_other_state_and_keeps_a_recorded_commit(queue: Queue, clock: Clock) -> None:
     """Field report 46: conflicted and skipped may be superseded; merged is final and needs its commit each time."""
     conductor = queue.principal("c", "p", conductor=True)
     lane_id = new_lane(queue, conductor)

@@ -70,8 +70,8 @@ def test_a_repeated_claim_gives_the_same_payload_byte_for_byte(queue: Queue, clo
 @pytest.mark.parametrize(
     "damage",
     [
-        ("HDEL", "standing"),
-        ("HSET", "standing", "half-way"),
+        ("HDEL", "state"),
+        ("HSET", "state", "half-way"),
         ("HSET", "project", "elsewhere"),
         ("HSET", "kind", "other"),
         ("HSET", "attempts", "many"),
@@ -256,7 +256,7 @@ def test_a_reason_that_cannot_be_kept_is_refused_before_anything_is_stored(queue
 
 @THREE
 def test_text_that_is_not_unicode_is_refused_in_every_argument_that_is_kept(queue: Queue, clock: Clock) -> None:
-    """Field report 35: a lone surrogate is refused before any write; as an id or a standing it names nothing."""
+    """Field report 35: a lone surrogate is refused before any write; as an id or a state it names nothing."""
     client = queue.principal("c", "p", conductor=True)
     before = queue.contents()
     for tool in contract.TOOLS:

@@ -225,11 +225,11 @@ def test_operators_moves_work_in_either_flavour(queue: Queue, clock: Clock, mode
     client = shampoo.client("c")
     job_id = client.job_create(kind="k", payload="x", project="p").job_id
     shampoo.ops.cancel(job_id, "no longer wanted")
-    assert (shampoo.ops.job(job_id) or {})["standing"] == "failed"
+    assert (shampoo.ops.job(job_id) or {})["state"] == "failed"
     shampoo.ops.requeue(job_id)
     assert client.job_claim(lease_seconds=1).job_id == job_id
     clock.advance(1)
-    assert shampoo.ops.expire().lapsed == 1
+    assert shampoo.ops.expire().expired == 1
     assert shampoo.ops.payload(job_id) == "x"
     assert shampoo.ops.job("00000000-0000-4000-8000-000000000000") is None
     with pytest.raises(errors.JobNotRequeueable):

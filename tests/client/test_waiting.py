@@ -102,12 +102,12 @@ ACTS: dict[str, Act] = {
     "released": lambda queue, conductor, held: conductor.release(held) if held else None,
     "released for soon": lambda queue, conductor, held: conductor.release(held, delay_seconds=0.3) if held else None,
     "requeued": lambda queue, conductor, held: _fail_and_requeue(queue, conductor, held),
-    "lapsed": lambda queue, conductor, held: None,
+    "expired": lambda queue, conductor, held: None,
     "limit raised": lambda queue, conductor, held: queue.shampoo.ops.limit_kind("k", 2),
     "limit lifted": lambda queue, conductor, held: queue.shampoo.ops.limit_kind("k", None),
     "place made": lambda queue, conductor, held: conductor.complete(held) if held else None,
 }
-LEASES = {"created": 0, "created for soon": 0, "lapsed": 2}
+LEASES = {"created": 0, "created for soon": 0, "expired": 2}
 
 
 def _fail_and_requeue(queue: Queue, conductor: Client, held: JobClaimResult | None) -> None:
@@ -122,7 +122,7 @@ def _fail_and_requeue(queue: Queue, conductor: Client, held: JobClaimResult | No
 def test_whatever_makes_work_claimable_ends_the_wait(
     queue: Queue, threads: ThreadPoolExecutor, kind: str | None, act: str
 ) -> None:
-    """Field report 11: due and lapsed work too is noticed with no other traffic."""
+    """Field report 11: due and expired work too is noticed with no other traffic."""
     conductor, held = conductor_of(queue), None
     behind = act in ("limit raised", "limit lifted", "place made")
     if behind:
@@ -194,7 +194,7 @@ def test_a_wait_takes_no_job_and_claims_of_others_in_between_do_no_harm(
     waiting(queue)
     (job_id,) = queue.create(conductor, project="p")
     assert found.result(SOON) is True
-    assert (queue.shampoo.ops.job(job_id) or {})["standing"] == "queued"
+    assert (queue.shampoo.ops.job(job_id) or {})["state"] == "queued"
     assert conductor.job_claim().job_id == job_id
     # Somebody else may be quicker, again and again: who waits goes on waiting until it wins.
     claimed = threads.submit(client.claim_wait, timeout=20)
@@ -261,11 +261,11 @@ def test_idle_callers_cost_the_server_next_to_nothing(queue: Queue) -> None:
             await asyncio.sleep(0.5)
             before = commands()
             await asyncio.sleep(4)
-            spent = commands() - before
+            exhausted = commands() - before
             for each in idle:
                 each.cancel()
             await asyncio.gather(*idle, return_exceptions=True)
-            return spent / 4 / len(idle)
+            return exhausted / 4 / len(idle)
 
     assert asyncio.run(story()) < 2
 
@@ -297,16 +297,16 @@ def test_cancelled_waits_lose_no_job_and_leave_the_connections_fit_for_use(queue
                             await client.complete(found)
                 listed = await client.lane_list()
                 assert (listed.count, listed.lanes) == (0, [])
-            # What was claimed for somebody who had gone comes back when its lease lapses.
+            # What was claimed for somebody who had gone comes back when its lease expires.
             while await asyncio.to_thread(queue.command, "ZCARD", queue.key("projects")):
                 if claim := await client.job_claim(kind="k"):
                     await client.complete(claim)
                 await asyncio.sleep(0.05)
 
     asyncio.run(story())
-    states = [facts["standing"] for key, (_, facts) in queue.contents().items() if ":job:" in key]
+    states = [facts["state"] for key, (_, facts) in queue.contents().items() if ":job:" in key]
     assert set(states) == {"completed"}
-    assert not queue.command("EXISTS", queue.key("spent"))
+    assert not queue.command("EXISTS", queue.key("exhausted"))
 
 
 @pytest.mark.parametrize("away", [0.0, 2.0])

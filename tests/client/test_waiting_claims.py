@@ -71,7 +71,7 @@ def test_the_claim_lies_at_the_server_and_is_all_that_runs_after_the_sign(
     queue.command("CONFIG", "RESETSTAT")
     (job_id,) = queue.create(conductor, project="p")
     # The creation is not answered before the claim that its sign has set off is made.
-    assert queue.command("HGET", queue.key("job", job_id), "standing") == b"claimed"
+    assert queue.command("HGET", queue.key("job", job_id), "state") == b"claimed"
     claim = found.result(20)
     ran = calls(queue)
     assert (claim.job_id, claim.kind, claim.attempts, claim.replayed) == (job_id, "k", 1, False)

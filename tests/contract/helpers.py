@@ -206,7 +206,7 @@ def lane(
     quorum_id: str | None = None,
     **facts: Any,
 ) -> str:
-    """Create a lane and bring it to a standing; give its id."""
+    """Create a lane and bring it to a state; give its id."""
     quorum_id = quorum_id or quorum_with(queue)
     lane_id = conductor.lane_create(quorum_id=quorum_id, **facts).lane_id
     ways = {"open": (), "cancelled": ("cancelled",), "in_progress": ("in_progress",)}

@@ -24,8 +24,8 @@ SINGLE = {key.name for key in KEYS if not key.parts}
 STRAY = {"hash": {"a": "b"}, "zset": [("a", 9e12)], "stream": [("1-1", ["a", "b"])], "string": "a", "list": ["a"]}
 
 # What expires by itself; of some of it, nothing else tells that it was there.
-PASSING = ("replay", "upkeep", "waiting", "waiter", "wake", "watched")
-MAY_BE_GONE = ("replay", "upkeep", "wake", "watched")
+PASSING = ("replay", "maintenance", "waiting", "waiter", "wake", "watched")
+MAY_BE_GONE = ("replay", "maintenance", "wake", "watched")
 # Nothing else tells until when an idle caller is awaited back, or a job watched; it only says how long it is kept.
 UNTOLD_SCORES = ("waiting", "watched")
 
@@ -59,12 +59,12 @@ def rich(queue: Queue, clock: Clock, trimmed: bool = False) -> None:
     conductor.lane_merge(lane_id=lane(queue, conductor, quorum_id=closed), outcome="skipped", result_commit="abc")
     registry.close_task("ended")
     registry.close_quorum(closed)
-    for kind in ("spent", "lapsing"):
+    for kind in ("exhausted", "expiring"):
         queue.create(conductor, kind=kind, project=PROJECT, payload=kind)
         for _ in range(5):
             clock.advance(10)
-            spent = worker.job_claim(kind=kind, lease_seconds=10)
-    worker.job_release(job_id=spent.job_id)
+            exhausted = worker.job_claim(kind=kind, lease_seconds=10)
+    worker.job_release(job_id=exhausted.job_id)
     clock.advance(10)
     for project in (PROJECT, "a:b", ""):
         queue.create(conductor, 3, project=project, payload="x")
@@ -86,7 +86,7 @@ def rich(queue: Queue, clock: Clock, trimmed: bool = False) -> None:
         queue.shampoo.ops.change_setting("keep_history", 60)
         assert queue.shampoo.ops.trim_history(queue.shampoo.ops.events_to_trim())
     # Last, for it passes.
-    queue.shampoo.ops.take_upkeep("somebody", 30)
+    queue.shampoo.ops.take_maintenance("somebody", 30)
     conductor.job_create(kind="k", project="idle", delay_seconds=7)
     for waiter, *kinds in (("first", "k", "x:y"), ("second", "k"), ("third", ""), ("gone", "")):
         queue.run_script("job_wait", "i", "h", "", "", "", "", waiter, "30000", *kinds)
@@ -149,7 +149,7 @@ def plants(family: str, content: Content) -> Iterator[tuple[str, Content]]:
     elif BY_NAME[family].type == "list":
         yield "stray", [*content, "2"]
         yield "changed", ["0"]
-    elif family != "upkeep":  # any name may stand there
+    elif family != "maintenance":  # any name may stand there
         yield "changed", content[:-1] + "x y" * (family == "replay")
 
 
@@ -227,9 +227,21 @@ TOLD_NOWHERE_ELSE = {
     ("waiter", "watches"),
 }
 LEGAL = {
-    "standing": ("queued", "claimed", "completed", "failed", "live", "disabled", "open", "closed", "revoked"),
+    "state": (
+        "queued",
+        "claimed",
+        "completed",
+        "failed",
+        "live",
+        "disabled",
+        "open",
+        "closed",
+        "revoked",
+        "in_progress",
+        "done",
+        "cancelled",
+    ),
     "conductor": ("0", "1"),
-    "state": ("open", "in_progress", "done", "failed", "cancelled"),
     "review_state": ("", "pending", "approved", "changes_requested"),
     "merge_state": ("", "merged", "conflicted", "skipped"),
 }

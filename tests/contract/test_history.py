@@ -290,7 +290,7 @@ def stored(queue: Queue) -> dict[str, dict[str, Any]]:
         _, family, name, *_ = [*key.split(":")[1:], "", ""]
         if family == "job":
             numbers = {"attempts": int(facts["attempts"]), "fence": int(facts.get("fence", 0))}
-            found[name] = {"standing": facts["standing"], "owner": facts.get("owner", ""), **numbers}
+            found[name] = {"state": facts["state"], "owner": facts.get("owner", ""), **numbers}
         if family == "lane":
             found[name] = {axis: facts[axis] for axis in ("state", "review_state", "merge_state")}
     return found

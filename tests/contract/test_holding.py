@@ -140,7 +140,7 @@ def test_what_is_drained_can_be_handed_back_under_the_fence_that_was_seen(queue:
 
 @pytest.mark.parametrize("spread", [1, 40])
 def test_all_that_one_holds_is_found_beside_thousands_of_others(queue: Queue, clock: Clock, spread: int) -> None:
-    """Whether their leases end together or one after the other, live or lapsed, with the last attempt or the first."""
+    """Whether their leases end together or one after the other, live or expired, with the last attempt or the first."""
     conductor, busy = queue.principal("c", PROJECT, conductor=True), queue.principal("busy", PROJECT)
     quiet, ops = queue.principal("quiet", PROJECT), queue.shampoo.ops
     conductor.create_many([{"kind": f"k{n % spread}", "project": PROJECT} for n in range(2_500)])

@@ -34,7 +34,7 @@ def test_a_claim_gives_the_job_a_lease_and_a_fence(queue: Queue, clock: Clock) -
     }
     assert answer.meta.fence == clock.now
     job = queue.shampoo.ops.job(job_id) or {}
-    assert (job["standing"], job["owner"], job["holder"], job["attempts"]) == ("claimed", "w", "h", 1)
+    assert (job["state"], job["owner"], job["holder"], job["attempts"]) == ("claimed", "w", "h", 1)
     assert last_event(queue, job_id) == {
         "event": "job.claimed",
         "entity_id": job_id,
@@ -248,7 +248,7 @@ def test_a_star_considers_the_64_projects_whose_work_stood_longest(queue: Queue,
 
 def test_a_job_is_claimed_five_times_and_then_passed_over(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    (lapsing,) = queue.create(conductor, project=PROJECT, kind="l")
+    (expiring,) = queue.create(conductor, project=PROJECT, kind="l")
     (released,) = queue.create(conductor, project=PROJECT, kind="r")
     for attempt in range(1, 6):
         assert conductor.job_claim(kind="l", lease_seconds=1).attempts == attempt
@@ -258,7 +258,7 @@ def test_a_job_is_claimed_five_times_and_then_passed_over(queue: Queue, clock: C
     (behind,) = queue.create(conductor, project=PROJECT, kind="l")
     clock.advance(10_000)
     assert claims(conductor) == [behind]
-    assert queue.events(lapsing)[-2:] == ["job.reclaimed", "job.claimed"]
+    assert queue.events(expiring)[-2:] == ["job.reclaimed", "job.claimed"]
 
 
 def test_a_revoked_grant_holds_from_the_next_call(queue: Queue, clock: Clock) -> None:
@@ -273,7 +273,7 @@ def test_a_revoked_grant_holds_from_the_next_call(queue: Queue, clock: Clock) ->
     rejected(queue, "unauthenticated", worker.job_claim)
 
 
-@pytest.mark.parametrize("edit", [("attempts", "many"), ("attempts", "5"), ("standing", "failed"), ("kind", "other")])
+@pytest.mark.parametrize("edit", [("attempts", "many"), ("attempts", "5"), ("state", "failed"), ("kind", "other")])
 def test_a_claim_looks_past_a_job_edited_beyond_use(queue: Queue, clock: Clock, edit: tuple[str, str]) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     damaged, sound = queue.create(conductor, 2, project=PROJECT)
@@ -292,11 +292,11 @@ def test_a_claim_looks_past_any_number_of_them_and_names_each(queue: Queue, cloc
     conductor = queue.principal("c", PROJECT, conductor=True)
     *damaged, sound = queue.create(conductor, 202, project=PROJECT)
     for job_id in damaged:
-        queue.command("HSET", queue.key("job", job_id), "standing", "?")
+        queue.command("HSET", queue.key("job", job_id), "state", "?")
     claim = conductor.job_claim()
     assert (claim.job_id, list(claim.meta.damaged)) == (sound, damaged)
     for job_id in damaged:
-        queue.command("HSET", queue.key("job", job_id), "standing", "queued")
+        queue.command("HSET", queue.key("job", job_id), "state", "queued")
     queue.shampoo.ops.expire()
 
 

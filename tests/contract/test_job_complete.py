@@ -32,7 +32,7 @@ def test_an_owner_ends_its_job(queue: Queue, clock: Clock, state: str) -> None:
     answer = worker.call("job_complete", {"job_id": job_id, "outcome": state, "result_ref": "verdict:1"}, fence=fence)
     assert answer == {"job_id": job_id, "state": state}
     job = queue.shampoo.ops.job(job_id) or {}
-    assert (job["standing"], job["owner"], job["result_ref"], job["attempts"]) == (state, "w", "verdict:1", 1)
+    assert (job["state"], job["owner"], job["result_ref"], job["attempts"]) == (state, "w", "verdict:1", 1)
     assert job["changed_at"] == "2027-01-15T08:00:01.000Z"
     assert job["lease_until"] == ""
     assert last_event(queue, job_id) == {
@@ -163,7 +163,7 @@ def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock
     rejected(queue, "job_not_claimed", other.job_complete, job_id=job_id, outcome="failed", fence=fence)
 
 
-def test_a_lapsed_lease_cannot_complete(queue: Queue, clock: Clock) -> None:
+def test_an_expired_lease_cannot_complete(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     other = queue.principal("o", PROJECT)
     job_id, fence = claimed(queue, conductor, worker, lease_seconds=10)
@@ -171,10 +171,10 @@ def test_a_lapsed_lease_cannot_complete(queue: Queue, clock: Clock) -> None:
     rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed")
     rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
     rejected(queue, "job_not_claimed", other.job_complete, job_id=job_id, outcome="completed")
-    assert (queue.shampoo.ops.job(job_id) or {})["standing"] == "claimed"
+    assert (queue.shampoo.ops.job(job_id) or {})["state"] == "claimed"
 
 
-def test_a_conductor_may_complete_its_own_lapsed_claim(queue: Queue, clock: Clock) -> None:
+def test_a_conductor_may_complete_its_own_expired_claim(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = queue.create(conductor, project=PROJECT)[0]
     conductor.job_claim(lease_seconds=10)
@@ -223,15 +223,15 @@ def test_without_a_fence_a_claim_belongs_to_the_principal(queue: Queue, clock: C
 def test_a_job_on_its_last_attempt_ends_like_any_other(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     (job_id,) = queue.create(conductor, project=PROJECT)
-    (lapsing,) = queue.create(conductor, project=PROJECT, kind="lapsing")
+    (expiring,) = queue.create(conductor, project=PROJECT, kind="expiring")
     for _ in range(5):
         clock.advance(10)
         worker.job_claim(kind="k", lease_seconds=10)
-        worker.job_claim(kind="lapsing", lease_seconds=10)
+        worker.job_claim(kind="expiring", lease_seconds=10)
     assert worker.job_complete(job_id=job_id, outcome="completed").state == "completed"
     clock.advance(10)
-    rejected(queue, "lease_expired", worker.job_complete, job_id=lapsing, outcome="completed")
-    assert conductor.job_complete(job_id=lapsing, outcome="failed").state == "failed"
+    rejected(queue, "lease_expired", worker.job_complete, job_id=expiring, outcome="completed")
+    assert conductor.job_complete(job_id=expiring, outcome="failed").state == "failed"
 
 
 def test_a_request_id_of_another_call_is_refused_before_the_look_up(queue: Queue, clock: Clock) -> None:
@@ -262,7 +262,7 @@ def test_a_failure_keeps_its_reason(queue: Queue, clock: Clock) -> None:
     claim = worker.job_claim()
     assert worker.fail(claim, reason="no disk", result_ref="log:1").state == "failed"
     job = queue.shampoo.ops.job(claim.job_id) or {}
-    assert (job["standing"], job["reason"], job["result_ref"]) == ("failed", "no disk", "log:1")
+    assert (job["state"], job["reason"], job["result_ref"]) == ("failed", "no disk", "log:1")
     event = last_event(queue, claim.job_id)
     assert (event["event"], event["reason"], event["fence"]) == ("job.failed", "no disk", claim.fence)
     before = raw(queue)

@@ -48,7 +48,7 @@ def test_a_job_is_created_queued_and_waits_for_a_claim(queue: Queue, clock: Cloc
         "job_id": job_id,
         "kind": "delivery",
         "project": PROJECT,
-        "standing": "queued",
+        "state": "queued",
         "attempts": 0,
         "bytes": 11,
         "created_at": "2027-01-15T08:00:00.000Z",

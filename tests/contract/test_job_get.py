@@ -104,13 +104,13 @@ def test_a_hash_edited_beyond_reading_shows_what_can_be_read(queue: Queue, clock
         queue.command("HSET", key, field, before) if before else queue.command("HDEL", key, field)
 
 
-def test_a_standing_that_there_is_not_is_a_defect_by_name(queue: Queue, clock: Clock) -> None:
+def test_a_state_that_there_is_not_is_a_defect_by_name(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
-    queue.command("HSET", queue.key("job", job_id), "standing", "asleep")
+    queue.command("HSET", queue.key("job", job_id), "state", "asleep")
     with pytest.raises(Internal, match="edited beyond use"):
         conductor.job(job_id)
-    queue.command("HSET", queue.key("job", job_id), "standing", "queued")
+    queue.command("HSET", queue.key("job", job_id), "state", "queued")
 
 
 def test_a_producer_waits_for_the_end_of_its_job(queue: Queue) -> None:

@@ -32,7 +32,7 @@ def test_an_owner_gives_its_job_back_and_keeps_the_attempts(queue: Queue, clock:
     answer = worker.call("job_release", {"job_id": job_id}, fence=fence)
     assert answer == {"job_id": job_id, "state": "queued"}
     job = queue.shampoo.ops.job(job_id) or {}
-    assert (job["standing"], job["owner"], job["holder"], job["lease_until"]) == ("queued", "", "", "")
+    assert (job["state"], job["owner"], job["holder"], job["lease_until"]) == ("queued", "", "", "")
     assert (job["attempts"], job["fence"]) == (1, fence)
     assert last_event(queue, job_id) == {
         "event": "job.released",
@@ -115,7 +115,7 @@ def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock
     rejected(queue, "job_not_claimed", other.job_release, job_id=job_id)
 
 
-def test_an_owner_may_release_after_its_lease_lapsed_until_somebody_took_over(queue: Queue, clock: Clock) -> None:
+def test_an_owner_may_release_after_its_lease_expired_until_somebody_took_over(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     other = queue.principal("o", PROJECT)
     job_id, fence = claimed(queue, conductor, worker, lease_seconds=1)
@@ -144,7 +144,7 @@ def test_a_job_released_on_its_last_attempt_is_not_claimable(queue: Queue, clock
         assert conductor.job_claim().attempts == attempt
         conductor.job_release(job_id=job_id)
     assert not conductor.job_claim()
-    assert (queue.shampoo.ops.job(job_id) or {})["standing"] == "queued"
+    assert (queue.shampoo.ops.job(job_id) or {})["state"] == "queued"
 
 
 def test_a_repeat_releases_no_later_claim(queue: Queue, clock: Clock) -> None:
@@ -176,7 +176,7 @@ def test_a_job_given_back_for_later_is_claimable_when_the_delay_is_over(queue: Q
     clock.advance(1)
     assert worker.release(claim, delay_seconds=2.5, reason="no disk").state == "queued"
     job = queue.shampoo.ops.job(job_id) or {}
-    assert (job["standing"], job["owner"], job["lease_until"], job["attempts"]) == ("queued", "", "", 1)
+    assert (job["state"], job["owner"], job["lease_until"], job["attempts"]) == ("queued", "", "", 1)
     assert job["due_at"] == format_timestamp(clock.now + 2_500)
     assert last_event(queue, job_id) == {
         "event": "job.released",

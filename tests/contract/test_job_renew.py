@@ -215,7 +215,10 @@ def test_the_last_attempt_is_renewed_too(queue: Queue, clock: Clock, pair: Pair)
         last = worker.job_claim(lease_seconds=10)
     clock.advance(9)
     worker.renew(last)
-    assert queue.command("ZSCORE", queue.key("spent"), job_id) in (str(clock.now + 10_000).encode(), clock.now + 10_000)
+    assert queue.command("ZSCORE", queue.key("exhausted"), job_id) in (
+        str(clock.now + 10_000).encode(),
+        clock.now + 10_000,
+    )
     clock.advance(9.999)
     rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
     assert queue.shampoo.ops.expire().exhausted == 0
@@ -238,10 +241,10 @@ def test_a_claim_stays_repeatable_as_long_as_it_is_renewed(queue: Queue, clock: 
 
 
 def test_a_batch_of_renewals_gives_each_its_own_answer(queue: Queue, clock: Clock, pair: Pair) -> None:
-    lapsing, ended, held = (claim(queue, pair, seconds) for seconds in (1, 60, 60))
+    expiring, ended, held = (claim(queue, pair, seconds) for seconds in (1, 60, 60))
     pair[1].complete(ended)
     clock.advance(1)
-    found = pair[1].renew_many([lapsing, ended, held], lease_seconds=5)
+    found = pair[1].renew_many([expiring, ended, held], lease_seconds=5)
     assert [getattr(each, "code", "renewed") for each in found] == ["lease_expired", "job_already_terminal", "renewed"]
     assert lease_until(queue, held.job_id) == format_timestamp(clock.now + 5_000)
     assert pair[1].renew_many([]) == []

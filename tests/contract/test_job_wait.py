@@ -154,15 +154,15 @@ def test_work_for_much_later_wakes_nobody(queue: Queue, conductor: Client, idle:
     assert idle.signed("one") == 0
 
 
-@pytest.mark.parametrize("lapsed", [True, False])
+@pytest.mark.parametrize("expired", [True, False])
 def test_a_claim_that_sees_more_behind_it_wakes_the_next(
-    queue: Queue, clock: Clock, conductor: Client, idle: Idle, lapsed: bool
+    queue: Queue, clock: Clock, conductor: Client, idle: Idle, expired: bool
 ) -> None:
     """So what became claimable by itself, and for which nobody was woken, spreads to as many callers."""
-    delay = 0 if lapsed else 20
+    delay = 0 if expired else 20
     for _ in range(3):
         conductor.job_create(kind="k", project=PROJECT, delay_seconds=delay)
-    if lapsed:
+    if expired:
         assert all(conductor.job_claim(lease_seconds=20) for _ in range(3))
     for n in range(3):
         assert idle.waits("w", f"{n}")
@@ -187,7 +187,7 @@ def test_a_claim_wakes_nobody_for_a_job_for_which_somebody_was_woken(
 
 @pytest.mark.parametrize("grants", [(PROJECT,), ("*",)], ids=str)
 @pytest.mark.parametrize("kinds", [(), ("k",), ("l", "k")], ids=str)
-def test_what_is_due_or_lapses_before_the_next_look_sets_its_time(
+def test_what_is_due_or_expires_before_the_next_look_sets_its_time(
     queue: Queue, clock: Clock, conductor: Client, grants: tuple[str, ...], kinds: tuple[str, ...]
 ) -> None:
     idle = Idle(queue)
@@ -308,7 +308,7 @@ def test_sixty_four_who_may_not_see_it_hide_nobody_for_longer_than_a_look(
     assert idle.signed("one") or idle.look("w", "one") == "now"
 
 
-def test_a_registration_lapses_by_itself(queue: Queue, clock: Clock, conductor: Client, idle: Idle) -> None:
+def test_a_registration_expires_by_itself(queue: Queue, clock: Clock, conductor: Client, idle: Idle) -> None:
     assert idle.waits("w", "gone")
     clock.advance(STAY / 1000)
     idle.end("gone")
@@ -344,16 +344,16 @@ def test_who_leaves_is_signed_for_a_thread_that_still_sleeps_and_woken_by_no_job
     assert (idle.signed("one"), idle.signed("two")) == (1, 1)
 
 
-@pytest.mark.parametrize("lapse", [True, False])
+@pytest.mark.parametrize("expire", [True, False])
 def test_a_held_kind_lets_its_callers_wait_and_a_free_place_wakes_one(
-    queue: Queue, clock: Clock, conductor: Client, worker: Client, idle: Idle, lapse: bool
+    queue: Queue, clock: Clock, conductor: Client, worker: Client, idle: Idle, expire: bool
 ) -> None:
     queue.shampoo.ops.limit_kind("k", 1)
     queue.create(conductor, 2, project=PROJECT)
     running = conductor.job_claim(lease_seconds=6)
     assert int(idle.wait("w", "one", "k")) == 6000
     assert idle.waits("w", "two")
-    if lapse:
+    if expire:
         clock.advance(6)
         assert idle.look("w", "one", "k") == "now"
     else:

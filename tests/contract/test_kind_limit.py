@@ -116,12 +116,12 @@ def test_lowering_a_limit_stops_nothing_that_runs(queue: Queue, clock: Clock) ->
     assert len(claims(conductor)) == 1
 
 
-def test_a_lapsed_lease_makes_room_in_that_very_millisecond(queue: Queue, clock: Clock) -> None:
+def test_an_expired_lease_makes_room_in_that_very_millisecond(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     queue.shampoo.ops.limit_kind("k", 1)
-    lapsing, waiting = queue.create(conductor, 2, project=PROJECT)
+    expiring, waiting = queue.create(conductor, 2, project=PROJECT)
     late = conductor.job_claim(lease_seconds=10)
-    assert late.job_id == lapsing
+    assert late.job_id == expiring
     clock.advance(9.999)
     assert claims(worker) == []
     clock.advance(0.001)
@@ -129,7 +129,7 @@ def test_a_lapsed_lease_makes_room_in_that_very_millisecond(queue: Queue, clock:
     rejected(queue, "lease_expired", conductor.renew, late)
 
 
-def test_a_lapsed_last_attempt_makes_room_too(queue: Queue, clock: Clock) -> None:
+def test_an_expired_last_attempt_makes_room_too(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.create(conductor, project=PROJECT)
     for _ in range(4):
@@ -333,7 +333,7 @@ def test_expire_mends_what_counts_as_running(queue: Queue, clock: Clock, broken:
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_whatever_happens_no_more_live_leases_than_the_limit(queue: Queue, clock: Clock, seed: int) -> None:
-    """Claims, ends, renewals and lapses at random; the live leases are counted from the jobs themselves."""
+    """Claims, ends, renewals and expires at random; the live leases are counted from the jobs themselves."""
     chance = random.Random(seed)
     conductor = queue.principal("c", "", "a", "b", conductor=True)
     callers = [conductor, queue.principal("w", "a"), queue.principal("s", "*")]

@@ -95,7 +95,7 @@ def test_an_odd_id_names_nothing_for_its_conductor_either(queue: Queue) -> None:
     refused_alike(queue, "unknown_lane", conductor, "lane_create", many)
 
 
-def test_a_star_is_no_explicit_grant_and_comes_before_the_quorums_standing(queue: Queue) -> None:
+def test_a_star_is_no_explicit_grant_and_comes_before_the_quorums_state(queue: Queue) -> None:
     conductor = queue.principal("c", "*", conductor=True)
     open_, closed = quorum_with(queue), quorum_with(queue, project="")
     queue.shampoo.registry.close_quorum(closed)

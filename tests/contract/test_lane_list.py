@@ -115,7 +115,7 @@ def test_participation_and_grant_hold_from_the_next_call(queue: Queue, grant: st
     assert listed(queue, worker) == listed(queue, worker, quorum_id=quorum_id) == []
 
 
-def test_lanes_come_newest_first_over_all_standings_and_quorums(queue: Queue, clock: Clock) -> None:
+def test_lanes_come_newest_first_over_all_states_and_quorums(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", "a", "b", conductor=True), queue.principal("w", "a", "b")
     quorums = [quorum_with(queue, "w", project=project) for project in ("a", "b", "a")]
     states = ("done", "open", "cancelled", "in_progress", "failed", "open", "open", "done")

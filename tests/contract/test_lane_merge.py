@@ -99,7 +99,7 @@ def test_a_recorded_merge_is_final(queue: Queue) -> None:
 def test_conflicted_and_skipped_may_be_superseded(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = lane(queue, conductor, state="in_progress", review="approved")
-    standing, commits = "", []
+    state, commits = "", []
     for name, commit in (
         ("skipped", None),
         ("conflicted", "one"),
@@ -108,8 +108,8 @@ def test_conflicted_and_skipped_may_be_superseded(queue: Queue) -> None:
         ("skipped", None),
     ):
         conductor.lane_merge(lane_id=lane_id, outcome=name, result_commit=commit)
-        assert (last_event(queue, lane_id)["from"], last_event(queue, lane_id)["to"]) == (standing, name)
-        standing = name
+        assert (last_event(queue, lane_id)["from"], last_event(queue, lane_id)["to"]) == (state, name)
+        state = name
         commits.append((queue.shampoo.ops.lane(lane_id) or {}).get("result_commit", ""))
     assert commits == ["", "one", "one", "two", "two"]
     conductor.lane_set_state(lane_id=lane_id, state="done")

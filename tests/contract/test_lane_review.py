@@ -35,7 +35,7 @@ def test_a_lane_is_submitted_sent_back_and_approved(queue: Queue, clock: Clock) 
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     lane_id = lane(queue, conductor, quorum_id=quorum_with(queue, "w"), assignee_client_id="w", state="in_progress")
     before = queue.shampoo.ops.lane(lane_id) or {}
-    standing = ""
+    state = ""
     for client, decision in (
         (worker, "submit"),
         (conductor, "request-changes"),
@@ -44,7 +44,7 @@ def test_a_lane_is_submitted_sent_back_and_approved(queue: Queue, clock: Clock) 
     ):
         clock.advance(1)
         answer = client.call("lane_review", {"lane_id": lane_id, "decision": decision})
-        to = LEGAL[standing, decision]
+        to = LEGAL[state, decision]
         assert answer == {"lane_id": lane_id, "review_state": to}
         assert last_event(queue, lane_id) == {
             "event": "lane.reviewed",
@@ -52,10 +52,10 @@ def test_a_lane_is_submitted_sent_back_and_approved(queue: Queue, clock: Clock) 
             "project": PROJECT,
             "actor": client.client_id,
             "holder": "h",
-            "from": standing,
+            "from": state,
             "to": to,
         }
-        standing = to
+        state = to
     changed = {"review_state": "approved", "changed_at": "2027-01-15T08:00:04.000Z"}
     assert queue.shampoo.ops.lane(lane_id) == before | changed
 
@@ -87,7 +87,7 @@ def test_every_role_gets_its_answer_on_a_verdict(queue: Queue) -> None:
         assert answers == everybody("denied", bare_conductor="done", conductor="done", star_conductor="done")
 
 
-def test_a_review_goes_from_each_standing_only_where_it_may(queue: Queue) -> None:
+def test_a_review_goes_from_each_state_only_where_it_may(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
     for review in REVIEWS:
@@ -101,7 +101,7 @@ def test_a_review_goes_from_each_standing_only_where_it_may(queue: Queue) -> Non
                 rejected(queue, code, conductor.call, "lane_review", call)
 
 
-def test_a_review_goes_on_whatever_the_execution_standing(queue: Queue) -> None:
+def test_a_review_goes_on_whatever_the_execution_state(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     for state in ("open", "in_progress", "done", "failed", "cancelled"):
         lane_id = lane(queue, conductor, state=state, review="approved")

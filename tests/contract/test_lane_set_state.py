@@ -29,7 +29,7 @@ LEGAL = {
 }
 
 
-def test_a_lane_moves_and_its_other_standings_stay(queue: Queue, clock: Clock) -> None:
+def test_a_lane_moves_and_its_other_states_stay(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = lane(queue, conductor, review="approved")
     conductor.lane_merge(lane_id=lane_id, outcome="skipped", result_commit="abc")
@@ -75,8 +75,8 @@ def test_only_the_legal_moves_are_made(queue: Queue, clock: Clock) -> None:
 
 def test_an_illegal_move_changes_nothing(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    for standing, to in (("open", "open"), ("open", "done"), ("done", "open"), ("cancelled", "cancelled")):
-        lane_id = lane(queue, conductor, state=standing)
+    for current, to in (("open", "open"), ("open", "done"), ("done", "open"), ("cancelled", "cancelled")):
+        lane_id = lane(queue, conductor, state=current)
         rejected(queue, "illegal_lane_transition", conductor.lane_set_state, lane_id=lane_id, state=to)
 
 
@@ -88,7 +88,7 @@ def test_a_worker_is_denied_whatever_it_names(queue: Queue) -> None:
     refused_alike(queue, "denied", worker, "lane_set_state", many)
 
 
-def test_an_unknown_lane_and_an_unknown_standing_read_alike(queue: Queue) -> None:
+def test_an_unknown_lane_and_an_unknown_state_read_alike(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = lane(queue, conductor)
     states = ("", "Open", "open ", "in-progress", "queued", "pending", "-", "x" * 10_240, "\n", "nul\0")

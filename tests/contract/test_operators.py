@@ -17,13 +17,13 @@ def job(queue: Queue, job_id: str) -> dict[str, Any]:
     return queue.shampoo.ops.job(job_id) or {}
 
 
-def exhausted(queue: Queue, conductor: Client, clock: Clock, how: str = "lapsed") -> str:
-    """Create a job and spend its attempts: the last lease `live`, `lapsed`, or given back (`released`)."""
-    (job_id,) = queue.create(conductor, project=PROJECT, kind="spent")
+def exhausted(queue: Queue, conductor: Client, clock: Clock, how: str = "expired") -> str:
+    """Create a job and spend its attempts: the last lease `live`, `expired`, or given back (`released`)."""
+    (job_id,) = queue.create(conductor, project=PROJECT, kind="exhausted")
     for _ in range(5):
         clock.advance(10)
-        assert conductor.job_claim(kind="spent", lease_seconds=10).job_id == job_id
-    if how == "lapsed":
+        assert conductor.job_claim(kind="exhausted", lease_seconds=10).job_id == job_id
+    if how == "expired":
         clock.advance(10)
     if how == "released":
         conductor.job_release(job_id=job_id)
@@ -38,14 +38,14 @@ def operated(queue: Queue, job_id: str) -> dict[str, Any]:
     return event
 
 
-def test_a_failed_job_is_requeued_with_no_attempt_spent(queue: Queue, clock: Clock) -> None:
+def test_a_failed_job_is_requeued_with_no_attempt_exhausted(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     fence = conductor.job_claim().fence
     conductor.job_complete(job_id=job_id, outcome="failed", result_ref="why")
     queue.shampoo.ops.requeue(job_id)
     stored = job(queue, job_id)
-    assert (stored["standing"], stored["owner"], stored["attempts"], stored["fence"]) == ("queued", "", 0, fence)
+    assert (stored["state"], stored["owner"], stored["attempts"], stored["fence"]) == ("queued", "", 0, fence)
     assert "result_ref" not in stored
     assert operated(queue, job_id) == {
         "event": "job.requeued",
@@ -59,14 +59,14 @@ def test_a_failed_job_is_requeued_with_no_attempt_spent(queue: Queue, clock: Clo
     assert (again.job_id, again.attempts, again.fence) == (job_id, 1, fence + 1)
 
 
-@pytest.mark.parametrize(("how", "standing"), [("lapsed", "claimed"), ("released", "queued")])
-def test_an_exhausted_job_is_requeued(queue: Queue, clock: Clock, how: str, standing: str) -> None:
+@pytest.mark.parametrize(("how", "state"), [("expired", "claimed"), ("released", "queued")])
+def test_an_exhausted_job_is_requeued(queue: Queue, clock: Clock, how: str, state: str) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = exhausted(queue, conductor, clock, how)
     assert not conductor.job_claim()
     queue.shampoo.ops.requeue(job_id)
     event = operated(queue, job_id)
-    assert (event["from"], event["to"], event["attempts"]) == (standing, "queued", 0)
+    assert (event["from"], event["to"], event["attempts"]) == (state, "queued", 0)
     assert conductor.job_claim().attempts == 1
 
 
@@ -91,19 +91,19 @@ def test_a_requeued_job_stands_behind_those_that_waited(queue: Queue, clock: Clo
 
 def test_only_an_exhausted_or_failed_job_can_be_requeued(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    queued, running, lapsed, completed = (
-        queue.create(conductor, project=PROJECT, kind=kind)[0] for kind in ("queued", "running", "lapsed", "completed")
+    queued, running, expired, completed = (
+        queue.create(conductor, project=PROJECT, kind=kind)[0] for kind in ("queued", "running", "expired", "completed")
     )
-    conductor.job_claim(kind="lapsed", lease_seconds=1)
+    conductor.job_claim(kind="expired", lease_seconds=1)
     live = exhausted(queue, conductor, clock, "live")
     for kind in ("running", "completed"):
         conductor.job_claim(kind=kind)
     conductor.job_complete(job_id=completed, outcome="completed")
-    for job_id in (queued, running, lapsed, completed, live):
+    for job_id in (queued, running, expired, completed, live):
         rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
     clock.advance(10)
     queue.shampoo.ops.requeue(live)
-    assert job(queue, live)["standing"] == "queued"
+    assert job(queue, live)["state"] == "queued"
 
 
 def test_a_late_owner_cannot_touch_a_requeued_job(queue: Queue, clock: Clock) -> None:
@@ -135,7 +135,7 @@ def test_a_queued_job_is_cancelled_with_a_reason(queue: Queue, clock: Clock) -> 
     (job_id,) = queue.create(conductor, project=PROJECT)
     queue.shampoo.ops.cancel(job_id, "no longer\nneeded")
     stored = job(queue, job_id)
-    assert (stored["standing"], stored["reason"], stored["attempts"]) == ("failed", "no longer\nneeded", 0)
+    assert (stored["state"], stored["reason"], stored["attempts"]) == ("failed", "no longer\nneeded", 0)
     assert operated(queue, job_id) == {
         "event": "job.failed",
         "from": "queued",
@@ -152,7 +152,7 @@ def test_a_claimed_job_is_cancelled_under_its_owner(queue: Queue, clock: Clock) 
     fence = worker.job_claim().fence
     queue.shampoo.ops.cancel(job_id, "enough")
     stored = job(queue, job_id)
-    assert (stored["standing"], stored["owner"], stored["lease_until"]) == ("failed", "w", "")
+    assert (stored["state"], stored["owner"], stored["lease_until"]) == ("failed", "w", "")
     assert operated(queue, job_id) == {
         "event": "job.failed",
         "from": "claimed",
@@ -166,12 +166,12 @@ def test_a_claimed_job_is_cancelled_under_its_owner(queue: Queue, clock: Clock) 
     assert worker.job_complete(job_id=job_id, outcome="failed").idempotent
 
 
-@pytest.mark.parametrize("how", ["live", "lapsed", "released"])
+@pytest.mark.parametrize("how", ["live", "expired", "released"])
 def test_a_job_on_its_last_attempt_is_cancelled(queue: Queue, clock: Clock, how: str) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = exhausted(queue, conductor, clock, how)
     queue.shampoo.ops.cancel(job_id, "enough")
-    assert (job(queue, job_id)["standing"], job(queue, job_id)["attempts"]) == ("failed", 5)
+    assert (job(queue, job_id)["state"], job(queue, job_id)["attempts"]) == ("failed", 5)
 
 
 @pytest.mark.parametrize("outcome", ["completed", "failed"])
@@ -212,11 +212,11 @@ def test_a_repeated_cancel_ends_no_later_claim(queue: Queue, clock: Clock) -> No
     assert raw(queue) == before
 
 
-INDEXES = ("ready", "kinds", "projects", "projects_of", "spent", "jobs_of")
+INDEXES = ("ready", "kinds", "projects", "projects_of", "exhausted", "jobs_of")
 
 
 def busy(queue: Queue, clock: Clock) -> Client:
-    """Let jobs stand in every way: queued, held, lapsed, exhausted, ended, over two projects and kinds."""
+    """Let jobs stand in every way: queued, held, expired, exhausted, ended, over two projects and kinds."""
     conductor = queue.principal("c", PROJECT, "a:b", conductor=True)
     exhausted(queue, conductor, clock)
     exhausted(queue, conductor, clock, "released")
@@ -230,11 +230,11 @@ def busy(queue: Queue, clock: Clock) -> Client:
     return conductor
 
 
-def test_expire_counts_what_lapsed_and_changes_nothing_that_is_sound(queue: Queue, clock: Clock) -> None:
+def test_expire_counts_what_expired_and_changes_nothing_that_is_sound(queue: Queue, clock: Clock) -> None:
     conductor = busy(queue, clock)
     before = raw(queue)
     found = queue.shampoo.ops.expire()
-    assert (found.lapsed, found.exhausted, found.put_back, found.damaged) == (1, 2, 0, ())
+    assert (found.expired, found.exhausted, found.put_back, found.damaged) == (1, 2, 0, ())
     assert raw(queue) == before
     assert conductor.job_claim(kind="k")
 
@@ -248,7 +248,7 @@ def test_a_late_owner_still_hears_that_its_lease_expired(queue: Queue, clock: Cl
     rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed")
 
 
-def test_a_job_is_exhausted_from_the_instant_its_last_lease_lapses(queue: Queue, clock: Clock) -> None:
+def test_a_job_is_exhausted_from_the_instant_its_last_lease_expires(queue: Queue, clock: Clock) -> None:
     exhausted(queue, queue.principal("c", PROJECT, conductor=True), clock, "live")
     for seconds, count in ((9.999, 0), (0.001, 1)):
         clock.advance(seconds)
@@ -257,7 +257,7 @@ def test_a_job_is_exhausted_from_the_instant_its_last_lease_lapses(queue: Queue,
 
 def test_expire_does_nothing_where_there_is_nothing(queue: Queue) -> None:
     found = queue.shampoo.ops.expire()
-    assert (found.lapsed, found.exhausted, found.put_back, found.damaged) == (0, 0, 0, ())
+    assert (found.expired, found.exhausted, found.put_back, found.damaged) == (0, 0, 0, ())
 
 
 @pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
@@ -294,12 +294,12 @@ def test_expire_finds_what_was_edited_beyond_use_and_sees_it_mended(queue: Queue
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     sound = raw(queue)
-    queue.command("HSET", queue.key("job", job_id), "standing", "nowhere")
+    queue.command("HSET", queue.key("job", job_id), "state", "nowhere")
     for _ in range(2):
         assert queue.shampoo.ops.expire().damaged == (job_id,)
         assert queue.command("ZRANGE", queue.key("damaged"), 0, -1) == [job_id.encode()]
     assert not conductor.job_claim()
-    queue.command("HSET", queue.key("job", job_id), "standing", "queued")
+    queue.command("HSET", queue.key("job", job_id), "state", "queued")
     assert queue.shampoo.ops.expire().damaged == ()
     assert raw(queue) == sound
     assert conductor.job_claim().job_id == job_id

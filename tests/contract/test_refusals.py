@@ -28,7 +28,7 @@ def provocations(queue: Queue, clock: Clock) -> Provoked:
     registry.close_quorum(closed)
     stream = lane(queue, c, quorum_id=quorum)
     in_review = lane(queue, c, quorum_id=quorum, review="pending")
-    lapsed, ended, waiting = (queue.create(c, kind=kind, project=PROJECT)[0] for kind in ("l", "e", "w"))
+    expired, ended, waiting = (queue.create(c, kind=kind, project=PROJECT)[0] for kind in ("l", "e", "w"))
     w.job_claim(kind="l", lease_seconds=1)
     w.job_claim(kind="e")
     w.job_complete(job_id=ended, outcome="completed")
@@ -44,7 +44,7 @@ def provocations(queue: Queue, clock: Clock) -> Provoked:
         "request_id_reused": lambda: c.job_claim(request_id="taken"),
         "job_not_found": lambda: w.job_release(job_id=MISSING),
         "job_not_claimed": lambda: w.job_complete(job_id=waiting, outcome="failed"),
-        "lease_expired": lambda: w.job_complete(job_id=lapsed, outcome="failed"),
+        "lease_expired": lambda: w.job_complete(job_id=expired, outcome="failed"),
         "job_already_terminal": lambda: w.job_complete(job_id=ended, outcome="failed"),
         "quota_exceeded": lambda: c.job_create(kind="k", project="narrow"),
         "lane_not_found": lambda: c.job_create(kind="k", lane_id=MISSING),

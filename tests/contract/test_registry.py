@@ -65,7 +65,7 @@ MOVES: list[tuple[tuple[str, ...], tuple[str, ...] | None]] = [
     (("principal_grant", "w", "b"), ("principal_revoke", "w", "b")),
     (("principal_revoke", "w", "a"), ("principal_grant", "w", "a")),
     (("principal_set_conductor", "w", "1"), ("principal_set_conductor", "w", "0")),
-    (("principal_set_standing", "w", "disabled"), ("principal_set_standing", "w", "live")),
+    (("principal_set_state", "w", "disabled"), ("principal_set_state", "w", "live")),
     (("quorum_open", QUORUM, PROJECT, creation_digest(QUORUM, PROJECT), "w"), ("quorum_close", QUORUM)),
     (("quorum_add_participant", "Q", "w"), ("quorum_remove_participant", "Q", "w")),
     (("quorum_remove_participant", "Q", "v"), ("quorum_add_participant", "Q", "v")),

@@ -93,9 +93,9 @@ def test_retry_after_delays_the_job_in_the_queue_up_to_an_hour(queue: Queue, val
         job_id = sender.create(sink.on("/", status(503, [f"Retry-After: {value}"])))
         with pumping(queue, pump()):
             sink.wait_for(1)
-            while not (standing := sender.client.job(job_id)).due_at:
+            while not (state := sender.client.job(job_id)).due_at:
                 time.sleep(0.01)
-        due = datetime.fromisoformat(standing.due_at).timestamp() - time.time()
+        due = datetime.fromisoformat(state.due_at).timestamp() - time.time()
         assert seconds - 60 < due <= seconds * 1.25
         assert sender.reasons(job_id) == ["http:503"]
 

@@ -78,8 +78,8 @@ def test_the_pump_touches_no_lane_and_runs_no_script_but_those_of_a_workers_jobs
         with pumping(queue, pump()):
             wait_until(lambda: not _open_jobs(queue), "every job has ended")
         ran = _loaded(queue)
-        upkeep = {"upkeep_take", "upkeep_end", "job_walk", "job_prune", "history_trim"}
-        assert ran - upkeep <= {"jobs_turn", "job_claim", "job_renew", "job_wait", "job_get"}
+        maintenance = {"maintenance_take", "maintenance_end", "job_walk", "job_prune", "history_trim"}
+        assert ran - maintenance <= {"jobs_turn", "job_claim", "job_renew", "job_wait", "job_get"}
         assert {"jobs_turn", "job_renew"} <= ran
         assert _lane_keys(queue) == before
         assert sender.client.lane_list(project="p").lanes[0].state == "open"
@@ -87,7 +87,7 @@ def test_the_pump_touches_no_lane_and_runs_no_script_but_those_of_a_workers_jobs
 
 def _open_jobs(queue: Queue) -> int:
     # Read from the raw keys, since a move of ours would be taken for the pump's.
-    states = [facts[1]["standing"] for key, facts in queue.contents().items() if key.split(":")[2] == "job"]
+    states = [facts[1]["state"] for key, facts in queue.contents().items() if key.split(":")[2] == "job"]
     return sum(state not in ("completed", "failed") for state in states)
 
 

@@ -1,4 +1,4 @@
-"""Every delivery ends in the right standing, and the receiver's log and the history agree."""
+"""Every delivery ends in the right state, and the receiver's log and the history agree."""
 
 from __future__ import annotations
 

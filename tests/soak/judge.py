@@ -7,7 +7,7 @@ began before all the others had ended (J. Wing, C. Gong: Testing and Verifying C
 tried is not tried again (G. Lowe: Testing for Linearizability, 2017).
 
 Time is the server's. An accepted call has its instant from the history; a refused one may have been answered at any
-that the history leaves open (`reading.Clock`), so that a lease may have lapsed by then or not.
+that the history leaves open (`reading.Clock`), so that a lease may have expired by then or not.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Call(NamedTuple):
 class Job(NamedTuple):
     """How a job stands."""
 
-    standing: str
+    state: str
     changed: int
     due: int
     owner: str = ""
@@ -63,19 +63,19 @@ def job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
     if job is None or call.role == "stranger":
         return "job_not_found", job
     if does == "look":
-        return (job.standing, job.attempts, job.changed), job
+        return (job.state, job.attempts, job.changed), job
     if does == "claim":
         return _claimed(job, call, now)
     if does == "cancel":
-        return ("job_already_terminal", job) if job.standing in ENDED else (ACCEPTED, _with(job, "failed", now))
+        return ("job_already_terminal", job) if job.state in ENDED else (ACCEPTED, _with(job, "failed", now))
     mine, conducts = job.owner == call.who, call.role == "conductor"
     same_fence = call.fence in ("", str(job.fence))
     # Whether a lease ran that may have been renewed, only the answer tells.
     live = now < job.until or (job.unsure and call.said != "lease_expired")
-    if job.standing in ENDED and does != "release":
-        same = job.standing == does and (mine or conducts) and same_fence
+    if job.state in ENDED and does != "release":
+        same = job.state == does and (mine or conducts) and same_fence
         return "idempotent" if same else "job_already_terminal", job
-    if job.standing != "claimed":
+    if job.state != "claimed":
         return "job_not_claimed", job
     if not same_fence:
         return "lease_expired", job
@@ -91,19 +91,19 @@ def job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
 
 
 def _claimed(job: Job, call: Call, now: int) -> tuple[Any, Job]:
-    if job.standing in ENDED:
+    if job.state in ENDED:
         return "it has ended", job
     if job.attempts >= limit("attempts"):
         return "no attempt is left", job
-    if now < (job.until if job.standing == "claimed" else job.due):
-        return f"{job.owner} holds it" if job.standing == "claimed" else "it is not due", job
+    if now < (job.until if job.state == "claimed" else job.due):
+        return f"{job.owner} holds it" if job.state == "claimed" else "it is not due", job
     lease, unsure = call.given
     attempts, fence, until = job.attempts + 1, max(job.fence + 1, now), now + lease
     return (attempts, fence, until), Job("claimed", now, 0, call.who, attempts, fence, until, unsure)
 
 
-def _with(job: Job, standing: str, now: int) -> Job:
-    return Job(standing, now, 0, job.owner, job.attempts, job.fence)
+def _with(job: Job, state: str, now: int) -> Job:
+    return Job(state, now, 0, job.owner, job.attempts, job.fence)
 
 
 class Lane(NamedTuple):
@@ -233,7 +233,7 @@ def _next(calls: list[Call], placed: int) -> list[int]:
 
 
 def _instants(call: Call, now: int, stands: Any) -> tuple[int, ...]:
-    """Give the instants to try: the earliest possible one, and that at which the lease lapses."""
+    """Give the instants to try: the earliest possible one, and that at which the lease expires."""
     first = max(now, call.earliest)
     if first > call.latest:
         return ()

@@ -29,7 +29,7 @@ def drained(url: str, profile: str, journal: Path) -> list[str]:
             if stand["exhausted"]:
                 for jobs in _exhausted(shampoo):
                     shampoo.ops.cancel_many(jobs, "no attempt is left")
-            elif not any(stand[name] for name in ("queued", "delayed", "claimed", "lapsed")):
+            elif not any(stand[name] for name in ("queued", "delayed", "claimed", "expired")):
                 return []
             else:
                 time.sleep(0.1)
@@ -40,7 +40,7 @@ def _exhausted(shampoo: Shampoo) -> Iterator[list[str]]:
     """List the jobs that have no attempt left; a page may be empty before the end."""
     cursor: str | None = None
     while cursor != "":
-        page = shampoo.ops.jobs(standing="exhausted", cursor=cursor)
+        page = shampoo.ops.jobs(status="exhausted", cursor=cursor)
         yield [str(job["job_id"]) for job in page.entries]
         cursor = page.cursor
 

@@ -190,7 +190,7 @@ DAMAGE: dict[str, Callable[[Round], None]] = {
     "a claim heard another fence": heard("job_claim", part(5, lambda fence: fence + 1)),
     "a claim heard another attempt": heard("job_claim", part(4, lambda attempts: attempts + 1)),
     "a claim heard of a longer lease": heard("job_claim", part(3, lambda until: until + 1)),
-    "a look saw another standing": heard("job_get", lambda reply: [*reply[:3], b"completed", *reply[4:]]),
+    "a look saw another state": heard("job_get", lambda reply: [*reply[:3], b"completed", *reply[4:]]),
     "a look saw another attempt": heard("job_get", part(4, lambda attempts: attempts + 1)),
     "an accepted completion was refused": heard("job_complete", "lease_expired", last=True),
     "a late completion was accepted": heard("job_complete", [b"completed"]),

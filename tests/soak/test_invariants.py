@@ -88,9 +88,9 @@ def test_a_claim_may_find_nothing_while_a_job_comes_or_goes() -> None:
 
 def test_a_lease_or_a_delay_that_is_over_makes_a_job_claimable() -> None:
     """As soon as some call has shown that the server's clock has come so far."""
-    lapsed = claimed().call(2_000 + LEASE, "boss", "look", ("claimed", 1, 2_000)).claim(20_000, "w2", 2)
-    assert found(lapsed.call(21_000, "w2", "completed"), 11_000, 11_500) == []
-    assert len(found(lapsed, 13_000, 14_000)) == 1
+    expired = claimed().call(2_000 + LEASE, "boss", "look", ("claimed", 1, 2_000)).claim(20_000, "w2", 2)
+    assert found(expired.call(21_000, "w2", "completed"), 11_000, 11_500) == []
+    assert len(found(expired, 13_000, 14_000)) == 1
 
 
 def test_a_job_that_no_accepted_call_is_known_of_was_never_claimable() -> None:

@@ -128,7 +128,7 @@ JOBS: dict[str, tuple[Told, str, Told]] = {
         "heard (1, 2000, 12000) where 'it is not due' was due",
         lambda: Story().create(delay=1_000).claim(2_000, "w1", 1),
     ),
-    "a renewal of what has lapsed": (
+    "a renewal of what has expired": (
         lambda: claimed().call(12_000, "w1", "renew", given=22_000, fence="2000"),
         "heard '' where 'lease_expired' was due",
         lambda: claimed().call(11_000, "w1", "renew", given=21_000, fence="2000").claim(21_000, "w2", 2),

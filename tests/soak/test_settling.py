@@ -24,7 +24,7 @@ def test_a_job_without_attempts_is_ended_behind_thousands_that_ended_since(
         boss, worker = shampoo.client("boss-1"), shampoo.client("w1")
         job: dict[str, Any] = {"kind": "many", "project": "p"}
         boss.job_create(**job)
-        spent = spend(worker, "many", None)
+        exhausted = spend(worker, "many", None)
         boss.create_many([job] * 1_000)
         assert settling.drained(url, "soak", tmp_path / "last.journal") == []
-        assert boss.job(spent).state == "failed"
+        assert boss.job(exhausted).state == "failed"

@@ -29,7 +29,7 @@ MAX_ATTEMPTS = 5
 MOST_TOGETHER = 200  # events of one run
 # What idle callers leave for a while: it expires by itself, as what is remembered of calls does.
 WAITING = ("waiting", "waiter", "wake", "watched")
-PASSING = ("replay", "upkeep", *WAITING)
+PASSING = ("replay", "maintenance", *WAITING)
 QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
 # What no event tells; a job's and a lane's digest of creation tells the first of each, and indexes tell lease_until.
@@ -206,13 +206,13 @@ class Told:
         """Change the job as the event says; give the facts that the event must then tell."""
         wanted = {"project": job.get("project", event["project"])}
         if what == "created":
-            job |= {"project": event["project"], "standing": "queued", "attempts": "0", "created_at": event["at"]}
+            job |= {"project": event["project"], "state": "queued", "attempts": "0", "created_at": event["at"]}
             job["changed_at"] = event["at"]
             return wanted | {"to": "queued", "digest": event["digest"]}
         if what == "reclaimed":
             return wanted | {"reason": job.get("owner", "")}
-        wanted |= {"from": job.get("standing", ""), "fence": job.get("fence", ""), "reason": event["reason"]}
-        standing = {"released": "queued", "requeued": "queued"}.get(what, what)
+        wanted |= {"from": job.get("state", ""), "fence": job.get("fence", ""), "reason": event["reason"]}
+        state = {"released": "queued", "requeued": "queued"}.get(what, what)
         if what == "claimed":
             last = job.get("fence", "")
             risen = event["fence"].isdigit() and int(event["fence"]) > (int(last) if last.isdigit() else 0)
@@ -220,13 +220,13 @@ class Told:
             job |= {"owner": event["actor"], "holder": event["holder"], "fence": event["fence"]}
             job["attempts"] = str(int(job.get("attempts") or 0) + 1)
             self.turns[event["project"]] = str(self.numbers[-1])
-        elif standing == "queued":
+        elif state == "queued":
             job |= {"owner": "", "holder": "", "reason": ""}
             job["attempts"] = "0" if what == "requeued" else job.get("attempts", "")
         elif what == "failed":
             job["reason"] = event["reason"]
-        job |= {"standing": standing, "changed_at": event["at"]}
-        return wanted | {"to": standing, "attempts": job.get("attempts", "")}
+        job |= {"state": state, "changed_at": event["at"]}
+        return wanted | {"to": state, "attempts": job.get("attempts", "")}
 
     def _kind(self, what: str, event: Facts, kind: Facts) -> Facts:
         if what != "limited":
@@ -287,7 +287,7 @@ class Told:
     def _principal(self, what: str, event: Facts, principal: Facts) -> Facts:
         if what == "added":
             conductor = "1" if event["to"] == "conductor" else "0"
-            principal |= {"standing": "live", "conductor": conductor, "created_at": event["at"]}
+            principal |= {"state": "live", "conductor": conductor, "created_at": event["at"]}
             return {"to": "conductor" if conductor == "1" else "live"}
         if what in ("granted", "revoked"):
             principal.pop(f"grant:{event['project']}", "")
@@ -296,7 +296,7 @@ class Told:
             return {"project": event["project"]}
         if what in ("drained", "resumed"):
             return self._hold(what == "drained", "drained", principal)
-        axis = "conductor" if what == "conductor_set" else "standing"
+        axis = "conductor" if what == "conductor_set" else "state"
         wanted = {"from": principal.get(axis, ""), "to": event["to"]}
         principal[axis] = event["to"]
         return wanted
@@ -304,10 +304,10 @@ class Told:
     def _quorum(self, what: str, event: Facts, quorum: Facts) -> Facts:
         wanted = {"project": quorum.get("project", event["project"])}
         if what == "opened":
-            quorum |= {"project": event["project"], "standing": "open", "created_at": event["at"]}
+            quorum |= {"project": event["project"], "state": "open", "created_at": event["at"]}
             return wanted | {"to": "open", "digest": creation_digest(event["entity_id"], event["project"])}
         if what == "closed":
-            quorum["standing"] = "closed"
+            quorum["state"] = "closed"
             return wanted | {"from": "open", "to": "closed"}
         quorum.pop(f"participant:{event['reason']}", "")
         if what == "participant_added":
@@ -316,23 +316,23 @@ class Told:
 
     def _task(self, what: str, event: Facts, task: Facts) -> Facts:
         if what == "added":
-            task |= {"standing": "live", "created_at": event["at"]}
+            task |= {"state": "live", "created_at": event["at"]}
             return {"to": "live"}
-        task["standing"] = "closed"
+        task["state"] = "closed"
         return {"from": "live", "to": "closed"}
 
     def _token(self, what: str, event: Facts, token: Facts) -> Facts:
         if what == "issued":
-            token |= {"standing": "live", "client_id": event["reason"], "created_at": event["at"]}
+            token |= {"state": "live", "client_id": event["reason"], "created_at": event["at"]}
             return {"to": "live", "reason": event["reason"]}
-        token["standing"] = "revoked" if what == "revoked" else "live"
-        return {"from": "live", "to": token["standing"], "reason": token.get("client_id", "")}
+        token["state"] = "revoked" if what == "revoked" else "live"
+        return {"from": "live", "to": token["state"], "reason": token.get("client_id", "")}
 
 
 def _profile(found: Profile, told: Told) -> Iterator[str]:
     """The profile's own hash: its counter and chain, what is counted, what operators set."""
     stored = found.only("profile", {})
-    ended = [job_id for job_id, job in found["job"].items() if job.get("standing") in ("completed", "failed")]
+    ended = [job_id for job_id, job in found["job"].items() if job.get("state") in ("completed", "failed")]
     newest = told.numbers[-1] if told.numbers else told.checkpoint
     wanted = dict(told.entities["profile"].get(found.name, {})) if newest else {}
     if newest:
@@ -370,7 +370,7 @@ def _backlog(found: Profile) -> Iterator[str]:
         payload = len(found["payload"].get(job_id, "").encode())
         if job.get("bytes", "0") != str(payload):
             yield f"job {job_id} says {job.get('bytes')} bytes, its payload has {payload}"
-        if job.get("standing") in ("queued", "claimed"):
+        if job.get("state") in ("queued", "claimed"):
             wanted[f"jobs:{job.get('project', '')}"] += 1
             wanted[f"bytes:{job.get('project', '')}"] += payload
     stored = {(field, value) for field, value in found.only("backlog", {}).items() if value != "0"}
@@ -416,7 +416,7 @@ def _hashes(found: Profile, told: Told) -> Iterator[str]:
 
 
 def _is_pruned(job: Mapping[str, str], pruned: int) -> bool:
-    return job.get("standing") in ("completed", "failed") and int(job["last_event"]) <= pruned
+    return job.get("state") in ("completed", "failed") and int(job["last_event"]) <= pruned
 
 
 def _digests(found: Profile, told: Told) -> Iterator[str]:
@@ -447,27 +447,27 @@ def escaped(text: str) -> str:
 def _jobs(found: Profile) -> Iterator[str]:
     """Every open job stands in exactly one place, from the instant it is, or will be, claimable."""
     ready: dict[str, set[tuple[str, float]]] = defaultdict(set)
-    spent: set[tuple[str, float]] = set()
+    exhausted: set[tuple[str, float]] = set()
     for job_id in dict(found.only("damaged", [])):
         yield f"damaged: job {job_id} was set aside"
     for job_id, job in found["job"].items():
-        standing = job.get("standing")
-        if standing != "claimed" and job.get("lease_until"):
-            yield f"job {job_id} ({standing}) has a lease until {job['lease_until']}"
-        if standing != "queued" and job.get("due_at"):
-            yield f"job {job_id} ({standing}) is due at {job['due_at']}"
-        if standing not in ("queued", "claimed"):
+        state = job.get("state")
+        if state != "claimed" and job.get("lease_until"):
+            yield f"job {job_id} ({state}) has a lease until {job['lease_until']}"
+        if state != "queued" and job.get("due_at"):
+            yield f"job {job_id} ({state}) is due at {job['due_at']}"
+        if state not in ("queued", "claimed"):
             continue
-        at = job.get("lease_until") if standing == "claimed" else job.get("due_at") or job.get("changed_at")
+        at = job.get("lease_until") if state == "claimed" else job.get("due_at") or job.get("changed_at")
         if not at or not at.isdigit() or not job.get("seq", "").isdigit() or not job.get("attempts", "").isdigit():
             yield f"job {job_id} cannot be placed: {job}"
         elif int(job["attempts"]) >= MAX_ATTEMPTS:
-            spent.add((job_id, float(at)))
+            exhausted.add((job_id, float(at)))
         else:
             place = f"{escaped(job.get('project', ''))}:{job.get('kind', '')}"
             ready[place].add((entry(job["seq"], job_id), float(at)))
     yield from _compared("ready", {rest: set(zset) for rest, zset in found["ready"].items()}, ready)
-    yield from _compared("spent", {"": set(found.only("spent", []))}, {"": spent})
+    yield from _compared("exhausted", {"": set(found.only("exhausted", []))}, {"": exhausted})
 
 
 def _compared(name: str, stored: dict[str, Any], wanted: dict[str, Any]) -> Iterator[str]:
@@ -503,7 +503,7 @@ def _running(found: Profile) -> Iterator[str]:
     """Every claimed job counts as running, by the end of its lease."""
     running: dict[str, set[tuple[str, float]]] = defaultdict(set)
     for job_id, job in found["job"].items():
-        if job.get("standing") == "claimed" and job.get("lease_until", "").isdigit():
+        if job.get("state") == "claimed" and job.get("lease_until", "").isdigit():
             running[job.get("kind", "")].add((job_id, float(job["lease_until"])))
     yield from _compared("running", {rest: set(zset) for rest, zset in found["running"].items()}, running)
 
@@ -601,8 +601,8 @@ def _idle_callers(found: Profile) -> Iterator[str]:
             if waiter not in waiting.get(kind, {}):
                 yield f"waiter {waiter} does not stand in waiting {kind!r}"
     for kind, members in waiting.items():
-        for waiter, lapses_at in members.items():
-            if lapses_at > found.now and f"kind:{kind}" not in found["waiter"].get(waiter, {}):
+        for waiter, expires_at in members.items():
+            if expires_at > found.now and f"kind:{kind}" not in found["waiter"].get(waiter, {}):
                 yield f"waiting {kind!r} holds {waiter}, who does not wait for it"
     for waiter, signs in found["wake"].items():
         kinds = {sign for sign in signs if waiter.startswith("+") and sign.startswith("kind:")}

@@ -77,7 +77,7 @@ def test_what_the_scout_claims_keeps_to_every_bound(bench: Bench) -> None:
     assert most == 1
 
 
-def test_no_attempt_is_spent_on_a_job_that_never_ran(bench: Bench) -> None:
+def test_no_attempt_is_exhausted_on_a_job_that_never_ran(bench: Bench) -> None:
     """Several kinds of few places, whose work comes and goes: the scout claims for the places of the moment alone."""
     worker = Worker()
     for kind in "klm":

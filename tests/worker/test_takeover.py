@@ -55,7 +55,7 @@ def test_a_child_ends_with_its_lease_even_while_its_parent_stands_still(bench: B
             kill(program.pid, signal.SIGCONT)
 
 
-def test_sigkill_lets_the_leases_lapse_and_takes_the_children_along(bench: Bench, tmp_path: Path) -> None:
+def test_sigkill_lets_the_leases_expire_and_takes_the_children_along(bench: Bench, tmp_path: Path) -> None:
     pids = tmp_path / "pid"
     jobs = [bench.create("note and sleep once", str(pids), kind=kind) for kind in ("thread", "process")]
     with Program(bench.queue) as program:

@@ -25,8 +25,8 @@ spec:
         # would be taken away.
         # A kind without jobs has no series, which is zero where the profile could be read, and no answer elsewhere.
         query: >-
-          sum(max by (profile, kind, standing) (shampoo_jobs{profile="default", kind="count-primes",
-          standing=~"queued|claimed|lapsed"}))
+          sum(max by (profile, kind, status) (shampoo_jobs{profile="default", kind="count-primes",
+          status=~"queued|claimed|expired"}))
           or 0 * max(shampoo_damaged_jobs{profile="default"})
         # Jobs for each worker.
         threshold: "10"

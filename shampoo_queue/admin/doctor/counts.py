@@ -1,7 +1,7 @@
 """Count jobs and bytes as they were at one instant, on a queue that goes on, and hold the counters against that.
 
 The instant is that of the newest event when the counters are read, in one script. Every job is then met once; what its
-standing was at that instant, its own fields tell, or the first event that it had since.
+state was at that instant, its own fields tell, or the first event that it had since.
 """
 
 from __future__ import annotations
@@ -88,11 +88,11 @@ def add(operator: Operator, count: Count, jobs: list[Job]) -> Operation[None]:
             if first == since and event["event"] == "job.created":
                 then[str(max(chain))] = ""
     for job in jobs:
-        standing = job["standing"] or ""
+        state = job["state"] or ""
         if job in moved:
-            standing = then.get(job["last_event"] or "", "")
-        if standing and _first_time(count, job):
-            _add(count, job, standing)
+            state = then.get(job["last_event"] or "", "")
+        if state and _first_time(count, job):
+            _add(count, job, state)
 
 
 def _first_time(count: Count, job: Job) -> bool:
@@ -105,9 +105,9 @@ def _first_time(count: Count, job: Job) -> bool:
     return not seen >> bit & 1
 
 
-def _add(count: Count, job: Job, standing: str) -> None:
+def _add(count: Count, job: Job, state: str) -> None:
     size, project = _counter(job["bytes"]), job["project"] or ""
-    fields = ("ended", "ended_bytes") if standing in ENDED else (f"jobs:{project}", f"bytes:{project}")
+    fields = ("ended", "ended_bytes") if state in ENDED else (f"jobs:{project}", f"bytes:{project}")
     for field, much in zip(fields, (1, size), strict=True):
         count["true"][field] = count["true"].get(field, 0) + much
 

@@ -81,7 +81,7 @@ def check_lanes_entry(parts: list[str], lane_id: str) -> Check:
 def check_registered(family: str, name: str) -> Check:
     """Hold one principal, quorum, task or token against the list of them, which has the number of its first event."""
     index, hash_key = key(INDEXES[family]), key(family, name)
-    looks: list[Look] = [("HMGET", hash_key, "standing", "last_event"), ("ZSCORE", index, name)]
+    looks: list[Look] = [("HMGET", hash_key, "state", "last_event"), ("ZSCORE", index, name)]
     hash_, at = yield looks
     if ANOTHER_TYPE in (hash_, at) or hash_[1] is None:
         return []

@@ -138,7 +138,7 @@ class Entries(Stepping):
         lost = self.cursor["feed"]["lost"]
         for member, head in zip(names, shown[1:], strict=True):
             told = kept[member]
-            is_pruned = told.get("standing") in counts.ENDED and int(told["last_event"]) <= pruned
+            is_pruned = told.get("state") in counts.ENDED and int(told["last_event"]) <= pruned
             if head == [None] and not is_pruned and len(lost) < feed.MOST_LOST:
                 lost[member] = ""
         return bool(self.cursor["scan"] != "0")

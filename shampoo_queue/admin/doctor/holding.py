@@ -1,6 +1,6 @@
 """What a long walk holds and remembers, so that nothing that moves meanwhile is taken for a drift.
 
-While it walks it keeps the lease of the profile's upkeep: nothing is pruned or trimmed then, and no second doctor
+While it walks it keeps the lease of the profile's maintenance: nothing is pruned or trimmed then, and no second doctor
 mends. Without the lease, and behind the back of who holds it, what pruning may have moved shows in the profile.
 """
 
@@ -43,15 +43,17 @@ def hold(operator: Operator, profile: str, cursor: dict[str, Any], required: boo
     if not cursor["lease"] or not (required or (yield from _runs(operator))):
         return
     try:
-        taken = yield from PruneOperations(operator, profile).take_upkeep(cursor["lease"], LEASE_SECONDS)
+        taken = yield from PruneOperations(operator, profile).take_maintenance(cursor["lease"], LEASE_SECONDS)
     except CallError as refusal:
         if required or refusal.retryable:
             raise
         cursor["lease"] = ""
         return
     if required and not taken:
-        (holder,) = yield from look_at(operator, [("GET", key("upkeep"))])
-        raise Held(f"{str(holder or 'another')[:60]} keeps this profile's upkeep at the moment: try again in a minute")
+        (holder,) = yield from look_at(operator, [("GET", key("maintenance"))])
+        raise Held(
+            f"{str(holder or 'another')[:60]} keeps this profile's maintenance at the moment: try again in a minute"
+        )
 
 
 def held(operator: Operator, cursor: dict[str, Any], step: Operation[T]) -> Operation[T]:
@@ -68,7 +70,7 @@ def held(operator: Operator, cursor: dict[str, Any], step: Operation[T]) -> Oper
 
 
 def leave(operator: Operator, cursor: dict[str, Any]) -> Operation[None]:
-    """Give the lease back; what stands against that is no matter, for it lapses by itself."""
+    """Give the lease back; what stands against that is no matter, for it expires by itself."""
     if (yield from _runs(operator)):
         yield from _leave(operator, cursor)
 
@@ -76,7 +78,7 @@ def leave(operator: Operator, cursor: dict[str, Any]) -> Operation[None]:
 def _leave(operator: Operator, cursor: dict[str, Any]) -> Operation[None]:
     if cursor.get("lease"):
         with suppress(ShampooError):
-            yield from operator.move("upkeep_leave", cursor["lease"])
+            yield from operator.move("maintenance_leave", cursor["lease"])
 
 
 def _runs(operator: Operator) -> Operation[bool]:

@@ -7,7 +7,7 @@ from shampoo_queue.admin.doctor.names import SEQ, entry, is_number, key, score
 from shampoo_queue.contract import JOB_STATES, limit
 
 FIELDS = (
-    *("standing", "project", "kind", "attempts", "fence", "lease_until", "seq", "last_event", "changed_at", "due_at"),
+    *("state", "project", "kind", "attempts", "fence", "lease_until", "seq", "last_event", "changed_at", "due_at"),
     *("lane_id", "bytes"),
 )
 Job = dict[str, str | None]
@@ -30,22 +30,22 @@ def job_look(job_id: str) -> Look:
 
 
 def is_open(job: Job) -> bool:
-    return job["standing"] in ("queued", "claimed")
+    return job["state"] in ("queued", "claimed")
 
 
 def is_sound(job: Job) -> bool:
     """Tell whether a job can be moved, as the scripts do."""
     readable = all(value in (None, "") or is_number(value) for value in (job["attempts"], job["fence"]))
-    return job["standing"] in JOB_STATES and is_number(job["seq"]) and readable
+    return job["state"] in JOB_STATES and is_number(job["seq"]) and readable
 
 
 def places(job_id: str, job: Job) -> tuple[Look, Look, Look]:
-    """Give the looks at the three places where an open job may stand: ready, spent, running."""
+    """Give the looks at the three places where an open job may stand: ready, exhausted, running."""
     seq = job["seq"] if is_number(job["seq"]) else "0"
     project, kind = job["project"] or "", job["kind"] or ""
     return (
         ("ZSCORE", key("ready", project, kind), entry(seq or "0", job_id)),
-        ("ZSCORE", key("spent"), job_id),
+        ("ZSCORE", key("exhausted"), job_id),
         ("ZSCORE", key("running", kind), job_id),
     )
 
@@ -80,12 +80,12 @@ def _is_cut(job: Job, size: Shown) -> bool:
 def _judge_job(job_id: str, job: Job, shown: list[Shown]) -> list[Drift]:
     name = key("job", job_id)
     if not is_sound(job):
-        return [Drift("job_damaged", name, "its standing, seq, attempts or fence cannot be read", beyond=BY_HAND)]
+        return [Drift("job_damaged", name, "its state, seq, attempts or fence cannot be read", beyond=BY_HAND)]
     drifts: list[Drift] = []
-    ready, spent, running = map(score, shown[1:4])
-    drifts += _deadline(name, job, ready, spent, running)
-    drifts += _standing(name, job)
-    drifts += _placed(job_id, job, ready, spent, running)
+    ready, exhausted, running = map(score, shown[1:4])
+    drifts += _deadline(name, job, ready, exhausted, running)
+    drifts += _state(name, job)
+    drifts += _placed(job_id, job, ready, exhausted, running)
     drifts += _below_pruned(job_id, job, *shown[5])
     if shown[4] is not None:
         says = f"{job_id} is sound and still set aside"
@@ -104,7 +104,7 @@ def _judge_job(job_id: str, job: Job, shown: list[Shown]) -> list[Drift]:
 def _below_pruned(job_id: str, job: Job, pruned: Shown, seq: Shown) -> list[Drift]:
     """Find a job that ended, is there, and counts as gone: no pruning meets it any more."""
     last = job["last_event"]
-    if job["standing"] not in ("completed", "failed") or not all(map(is_number, (pruned, seq, last))):
+    if job["state"] not in ("completed", "failed") or not all(map(is_number, (pruned, seq, last))):
         return []
     if int(last or 0) > int(pruned) or int(pruned) > int(seq):
         return []
@@ -114,11 +114,11 @@ def _below_pruned(job_id: str, job: Job, pruned: Shown, seq: Shown) -> list[Drif
     return [Drift("below_pruned", key("job", job_id), says, beyond=beyond)]
 
 
-def _deadline(name: str, job: Job, ready: float | None, spent: float | None, running: float | None) -> list[Drift]:
+def _deadline(name: str, job: Job, ready: float | None, exhausted: float | None, running: float | None) -> list[Drift]:
     """Hold the end of a claim's lease against the two indexes that have it too; correct what was read of the job."""
-    if job["standing"] != "claimed":
+    if job["state"] != "claimed":
         return []
-    elsewhere = ready if ready is not None else spent
+    elsewhere = ready if ready is not None else exhausted
     known = running if running is not None else elsewhere
     if not is_number(job["lease_until"]):
         # Without any record the lease counts as over, from the instant at which it began.
@@ -133,16 +133,16 @@ def _deadline(name: str, job: Job, ready: float | None, spent: float | None, run
     return [Drift(code, name, says, "lease_until set to what the indexes say", writes=(write,))]
 
 
-def _standing(name: str, job: Job) -> list[Drift]:
-    """Find what only another standing may have."""
+def _state(name: str, job: Job) -> list[Drift]:
+    """Find what only another state may have."""
     drifts = []
-    if job["standing"] != "claimed" and job["lease_until"]:
+    if job["state"] != "claimed" and job["lease_until"]:
         write: Write = ("HSET", name, "lease_until", "")
-        says = f"is {job['standing']} and has the end of a lease"
+        says = f"is {job['state']} and has the end of a lease"
         drifts.append(Drift("deadline_without_claim", name, says, "lease_until emptied", writes=(write,)))
-    stale = job["due_at"] and (job["standing"] != "queued" or not is_number(job["due_at"]))
+    stale = job["due_at"] and (job["state"] != "queued" or not is_number(job["due_at"]))
     if stale:
-        says = f"is {job['standing']} and has the due_at {str(job['due_at'])[:40]!r}"
+        says = f"is {job['state']} and has the due_at {str(job['due_at'])[:40]!r}"
         drifts.append(Drift("due_at_stale", name, says, "due_at removed", writes=(("HDEL", name, "due_at"),)))
         job["due_at"] = None
     return drifts
@@ -150,30 +150,30 @@ def _standing(name: str, job: Job) -> list[Drift]:
 
 def instant(job: Job) -> float | None:
     """Give from when an open job is claimable; None when no field tells."""
-    at = job["lease_until"] if job["standing"] == "claimed" else job["due_at"] or job["changed_at"]
+    at = job["lease_until"] if job["state"] == "claimed" else job["due_at"] or job["changed_at"]
     return float(at) if is_number(at) and at else None
 
 
-def _placed(job_id: str, job: Job, ready: float | None, spent: float | None, running: float | None) -> list[Drift]:
+def _placed(job_id: str, job: Job, ready: float | None, exhausted: float | None, running: float | None) -> list[Drift]:
     """Hold where a job stands against where it must stand: an open one in exactly one place, a claimed one runs."""
     at = instant(job) if is_open(job) else None
     if is_open(job) and at is None:
         return [Drift("job_damaged", key("job", job_id), "no field tells from when it is claimable", beyond=BY_HAND)]
     last = int(job["attempts"] or 0) >= ATTEMPTS
-    wanted = (None if last else at, at if last else None, at if job["standing"] == "claimed" else None)
+    wanted = (None if last else at, at if last else None, at if job["state"] == "claimed" else None)
     codes = (
         ("open_without_index", "ready_without_job", "ready_at_wrong_instant"),
-        ("open_without_index", "spent_without_job", "spent_at_wrong_instant"),
+        ("open_without_index", "exhausted_without_job", "exhausted_at_wrong_instant"),
         ("claim_without_deadline_entry", "running_without_claim", "running_at_wrong_instant"),
     )
     drifts = []
     for look, has, should, (missing, stray, wrong) in zip(
-        places(job_id, job), (ready, spent, running), wanted, codes, strict=True
+        places(job_id, job), (ready, exhausted, running), wanted, codes, strict=True
     ):
         _, index, member = look
         if has == should:
             continue
-        what = f"{job_id}, {job['standing']} with {job['attempts'] or 0} attempts,"
+        what = f"{job_id}, {job['state']} with {job['attempts'] or 0} attempts,"
         if should is None:
             says = f"{what} still stands there"
             drifts.append(Drift(stray, index, says, "entry taken out", writes=(("ZREM", index, member),)))

@@ -10,8 +10,8 @@ from shampoo_queue.storage import keys
 _ANY = len(keys.prefix("p"))
 SEQ = 13  # how an entry of an index begins: twelve digits of the job's seq and a colon
 
-PASSING = ("replay", "waiting", "waiter", "wake", "watched", "upkeep")
-"""Families whose keys expire by themselves. Losing one changes no standing: an answer is not remembered, an idle caller
+PASSING = ("replay", "waiting", "waiter", "wake", "watched", "maintenance")
+"""Families whose keys expire by themselves. Losing one changes no state: an answer is not remembered, an idle caller
 looks again in seconds, another process prunes. What they hold is therefore not held against anything."""
 
 

@@ -72,13 +72,13 @@ def _untold_of_job(job_id: str, told: Facts, known: Known) -> Untold:
     looks: list[Look] = [
         ("HGETALL", key("job", job_id)),
         ("GET", key("payload", job_id)),
-        ("ZSCORE", key("spent"), job_id),
+        ("ZSCORE", key("exhausted"), job_id),
     ]
     looks += [("ZSCORE", key("ready", told.get("project", ""), kind), member) for kind in kinds]
     looks += [("ZSCORE", key("running", kind), job_id) for kind in kinds]
     shown = yield looks
     shown = [None if value == ANOTHER_TYPE else value for value in shown]
-    payload, spent = shown[1] or "", score(shown[2])
+    payload, exhausted = shown[1] or "", score(shown[2])
     ready = dict(zip(kinds, map(score, shown[3:]), strict=False))
     running = dict(zip(kinds, map(score, shown[3 + len(kinds) :]), strict=True))
     pair = known.find(job_id, payload, told.get("digest", ""))
@@ -93,11 +93,11 @@ def _untold_of_job(job_id: str, told: Facts, known: Known) -> Untold:
     untold = {"kind": kind} | ({"lane_id": lane_id} if lane_id else {})
     if payload:
         untold["bytes"] = str(len(as_bytes(payload)))
-    at = next((found for found in (running[kind], ready[kind], spent) if found is not None), None)
+    at = next((found for found in (running[kind], ready[kind], exhausted) if found is not None), None)
     since = float(told["changed_at"]) if is_number(told.get("changed_at")) else 0.0
-    if told["standing"] == "claimed":
+    if told["state"] == "claimed":
         untold["lease_until"] = f"{since if at is None else at:.0f}"
-    elif told["standing"] == "queued" and at is not None and at > since:
+    elif told["state"] == "queued" and at is not None and at > since:
         untold["due_at"] = f"{at:.0f}"
     return untold, beyond
 

@@ -25,7 +25,7 @@ from shampoo_queue.admin.doctor.entities import (
 from shampoo_queue.admin.doctor.jobs import check_above, check_entry, check_job, check_payload, check_shown, check_top
 from shampoo_queue.admin.doctor.looking import Check
 
-_OF_JOBS = ("ready", "spent", "running", "damaged", "jobs_of")
+_OF_JOBS = ("ready", "exhausted", "running", "damaged", "jobs_of")
 _ABOVE = ("kinds", "projects_of", "projects")
 _FIELDS = ("joined", "limits", "drained", "turns", "backlog", "checkpoint")
 

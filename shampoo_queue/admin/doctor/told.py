@@ -162,11 +162,11 @@ def check_kept(job_id: str, told: Facts) -> Check:
 
 
 def _due(facts: dict[str, str]) -> list[bool]:
-    """Tell whether a job must stand in ready, in spent, and in running."""
-    standing, attempts = facts.get("standing"), facts.get("attempts")
+    """Tell whether a job must stand in ready, in exhausted, and in running."""
+    state, attempts = facts.get("state"), facts.get("attempts")
     last = is_number(attempts) and int(attempts or 0) >= ATTEMPTS
-    is_open = standing in ("queued", "claimed")
-    return [is_open and not last, is_open and last, standing == "claimed"]
+    is_open = state in ("queued", "claimed")
+    return [is_open and not last, is_open and last, state == "claimed"]
 
 
 def check_lane_links(lane_id: str, told: Facts) -> Check:
@@ -204,7 +204,7 @@ def check_content(job_id: str, told: Facts, known: Known, counted: bool) -> Chec
     """
     name = key("job", job_id)
     fields, payload = yield [
-        ("HMGET", name, "kind", "lane_id", "bytes", "standing", "last_event"),
+        ("HMGET", name, "kind", "lane_id", "bytes", "state", "last_event"),
         ("GET", key("payload", job_id)),
     ]
     if ANOTHER_TYPE in (fields, payload) or fields[3] is None:

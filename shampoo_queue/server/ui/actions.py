@@ -56,7 +56,7 @@ class Actions:
         raise NotFound
 
     async def lane(self, request: Request, session: Session, form: Form) -> Response:
-        """Move a lane's execution standing, its review, or record its merge."""
+        """Move a lane's execution state, its review, or record its merge."""
         lane_id, move = request.path_params["lane_id"], request.path_params["move"]
         act, path = session.visitor.act, words.lane_at(lane_id)
         try:

@@ -40,9 +40,9 @@ SIGN_IN = "/ui/sign-in"
 FLASHES = {
     "released": "Released: the job is queued again.",
     "failed": "Completed as failed.",
-    "requeued": "Requeued: the job is queued with no attempt spent.",
-    "moved": "The lane's execution standing was moved.",
-    "reviewed": "The lane's review standing was moved.",
+    "requeued": "Requeued: the job is queued with no attempt used.",
+    "moved": "The lane's execution state was moved.",
+    "reviewed": "The lane's review state was moved.",
     "merged": "The merge outcome was recorded.",
     "revoked": "Revoked: the token is refused from the next call on.",
     "unchanged": "The token was revoked before.",

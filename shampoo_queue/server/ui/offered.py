@@ -21,9 +21,9 @@ def on_job(visitor: Visitor, role: Role, job: dict[str, Any]) -> frozenset[str]:
     found = set()
     if claimed and (own or role.conductor):
         found.add("release")
-    if claimed and (role.conductor or (own and job["standing"] == "claimed")):
+    if claimed and (role.conductor or (own and job["status"] == "claimed")):
         found.add("fail")
-    if role.conductor and (job["standing"] == "exhausted" or job["state"] == "failed"):
+    if role.conductor and (job["status"] == "exhausted" or job["state"] == "failed"):
         found.add("requeue")
     return frozenset(found)
 

@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_STATES, limit
-from shampoo_queue.operations.queries import STANDINGS, SightOperations
+from shampoo_queue.operations.queries import STATUSES, SightOperations
 from shampoo_queue.server.ui import charts, offered
 from shampoo_queue.server.ui.door import Door
 from shampoo_queue.server.ui.health import redis_health
@@ -63,10 +63,10 @@ class Pages:
     async def jobs(self, request: Request, session: Session) -> Response:
         """List jobs by filters, newest change first, a page at a time."""
         asked = request.query_params
-        given = {name: asked.get(name, "") for name in ("standing", "kind", "project", "lane", "owner", "cursor")}
+        given = {name: asked.get(name, "") for name in ("status", "kind", "project", "lane", "owner", "cursor")}
         untagged = asked.get("untagged") == "1"
         looked = SightOperations(session.visitor.caller).job_list(
-            standing=given["standing"] or None,
+            status=given["status"] or None,
             kind=given["kind"] or None,
             project="" if untagged else given["project"] or None,
             lane_id=given["lane"] or None,
@@ -85,7 +85,7 @@ class Pages:
             jobs=found["jobs"],
             given=given,
             untagged=untagged,
-            standings=STANDINGS,
+            statuses=STATUSES,
             filters=filters,
             most=JOBS,
             next=filters | {"cursor": found["cursor"]} if found["cursor"] else None,
@@ -113,7 +113,7 @@ class Pages:
         )
 
     async def lanes(self, request: Request, session: Session) -> Response:
-        """Show the lanes as a board, a column for each execution standing."""
+        """Show the lanes as a board, a column for each execution state."""
         visitor = session.visitor
         given = {name: request.query_params.get(name, "") for name in ("project", "quorum_id", "state")}
         states = [state for state in LANE_STATES if given["state"] in ("", state)]
@@ -136,7 +136,7 @@ class Pages:
         )
 
     async def lane(self, request: Request, session: Session) -> Response:
-        """Show one lane: its three standings, its facts, its jobs and its history."""
+        """Show one lane: its three states, its facts, its jobs and its history."""
         lane_id, before = request.path_params["lane_id"], request.query_params.get("before", "")
         run, sight = session.visitor.run, SightOperations(session.visitor.caller)
         lane = await run(sight.lane_look(lane_id))
@@ -193,7 +193,7 @@ class Pages:
             session,
             now=now,
             principals=[(one, one.grants[:GRANTS], len(one.grants) - GRANTS) for one in principals],
-            tokens=[(one, _standing(one, now), offered.may_revoke(visitor, role, one)) for one in tokens],
+            tokens=[(one, _status(one, now), offered.may_revoke(visitor, role, one)) for one in tokens],
             given=given,
             star=role.star,
             next_principals=given | {"principals": more_principals} if more_principals else None,
@@ -201,7 +201,7 @@ class Pages:
         )
 
 
-def _standing(token: Token, now: str) -> str:
+def _status(token: Token, now: str) -> str:
     if not token.live:
         return "revoked"
     return "expired" if token.expires_at and token.expires_at <= now else "live"

@@ -24,7 +24,7 @@ PAYLOAD_BYTES = 16_384
 _KINDS_OF_EVENT = {
     "job.created": "queued",
     "job.claimed": "claimed",
-    "job.reclaimed": "lapsed",
+    "job.reclaimed": "expired",
     "job.completed": "completed",
     "job.failed": "failed",
     "job.released": "queued",
@@ -142,7 +142,7 @@ def day(at: str) -> str:
 def left(at: str, now: str) -> str:
     """Write how long it is until an instant."""
     seconds = (instant(at) - instant(now)).total_seconds()
-    return f"{length(seconds)} left" if seconds > 0 else "lapsed"
+    return f"{length(seconds)} left" if seconds > 0 else "expired"
 
 
 def since(at: str, now: str) -> str:

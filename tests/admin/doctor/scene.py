@@ -1,4 +1,4 @@
-"""A rich profile to be damaged: jobs in every standing, lanes, tokens, holds, quotas; and the doctor's walk over it."""
+"""A rich profile to be damaged: jobs in every state, lanes, tokens, holds, quotas; and the doctor's walk over it."""
 
 from __future__ import annotations
 
@@ -99,10 +99,10 @@ class Scene:
         self.drain()
         stuck = []
         for job_id, job in self.jobs().items():
-            if job.get("standing") in ("queued", "claimed"):
+            if job.get("state") in ("queued", "claimed"):
                 self.shampoo.ops.cancel(job_id, "the end")
         for job_id, job in self.jobs().items():
-            if job.get("standing") not in ("completed", "failed"):
+            if job.get("state") not in ("completed", "failed"):
                 stuck.append(job_id)
         return stuck
 
@@ -146,7 +146,7 @@ def fill(scene: Scene) -> None:
 
 
 def _jobs(queue: Queue, boss: Client, worker: Client, lanes: list[str]) -> None:
-    """Make jobs in every standing, over three projects and four kinds."""
+    """Make jobs in every state, over three projects and four kinds."""
     sizes = itertools.cycle(("", "x" * 40, "y" * 300))
     for kind, project in (("build", "p"), ("test", "p"), ("build", "q:r"), ("odd:kind", "q:r"), ("test", "")):
         queue.create(boss, 3, kind=kind, project=project, payload=next(sizes))
@@ -160,7 +160,7 @@ def _jobs(queue: Queue, boss: Client, worker: Client, lanes: list[str]) -> None:
     boss_claim = boss.job_claim(kind="odd:kind", lease_seconds=3600)
     boss.job_release(job_id=boss_claim.job_id or "")
     boss.job_claim(kind="odd:kind", lease_seconds=3000)
-    last = boss.job_create(kind="last", project="p", payload="spent").job_id
+    last = boss.job_create(kind="last", project="p", payload="exhausted").job_id
     for n in range(5):
         claim = worker.job_claim(kind="last", lease_seconds=3600)
         if n < 4:

@@ -32,17 +32,17 @@ def test_a_whole_profile_is_clean(cli: Cli) -> None:
 
 
 def test_a_drift_is_a_line_and_the_status_is_1(stage: Scene, cli: Cli) -> None:
-    stage.command("DEL", stage.key("spent"))
+    stage.command("DEL", stage.key("exhausted"))
     ended = cli.run("doctor")
     drift, summary = lines(ended.out)
     assert ended.status == 1
-    assert (drift["code"], drift["key"], drift["mended"]) == ("open_without_index", "spent", False)
+    assert (drift["code"], drift["key"], drift["mended"]) == ("open_without_index", "exhausted", False)
     assert drift["mend"] == "entry put back"
     assert summary == {"found": 1, "mended": 0, "beyond_repair": 0, "not_judged": 0, "walks": 1}
 
 
 def test_a_dry_run_says_what_a_repair_would_do_and_does_nothing(stage: Scene, cli: Cli) -> None:
-    stage.command("DEL", stage.key("spent"))
+    stage.command("DEL", stage.key("exhausted"))
     before = stage.queue.contents()
     assert cli.run("doctor", "--dry-run").status == 1
     assert stage.queue.contents() == before
@@ -50,7 +50,7 @@ def test_a_dry_run_says_what_a_repair_would_do_and_does_nothing(stage: Scene, cl
 
 
 def test_a_repair_mends_walks_again_and_is_done_when_nothing_is_left(stage: Scene, cli: Cli) -> None:
-    stage.command("DEL", stage.key("spent"), stage.key("projects"))
+    stage.command("DEL", stage.key("exhausted"), stage.key("projects"))
     ended = cli.run("doctor", "--repair")
     *mended, summary = lines(ended.out)
     assert ended.status == 0, ended.err
@@ -72,7 +72,7 @@ def test_what_is_beyond_repair_is_named_with_what_to_do(stage: Scene, cli: Cli) 
 
 
 def test_a_walk_is_taken_up_where_its_file_says(stage: Scene, cli: Cli, tmp_path: Path) -> None:
-    stage.command("DEL", stage.key("spent"))
+    stage.command("DEL", stage.key("exhausted"))
     kept = tmp_path / "walk"
     page = stage.shampoo.ops.doctor_page()
     while page.stage != "counts" and page.cursor is not None and page.cursor["stage"] != "counts":

@@ -20,7 +20,7 @@ SAMPLE, ALL = 10, 300  # on each engine
 
 
 def harmless(damage: Damage, trimmed: bool) -> bool:
-    """Tell whether nothing that damage of this kind changes can be observed in any standing.
+    """Tell whether nothing that damage of this kind changes can be observed in any state.
 
     Keys that expire by themselves hold answers to repeat and who is idle: `PASSING` says what losing one costs. What a
     caller gave and that stands in one field only has no second witness, and an edit of it leaves no trace: `UNTOLD`.

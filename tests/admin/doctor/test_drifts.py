@@ -20,12 +20,12 @@ every_engine = pytest.mark.parametrize("engine", ENGINES, indirect=True)
 Make = Callable[[Scene], object]
 
 
-def job(stage: Scene, standing: str, kind: str | None = None) -> tuple[str, dict[str, str]]:
-    """Give one job of a standing."""
+def job(stage: Scene, state: str, kind: str | None = None) -> tuple[str, dict[str, str]]:
+    """Give one job of a state."""
     return next(
         (job_id, facts)
         for job_id, facts in sorted(stage.jobs().items())
-        if facts["standing"] == standing and (kind is None or facts["kind"] == kind)
+        if facts["state"] == state and (kind is None or facts["kind"] == kind)
     )
 
 
@@ -33,20 +33,20 @@ def ready(facts: dict[str, str], job_id: str) -> str:
     return f"{int(facts['seq']):012d}:{job_id}"
 
 
-def on_job(standing: str, command: str, *arguments: str) -> Make:
+def on_job(state: str, command: str, *arguments: str) -> Make:
     """Edit the hash of one job."""
 
     def make(stage: Scene) -> None:
-        stage.command(command, stage.key("job", job(stage, standing)[0]), *arguments)
+        stage.command(command, stage.key("job", job(stage, state)[0]), *arguments)
 
     return make
 
 
-def on_ready(standing: str, command: str, *score: str) -> Make:
+def on_ready(state: str, command: str, *score: str) -> Make:
     """Edit the entry of `ready` of one job."""
 
     def make(stage: Scene) -> None:
-        job_id, facts = job(stage, standing)
+        job_id, facts = job(stage, state)
         index = stage.key("ready", facts.get("project", ""), facts["kind"])
         assert stage.command(command, index, *score, ready(facts, job_id)) is not None
 
@@ -68,9 +68,9 @@ def on_first(command: str, family: str, *rest: str) -> Make:
     return make
 
 
-def move_entry(standing: str, kind: str, *index: str) -> Make:
+def move_entry(state: str, kind: str, *index: str) -> Make:
     """Put a job at a wrong instant in an index."""
-    return lambda stage: stage.command("ZADD", stage.key(*index), 5, job(stage, standing, kind)[0])
+    return lambda stage: stage.command("ZADD", stage.key(*index), 5, job(stage, state, kind)[0])
 
 
 def newest_lower(stage: Scene) -> None:
@@ -130,7 +130,7 @@ def trimmed(stage: Scene) -> None:
     """Let the checkpoint keep what the history told of a task, and forget the number."""
     start = stage.key("task", "")
     name = next(key for key in sorted(stage.queue.snapshot()) if key.startswith(start)).removeprefix(start)
-    facts = {"first": "1", "standing": "live", "last_event": "1"}
+    facts = {"first": "1", "state": "live", "last_event": "1"}
     stage.command("HSET", stage.key("checkpoint"), f"task:{name}", json.dumps(facts))
 
 
@@ -149,7 +149,7 @@ def trimmed_and_edited(stage: Scene) -> None:
     trim_all(stage)
     member = f"job:{job(stage, 'claimed', 'build')[0]}"
     told = json.loads(stage.command("HGET", stage.key("checkpoint"), member))
-    stage.command("HSET", stage.key("checkpoint"), member, json.dumps(told | {"standing": "completed"}))
+    stage.command("HSET", stage.key("checkpoint"), member, json.dumps(told | {"state": "completed"}))
 
 
 # A drift's name, how to make it, and what becomes of it.
@@ -163,13 +163,13 @@ DRIFTS: list[tuple[str, str, Make, str]] = [
     ("due_at_stale", "ended and due", on_job("completed", "HSET", "due_at", "5"), "mended"),
     ("open_without_index", "queued and nowhere", on_ready("queued", "ZREM"), "mended"),
     ("open_without_index", "no index at all", on_first("DEL", "ready"), "mended"),
-    ("open_without_index", "spent and nowhere", on("DEL", "spent"), "mended"),
+    ("open_without_index", "exhausted and nowhere", on("DEL", "exhausted"), "mended"),
     ("ready_at_wrong_instant", "an edited score", on_ready("queued", "ZADD", "9"), "mended"),
     ("ready_without_job", "nobody's job", on("ZADD", "ready", "5", "000000000001:x", parts=("p", "build")), "mended"),
-    ("spent_at_wrong_instant", "an edited last end", move_entry("claimed", "last", "spent"), "mended"),
+    ("exhausted_at_wrong_instant", "an edited last end", move_entry("claimed", "last", "exhausted"), "mended"),
     ("running_at_wrong_instant", "an edited end", move_entry("claimed", "build", "running", "build"), "mended"),
     ("running_without_claim", "queued and runs", move_entry("queued", "build", "running", "build"), "mended"),
-    ("spent_without_job", "nobody's spent job", on("ZADD", "spent", "5", "nobody"), "mended"),
+    ("exhausted_without_job", "nobody's exhausted job", on("ZADD", "exhausted", "5", "nobody"), "mended"),
     ("damaged_without_job", "nobody's damage", on("ZADD", "damaged", "5", "nobody"), "mended"),
     (
         "damaged_yet_sound",
@@ -222,7 +222,7 @@ DRIFTS: list[tuple[str, str, Make, str]] = [
     ("foreign_key", "a key of nobody", on("SET", "notes", "x"), "beyond"),
     ("expires", "a job would vanish", on_first("PEXPIRE", "job", "3600000"), "mended"),
     ("never_expires", "a remembered answer stays", on_first("PERSIST", "replay"), "mended"),
-    ("differs_from_history", "a standing is edited", on_job("queued", "HSET", "standing", "completed"), "mended"),
+    ("differs_from_history", "a state is edited", on_job("queued", "HSET", "state", "completed"), "mended"),
     ("differs_from_history", "a grant is edited", on("HSET", "principal", "grant:*", "1", parts=("idle",)), "mended"),
     ("stray_field", "a field of no meaning", on_job("queued", "HSET", "note", "x"), "mended"),
     ("off_its_events", "the newest event is edited", on_job("claimed", "HSET", "last_event", "1"), "mended"),
@@ -237,7 +237,7 @@ DRIFTS: list[tuple[str, str, Make, str]] = [
     ("event_altered", "an event is altered", swap_event, "beyond"),
     ("events_missing", "an event is lost", on("XDEL", "history", "9-0"), "beyond"),
     ("history_lost", "the history is lost", on("DEL", "history"), "beyond"),
-    ("job_damaged", "a standing is lost with the history", lost_with_history("job", "standing"), "beyond"),
+    ("job_damaged", "a state is lost with the history", lost_with_history("job", "state"), "beyond"),
     ("lane_damaged", "a state is lost with the history", lost_with_history("lane", "state"), "beyond"),
     ("counter_differs", "ended is infinite", on("HSET", "profile", "ended", "inf", "ended_bytes", "nan"), "mended"),
     ("counter_differs", "history_bytes is a float", on("HSET", "profile", "history_bytes", "1e9"), "mended"),
@@ -260,8 +260,8 @@ DRIFTS: list[tuple[str, str, Make, str]] = [
     ("checkpoint_lost", "what was trimmed cannot be read", on("HSET", "checkpoint", "task:t", "{"), "beyond"),
     ("untold_entry", "an event is lost", on("XDEL", "history", "1-0"), "beyond"),
 ]
-for standing_ in ("queued", "claimed", "completed", "failed"):
-    DRIFTS.append(("entry_lost", f"a {standing_} job is lost", on_job(standing_, "DEL"), "mended"))
+for state_ in ("queued", "claimed", "completed", "failed"):
+    DRIFTS.append(("entry_lost", f"a {state_} job is lost", on_job(state_, "DEL"), "mended"))
 
 
 @every_engine

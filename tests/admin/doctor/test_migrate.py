@@ -87,7 +87,7 @@ def test_a_broken_off_migration_begins_again(stage: Scene) -> None:
         page = stage.shampoo.ops.migrate_page(page.cursor)
     stale = page.cursor
     assert stale is not None
-    stage.shampoo.ops.end_upkeep(stale["lease"], 0, 0)  # as it lapses by itself in seconds
+    stage.shampoo.ops.end_maintenance(stale["lease"], 0, 0)  # as it expires by itself in seconds
     assert migrate(stage)[1]
     assert not stage.shampoo.ops.migrate_page(stale).migrated
     assert stage.walk() == []
@@ -97,11 +97,11 @@ def test_a_broken_off_migration_begins_again(stage: Scene) -> None:
 def test_of_two_migrations_one_counts(stage: Scene) -> None:
     age(stage)
     other, page = None, stage.shampoo.ops.migrate_page()
-    with pytest.raises(Held, match="keeps this profile's upkeep"):
+    with pytest.raises(Held, match="keeps this profile's maintenance"):
         stage.shampoo.ops.migrate_page()
     while page.cursor is not None:
-        if page.cursor["stage"] == "end" and other is None:  # behind its back, as if its lease had lapsed
-            stage.command("DEL", stage.key("upkeep"))
+        if page.cursor["stage"] == "end" and other is None:  # behind its back, as if its lease had expired
+            stage.command("DEL", stage.key("maintenance"))
             other = migrate(stage)
         page = stage.shampoo.ops.migrate_page(page.cursor)
     assert other is not None

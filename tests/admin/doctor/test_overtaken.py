@@ -95,7 +95,7 @@ def test_a_second_doctor_that_mends_is_refused_and_told_who_is_at_it(stage: Scen
     assert stage.shampoo.ops.doctor_page().cursor is not None
     while page.cursor is not None:
         page = stage.shampoo.ops.doctor_page(page.cursor, repair=True)
-    assert stage.command("EXISTS", stage.key("upkeep")) == 0
+    assert stage.command("EXISTS", stage.key("maintenance")) == 0
     assert stage.walk() == []
 
 
@@ -104,7 +104,7 @@ def test_a_counter_that_was_mended_meanwhile_is_not_mended_twice(many: Scene) ->
     many.command("HSET", many.key("backlog"), "jobs:p", 5)
 
     def other() -> None:
-        many.command("DEL", many.key("upkeep"))  # as if the lease had lapsed
+        many.command("DEL", many.key("maintenance"))  # as if the lease had expired
         many.repair()
 
     act = Once("counts", other)
@@ -134,7 +134,7 @@ def test_a_step_that_fails_gives_the_lease_back(stage: Scene) -> None:
     stage.shampoo.ops.doctor_page(page.cursor, repair=True)
     with pytest.raises(KeyError):
         stage.shampoo.ops.doctor_page({"stage": "indexes", "lease": page.cursor["lease"]}, repair=True)
-    assert stage.command("EXISTS", stage.key("upkeep")) == 0
+    assert stage.command("EXISTS", stage.key("maintenance")) == 0
 
 
 @every_engine
@@ -167,15 +167,15 @@ def test_a_slower_doctor_takes_no_good_key_away(stage: Scene, name: str) -> None
 @pytest.mark.parametrize("engine", REAL[:1], indirect=True)
 def test_the_command_waits_and_says_for_whom(stage: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.cli.doctor.WAIT_SECONDS", 0.3)
-    stage.shampoo.ops.take_upkeep("somebody", 60)
+    stage.shampoo.ops.take_maintenance("somebody", 60)
     for arguments in (("doctor", "--repair"), ("migrate",)):
         if arguments == ("migrate",):
             age(stage)
         ended = Cli(stage.queue).run(*arguments)
         assert ended.status == 3
         assert "waiting: " in ended.err
-        assert "somebody keeps this profile's upkeep" in ended.err
-    stage.shampoo.ops.end_upkeep("somebody", 0, 0)
+        assert "somebody keeps this profile's maintenance" in ended.err
+    stage.shampoo.ops.end_maintenance("somebody", 0, 0)
     assert Cli(stage.queue).done("migrate")["migrated"]
 
 

@@ -28,10 +28,10 @@ def test_a_job_that_was_set_aside_for_its_payload_stays_there(stage: Scene) -> N
 
 
 @every_engine
-def test_a_trimmed_job_whose_standing_was_edited_is_put_back(stage: Scene) -> None:
+def test_a_trimmed_job_whose_state_was_edited_is_put_back(stage: Scene) -> None:
     trim_all(stage)
     job_id, facts = job(stage, "claimed", "build")
-    stage.command("HSET", stage.key("job", job_id), "standing", "completed")
+    stage.command("HSET", stage.key("job", job_id), "state", "completed")
     assert stage.repair() == []
     assert stage.jobs()[job_id] == facts
 
@@ -77,5 +77,5 @@ def test_an_event_that_was_put_behind_the_chain_ends_no_job(stage: Scene) -> Non
     left = stage.repair()
     assert f"event {forged} is not what was written" in {drift.says for drift in left}
     assert all(drift.beyond for drift in left), left
-    assert stage.jobs()[job_id]["standing"] == "claimed"
+    assert stage.jobs()[job_id]["state"] == "claimed"
     assert stage.end_all() == []

@@ -95,8 +95,8 @@ def lanes_of(boss: Client, worker: Client, quorum: str, task: str) -> dict[str, 
 
 
 def jobs_of(queue: Queue, boss: Client, worker: Client, lane_id: str) -> dict[str, str]:
-    """Bring jobs to every standing; each is of a kind of its own, so that a claim takes the one meant."""
-    names = ("queued", "claimed", "completed", "failed", "released", "requeued", "cancelled", "lapsed", "untagged")
+    """Bring jobs to every state; each is of a kind of its own, so that a claim takes the one meant."""
+    names = ("queued", "claimed", "completed", "failed", "released", "requeued", "cancelled", "expired", "untagged")
     jobs = {}
     for name in names:
         jobs[name] = boss.job_create(kind=name, project="p" if name != "untagged" else "", payload="über\n").job_id
@@ -108,13 +108,13 @@ def jobs_of(queue: Queue, boss: Client, worker: Client, lane_id: str) -> dict[st
     worker.job_release(job_id=jobs["released"])
     queue.shampoo.ops.requeue(jobs["requeued"])
     queue.shampoo.ops.cancel(jobs["cancelled"], "not needed")
-    worker.job_claim(kind="lapsed", lease_seconds=1)
-    lapse(queue, jobs["lapsed"], "lapsed", "p")
-    assert boss.job_claim(kind="lapsed").job_id == jobs["lapsed"]
+    worker.job_claim(kind="expired", lease_seconds=1)
+    expire(queue, jobs["expired"], "expired", "p")
+    assert boss.job_claim(kind="expired").job_id == jobs["expired"]
     return jobs
 
 
-def lapse(queue: Queue, job_id: str, kind: str, project: str) -> None:
+def expire(queue: Queue, job_id: str, kind: str, project: str) -> None:
     """End a lease before its time, everywhere it is written."""
     seq = queue.command("HGET", queue.key("job", job_id), "seq").decode()
     queue.command("HSET", queue.key("job", job_id), "lease_until", "1")

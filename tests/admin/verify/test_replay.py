@@ -169,7 +169,7 @@ def test_a_link_is_over_the_link_before_the_number_and_every_byte() -> None:
 
 
 def test_a_hash_lacks_what_history_does_not_tell() -> None:
-    facts: Facts = {"first": "1", "standing": "live", "conductor": "0", "created_at": "5", "last_event": "1"}
+    facts: Facts = {"first": "1", "state": "live", "conductor": "0", "created_at": "5", "last_event": "1"}
     assert compare("principal", facts, expected_fields("principal", facts)) == []
     stored = expected_fields("principal", facts) | {"grant:p": "1", "drained": "1"}
     assert compare("principal", facts, stored) == [("drained", "1", ""), ("grant:p", "1", "")]

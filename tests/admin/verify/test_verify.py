@@ -41,7 +41,7 @@ def test_an_empty_profile_is_clean(queue: Queue) -> None:
 @one
 def test_pages_of_any_size_find_the_same_and_may_be_kept_as_json(unaudited: Queue) -> None:
     scene = everything(unaudited)
-    unaudited.command("HSET", unaudited.key("job", scene.jobs["queued"]), "standing", "claimed")
+    unaudited.command("HSET", unaudited.key("job", scene.jobs["queued"]), "state", "claimed")
     unaudited.command("DEL", unaudited.key("job", scene.jobs["claimed"]))
     rewrite(unaudited, lambda events: _alter(events, 30, request_id="another"))
     whole, last = walked(unaudited)
@@ -116,17 +116,17 @@ def quorum(scene: Scene) -> str:
 HASHES: dict[str, tuple[Tamper, str]] = {
     "a job's owner": (_set("job", job("claimed"), "owner", "somebody"), "stored"),
     "a job's holder": (_set("job", job("claimed"), "holder", "h7"), "stored"),
-    "a job's standing": (_set("job", job("queued"), "standing", "completed"), "stored"),
+    "a job's state": (_set("job", job("queued"), "state", "completed"), "stored"),
     "a job's attempts": (_set("job", job("released"), "attempts", "0"), "stored"),
     "a job's fence": (_set("job", job("claimed"), "fence", "1"), "stored"),
     "a job's project": (_set("job", job("untagged"), "project", "p"), "stored"),
     "a job's reason": (_unset("job", job("cancelled"), "reason"), "stored"),
     "a job's seq": (_set("job", job("queued"), "seq", "1"), "stored"),
     "a job's creation": (_set("job", job("queued"), "created_at", "1"), "stored"),
-    "a job's last event, lost": (_unset("job", job("lapsed"), "last_event"), "last_event"),
-    "a job's last event, older": (_set("job", job("lapsed"), "last_event", "30"), "last_event"),
-    "a job's last event, ahead": (_set("job", job("lapsed"), "last_event", "900"), "last_event"),
-    "a job's last event, no number": (_set("job", job("lapsed"), "last_event", "x"), "last_event"),
+    "a job's last event, lost": (_unset("job", job("expired"), "last_event"), "last_event"),
+    "a job's last event, older": (_set("job", job("expired"), "last_event", "30"), "last_event"),
+    "a job's last event, ahead": (_set("job", job("expired"), "last_event", "900"), "last_event"),
+    "a job's last event, no number": (_set("job", job("expired"), "last_event", "x"), "last_event"),
     "an open job": (_gone("job", job("queued")), "missing"),
     "a claimed job": (_gone("job", job("claimed")), "missing"),
     "a job that has ended and was not pruned": (_gone("job", job("completed")), "missing"),
@@ -140,13 +140,13 @@ HASHES: dict[str, tuple[Tamper, str]] = {
     "a grant given": (_set("principal", named("boss"), "grant:*", "1"), "stored"),
     "a grant taken": (_unset("principal", named("gone"), "grant:p"), "stored"),
     "a role": (_set("principal", named("worker"), "conductor", "1"), "stored"),
-    "a principal's standing": (_set("principal", named("gone"), "standing", "live"), "stored"),
+    "a principal's state": (_set("principal", named("gone"), "state", "live"), "stored"),
     "a principal's drain": (_unset("principal", named("back"), "drained"), "stored"),
     "a principal": (_gone("principal", named("gone")), "missing"),
     "a quorum's participant": (_set("quorum", quorum, "participant:boss", "1"), "stored"),
-    "a quorum's standing": (_set("quorum", quorum, "standing", "closed"), "stored"),
-    "a task's standing": (_set("task", lambda scene: scene.tasks[1], "standing", "live"), "stored"),
-    "a token's standing": (_set("token", lambda scene: scene.tokens[1], "standing", "live"), "stored"),
+    "a quorum's state": (_set("quorum", quorum, "state", "closed"), "stored"),
+    "a task's state": (_set("task", lambda scene: scene.tasks[1], "state", "live"), "stored"),
+    "a token's state": (_set("token", lambda scene: scene.tokens[1], "state", "live"), "stored"),
     "a token's principal": (_set("token", lambda scene: scene.tokens[0], "client_id", "boss"), "stored"),
     "a kind's limit": (_set("kind", named("render"), "limit", "99"), "stored"),
     "a kind's pause": (_unset("kind", named("idle"), "paused"), "stored"),
@@ -457,7 +457,7 @@ def test_a_checkpoint_that_was_tampered_with_is_found(unaudited: Queue) -> None:
     scene = _trimmed(unaudited, 10)
     job_id = scene.jobs["queued"]
     kept = json.loads(unaudited.command("HGET", unaudited.key("checkpoint"), f"job:{job_id}"))
-    changed = json.dumps(kept | {"standing": "claimed"})
+    changed = json.dumps(kept | {"state": "claimed"})
     unaudited.command("HSET", unaudited.key("checkpoint"), f"job:{job_id}", changed)
     assert codes(unaudited) == {(f"job {job_id}", "stored")}
     for broken in ("{", "[]", "{}", '{"last_event": 3}', json.dumps(kept | {"last_event": "1"})):
@@ -527,11 +527,11 @@ def test_a_job_that_ended_and_stands_below_what_is_pruned_is_named(unaudited: Qu
     scene = everything(unaudited)
     unaudited.shampoo.ops.change_setting("keep_jobs", 0)
     done = scene.jobs["completed"]
-    unaudited.command("HSET", unaudited.key("job", done), "standing", "done")
+    unaudited.command("HSET", unaudited.key("job", done), "state", "done")
     if keep:
         unaudited.shampoo.ops.change_setting("keep_history", keep)
     prune(unaudited)
-    unaudited.command("HSET", unaudited.key("job", done), "standing", "completed")
+    unaudited.command("HSET", unaudited.key("job", done), "state", "completed")
     assert codes(unaudited) == {(f"job {done}", "below_pruned")}
 
 

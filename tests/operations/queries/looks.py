@@ -63,7 +63,7 @@ def spend(client: Client, kind: str, last_lease: int | None) -> str:
 
 
 def something_of_everything(queue: Queue, clock: Clock) -> None:
-    """Fill a queue with jobs of every standing, kind and project, some under a lane."""
+    """Fill a queue with jobs of every status, kind and project, some under a lane."""
     called = people(queue)
     boss, everyone = called["boss"], called["all"]
     lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("a")).lane_id
@@ -95,9 +95,9 @@ def stored(queue: Queue) -> dict[str, dict[str, str]]:
     }
 
 
-def standing(job: dict[str, str], now: int) -> str:
+def status(job: dict[str, str], now: int) -> str:
     """Tell how a job stands, from its hash alone."""
-    state = job["standing"]
+    state = job["state"]
     if state in ("completed", "failed"):
         return state
     if state == "claimed" and int(job["lease_until"]) > now:
@@ -105,5 +105,5 @@ def standing(job: dict[str, str], now: int) -> str:
     if int(job["attempts"]) >= limit("attempts"):
         return "exhausted"
     if state == "claimed":
-        return "lapsed"
+        return "expired"
     return "delayed" if int(job.get("due_at") or 0) > now else "queued"

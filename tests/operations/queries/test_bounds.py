@@ -18,7 +18,7 @@ pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 SIZES = [pytest.param(3_000, id="3,000"), pytest.param(20_000, id="20,000", marks=pytest.mark.slow)]
 
 
-def spent(queue: Queue, look: Callable[[], Any]) -> tuple[int, dict[str, int]]:
+def exhausted(queue: Queue, look: Callable[[], Any]) -> tuple[int, dict[str, int]]:
     """Run a look; give how many scripts ran, and the commands that those sent.
 
     The server counts for everybody: a look beside which it served others too, such as who still hangs up on it, is made
@@ -86,7 +86,7 @@ def test_a_look_at_a_large_queue_is_bounded(queue: Queue, size: int) -> None:
         (lambda: Looks(queue, "star", Kept()).queue_rates(minutes=2), 1 + 60 + 2, 25 + 500 + 10),
     ]
     for n, (look, scripts, commands) in enumerate(bounds):
-        ran, calls = spent(queue, look)
+        ran, calls = exhausted(queue, look)
         assert 0 < ran <= scripts, (n, calls)
         assert sum(calls.values()) <= commands * ran, (n, calls)
     # What is rare is found at once, however many others came after it.
@@ -102,7 +102,7 @@ def test_a_job_that_moved_often_is_looked_at_once(queue: Queue) -> None:
             called["a"].release(claim)
     looks = Looks(queue, "star")
     looks.job_list()
-    _, calls = spent(queue, lambda: looks.job_list(owner="nobody"))
+    _, calls = exhausted(queue, lambda: looks.job_list(owner="nobody"))
     assert len(looks.feed_read(limit=1_000)["events"]) > 270 and calls["hmget"] < 40
 
 
@@ -116,6 +116,6 @@ def test_a_long_history_of_one_job_is_read_in_bounded_runs(queue: Queue) -> None
     assert len(whole) == 1 + 40 * 11
     looks.job_history(job_id)
     found: list[Any] = []
-    ran, calls = spent(queue, lambda: found.append(looks.job_history(job_id, limit=1_000)))
+    ran, calls = exhausted(queue, lambda: found.append(looks.job_history(job_id, limit=1_000)))
     assert found[0]["events"] == whole[::-1] and found[0]["cursor"] == ""
     assert ran == 3 and calls["xrange"] == len(whole)

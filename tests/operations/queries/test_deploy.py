@@ -155,9 +155,9 @@ def ask(url: str, enough: Callable[[list[Any]], bool]) -> list[Any]:
 @real
 def test_a_real_prometheus_scrapes_a_real_server(queue: Queue, tmp_path: Path) -> None:
     called = people(queue)
-    queue.create(called["boss"], kind="spent", project="a")
-    spend(called["a"], "spent", None)
-    queue.create(called["boss"], kind="spent", project="a")
+    queue.create(called["boss"], kind="exhausted", project="a")
+    spend(called["a"], "exhausted", None)
+    queue.create(called["boss"], kind="exhausted", project="a")
     queue.create(called["boss"], 3, kind="k", project="a")
     called["a"].job_claim(kind="k", lease_seconds=1)
     issue = queue.shampoo.registry.issue_token
@@ -173,13 +173,13 @@ def test_a_real_prometheus_scrapes_a_real_server(queue: Queue, tmp_path: Path) -
             mine = f'profile="{queue.profile}"'
             alerts = ask(f"{api}/query?query=" + quote(f"ALERTS{{{mine}}}"), lambda found: len(found) == 2)
             names = {(one["metric"]["alertname"], one["metric"]["kind"]) for one in alerts}
-            assert names == {("ShampooJobsExhausted", "spent"), ("ShampooLeasesLapsed", "k")}
+            assert names == {("ShampooJobsExhausted", "exhausted"), ("ShampooLeasesExpired", "k")}
             jobs = ask(f"{api}/query?query=" + quote(f"shampoo_jobs{{{mine}}} > 0"), lambda found: len(found) == 4)
-            assert {(one["metric"]["kind"], one["metric"]["standing"]): one["value"][1] for one in jobs} == {
-                ("spent", "queued"): "1",
-                ("spent", "exhausted"): "1",
+            assert {(one["metric"]["kind"], one["metric"]["status"]): one["value"][1] for one in jobs} == {
+                ("exhausted", "queued"): "1",
+                ("exhausted", "exhausted"): "1",
                 ("k", "queued"): "2",
-                ("k", "lapsed"): "1",
+                ("k", "expired"): "1",
             }
             (calls,) = ask(f"{api}/query?query=" + quote('shampoo_tool_calls_total{tool="job_claim"}'), bool)
             assert (calls["metric"]["door"], calls["metric"]["code"], calls["value"][1]) == ("http", "ok", "1")

@@ -23,7 +23,7 @@ from shampoo_queue.contract.errors import (
 )
 from shampoo_queue.operations import extensions
 from shampoo_queue.operations.extensions import EXTENSIONS, operation
-from shampoo_queue.operations.queries import REASONS, STANDINGS
+from shampoo_queue.operations.queries import REASONS, STATUSES
 from shampoo_queue.operations.tools import Caller
 from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
@@ -48,7 +48,7 @@ def test_the_extensions_are_six_and_none_of_the_nine() -> None:
 
 
 def test_what_a_look_can_answer_is_what_the_schema_allows() -> None:
-    assert typing.get_args(extensions.Standing) == STANDINGS
+    assert typing.get_args(extensions.Status) == STATUSES
     assert set(typing.get_args(extensions.Reason)) == set(REASONS)
 
 
@@ -69,9 +69,9 @@ def test_an_example_fits_its_schemas(tool: contract.Tool) -> None:
 def test_every_answer_fits_its_schema(queue: Queue, clock: Clock) -> None:
     something_of_everything(queue, clock)
     jobs = call(queue, "star", "job_list", {"limit": 100})["jobs"]
-    assert {job["standing"] for job in jobs} == set(STANDINGS) - {"damaged"}
-    claimed = next(job for job in jobs if job["standing"] == "claimed")
-    answers = [("job_list", {"limit": 3}), ("job_list", {"standing": "lapsed", "project": ""}), ("queue_status", {})]
+    assert {job["status"] for job in jobs} == set(STATUSES) - {"damaged"}
+    claimed = next(job for job in jobs if job["status"] == "claimed")
+    answers = [("job_list", {"limit": 3}), ("job_list", {"status": "expired", "project": ""}), ("queue_status", {})]
     answers += [(tool, {"job_id": job["job_id"]}) for job in jobs for tool in ("job_get", "job_history", "job_explain")]
     renewed = call(
         queue, claimed["owner"], "job_renew", {"job_id": claimed["job_id"], "lease_seconds": 60}, fence=claimed["fence"]
@@ -124,7 +124,7 @@ def test_renewing_needs_the_fence_of_a_live_lease(queue: Queue, clock: Clock) ->
         ("job_get", []),
         ("job_list", {"limit": True}),
         ("job_list", {"limit": "3"}),
-        ("job_list", {"standing": "open"}),
+        ("job_list", {"status": "open"}),
         ("job_list", {"kind": ""}),
         ("job_list", {"cursor": "x"}),
         ("job_list", {"owner": "\ud800"}),

@@ -57,9 +57,9 @@ def test_what_time_alone_changes(queue: Queue, clock: Clock) -> None:
     doubt.holds(job_id, "leased", until=format_timestamp(clock.now + 300_000), attempts=1)
     clock.advance(299.999)
     doubt.holds(job_id, "leased")
-    assert Looks(queue, "a").job_look(job_id)["job"]["standing"] == "claimed"
+    assert Looks(queue, "a").job_look(job_id)["job"]["status"] == "claimed"
     clock.advance(0.001)
-    assert Looks(queue, "a").job_look(job_id)["job"]["standing"] == "lapsed"
+    assert Looks(queue, "a").job_look(job_id)["job"]["status"] == "expired"
     claim = doubt.claims(job_id, since=format_timestamp(clock.now), attempts=1)
     called["a"].release(claim, delay_seconds=10)
     doubt.holds(job_id, "delayed", until=format_timestamp(clock.now + 10_000))
@@ -148,7 +148,7 @@ def test_what_the_indexes_miss_is_told_and_put_back(queue: Queue) -> None:
     doubt.claims(job_id)
 
 
-@pytest.mark.parametrize(("field", "broken"), [("seq", "x"), ("attempts", "-"), ("fence", "1.5"), ("standing", "odd")])
+@pytest.mark.parametrize(("field", "broken"), [("seq", "x"), ("attempts", "-"), ("fence", "1.5"), ("state", "odd")])
 def test_a_job_edited_beyond_use_is_called_damaged(queue: Queue, field: str, broken: str) -> None:
     called = people(queue)
     job_id = queue.create(called["boss"], project="a")[0]
@@ -158,8 +158,8 @@ def test_a_job_edited_beyond_use_is_called_damaged(queue: Queue, field: str, bro
     doubt.holds(job_id, "damaged")  # its claim sets the job aside
     doubt.holds(job_id, "damaged")
     looks = Looks(queue, "a")
-    assert looks.job_look(job_id)["job"]["standing"] == "damaged"
-    assert [job["job_id"] for job in looks.jobs(standing="damaged")] == [job_id]
+    assert looks.job_look(job_id)["job"]["status"] == "damaged"
+    assert [job["job_id"] for job in looks.jobs(status="damaged")] == [job_id]
     assert Looks(queue, "star").queue_status()["damaged"] == 1 and looks.queue_status()["damaged"] is None
     if sound is None:
         queue.command("HDEL", queue.key("job", job_id), field)

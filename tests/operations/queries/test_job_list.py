@@ -10,38 +10,38 @@ import pytest
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.queries import STANDINGS, SightOperations
+from shampoo_queue.operations.queries import STATUSES, SightOperations
 from shampoo_queue.operations.registry import Operator
 from tests.conftest import REAL
-from tests.operations.queries.looks import Looks, people, something_of_everything, standing, stored
+from tests.operations.queries.looks import Looks, people, something_of_everything, status, stored
 from tests.support.queue import Clock, Queue
 
 real = pytest.mark.parametrize("engine", REAL, indirect=True)
 
 FILTERS: list[dict[str, Any]] = [
     {},
-    *({"standing": one} for one in STANDINGS),
+    *({"status": one} for one in STATUSES),
     {"kind": "k"},
     {"kind": "none"},
     {"project": "a"},
     {"project": ""},
-    {"project": "a", "kind": "l", "standing": "lapsed"},
+    {"project": "a", "kind": "l", "status": "expired"},
     {"owner": "all"},
-    {"owner": "one-b", "standing": "exhausted"},
+    {"owner": "one-b", "status": "exhausted"},
     {"owner": "nobody"},
 ]
 
 
 def wanted(job: dict[str, str], filters: dict[str, Any], now: int) -> bool:
     facts = job | {"owner": job.get("owner", "")}
-    same = all(facts[name] == value for name, value in filters.items() if name != "standing")
-    return same and filters.get("standing", standing(job, now)) == standing(job, now)
+    same = all(facts[name] == value for name, value in filters.items() if name != "status")
+    return same and filters.get("status", status(job, now)) == status(job, now)
 
 
 def test_every_filter_finds_what_a_look_at_all_jobs_finds(queue: Queue, clock: Clock) -> None:
     something_of_everything(queue, clock)
     every, looks = stored(queue), Looks(queue, "star")
-    assert {standing(job, clock.now) for job in every.values()} == set(STANDINGS) - {"damaged"}
+    assert {status(job, clock.now) for job in every.values()} == set(STATUSES) - {"damaged"}
     for filters in FILTERS:
         found = looks.jobs(page=7, **filters)
         assert Counter(job["job_id"] for job in found) == Counter(
@@ -49,8 +49,8 @@ def test_every_filter_finds_what_a_look_at_all_jobs_finds(queue: Queue, clock: C
         ), filters
         assert [job["event"] for job in found] == sorted((job["event"] for job in found), reverse=True)
         for job in found:
-            assert job["standing"] == standing(every[job["job_id"]], clock.now)
-            assert job["state"] == every[job["job_id"]]["standing"]
+            assert job["status"] == status(every[job["job_id"]], clock.now)
+            assert job["state"] == every[job["job_id"]]["state"]
 
 
 @real
@@ -77,7 +77,7 @@ def test_the_jobs_of_a_lane_keep_their_order_and_are_seen_as_others_are(queue: Q
     for page in (1, 2, 3, 7, 100):
         assert [job["job_id"] for job in every.jobs(page=page, lane_id=lane_id)] == created[::-1]
         assert [job["job_id"] for job in every.jobs(page=page, lane_id=lane_id, kind="l")] == created[5::-2]
-    assert [job["job_id"] for job in every.jobs(lane_id=lane_id, standing="claimed")] == [claim.job_id]
+    assert [job["job_id"] for job in every.jobs(lane_id=lane_id, status="claimed")] == [claim.job_id]
     assert every.jobs(lane_id=lane_id, project="b") == [] and len(every.jobs(lane_id=other)) == 28
     assert Looks(queue, "a").jobs(page=2, lane_id=lane_id) == every.jobs(lane_id=lane_id)
     assert Looks(queue, "a").jobs(lane_id=other) == []
@@ -137,8 +137,8 @@ def test_the_last_page_says_that_it_is_the_last(queue: Queue) -> None:
 @pytest.mark.parametrize(
     "wrong",
     [
-        {"standing": "open"},
-        {"standing": 3},
+        {"status": "open"},
+        {"status": 3},
         {"kind": 3},
         {"kind": "x" * 129},
         {"owner": "\ud800"},

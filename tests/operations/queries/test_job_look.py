@@ -24,7 +24,7 @@ def test_a_job_is_shown_with_all_its_facts(queue: Queue, clock: Clock) -> None:
     assert shown == {
         "job": {
             "job_id": job_id,
-            "standing": "claimed",
+            "status": "claimed",
             "kind": "k",
             "project": "a",
             "lane_id": "",

@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from shampoo_queue import AsyncShampoo, __version__
 from shampoo_queue.clock import now
 from shampoo_queue.contract import TOOLS
-from shampoo_queue.server.metrics import LARGEST_KINDS, STANDINGS, Metrics
+from shampoo_queue.server.metrics import LARGEST_KINDS, STATUSES, Metrics
 from tests.conftest import REAL
 from tests.operations.queries.looks import people, something_of_everything
 from tests.operations.queries.programs import promtool
@@ -60,7 +60,7 @@ def test_the_counts_are_those_of_the_queue(queue: Queue, clock: Clock) -> None:
     told: dict[str, dict[str, float]] = {}
     for labels, value in named(text, "shampoo_jobs"):
         assert labels["profile"] == queue.profile
-        told.setdefault(labels["kind"], {})[labels["standing"]] = value
+        told.setdefault(labels["kind"], {})[labels["status"]] = value
     assert told == reckoned(queue, clock.now)
     assert one(text, "shampoo_oldest_queued_seconds", profile=queue.profile, kind="k") > 0
     assert one(text, "shampoo_damaged_jobs", profile=queue.profile) == 0
@@ -86,7 +86,7 @@ def test_only_the_largest_kinds_have_a_name(queue: Queue) -> None:
         queue.create(boss, 2 if n < LARGEST_KINDS - 1 else 1, kind=f"kind-{n:02}", project="a")
     queue.create(boss, 5, kind="other", project="a")
     text = asyncio.run(scrape(Metrics(), queue))
-    kinds = {labels["kind"]: value for labels, value in named(text, "shampoo_jobs") if labels["standing"] == "queued"}
+    kinds = {labels["kind"]: value for labels, value in named(text, "shampoo_jobs") if labels["status"] == "queued"}
     assert len(kinds) == LARGEST_KINDS
     assert kinds["other"] == 5 + 6, "a kind that is called so counts with the rest"
     assert kinds["kind-18"] == 2 and "kind-19" not in kinds
@@ -162,4 +162,4 @@ def test_promtool_has_nothing_to_say(queue: Queue, clock: Clock) -> None:
     text = asyncio.run(scrape(metrics, queue))
     checked: Any = subprocess.run([promtool(), "check", "metrics"], input=text, capture_output=True, check=False)
     assert (checked.returncode, checked.stdout, checked.stderr) == (0, b"", b"")
-    assert {labels["standing"] for labels, _ in named(text, "shampoo_jobs")} == set(STANDINGS)
+    assert {labels["status"] for labels, _ in named(text, "shampoo_jobs")} == set(STATUSES)

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from shampoo_queue.operations.batches import JobOutcome
-from shampoo_queue.operations.queries import STANDINGS
+from shampoo_queue.operations.queries import STATUSES
 from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
-from tests.operations.queries.looks import PROJECTS, Looks, people, something_of_everything, standing, stored
+from tests.operations.queries.looks import PROJECTS, Looks, people, something_of_everything, status, stored
 from tests.support.queue import Clock, Queue
 
 real = pytest.mark.parametrize("engine", REAL, indirect=True)
-COUNTED = [one for one in STANDINGS if one not in ("completed", "failed", "damaged")]
+COUNTED = [one for one in STATUSES if one not in ("completed", "failed", "damaged")]
 
 
 def counts(status: dict[str, Any]) -> dict[str, dict[str, int]]:
@@ -26,8 +26,8 @@ def counts(status: dict[str, Any]) -> dict[str, dict[str, int]]:
 def reckoned(queue: Queue, now: int, projects: tuple[str, ...] = PROJECTS) -> dict[str, dict[str, int]]:
     found: dict[str, Counter[str]] = defaultdict(Counter)
     for job in stored(queue).values():
-        if job["project"] in projects and standing(job, now) in COUNTED:
-            found[job["kind"]][standing(job, now)] += 1
+        if job["project"] in projects and status(job, now) in COUNTED:
+            found[job["kind"]][status(job, now)] += 1
     return {kind: {one: of[one] for one in COUNTED} for kind, of in found.items()}
 
 
@@ -112,13 +112,13 @@ def test_a_bound_that_was_reached_is_told(queue: Queue) -> None:
 def test_claims_are_listed_by_the_end_of_their_lease(queue: Queue, clock: Clock) -> None:
     something_of_everything(queue, clock)
     looks, every = Looks(queue, "star"), stored(queue)
-    claimed = [(int(job["lease_until"]), job_id) for job_id, job in every.items() if job["standing"] == "claimed"]
+    claimed = [(int(job["lease_until"]), job_id) for job_id, job in every.items() if job["state"] == "claimed"]
     for asked, among in (
         (None, claimed),
         ("claimed", [claim for claim in claimed if claim[0] > clock.now]),
-        ("lapsed", [claim for claim in claimed if claim[0] <= clock.now]),
+        ("expired", [claim for claim in claimed if claim[0] <= clock.now]),
     ):
-        answer = looks.claims_list(standing=asked)
+        answer = looks.claims_list(status=asked)
         assert [job["job_id"] for job in answer["claims"]] == [job_id for _, job_id in sorted(among)]
         assert not answer["more"]
     some = looks.claims_list(limit=3)
@@ -147,10 +147,10 @@ def test_own_claims_are_found_behind_many_queued_jobs(queue: Queue, clock: Clock
     claims = called["a"].claim_many(3, lease_seconds=600)
     answer = Looks(queue, "a").claims_list()
     assert {job["job_id"] for job in answer["claims"]} == {claim.job_id for claim in claims} and answer["more"]
-    assert not Looks(queue, "a").claims_list(standing="claimed")["more"]
+    assert not Looks(queue, "a").claims_list(status="claimed")["more"]
     clock.advance(601)
-    lapsed = Looks(queue, "star").claims_list(standing="lapsed")
-    assert {job["job_id"] for job in lapsed["claims"]} == {claim.job_id for claim in claims} and not lapsed["more"]
+    expired = Looks(queue, "star").claims_list(status="expired")
+    assert {job["job_id"] for job in expired["claims"]} == {claim.job_id for claim in claims} and not expired["more"]
 
 
 @real

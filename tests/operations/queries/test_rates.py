@@ -14,7 +14,7 @@ from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 from tests.conftest import REAL
 from tests.operations.queries.looks import Looks, people
-from tests.operations.queries.test_bounds import spent
+from tests.operations.queries.test_bounds import exhausted
 from tests.support.queue import Clock, Queue
 
 real = pytest.mark.parametrize("engine", REAL, indirect=True)
@@ -135,10 +135,10 @@ def test_only_what_is_new_is_read_again(queue: Queue, clock: Clock) -> None:
         clock.advance(60)
         queue.create(called["boss"], 20, project="a")
     first = looks.queue_rates()
-    ran, calls = spent(queue, lambda: looks.queue_rates())
+    ran, calls = exhausted(queue, lambda: looks.queue_rates())
     assert ran == 1, calls
     queue.create(called["boss"], 3, project="a")
-    ran, calls = spent(queue, lambda: looks.queue_rates())
+    ran, calls = exhausted(queue, lambda: looks.queue_rates())
     assert ran == 2, "the minutes, and three events of the present one"
     last = looks.queue_rates()["minutes"]
     assert last[:-1] == first["minutes"][:-1] and (last[-1]["created"], last[-1]["sampled"]) == (23.0, 23)

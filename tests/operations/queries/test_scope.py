@@ -105,7 +105,7 @@ def test_hidden_jobs_change_nothing_that_a_caller_is_shown(queue: Queue, clock: 
             looks.queue_rates(),
             looks.feed_read()["events"],
             looks.feed_read()["more"],
-            looks.job_list(standing="exhausted")["cursor"],
+            looks.job_list(status="exhausted")["cursor"],
         ]
 
     before = shown()

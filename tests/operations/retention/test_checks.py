@@ -49,7 +49,7 @@ def test_after_every_pass_of_pruning_verify_and_doctor_find_nothing(queue: Queue
     assert checked(queue) == []
     clock.advance(2 * DAY)
     keep(queue, keep_jobs_seconds=DAY, keep_history_seconds=DAY)
-    queue.shampoo.ops.end_upkeep("test", prune_jobs(queue), trim(queue))
+    queue.shampoo.ops.end_maintenance("test", prune_jobs(queue), trim(queue))
     ended.create(2)
     ended.end(2, "failed")
     assert checked(queue) == []

@@ -62,7 +62,7 @@ def test_the_archive_holds_all_that_goes_and_its_chain_can_be_checked(queue: Que
     assert [line["job_id"] for line in archived] == jobs
     for line in archived:
         assert line["payload"] == "first\u2028ünïcode\x7f"
-        assert (line["standing"], line["kind"], line["project"], line["attempts"]) == ("completed", "k", "p", 1)
+        assert (line["state"], line["kind"], line["project"], line["attempts"]) == ("completed", "k", "p", 1)
     events = [line for line in found if "event" in line]
     assert [line["id"] for line in events] == list(range(1, told["events"] + 1))
     assert [len(line["link"]) for line in events] == [len(link_of("", 1, [b""] * 14))] * len(events)
@@ -95,10 +95,10 @@ def test_while_somebody_prunes_nobody_else_does(queue: Queue, monkeypatch: pytes
     monkeypatch.setattr("shampoo_queue.cli.prune.WAIT_SECONDS", 0.5)
     jobs = Ended(queue).end(2)
     keep(queue, keep_jobs=0)
-    assert queue.shampoo.ops.take_upkeep("somebody", 60)
+    assert queue.shampoo.ops.take_maintenance("somebody", 60)
     assert Cli(queue).run("prune").error == "3 unavailable"
     assert job_ids(queue) == set(jobs)
-    queue.shampoo.ops.end_upkeep("somebody", 0, 0)
+    queue.shampoo.ops.end_maintenance("somebody", 0, 0)
     assert Cli(queue).run("prune").json["jobs"] == 2
 
 
@@ -117,7 +117,7 @@ def test_a_history_that_does_not_hold_is_named_and_left(engine: object) -> None:
 
 @pytest.mark.parametrize("command", ["serve", "pump", "work"])
 def test_what_prunes_beside_its_work_takes_a_word_to_leave_that_out(queue: Queue, command: str) -> None:
-    assert b"--no-upkeep" in Cli(queue).run(command, "--help").out
+    assert b"--no-maintenance" in Cli(queue).run(command, "--help").out
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ def test_jobs_and_history_are_exported_whole(queue: Queue) -> None:
     jobs = {line["job_id"]: line for line in found if "job_id" in line}
     assert jobs.keys() == {*done, waiting}
     for job_id in done:
-        assert jobs[job_id].items() >= {"payload": "é\x00\n{", "standing": "completed", "project": "p"}.items()
+        assert jobs[job_id].items() >= {"payload": "é\x00\n{", "state": "completed", "project": "p"}.items()
         stored = queue.shampoo.ops.job(job_id) or {}
         assert jobs[job_id].items() >= {(name, fact) for name, fact in stored.items() if fact and name != "bytes"}
         assert jobs[job_id]["bytes"] == 5
@@ -80,7 +80,7 @@ def test_a_job_that_moves_meanwhile_is_told_again_where_it_stands(queue: Queue) 
     assert [line["job_id"] for line in page.lines] == [first, second]
     ended.worker.job_claim()
     further = queue.shampoo.ops.export_page(page.cursor)
-    assert [(line["job_id"], line["standing"]) for line in further.lines] == [(first, "claimed")]
+    assert [(line["job_id"], line["state"]) for line in further.lines] == [(first, "claimed")]
 
 
 def _is_larger(file: Path, size: int) -> bool:

@@ -79,7 +79,7 @@ def test_trimming_in_many_batches_comes_to_the_same(queue: Queue, monkeypatch: p
     assert len(numbers(queue)) in (3, 4)
     ended.end(3)
     assert trim(queue) > 7
-    queued = {job["job_id"] for job in Looks(queue, OPERATOR).jobs(page=3, standing="queued")}
+    queued = {job["job_id"] for job in Looks(queue, OPERATOR).jobs(page=3, status="queued")}
     assert len(queued) == len(alive)
 
 
@@ -132,7 +132,7 @@ def test_an_idle_queue_comes_to_rest(queue: Queue, clock: Clock) -> None:
 
     def a_pass() -> int:
         jobs, events = prune_jobs(queue), trim(queue)
-        queue.shampoo.ops.end_upkeep("test", jobs, events)
+        queue.shampoo.ops.end_maintenance("test", jobs, events)
         return jobs + events
 
     assert a_pass() > 10

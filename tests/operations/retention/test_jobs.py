@@ -51,13 +51,13 @@ def test_those_that_ended_first_go_when_their_payloads_are_too_large(queue: Queu
 
 
 def live(ended: Ended, clock: Clock) -> set[str]:
-    """Make a job of every standing that is not an end."""
+    """Make a job of every state that is not an end."""
     queue, worker = ended.queue, ended.worker
-    ended.create(kind="spent")
+    ended.create(kind="exhausted")
     for _ in range(5):
-        worker.job_release(job_id=worker.job_claim(kind="spent").job_id or "")
-    lapsed, claimed, again = ended.create(3, kind="other")
-    for job_id, seconds in ((lapsed, 1), (claimed, 3600), (again, 3600)):
+        worker.job_release(job_id=worker.job_claim(kind="exhausted").job_id or "")
+    expired, claimed, again = ended.create(3, kind="other")
+    for job_id, seconds in ((expired, 1), (claimed, 3600), (again, 3600)):
         assert worker.job_claim(kind="other", lease_seconds=seconds).job_id == job_id
     worker.job_complete(job_id=again, outcome="failed")
     queue.shampoo.ops.requeue(again)

@@ -44,12 +44,12 @@ def is_pruned(queue: Queue) -> bool:
 def test_it_prunes_beside_blocking_code_under_its_own_name(queue: Queue) -> None:
     left = due(queue)
     with maintenance_thread(queue.shampoo):
-        wait_until(lambda: is_pruned(queue), "the upkeep has told of it")
+        wait_until(lambda: is_pruned(queue), "the maintenance has told of it")
     assert job_ids(queue) == left
     told = queue.shampoo.history(limit=1000)[-1]
-    assert (told.event, told.actor) == ("profile.pruned", "upkeep")
+    assert (told.event, told.actor) == ("profile.pruned", "maintenance")
     assert told.reason.startswith("jobs 18, events ")
-    assert queue.command("EXISTS", queue.key("upkeep")) == 0
+    assert queue.command("EXISTS", queue.key("maintenance")) == 0
 
 
 def test_it_prunes_although_what_it_writes_is_less_safe_than_was_asked(queue: Queue) -> None:
@@ -58,7 +58,7 @@ def test_it_prunes_although_what_it_writes_is_less_safe_than_was_asked(queue: Qu
         shampoo.execute(Maintenance(queue.profile).once())
     assert job_ids(queue) == left
     assert is_pruned(queue)
-    assert queue.command("EXISTS", queue.key("upkeep")) == 0
+    assert queue.command("EXISTS", queue.key("maintenance")) == 0
 
 
 Profiles = Callable[[], Awaitable[Mapping[str, AsyncShampoo]]]
@@ -74,7 +74,7 @@ def test_it_prunes_beside_asyncio_and_ends_at_once(queue: Queue) -> None:
                 return {queue.profile: shampoo}
 
             task = asyncio.ensure_future(run_maintenance(profiles))
-            await asyncio.to_thread(wait_until, lambda: is_pruned(queue), "the upkeep has told of it")
+            await asyncio.to_thread(wait_until, lambda: is_pruned(queue), "the maintenance has told of it")
             task.cancel()
             begun = time.monotonic()
             await asyncio.wait([task])
@@ -107,10 +107,10 @@ def test_of_many_processes_one_prunes_and_all_of_it_is_told_once(queue: Queue) -
 
 def test_a_pass_waits_for_whoever_prunes(queue: Queue) -> None:
     due(queue)
-    assert queue.shampoo.ops.take_upkeep("an operator", 60)
+    assert queue.shampoo.ops.take_maintenance("an operator", 60)
     queue.shampoo.execute(Maintenance(queue.profile).once())
     assert len(job_ids(queue)) == 20
-    queue.shampoo.ops.end_upkeep("an operator", 0, 0)
+    queue.shampoo.ops.end_maintenance("an operator", 0, 0)
     queue.shampoo.execute(Maintenance(queue.profile).once())
     assert len(job_ids(queue)) == 2
 
@@ -123,34 +123,34 @@ def test_a_pass_that_is_stopped_tells_what_it_has_done(queue: Queue, monkeypatch
     queue.shampoo.execute(Maintenance(queue.profile).once(lambda: next(looks)))
     assert len(job_ids(queue)) == 10
     assert queue.shampoo.history(limit=1000)[-1].reason == "jobs 10, events 0"
-    assert queue.command("EXISTS", queue.key("upkeep")) == 0
+    assert queue.command("EXISTS", queue.key("maintenance")) == 0
 
 
 def test_a_pass_that_is_cancelled_tells_what_it_has_done(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.client.maintenance.LEAST_PAUSE_SECONDS", 60.0)
     due(queue)
-    upkeep = Maintenance(queue.profile)
+    maintenance = Maintenance(queue.profile)
 
     async def run() -> None:
         async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
-            task = asyncio.ensure_future(shampoo.execute(upkeep.once()))
-            await asyncio.to_thread(wait_until, lambda: upkeep._jobs == 18, "it has heard that the jobs are gone")
+            task = asyncio.ensure_future(shampoo.execute(maintenance.once()))
+            await asyncio.to_thread(wait_until, lambda: maintenance._jobs == 18, "it has heard that the jobs are gone")
             task.cancel()
             await asyncio.wait([task])
 
     asyncio.run(run())
     assert queue.shampoo.history(limit=1000)[-1].reason == "jobs 18, events 0"
-    assert queue.command("EXISTS", queue.key("upkeep")) == 0
+    assert queue.command("EXISTS", queue.key("maintenance")) == 0
 
 
 def test_a_failure_is_logged_once_and_ends_nothing(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     left = due(queue)
-    queue.command("LPUSH", queue.key("upkeep"), "of another type")
+    queue.command("LPUSH", queue.key("maintenance"), "of another type")
     with caplog.at_level(logging.WARNING, "shampoo_queue.client.maintenance"), maintenance_thread(queue.shampoo):
         wait_until(lambda: bool(caplog.records), "the failure is logged")
         wait_until(lambda: caplog.text.count("internal error ") > 3, "it is tried again")
-        queue.command("DEL", queue.key("upkeep"))
-        wait_until(lambda: is_pruned(queue), "the upkeep goes on")
+        queue.command("DEL", queue.key("maintenance"))
+        wait_until(lambda: is_pruned(queue), "the maintenance goes on")
     assert job_ids(queue) == left
     assert sum("is not pruned" in record.message for record in caplog.records) == 1
 

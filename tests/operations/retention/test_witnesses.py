@@ -30,7 +30,7 @@ def edited(engine: Engine) -> Iterator[Queue]:
 
 
 def live(queue: Queue, ended: Ended) -> dict[str, str]:
-    """Make one job of every standing that is not an end, and one that ended once before; give their ids."""
+    """Make one job of every state that is not an end, and one that ended once before; give their ids."""
     queued, claimed, again = (ended.create(kind=kind)[0] for kind in ("queued", "claimed", "again"))
     for kind in ("claimed", "again"):
         assert ended.worker.job_claim(kind=kind, lease_seconds=600).job_id
@@ -40,8 +40,8 @@ def live(queue: Queue, ended: Ended) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("events", ["standing", "trimmed"])
-@pytest.mark.parametrize("standing", ["completed", "failed"])
-def test_a_live_job_whose_hash_was_edited_to_an_end_stays(edited: Queue, events: str, standing: str) -> None:
+@pytest.mark.parametrize("state", ["completed", "failed"])
+def test_a_live_job_whose_hash_was_edited_to_an_end_stays(edited: Queue, events: str, state: str) -> None:
     ended = Ended(edited)
     done, alive = ended.end(2), live(edited, ended)
     ended.end(2)
@@ -50,7 +50,7 @@ def test_a_live_job_whose_hash_was_edited_to_an_end_stays(edited: Queue, events:
         keep(edited, keep_history=5)
         trim(edited)
     for job_id in alive.values():
-        edited.command("HSET", edited.key("job", job_id), "standing", standing)
+        edited.command("HSET", edited.key("job", job_id), "state", state)
     keep(edited, keep_jobs=0)
     assert prune_jobs(edited) == 4
     assert job_ids(edited) >= set(alive.values())
@@ -61,7 +61,7 @@ def test_a_live_job_that_was_edited_to_the_end_of_another_stays(edited: Queue) -
     ended = Ended(edited)
     (done,), alive = ended.end(), live(edited, ended)["claimed"]
     last = edited.command("HGET", edited.key("job", done), "last_event")
-    edited.command("HSET", edited.key("job", alive), "standing", "completed", "last_event", last)
+    edited.command("HSET", edited.key("job", alive), "state", "completed", "last_event", last)
     keep(edited, keep_jobs=0)
     prune_jobs(edited)
     assert alive in job_ids(edited)
@@ -72,7 +72,7 @@ def test_the_script_itself_asks_the_history(edited: Queue) -> None:
     ended, ops = Ended(edited), edited.shampoo.ops
     ended.end()
     alive = live(edited, ended)["claimed"]
-    edited.command("HSET", edited.key("job", alive), "standing", "completed")
+    edited.command("HSET", edited.key("job", alive), "state", "completed")
     last = int(edited.command("HGET", edited.key("job", alive), "last_event"))
     keep(edited, keep_jobs=0)
     page = ops.jobs_to_prune()
@@ -83,7 +83,7 @@ def test_the_script_itself_asks_the_history(edited: Queue) -> None:
 
 
 def _says_live(told: dict[str, str]) -> str:
-    return json.dumps(told | {"standing": "claimed"})
+    return json.dumps(told | {"state": "claimed"})
 
 
 def _says_another_event(told: dict[str, str]) -> str:

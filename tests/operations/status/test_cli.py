@@ -39,8 +39,8 @@ def filled(cli: Cli) -> Cli:  # noqa: F811
 
 def test_status_is_one_document(filled: Cli) -> None:
     found = filled.done("status")
-    counted = {name: found["jobs"][name] for name in ("queued", "claimed", "exhausted", "delayed", "lapsed")}
-    assert counted == {"queued": 12, "claimed": 1, "exhausted": 1, "delayed": 0, "lapsed": 0}
+    counted = {name: found["jobs"][name] for name in ("queued", "claimed", "exhausted", "delayed", "expired")}
+    assert counted == {"queued": 12, "claimed": 1, "exhausted": 1, "delayed": 0, "expired": 0}
     assert [row["kind"] for row in found["kinds"]] == ["k", "l"]
     assert found["projects"] == [{"project": "p", "jobs": 14, "bytes": 12, "drained": False}]
     assert (found["partial"], found["profile"]) == (False, filled.queue.profile)
@@ -68,7 +68,7 @@ def test_top_ends_when_its_reader_leaves(filled: Cli) -> None:
 def test_who_tells_who_holds_what(filled: Cli) -> None:
     found = filled.done("who")
     (row,) = found["holders"]
-    assert (row["client_id"], row["holder"], row["claimed"], row["lapsed"], row["kinds"]) == (
+    assert (row["client_id"], row["holder"], row["claimed"], row["expired"], row["kinds"]) == (
         "w",
         "host/1",
         1,
@@ -84,7 +84,7 @@ def test_people_see_tables(filled: Cli) -> None:
     sent = on_terminal(filled, "top", "--count", "1", columns=120)
     shown = plain(sent)
     assert sent != shown
-    assert re.search(r"^12 queued +0 delayed +1 claimed +0 lapsed +1 exhausted", shown, re.MULTILINE)
+    assert re.search(r"^12 queued +0 delayed +1 claimed +0 expired +1 exhausted", shown, re.MULTILINE)
     assert re.search(r"^paused kinds: l *$", shown, re.MULTILINE)
     assert re.search(r"^k +█+ +12 ", shown, re.MULTILINE)
     assert re.search(r"^l .* paused *$", shown, re.MULTILINE)
@@ -103,10 +103,10 @@ def test_an_empty_profile_has_a_status(cli: Cli) -> None:  # noqa: F811
 
 
 def test_a_job_is_explained(filled: Cli) -> None:
-    job_id = filled.done("job", "list", "--standing", "exhausted")["jobs"][0]["job_id"]
+    job_id = filled.done("job", "list", "--status", "exhausted")["jobs"][0]["job_id"]
     found = filled.done("explain", job_id)
     assert (found["claimable"], found["reason"], found["attempts"]) == (False, "exhausted", limit("attempts"))
-    claimed = filled.done("job", "list", "--standing", "claimed", "--owner", "w")["jobs"][0]["job_id"]
+    claimed = filled.done("job", "list", "--status", "claimed", "--owner", "w")["jobs"][0]["job_id"]
     shown = plain(on_terminal(filled, "explain", claimed))
     assert re.search(r"^until 20\S+Z, in 4 min \d+ s$", shown, re.MULTILINE) and "held by w (host/1)" in shown
 
@@ -137,7 +137,7 @@ def test_an_empty_claim_is_explained(filled: Cli) -> None:
         (f"job cancel {NOWHERE} --project p --reason x", 2),
         ("history --after 1 --since 1h", 2),
         ("history --since yesterday", 2),
-        ("job list --standing tired", 2),
+        ("job list --status tired", 2),
         ("job list --cursor x", 2),
         ("job list --all --limit 5", 2),
         ("lane list --state tired", 2),
@@ -186,12 +186,12 @@ def test_lanes_are_listed_and_shown(cli: Cli) -> None:  # noqa: F811
 
 
 def test_a_job_is_shown_with_its_history(filled: Cli) -> None:
-    job_id = filled.done("job", "list", "--standing", "claimed", "--owner", "w")["jobs"][0]["job_id"]
+    job_id = filled.done("job", "list", "--status", "claimed", "--owner", "w")["jobs"][0]["job_id"]
     shown = filled.done("job", "show", job_id, "--history")
     assert [event["event"] for event in shown["history"]] == ["job.created", "job.claimed"]
     assert "history" not in filled.done("job", "show", job_id)
     people = plain(on_terminal(filled, "job", "show", job_id, "--history", columns=200))
-    assert re.search(r"^standing +claimed *$", people, re.MULTILINE) and "job.claimed" in people
+    assert re.search(r"^status +claimed *$", people, re.MULTILINE) and "job.claimed" in people
 
 
 def test_history_since_an_instant(filled: Cli) -> None:
@@ -213,7 +213,7 @@ def test_exhausted_jobs_are_queued_again_in_bulk(filled: Cli) -> None:
     filled.queue.create(filled.queue.shampoo.client("c"), kind="m", project="p")
     spend(worker, "m", None)
     assert filled.done("job", "requeue", "--exhausted", "--kind", "m") == {"requeued": 1, "refused": {}}
-    assert [job["kind"] for job in filled.done("job", "list", "--standing", "exhausted")["jobs"]] == ["l"]
+    assert [job["kind"] for job in filled.done("job", "list", "--status", "exhausted")["jobs"]] == ["l"]
     assert filled.done("job", "requeue", "--exhausted") == {"requeued": 1, "refused": {}}
     assert filled.done("job", "requeue", "--exhausted") == {"requeued": 0, "refused": {}}
     assert filled.queue.events().count("job.requeued") == 2
@@ -237,7 +237,7 @@ def test_a_kind_is_cancelled_in_bulk(filled: Cli) -> None:
     }
     assert filled.done("job", "cancel", "--kind", "k", "--reason", "spring clean") == {"cancelled": 132, "refused": {}}
     found = filled.done("job", "list", "--kind", "k", "--limit", "200")["jobs"]
-    assert {(job["standing"], job["reason"]) for job in found} == {("failed", "spring clean")} and len(found) == 132
-    assert {job["standing"] for job in filled.done("job", "list", "--kind", "l")["jobs"]} == {"claimed", "exhausted"}
+    assert {(job["status"], job["reason"]) for job in found} == {("failed", "spring clean")} and len(found) == 132
+    assert {job["status"] for job in filled.done("job", "list", "--kind", "l")["jobs"]} == {"claimed", "exhausted"}
     failed = [event for event in filled.queue.shampoo.history(limit=1000) if event.event == "job.failed"]
     assert {event.actor for event in failed} == {"operator"} and len(failed) == 132

@@ -74,7 +74,7 @@ def a_queued_job(at: Place) -> Situation:
 
 
 @gives("claimable")
-def a_lapsed_job_for_a_star(at: Place) -> Situation:
+def an_expired_job_for_a_star(at: Place) -> Situation:
     at.job()
     at.worker.job_claim(lease_seconds=10)
     at.clock.advance(10)
@@ -194,7 +194,7 @@ def leased_jobs(at: Place) -> Situation:
 @gives("all_leased")
 def a_job_under_the_lease_of_its_last_attempt(at: Place) -> Situation:
     at.job()
-    job_id = spend(at.worker, "k", HOUR)  # when that lapses, the job is exhausted: no time makes it claimable
+    job_id = spend(at.worker, "k", HOUR)  # when that expires, the job is exhausted: no time makes it claimable
 
     def cure() -> None:
         at.clock.advance(HOUR)
@@ -230,7 +230,7 @@ def an_exhausted_job(at: Place) -> Situation:
 
 
 @gives("all_exhausted")
-def a_job_whose_last_lease_lapsed(at: Place) -> Situation:
+def a_job_whose_last_lease_expired(at: Place) -> Situation:
     at.job()
     job_id = spend(at.worker, "k", 50)
     at.clock.advance(50)
@@ -288,13 +288,13 @@ def a_due_job_whose_kind_is_called_later(at: Place) -> Situation:
     return Situation(cure=at.queue.shampoo.ops.expire)
 
 
-@gives("foreign_projects")
+@gives("other_projects")
 def work_in_another_project(at: Place) -> Situation:
     at.job(project="q")
     return Situation(cure=lambda: at.queue.shampoo.registry.grant("w", "q"))
 
 
-@gives("foreign_projects")
+@gives("other_projects")
 def work_of_the_kind_in_another_project(at: Place) -> Situation:
     at.job("other"), at.job(project="q")
     return Situation(kind="k", cure=lambda: at.job())

@@ -12,8 +12,8 @@ from shampoo_queue.contract.errors import InvalidArgument, Unavailable
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.keys import SCHEMA
 from tests.conftest import REAL
-from tests.operations.queries.looks import PROJECTS, people, something_of_everything, spend, standing, stored
-from tests.operations.queries.test_bounds import spent
+from tests.operations.queries.looks import PROJECTS, people, something_of_everything, spend, status, stored
+from tests.operations.queries.test_bounds import exhausted
 from tests.operations.status.ops import Ops
 from tests.support.queue import Clock, Queue
 
@@ -23,10 +23,10 @@ ENDED = ("completed", "failed")
 
 
 def counted(queue: Queue, clock: Clock) -> tuple[Counter[str], dict[str, Counter[str]]]:
-    """Count the raw jobs by standing: all, and those without an outcome by kind."""
+    """Count the raw jobs by status: all, and those without an outcome by kind."""
     of_all, of_kind = Counter[str](), dict[str, Counter[str]]()
     for job in stored(queue).values():
-        stands = standing(job, clock.now)
+        stands = status(job, clock.now)
         of_all[stands] += 1
         if stands not in ENDED:
             of_kind.setdefault(job["kind"], Counter())[stands] += 1
@@ -47,9 +47,9 @@ def test_counts_are_those_of_the_raw_keys(queue: Queue, clock: Clock) -> None:
         name: count for name, count in of_all.items() if name not in ENDED
     }
     assert found.jobs["ended"] == sum(of_all[name] for name in ENDED)
-    names = ("queued", "delayed", "claimed", "lapsed", "exhausted")
+    names = ("queued", "delayed", "claimed", "expired", "exhausted")
     assert {row["kind"]: Counter({name: row[name] for name in names if row[name]}) for row in found.kinds} == of_kind
-    open_jobs = Counter(job["project"] for job in stored(queue).values() if job["standing"] not in ENDED)
+    open_jobs = Counter(job["project"] for job in stored(queue).values() if job["state"] not in ENDED)
     assert {row["project"]: row["jobs"] for row in found.projects} == open_jobs
     assert not found.partial and found.now == format_timestamp(clock.now)
 
@@ -123,7 +123,7 @@ def test_the_server_is_told_as_it_is(queue: Queue) -> None:
     weighed = [
         queue.command("MEMORY", "USAGE", queue.key(what, job)) for job in stored(queue) for what in ("job", "payload")
     ]
-    assert found.memory["bytes_a_job"] == sum(weighed) > 5_000
+    assert found.memory["bytes_per_job"] == sum(weighed) > 5_000
     assert found.memory["used_bytes"] > 0 and found.memory["eviction"] == "noeviction"
     assert found.schema == str(SCHEMA) and len(found.scripts) == 12
     assert found.history["newest"] == found.history["events"] == len(queue.shampoo.history(limit=1000))
@@ -137,7 +137,7 @@ def test_a_server_that_keeps_its_settings_to_itself_still_has_a_status(queue: Qu
         found = Ops(queue).status()
     finally:
         queue.command("ACL", "SETUSER", "default", "+@all")
-    assert found.persistence["appendfsync"] is None and found.memory["bytes_a_job"] is None
+    assert found.persistence["appendfsync"] is None and found.memory["bytes_per_job"] is None
     assert found.engine["name"] is None and found.jobs["queued"] == 0
 
 
@@ -148,10 +148,10 @@ def test_a_server_that_keeps_its_settings_to_itself_still_has_a_status(queue: Qu
 def test_holders_are_those_of_the_raw_keys(queue: Queue, clock: Clock) -> None:
     something_of_everything(queue, clock)
     found = Ops(queue).who()
-    claimed = [job for job in stored(queue).values() if job["standing"] == "claimed"]
+    claimed = [job for job in stored(queue).values() if job["state"] == "claimed"]
     live = Counter((job["owner"], job["holder"]) for job in claimed if int(job["lease_until"]) > clock.now)
     over = Counter((job["owner"], job["holder"]) for job in claimed if int(job["lease_until"]) <= clock.now)
-    assert {(row["client_id"], row["holder"]): (row["claimed"], row["lapsed"]) for row in found.holders} == {
+    assert {(row["client_id"], row["holder"]): (row["claimed"], row["expired"]) for row in found.holders} == {
         name: (live[name], over[name]) for name in live | over
     }
     assert not found.more
@@ -190,10 +190,10 @@ def test_jobs_are_given_page_by_page(queue: Queue, clock: Clock) -> None:
     ops = Ops(queue)
     raw = stored(queue)
     assert {job["job_id"] for job in ops.pages("jobs", limit=7)} == set(raw)
-    for wanted in ("exhausted", "lapsed", "delayed"):
-        found = {job["job_id"] for job in ops.pages("jobs", standing=wanted, project="a", limit=2)}
+    for wanted in ("exhausted", "expired", "delayed"):
+        found = {job["job_id"] for job in ops.pages("jobs", status=wanted, project="a", limit=2)}
         assert found == {
-            job_id for job_id, job in raw.items() if standing(job, clock.now) == wanted and job["project"] == "a"
+            job_id for job_id, job in raw.items() if status(job, clock.now) == wanted and job["project"] == "a"
         }
 
 
@@ -291,7 +291,7 @@ def test_every_look_at_a_wide_queue_is_bounded(queue: Queue, projects: int, kind
         ("event_before", lambda: ops.event_before("1s"), 1, 70),
     ]
     for name, look, scripts, commands in bounds:
-        ran, calls = spent(queue, look)
+        ran, calls = exhausted(queue, look)
         print(f"{name}: {ran} scripts, {sum(calls.values())} commands")
         assert 0 < ran <= scripts, (name, calls)
         assert sum(calls.values()) <= commands * ran, (name, calls)

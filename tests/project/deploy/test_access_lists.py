@@ -156,11 +156,11 @@ def mistyped(stage: Stage) -> None:
 
 
 def not_kept_up(stage: Stage) -> None:
-    stage.queue.command("DEL", stage.queue.key("upkeep"))
+    stage.queue.command("DEL", stage.queue.key("maintenance"))
 
 
 def kept_up(stage: Stage) -> None:
-    stage.queue.command("SET", stage.queue.key("upkeep"), "u", "PX", "60000")
+    stage.queue.command("SET", stage.queue.key("maintenance"), "u", "PX", "60000")
 
 
 def set_aside(stage: Stage) -> None:
@@ -230,7 +230,7 @@ RUNS: dict[str, tuple[Prepare, Arguments]] = {
     "principal_grant": (nothing, lambda _: ["w", f"p{next(_numbers)}"]),
     "principal_revoke": (people, lambda _: ["w", "q"]),
     "principal_set_conductor": (people, lambda _: ["w2", "1"]),
-    "principal_set_standing": (people, lambda _: ["w2", "disabled"]),
+    "principal_set_state": (people, lambda _: ["w2", "disabled"]),
     "profile_migrate": (nothing, migrating),
     "profile_pause": (nothing, lambda _: ["paused", "why"]),
     "profile_set": (nothing, lambda _: ["max_jobs", str(next(_numbers))]),
@@ -243,9 +243,9 @@ RUNS: dict[str, tuple[Prepare, Arguments]] = {
     "task_close": (added_task, lambda stage: [stage.task]),
     "token_issue": (nothing, lambda _: [f"{next(_numbers):012d}", "w", "tools", "d" * 64, "", "", "0"]),
     "token_revoke": (issued, lambda stage: [stage.task]),
-    "upkeep_end": (kept_up, lambda _: ["u", "1", "1"]),
-    "upkeep_leave": (kept_up, lambda _: ["u"]),
-    "upkeep_take": (not_kept_up, lambda _: ["u", "60000"]),
+    "maintenance_end": (kept_up, lambda _: ["u", "1", "1"]),
+    "maintenance_leave": (kept_up, lambda _: ["u"]),
+    "maintenance_take": (not_kept_up, lambda _: ["u", "60000"]),
 }
 BY_CONDUCTORS = ("job_create", "jobs_create", "lane_create", "lane_merge", "lane_set_state")
 WITH_A_FENCE = ("job_hand_back", "job_renew")

@@ -46,7 +46,9 @@ def nothing_refused(server: Server, but: str = "") -> Iterator[None]:
 
 
 # Prunes every moment instead of every minute.
-EAGER = "from shampoo_queue import upkeep; upkeep.EVERY_SECONDS = 0.1; from shampoo_queue.cli import main; main()"
+EAGER = (
+    "from shampoo_queue import maintenance; maintenance.EVERY_SECONDS = 0.1; from shampoo_queue.cli import main; main()"
+)
 
 
 @contextmanager
@@ -97,8 +99,8 @@ def test_workers_and_a_pump_work_as_clients(server: Server, stage: Stage, tmp_pa
     stage.conductor.job_create(kind="delivery", project="p", payload='{"uri":"http://127.0.0.1:1/"}')
     with (
         nothing_refused(server),
-        running(url, "work", "mine:worker", "--as", "w", "--no-upkeep", folder=tmp_path),
-        running(url, "pump", "--as", "w2", "--secrets", "secrets.json", "--no-upkeep", folder=tmp_path),
+        running(url, "work", "mine:worker", "--as", "w", "--no-maintenance", folder=tmp_path),
+        running(url, "pump", "--as", "w2", "--secrets", "secrets.json", "--no-maintenance", folder=tmp_path),
     ):
         wait_until(lambda: stage.queue.events(mine[0])[-1:] == ["job.completed"], "the job is done")
         mine.append(stage.conductor.job_create(kind="mine", project="p").job_id)  # by whom the worker is woken

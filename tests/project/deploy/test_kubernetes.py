@@ -132,8 +132,8 @@ READ = {"series": 'shampoo_damaged_jobs{profile="default", instance="a"}', "valu
 ELSEWHERE = {"series": 'shampoo_damaged_jobs{profile="another", instance="a"}', "values": "0x4"}
 
 
-def jobs(instance: str, standing: str, many: int, kind: str = "count-primes") -> dict[str, str]:
-    labels = f'profile="default", kind="{kind}", standing="{standing}", instance="{instance}"'
+def jobs(instance: str, status: str, many: int, kind: str = "count-primes") -> dict[str, str]:
+    labels = f'profile="default", kind="{kind}", status="{status}", instance="{instance}"'
     return {"series": f"shampoo_jobs{{{labels}}}", "values": f"{many}x4"}
 
 

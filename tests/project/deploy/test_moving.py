@@ -227,7 +227,7 @@ TAMPERED: list[tuple[Callable[[Queue, Stage], str], tuple[str, ...]]] = [
     (lambda queue, _: queue.key("limits"), ("HSET", "k1", "4")),
     (lambda queue, _: queue.key("history"), ("XDEL", "1000-0")),
     (lambda queue, _: queue.key("profile"), ("HSET", "ended", "12345")),
-    (lambda queue, _: queue.key("token", "more"), ("HSET", "standing", "live")),
+    (lambda queue, _: queue.key("token", "more"), ("HSET", "state", "live")),
 ]
 
 

@@ -52,11 +52,11 @@ def queue(server: Server) -> Iterator[Queue]:
 
 
 def prepared(queue: Queue) -> dict[str, str]:
-    """Fill a profile with a job in each standing, and give the variables of the page."""
+    """Fill a profile with a job in each state, and give the variables of the page."""
     conductor = queue.principal("conductor-1", "shared-ops", conductor=True)
     worker = queue.principal("worker-1", "shared-ops", holder="host-7/4242")
     given: dict[str, Any] = {"kind": "delivery", "project": "shared-ops"}
-    lapsed = conductor.job_create(**given)
+    expired = conductor.job_create(**given)
     worker.job_claim(lease_seconds=1)
     held = conductor.job_create(**given, payload="x" * 100)
     claim = worker.job_claim(lease_seconds=600)
@@ -75,8 +75,8 @@ def prepared(queue: Queue) -> dict[str, str]:
     queue.shampoo.ops.cancel(conductor.job_create(**given).job_id, "loads the script")
     with suppress(errors.JobNotFound):
         worker.job_release(job_id="none")
-    lease_until = int(queue.command("HGET", queue.key("job", lapsed.job_id), "lease_until"))
-    wait_until(lambda: int(queue.command("TIME")[0]) * 1_000 > lease_until, "the first lease has lapsed")
+    lease_until = int(queue.command("HGET", queue.key("job", expired.job_id), "lease_until"))
+    wait_until(lambda: int(queue.command("TIME")[0]) * 1_000 > lease_until, "the first lease has expired")
     return {
         "PROJECT": "shared-ops",
         "KIND": "delivery",
@@ -147,7 +147,7 @@ def test_every_variable_of_the_page_is_one_that_it_explains() -> None:
     named = {name for block, _ in examples() for name in re.findall(r"\$\{?([A-Z_]{3,})", block)}
     moves = {name for name in named if name.lower() in scripts.names()}
     assert moves == {"JOB_CANCEL", "JOB_REQUEUE", "JOB_HAND_BACK", "DRAIN_SET", "KIND_LIMIT", "PROFILE_PAUSE"} | {
-        "PRINCIPAL_SET_STANDING"
+        "PRINCIPAL_SET_STATE"
     }
     assert named - moves == {
         "NOW",

@@ -217,8 +217,8 @@ def test_an_agent_that_is_interrupted_while_it_thinks_gives_the_job_back(
         agent.work(queue.shampoo.client("worker-1"), interrupted)
     assert queue.events(first) == ["job.created", "job.claimed", "job.released"]
     assert agent.work(queue.shampoo.client("worker-1")) == 2
-    standings = [queue.shampoo.client("worker-1").job(job_id) for job_id in (first, second)]
-    assert [(job.state, job.attempts, job.result_ref) for job in standings] == [
+    states = [queue.shampoo.client("worker-1").job(job_id) for job_id in (first, second)]
+    assert [(job.state, job.attempts, job.result_ref) for job in states] == [
         ("completed", 2, "A (4 words)"),
         ("completed", 1, "A (4 words)"),
     ]
@@ -237,8 +237,8 @@ def test_an_agent_that_thinks_longer_than_its_lease_takes_the_refusal_and_goes_o
 
     assert agent.work(queue.shampoo.client("worker-1"), slow) == 3
     assert capsys.readouterr().err == f"thought too long about job {first}: lease expired\n"
-    standings = [queue.shampoo.client("worker-1").job(job_id) for job_id in (first, second)]
-    assert [(job.state, job.attempts) for job in standings] == [("completed", 2), ("completed", 1)]
+    states = [queue.shampoo.client("worker-1").job(job_id) for job_id in (first, second)]
+    assert [(job.state, job.attempts) for job in states] == [("completed", 2), ("completed", 1)]
 
 
 def test_a_document_without_words_fails_its_job_and_the_lane_is_not_merged(

@@ -271,8 +271,8 @@ def test_extension_tools_are_offered_only_where_they_are_asked_for(queue: Queue,
                 fence = (await boss.call("job_claim")).beside("fence")
                 renewed = await boss.call("job_renew", {"fence": fence}, job_id=job_id, lease_seconds=60)
                 jsonschema.validate(renewed.body, tools["job_renew"].output_schema or {})
-                standing = await boss.call("job_get", job_id=job_id)
-                jsonschema.validate(standing.body, tools["job_get"].output_schema or {})
+                state = await boss.call("job_get", job_id=job_id)
+                jsonschema.validate(state.body, tools["job_get"].output_schema or {})
 
     run(story)
 

@@ -57,7 +57,7 @@ def test_a_job_is_completed_as_failed_and_requeued(queue: Queue, ada: Person) ->
     assert said == "Completed as failed."
     assert last(queue, job_id) == ("job.failed", "ada")
     assert "seen by hand" in ada.get(f"/ui/jobs/{job_id}").text
-    assert ada.move(f"/ui/jobs/{job_id}/requeue") == "Requeued: the job is queued with no attempt spent."
+    assert ada.move(f"/ui/jobs/{job_id}/requeue") == "Requeued: the job is queued with no attempt used."
     assert last(queue, job_id) == ("job.requeued", "ada")
 
 
@@ -116,13 +116,13 @@ def test_a_job_offers_only_moves_that_can_succeed(queue: Queue, people: People, 
         return found
 
     clock = queue.stop_clock(round(time.time() * 1_000) - 10_000_000)
-    lapsed, live = (boss.job_create(kind=kind, project="p").job_id for kind in ("lapsed", "live"))
-    worker.job_claim(kind="lapsed")
+    expired, live = (boss.job_create(kind=kind, project="p").job_id for kind in ("expired", "live"))
+    worker.job_claim(kind="expired")
     clock.advance(10_000)
     assert offered(live) == set()
     worker.job_claim(kind="live")
     assert offered(live) == ({"release", "fail"} if sees != "nothing" else set())
-    assert offered(lapsed) == {"own": {"release"}, "all": {"release", "fail"}, "nothing": set()}[sees]
+    assert offered(expired) == {"own": {"release"}, "all": {"release", "fail"}, "nothing": set()}[sees]
     boss.job_complete(job_id=live, outcome="failed")
     assert offered(live) == ({"requeue"} if sees == "all" else set())
     if sees == "all":
@@ -144,7 +144,7 @@ def test_a_lane_offers_only_moves_that_can_succeed(queue: Queue, people: People)
     assert forms_on(assignee, path) == {"review", "submit"}
     assert forms_on(other, path) == set()
     assert outcomes() == ["skipped"]
-    assert assignee.move(f"{path}/review", decision="submit") == "The lane's review standing was moved."
+    assert assignee.move(f"{path}/review", decision="submit") == "The lane's review state was moved."
     assert forms_on(assignee, path) == set()
     assert forms_on(conductor, path) >= {"approve", "request-changes"}
     boss.lane_set_state(lane_id=lane_id, state="in_progress")
@@ -211,9 +211,9 @@ def test_a_lane_goes_its_whole_way(queue: Queue, ada: Person) -> None:
     assert ada.move(f"{path}/merge", outcome="merged", result_commit="abc") == "Refused: lane not mergeable."
     assert ada.move(f"{path}/review", decision="approve") == "Refused: nothing under review."
     assert ada.move(f"{path}/state", state="done") == "Refused: illegal lane transition."
-    assert ada.move(f"{path}/state", state="in_progress") == "The lane's execution standing was moved."
+    assert ada.move(f"{path}/state", state="in_progress") == "The lane's execution state was moved."
     for decision in ("submit", "request-changes", "submit", "approve"):
-        assert ada.move(f"{path}/review", decision=decision) == "The lane's review standing was moved."
+        assert ada.move(f"{path}/review", decision=decision) == "The lane's review state was moved."
     assert ada.move(f"{path}/review", decision="submit") == "Refused: review closed."
     ada.move(f"{path}/state", state="done")
     assert ada.move(f"{path}/merge", outcome="merged", result_commit="abc123") == "The merge outcome was recorded."
@@ -317,7 +317,7 @@ def test_a_flash_line_is_only_what_an_action_of_this_session_said(queue: Queue, 
     assert words not in eve.get(genuine).text
 
 
-def test_attempts_are_shown_as_they_are_spent(queue: Queue, ada: Person) -> None:
+def test_attempts_are_shown_as_they_are_exhausted(queue: Queue, ada: Person) -> None:
     worker = queue.principal("worker", "p")
     job_id = queue.create(queue.principal("boss", "p", conductor=True), project="p")[0]
     shown = []

@@ -23,7 +23,7 @@ def test_jobs_are_filtered_and_paged(queue: Queue, people: People) -> None:
     queue.create(boss, 5, kind="other", project="p")
     queue.create(boss, 5, kind="a&b=c")
     found: list[str] = []
-    path: str | None = "/ui/jobs?kind=a%26b%3Dc&project=p&standing=queued"
+    path: str | None = "/ui/jobs?kind=a%26b%3Dc&project=p&status=queued"
     pages = 0
     while path:
         text = ada.get(path).text
@@ -36,7 +36,7 @@ def test_jobs_are_filtered_and_paged(queue: Queue, people: People) -> None:
     assert len(re.findall(r'<a class="mono nowrap" href="/ui/jobs/', untagged)) == 5
 
 
-@pytest.mark.parametrize("query", ["standing=x", "cursor=x", "kind=" + "k" * 200])
+@pytest.mark.parametrize("query", ["status=x", "cursor=x", "kind=" + "k" * 200])
 def test_a_filter_of_a_wrong_form_is_said(people: People, query: str) -> None:
     answer = people("ada", "*").get(f"/ui/jobs?{query}")
     assert answer.status_code == 422

@@ -31,7 +31,7 @@ def pages_of(queue: Queue) -> list[str]:
     lanes = [event["entity_id"] for event in events if event["event"] == "lane.created"]
     fixed = ["/ui", "/ui/jobs", "/ui/lanes", "/ui/history", "/ui/principals", "/tools", "/ui/sign-in", "/ui/jobs/x"]
     filtered = [
-        "/ui/jobs?standing=failed&kind=embed&cursor=99",
+        "/ui/jobs?status=failed&kind=embed&cursor=99",
         "/ui/history?event=lane.&actor=a&cursor=9",
         "/tools?q=x",
     ]
@@ -149,7 +149,7 @@ def test_the_overview_counts_what_there_is(queue: Queue, people: People) -> None
     worker.complete(worker.job_claim())
     text = Strict(ada.get("/ui").text).text
     words = re.sub(r"\s+", " ", text)
-    for wanted in ("Queued 4", "Claimed 1", "Delayed 1", "Exhausted 0", "Lapsed 0", "created 7", "completed 1"):
+    for wanted in ("Queued 4", "Claimed 1", "Delayed 1", "Exhausted 0", "Expired 0", "created 7", "completed 1"):
         assert wanted in words
     assert "worker h/7" in words
     assert "7 jobs were created, 1 completed, 0 failed" in words, "the chart says it in words"

@@ -374,7 +374,7 @@ def clear(stage: Stage) -> None:
     """Cancel whatever waits, so that the next case meets its own jobs."""
     ops = stage.queue.shampoo.ops
     for job_id in {stage.job, stage.other} - {""}:
-        if (ops.job(job_id) or {})["standing"] in ("queued", "claimed"):
+        if (ops.job(job_id) or {})["state"] in ("queued", "claimed"):
             ops.cancel(job_id, "done with")
     while claim := stage.worker.job_claim():
         ops.cancel(claim.job_id, "done with")

@@ -165,7 +165,7 @@ def test_every_tool_works_and_fences_rise_while_the_clock_is_set_back(stage: Sta
 
 @every_engine
 def test_a_clock_set_forward_ends_leases_at_once_and_each_job_still_has_one_winner(stage: Stage, clock: Clock) -> None:
-    """Field report 26: the whole backlog lapses together."""
+    """Field report 26: the whole backlog expires together."""
     jobs = stage.queue.create(stage.conductor, 10, project="p")
     late = [stage.worker.job_claim(lease_seconds=300) for _ in jobs]
     clock.advance(-HOUR)

@@ -40,16 +40,16 @@ def test_a_claim_whose_index_entry_is_lost_is_repaired_and_claimed_again(stage: 
     claim = stage.worker.job_claim(lease_seconds=10)
     stage.queue.command("ZREM", stage.queue.key("ready", "p", "k"), member(stage, stage.job))
     found = stage.queue.shampoo.ops.expire()
-    assert (found.put_back, found.lapsed, found.damaged) == (1, 0, ())
+    assert (found.put_back, found.expired, found.damaged) == (1, 0, ())
     assert not stage.worker.job_claim()
     clock.advance(10)
-    assert stage.queue.shampoo.ops.expire().lapsed == 1
+    assert stage.queue.shampoo.ops.expire().expired == 1
     again = stage.worker.job_claim()
     assert (again.job_id, again.attempts) == (claim.job_id, 2)
 
 
 @every_engine
-def test_a_claim_whose_lease_is_lost_lapses_when_its_index_says(stage: Stage, clock: Clock) -> None:
+def test_a_claim_whose_lease_is_lost_expires_when_its_index_says(stage: Stage, clock: Clock) -> None:
     """Field report 5: the owner must claim again, and nobody else before the lease that was promised is over."""
     stage.queued()
     stage.queue.shampoo.ops.cancel(stage.other, "out of the way")
@@ -107,7 +107,7 @@ def test_an_exhausted_job_whose_index_is_lost_is_found_and_requeued(stage: Stage
     for _ in range(5):
         assert stage.worker.job_claim(lease_seconds=10)
         clock.advance(10)
-    assert stage.queue.command("DEL", stage.queue.key("spent"))
+    assert stage.queue.command("DEL", stage.queue.key("exhausted"))
     found = stage.queue.shampoo.ops.expire()
     assert (found.exhausted, found.put_back) == (1, 1)
     stage.queue.shampoo.ops.requeue(stage.job)
@@ -151,7 +151,7 @@ def test_a_server_that_never_evicts_is_not_warned_of(start: Start) -> None:
 
 @every_engine
 @pytest.mark.parametrize(
-    ("field", "value"), [("standing", "limbo"), ("attempts", "many"), ("seq", "x"), ("project", "q"), ("kind", "")]
+    ("field", "value"), [("state", "limbo"), ("attempts", "many"), ("seq", "x"), ("project", "q"), ("kind", "")]
 )
 def test_a_job_edited_beyond_use_is_set_aside_by_name_and_the_next_one_is_claimed(
     field: str, value: str, stage: Stage, clock: Clock

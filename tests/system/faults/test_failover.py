@@ -288,8 +288,8 @@ def test_a_lost_claim_can_be_claimed_at_once_and_its_fence_stays_behind(pair: Pa
     assert pair.queue.events(lost.job_id) == ["job.created", "job.claimed"]
 
 
-@pytest.mark.parametrize("lapsed", [False, True])
-def test_a_lost_completion_leaves_the_claim_until_its_lease_ends(lapsed: bool, pair: Pair) -> None:
+@pytest.mark.parametrize("expired", [False, True])
+def test_a_lost_completion_leaves_the_claim_until_its_lease_ends(expired: bool, pair: Pair) -> None:
     """Field report 23: the owner may complete again while the lease lives; then the job is claimable."""
     stage = pair.stage
     stage.claimed()
@@ -300,7 +300,7 @@ def test_a_lost_completion_leaves_the_claim_until_its_lease_ends(lapsed: bool, p
 
     assert not complete()
     pair.fall_over()
-    if lapsed:
+    if expired:
         pair.clock.advance(60)
         with pytest.raises(LeaseExpired):
             complete()

@@ -82,7 +82,7 @@ def test_a_queue_that_fills_its_server_drains_to_nothing_and_takes_work_again(
         ended.worker.job_complete(job_id=created[0], outcome="completed")
 
 
-def test_the_upkeep_makes_room_on_a_full_server(server: Server, opened: Open) -> None:
+def test_the_maintenance_makes_room_on_a_full_server(server: Server, opened: Open) -> None:
     queue = opened(server.url)
     ended = Ended(queue)
     keep(queue, keep_jobs=5)

@@ -36,13 +36,13 @@ class Supervisor:
 
     def requeue_the_exhausted(self) -> None:
         """Do what an operator does for a job that was unlucky five times. Kills are rare enough to make hardly any."""
-        for job_id in self._queue.command("ZRANGE", self._queue.key("spent"), 0, -1):
+        for job_id in self._queue.command("ZRANGE", self._queue.key("exhausted"), 0, -1):
             with suppress(JobNotRequeueable):  # its last lease is still live
                 self._queue.shampoo.ops.requeue(job_id.decode())
                 self.requeued += 1
 
     def all_done(self) -> bool:
-        return not self._queue.command("EXISTS", self._queue.key("projects"), self._queue.key("spent"))
+        return not self._queue.command("EXISTS", self._queue.key("projects"), self._queue.key("exhausted"))
 
 
 def whole_history(queue: Queue) -> list[Event]:
@@ -78,7 +78,7 @@ def work_off_with_kills(queue: Queue, nursery: Nursery, jobs: int, work: float, 
 
 @pytest.mark.parametrize("engine", REAL, indirect=True)
 def test_a_thousand_jobs_survive_killed_workers(queue: Queue, nursery: Nursery) -> None:
-    """Field reports 2 and 5: SIGKILL at any moment; the lease lapses and another worker takes over."""
+    """Field reports 2 and 5: SIGKILL at any moment; the lease expires and another worker takes over."""
     work_off_with_kills(queue, nursery, jobs=1_000, work=0.01, every=0.1)
 
 

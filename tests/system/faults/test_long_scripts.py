@@ -111,9 +111,9 @@ class Profile:
     def _fill(self, size: int) -> None:
         """Let a tenth be exhausted, three tenths finished, two leased, two foreign, and two wait."""
         bulk, tenth = self.bulk, size // 10
-        spent = bulk.create(tenth, "spent", "p")
+        exhausted = bulk.create(tenth, "exhausted", "p")
         for _ in range(5):
-            assert sorted(bulk.claim(tenth, "w", "spent", lease=1_000)) == spent
+            assert sorted(bulk.claim(tenth, "w", "exhausted", lease=1_000)) == exhausted
             self.clock.advance(1)
         bulk.create(3 * tenth, "k", "p", tenth)
         done = bulk.claim(3 * tenth, "w", "k")

@@ -77,12 +77,12 @@ def test_at_the_limit_what_drains_and_what_protects_goes_on(
 
 
 def test_at_the_limit_a_whole_backlog_is_worked_off(server: Server, opened: Open, connect: Connect) -> None:
-    """Field report 17: two hundred jobs, some released, some lapsed, some failed, go through on no free memory."""
+    """Field report 17: two hundred jobs, some released, some expired, some failed, go through on no free memory."""
     queue = opened(server.url)
     stage, clock = Stage(queue), queue.stop_clock()
     mode = connect(queue, server.url)
     jobs = queue.create(stage.conductor, 200, project="p", payload="x" * 500)
-    lapsing = {stage.worker.job_claim(lease_seconds=1).job_id for _ in range(20)}
+    expiring = {stage.worker.job_claim(lease_seconds=1).job_id for _ in range(20)}
     clock.advance(2)
     fill(server)
     done: dict[str, str] = {}
@@ -97,7 +97,7 @@ def test_at_the_limit_a_whole_backlog_is_worked_off(server: Server, opened: Open
         with pytest.raises(Unavailable):
             mode.tool("c", "job_create", kind="k", project="p")
     assert set(done) == set(jobs)
-    assert lapsing <= set(done)
+    assert expiring <= set(done)
     assert mode.ops("expire").put_back == 0
 
 

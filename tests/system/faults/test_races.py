@@ -56,7 +56,7 @@ def test_ten_jobs_go_to_ten_of_thirty_two_processes(queue: Queue, claimers: list
 
 
 @pytest.mark.parametrize("engine", ["redis7"], indirect=True)
-def test_a_lapsed_lease_is_taken_over_by_one_of_thirty_two_processes(queue: Queue, nursery: Nursery) -> None:
+def test_an_expired_lease_is_taken_over_by_one_of_thirty_two_processes(queue: Queue, nursery: Nursery) -> None:
     """Field reports 1 and 2: a takeover has one winner too, and records one reclaimed marker."""
     conductor = queue.principal("c", "p", conductor=True)
     clock = queue.stop_clock()
@@ -68,7 +68,7 @@ def test_a_lapsed_lease_is_taken_over_by_one_of_thirty_two_processes(queue: Queu
         answers = race(claimers)
         assert [answer.get("attempts") for answer in answers if answer != NONE] == [attempt]
         clock.advance(300)
-    assert race(claimers) == [NONE] * CLAIMERS  # five attempts are spent
+    assert race(claimers) == [NONE] * CLAIMERS  # five attempts are used
     assert queue.events(job_id).count("job.reclaimed") == 4
 
 

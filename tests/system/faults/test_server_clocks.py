@@ -29,7 +29,7 @@ def binary(binary: str, wall: WallClock) -> str:
 def test_a_server_whose_clock_is_set_under_load_has_every_job_done_once(
     start: Start, opened: Open, wall: WallClock
 ) -> None:
-    """An hour and two ahead and behind, and right again each time; leases lapse early or late, and calls go on."""
+    """An hour and two ahead and behind, and right again each time; leases expire early or late, and calls go on."""
     server = start()
     right = int(server.call("TIME")[0])
     queue = opened(server.url)

@@ -15,7 +15,7 @@ class Job:
     payload: str
     project: str
     since: int
-    standing: str = "queued"
+    state: str = "queued"
     owner: str = ""
     holder: str = ""
     attempts: int = 0
@@ -26,22 +26,22 @@ class Job:
     due_at: int = 0
 
     def stands_at(self) -> int:
-        return self.lease_until if self.standing == "claimed" else self.since
+        return self.lease_until if self.state == "claimed" else self.since
 
     def is_terminal(self) -> bool:
-        return self.standing in ("completed", "failed")
+        return self.state in ("completed", "failed")
 
     def is_exhausted(self, now: int) -> bool:
         return self.attempts == 5 and not self.runs(now) and not self.is_terminal()
 
     def runs(self, now: int) -> bool:
-        return self.standing == "claimed" and now < self.lease_until
+        return self.state == "claimed" and now < self.lease_until
 
-    def end(self, standing: str, reason: str = "") -> None:
-        self.standing, self.lease_until, self.due_at, self.reason = standing, 0, 0, reason
+    def end(self, state: str, reason: str = "") -> None:
+        self.state, self.lease_until, self.due_at, self.reason = state, 0, 0, reason
 
     def back_to_queue(self, now: int, delay: int = 0) -> None:
-        self.standing, self.lease_until, self.owner, self.holder, self.reason = "queued", 0, "", "", ""
+        self.state, self.lease_until, self.owner, self.holder, self.reason = "queued", 0, "", "", ""
         self.stand(now, delay)
 
     def stand(self, now: int, delay: int) -> None:
@@ -86,10 +86,10 @@ class Jobs(Lanes):
             return {"claimed": False}
         considered = list(earliest)[:64] if "*" in self.me.grants else list(earliest)
         job = earliest[min(considered, key=lambda project: (self.served.get(project, 0), project.encode()))]
-        if job.standing == "claimed":
+        if job.state == "claimed":
             self.happened("job.reclaimed", job.job_id, job.project, self.who, reason=job.owner)
-        was = job.standing
-        job.standing, job.owner, job.holder, job.due_at = "claimed", self.who, self.beside["holder"], 0
+        was = job.state
+        job.state, job.owner, job.holder, job.due_at = "claimed", self.who, self.beside["holder"], 0
         job.attempts += 1
         job.fence, job.lease_until = max(job.fence + 1, self.now), self.now + facts.get("lease_seconds", 300) * 1000
         self._did(job, "job.claimed", was)
@@ -108,7 +108,7 @@ class Jobs(Lanes):
     def job_renew(self, facts: Given) -> Given:
         job = self._job(facts)
         require(not job.is_terminal(), "job_already_terminal")
-        require(job.standing == "claimed", "job_not_claimed")
+        require(job.state == "claimed", "job_not_claimed")
         require(self.fence == job.fence, "lease_expired")
         require(job.owner == self.who, "job_not_claimed")
         require(job.runs(self.now), "lease_expired")
@@ -120,9 +120,9 @@ class Jobs(Lanes):
         mine, boss, same_fence = job.owner == self.who, self.me.conductor, self.fence in (None, job.fence)
         answer = {"job_id": job.job_id, "state": outcome}
         if job.is_terminal():
-            require(job.standing == outcome and (mine or boss) and same_fence, "job_already_terminal")
+            require(job.state == outcome and (mine or boss) and same_fence, "job_already_terminal")
             return answer | {"idempotent": True}
-        require(job.standing == "claimed", "job_not_claimed")
+        require(job.state == "claimed", "job_not_claimed")
         require(same_fence, "lease_expired")
         require(boss or mine, "job_not_claimed")
         require(boss or self.now < job.lease_until, "lease_expired")
@@ -133,7 +133,7 @@ class Jobs(Lanes):
 
     def job_release(self, facts: Given) -> Given:
         job = self._job(facts)
-        require(job.standing == "claimed", "job_not_claimed")
+        require(job.state == "claimed", "job_not_claimed")
         require(self.fence in (None, job.fence), "lease_expired")
         require(job.owner == self.who or self.me.conductor, "job_not_claimed")
         job.back_to_queue(self.now, facts.get("delay", 0))
@@ -148,19 +148,19 @@ class Jobs(Lanes):
 
     def _did(self, job: Job, event: str, was: str | None, actor: str = "", reason: str = "") -> None:
         facts = {"from": was, "attempts": job.attempts, "fence": job.fence} if was else {}
-        self.happened(event, job.job_id, job.project, actor or self.who, to=job.standing, reason=reason, **facts)
+        self.happened(event, job.job_id, job.project, actor or self.who, to=job.state, reason=reason, **facts)
 
     def requeue(self, job_id: str) -> None:
         job = self._any_job(job_id)
-        require(job.standing == "failed" or job.is_exhausted(self.now), "job_not_requeueable")
-        was, job.attempts, job.result_ref = job.standing, 0, ""
+        require(job.state == "failed" or job.is_exhausted(self.now), "job_not_requeueable")
+        was, job.attempts, job.result_ref = job.state, 0, ""
         job.back_to_queue(self.now)
         self._did(job, "job.requeued", was, "operator")
 
     def cancel(self, job_id: str, reason: str) -> None:
         job = self._any_job(job_id)
         require(not job.is_terminal(), "job_already_terminal")
-        was = job.standing
+        was = job.state
         job.end("failed", reason)
         self._did(job, "job.failed", was, "operator", reason)
 
@@ -174,8 +174,8 @@ class Jobs(Lanes):
 
     def expire(self) -> tuple[int, int]:
         jobs = self.jobs.values()
-        lapsed = sum(job.standing == "claimed" and self._is_claimable(job) for job in jobs)
-        return lapsed, sum(job.is_exhausted(self.now) for job in jobs)
+        expired = sum(job.state == "claimed" and self._is_claimable(job) for job in jobs)
+        return expired, sum(job.is_exhausted(self.now) for job in jobs)
 
     def _any_job(self, job_id: str) -> Job:
         require(job_id in self.jobs, "job_not_found")

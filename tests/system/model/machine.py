@@ -82,7 +82,7 @@ class Machine(RuleBasedStateMachine):
 
     def claimed(self, n: int) -> str:
         """Name a claimed job, whatever its lease; any other when there is none."""
-        return pick([job.job_id for job in self.model.jobs.values() if job.standing == "claimed"] or [self.job(n)], n)
+        return pick([job.job_id for job in self.model.jobs.values() if job.state == "claimed"] or [self.job(n)], n)
 
     def lane(self, n: int) -> str:
         return pick(list(self.model.lanes), n)
@@ -141,7 +141,7 @@ class Machine(RuleBasedStateMachine):
             pass
 
     @rule(n=recent, before=st.sampled_from((0, 0, 1)), who=people)
-    def a_lapsed_lease_is_taken_over(self, n: int, before: int, who: str) -> None:
+    def an_expired_lease_is_taken_over(self, n: int, before: int, who: str) -> None:
         job = self.model.jobs.get(self.claimed(n))
         if job and job.lease_until:
             self.pair.advance(job.lease_until - before - self.model.now)
@@ -250,7 +250,7 @@ class Machine(RuleBasedStateMachine):
 
     @rule(n=recent)
     def a_job_is_requeued(self, n: int) -> None:
-        ready = [job.job_id for job in self.model.jobs.values() if job.standing == "failed" or job.attempts == 5]
+        ready = [job.job_id for job in self.model.jobs.values() if job.state == "failed" or job.attempts == 5]
         self.operator("requeue", pick(ready, n))
 
     @rule(n=recent)
@@ -258,7 +258,7 @@ class Machine(RuleBasedStateMachine):
         self.operator("cancel", self.job(n), "no longer wanted")
 
     @rule()
-    def lapsed_work_is_swept(self) -> None:
+    def expired_work_is_swept(self) -> None:
         self.pair.expire()
 
     # Lanes

@@ -67,7 +67,7 @@ class Model(Jobs):
         result, fence, _ = first
         if "claimed" in result:
             job = self.jobs[result["job_id"]]
-            current = job.standing == "claimed" and self.now < job.lease_until and job.fence == fence
+            current = job.state == "claimed" and self.now < job.lease_until and job.fence == fence
             if not (current and self.me.covers(job.project)):
                 return {"claimed": False}, None, True
         return result, fence, True

@@ -196,7 +196,7 @@ class Pair:
         def real() -> Any:
             found = self.queue.shampoo.ops.expire()
             assert (found.put_back, found.damaged) == (0, ())
-            return found.lapsed, found.exhausted
+            return found.expired, found.exhausted
 
         self._alike("operator expire", real, lambda _: self.model.expire())
 
@@ -232,7 +232,7 @@ class Pair:
         ops, found = self.queue.shampoo.ops, {}
         for job_id in self.model.jobs:
             job = ops.job(job_id) or {}
-            names = ("kind", "project", "standing", "owner", "holder", "attempts", "fence", "lease_until", "result_ref")
+            names = ("kind", "project", "state", "owner", "holder", "attempts", "fence", "lease_until", "result_ref")
             facts = [job.get(name) or 0 if name in ("attempts", "fence") else job.get(name, "") for name in names]
             facts += [job.get("reason", ""), job.get("due_at", "")]
             found[job_id] = (*facts, ops.payload(job_id))
@@ -241,8 +241,8 @@ class Pair:
     def _jobs(self) -> dict[str, Any]:
         found = {}
         for job in self.model.jobs.values():
-            lease_until = iso(job.lease_until) if job.standing == "claimed" else ""
-            facts = (job.kind, job.project, job.standing, job.owner, job.holder, job.attempts, job.fence)
+            lease_until = iso(job.lease_until) if job.state == "claimed" else ""
+            facts = (job.kind, job.project, job.state, job.owner, job.holder, job.attempts, job.fence)
             due_at = iso(job.due_at) if job.due_at else ""
             found[job.job_id] = (*facts, lease_until, job.result_ref, job.reason, due_at, job.payload)
         return found

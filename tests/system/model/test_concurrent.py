@@ -35,7 +35,7 @@ PEOPLE = {
     "both": (False, ("p", "q")),
     "star": (False, ("*",)),
 }
-SECONDS = 2.4  # longer than the leases, so that some lapse
+SECONDS = 2.4  # longer than the leases, so that some expire
 
 
 @dataclass
@@ -183,14 +183,14 @@ def check(queue: Queue, model: Model, told: list[Told]) -> None:
     moved = Counter(event.request_id for event in events if event.event != "job.reclaimed")
     assert moved == Counter(accepted), "one event for each accepted move, none for any other"
     each_job_is_won_once_at_a_time(events)
-    standings = replay(events)
-    for job_id, standing in standings.items():
+    states = replay(events)
+    for job_id, state in states.items():
         stored = queue.shampoo.ops.job(job_id) or {}
-        assert {name: stored.get(name) or type(value)() for name, value in standing.items()} == standing
+        assert {name: stored.get(name) or type(value)() for name, value in state.items()} == state
     explained = Explained(model, told, events)
     explained.nobody_is_before_who_had_finished()
     explained.accepted_calls_are_the_models()
-    assert any(event.event == "job.reclaimed" for event in events), "no lease lapsed: nothing was taken over"
+    assert any(event.event == "job.reclaimed" for event in events), "no lease expired: nothing was taken over"
 
 
 def each_job_is_won_once_at_a_time(events: list[Any]) -> None:

@@ -55,7 +55,7 @@ def test_every_answer_is_the_models_in_long_histories(queue: Queue) -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES, indirect=True)
-def test_a_spent_job_given_back_counts_as_exhausted_also_when_the_clock_steps_back(queue: Queue) -> None:
+def test_an_exhausted_job_given_back_counts_as_exhausted_also_when_the_clock_steps_back(queue: Queue) -> None:
     pair = Pair(queue)
     pair.operator("add_principal", "ann", True, ("p",))
     job_id = pair.call("ann", "job_create", {"kind": "k", "project": "p"})["job_id"]

@@ -44,7 +44,7 @@ class Mix:
         return self.dice.choice((None, None, *KINDS))
 
     def round(self) -> None:
-        """Create, claim, give back and end some jobs within a few milliseconds; some leases will lapse."""
+        """Create, claim, give back and end some jobs within a few milliseconds; some leases will expire."""
         dice = self.dice
         self.pair.advance(dice.choice((0, 0, 1, 1, 7, 400, 1000)))
         busy = dice.sample(PROJECTS, 12)
@@ -87,7 +87,7 @@ def test_every_claim_takes_the_job_whose_turn_it_is(queue: Queue, number: int) -
     mix = Mix(queue, number)
     for _ in range(30):
         mix.round()
-    mix.pair.advance(1500)  # some leases lapse now, some in the middle of what follows
+    mix.pair.advance(1500)  # some leases expire now, some in the middle of what follows
     assert mix.drain() > 100
     mix.pair.advance(3_600_000)
     assert mix.drain() > 50

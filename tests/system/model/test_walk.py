@@ -110,8 +110,8 @@ LANE_MOVES: tuple[tuple[str, dict[str, Any]], ...] = (
 Step = tuple[str, str, dict[str, Any]]
 
 
-def lane_standing(model: Model) -> tuple[str, ...]:
-    """The three standings of the newest lane, and its commit."""
+def lane_state(model: Model) -> tuple[str, ...]:
+    """The three states of the newest lane, and its commit."""
     lane = next(reversed(model.lanes.values()))
     return tuple(lane[name] for name in ("state", "review_state", "merge_state", "result_commit"))
 
@@ -143,7 +143,7 @@ def test_every_sequence_of_moves_of_a_lane_is_as_the_model_says(queue: Queue) ->
     pair.open_quorum("p", "assignee", "member")
     new_lane(pair, ())
     tried = 0
-    paths: dict[tuple[str, ...], tuple[Step, ...]] = {lane_standing(pair.model): ()}
+    paths: dict[tuple[str, ...], tuple[Step, ...]] = {lane_state(pair.model): ()}
     front = list(paths)
     while front:
         here = front.pop(0)
@@ -153,7 +153,7 @@ def test_every_sequence_of_moves_of_a_lane_is_as_the_model_says(queue: Queue) ->
             tried += 1
             if isinstance(pair.call(who, tool, {"lane_id": lane_id, **facts}), str):
                 continue
-            there = lane_standing(pair.model)
+            there = lane_state(pair.model)
             if there not in paths:
                 paths[there] = (*paths[here], (who, tool, facts))
                 front.append(there)

@@ -61,7 +61,7 @@ class Walk:
 
     def from_here(self, depth: int) -> None:
         """Try every move in every state that fewer than ``depth`` moves reach."""
-        self.seen.add(standing(self.pair.model))
+        self.seen.add(snapshot(self.pair.model))
         front = [self._state()]
         for _ in range(depth):
             front = [found for state in front for found in self._expand(state)]
@@ -70,11 +70,11 @@ class Walk:
         self._restore(state)
         problems = self.pair.queue.problems()
         assert not problems, "\n".join((*state.trace, *problems))
-        before = standing(self.pair.model)
+        before = snapshot(self.pair.model)
         for move in list(self._moves(self.pair.model)):
             self.tried += 1
             make(self.pair, move)
-            after = standing(self.pair.model)
+            after = snapshot(self.pair.model)
             if after == before and move.who != "clock":
                 assert self._stored() == state.stored, "\n".join((*self.pair.trace, "but something was written"))
                 del self.pair.trace[len(state.trace) :]
@@ -203,12 +203,12 @@ def make(pair: Pair, move: Move) -> None:
     pair.call(move.who, move.what, arguments, fence=fence, request_id=move.request, holder=move.holder)
 
 
-def standing(model: Model) -> Any:
+def snapshot(model: Model) -> Any:
     """All that can matter for what comes next, without ids and instants: these states behave alike for ever."""
     jobs = {PROJECTS.index(job.project): job for job in model.jobs.values()}
     open_jobs = [n for n, job in jobs.items() if not job.is_terminal()]
     return (
-        tuple(sorted((n, job.standing, job.owner, job.attempts, bool(job.fence)) for n, job in jobs.items())),
+        tuple(sorted((n, job.state, job.owner, job.attempts, bool(job.fence)) for n, job in jobs.items())),
         tuple(max(0, job.stands_at() - model.now) for n, job in sorted(jobs.items()) if n in open_jobs),
         tuple(sorted(open_jobs, key=lambda n: jobs[n].stands_at())),  # jobs of one instant stay in their order
         tuple(sorted(model.served, key=model.served.__getitem__)),

@@ -72,8 +72,8 @@ STORY: list[Case] = [
     Case("w", "job_complete", {"job_id": "$waiting job", "outcome": "completed"}),
     Case("w", "job_complete", {"job_id": "$waiting job", "outcome": "failed"}, "job_already_terminal"),
     # Lost leases, other people's work, work out of sight.
-    Case("w", "job_complete", {"job_id": "$lapsed job", "outcome": "completed"}, "lease_expired"),
-    Case("x", "job_complete", {"job_id": "$lapsed job", "outcome": "completed"}, "job_not_found"),
+    Case("w", "job_complete", {"job_id": "$expired job", "outcome": "completed"}, "lease_expired"),
+    Case("x", "job_complete", {"job_id": "$expired job", "outcome": "completed"}, "job_not_found"),
     Case("x", "job_release", {"job_id": "$waiting job"}, "job_not_found"),
     Case("w", "job_release", {"job_id": "$foreign job"}, "job_not_found"),
     Case("w", "job_release", {"job_id": MISSING}, "job_not_found"),

@@ -26,7 +26,7 @@ class Serve:
 
     def __init__(self, target: str, *options: str) -> None:
         self._process = subprocess.Popen(
-            [*PROGRAM, "serve", "--json", "--port", "0", "--no-upkeep", "--url", target, *options],
+            [*PROGRAM, "serve", "--json", "--port", "0", "--no-maintenance", "--url", target, *options],
             env=environment(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""The same standing at every door before the first call, and the same names for what is drawn at random."""
+"""The same state at every door before the first call, and the same names for what is drawn at random."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _DIGEST = re.compile(r"(?<![0-9a-f])[0-9a-f]{32}(?![0-9a-f])")
 
 
 def set_up(door: Door) -> dict[str, str]:
-    """Bring a fresh profile to its standing, an hour ago, and give what its entries are called in the cases."""
+    """Bring a fresh profile to its state, an hour ago, and give what its entries are called in the cases."""
     queue = door.queue
     clock = queue.stop_clock(time.time_ns() // 1_000_000 - 3_600_000)
     ids = _entries(queue, clock)
@@ -48,7 +48,7 @@ def _entries(queue: Queue, clock: Clock) -> dict[str, str]:
     ids["reviewed lane"] = lane(queue, c, quorum_id=ids["quorum"], review="pending")
     ids["done lane"] = lane(queue, c, quorum_id=ids["quorum"], state="done", review="approved")
     ids["foreign lane"] = lane(queue, c, quorum_id=ids["foreign quorum"])
-    for name, kind, project in (("lapsed", "l", PROJECT), ("ended", "e", PROJECT), ("waiting", "w", PROJECT)):
+    for name, kind, project in (("expired", "l", PROJECT), ("ended", "e", PROJECT), ("waiting", "w", PROJECT)):
         (ids[f"{name} job"],) = queue.create(c, kind=kind, project=project)
     (ids["foreign job"],) = queue.create(c, kind="f", project="q")
     w.job_claim(kind="l", lease_seconds=1)

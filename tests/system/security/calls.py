@@ -126,7 +126,7 @@ def walk(worlds: Sequence[World], calls: Calls, steps: int) -> Counter[str]:
 
 
 def _let_time_pass(worlds: Sequence[World], chance: random.Random) -> None:
-    """Now and then let somebody wait, or leases lapse."""
+    """Now and then let somebody wait, or leases expire."""
     client_id, kind = chance.choice(OTHERS), chance.choice(("", *KINDS, *["hidden-kind"] * 4))
     wait, pass_on, seconds = chance.random() < 0.2, chance.random() < 0.2, chance.choice((0.001, 3, 3, 3, 700))
     told = {world.wait(client_id, kind) for world in worlds if wait}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-_READ = "local standing = found[1] or ''"
+_READ = "local state = found[1] or ''"
 # The file, what stands there once, and what takes its place.
 LEAKS = {
     "an answer": ("_ending", "not job.exists or not covered", "not job.exists"),

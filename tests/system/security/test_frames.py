@@ -18,7 +18,7 @@ from tests.system.security.frames import damaged, sent
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 
 CALLS = {"job_create": {"kind": "k", "project": PROJECT, "payload": "é"}, "job_claim": {}, "lane_list": {"limit": 3}}
-PAGES = ("/v1/tools", "/tools?q=job", "/ui/jobs?standing=queued&cursor=3", "/metrics", "/readyz", "/ui/static/live.js")
+PAGES = ("/v1/tools", "/tools?q=job", "/ui/jobs?status=queued&cursor=3", "/metrics", "/readyz", "/ui/static/live.js")
 
 
 def requests(port: int, token: str) -> list[bytes]:

@@ -114,7 +114,7 @@ def test_a_planted_leak_is_found(engine: Engine, tmp_path: Path, leak: str) -> N
 # What a call costs ------------------------------------------------------------------------------------------------
 
 
-def spent(server: Any, world: World, call: Call) -> Counter[str]:
+def exhausted(server: Any, world: World, call: Call) -> Counter[str]:
     """Make a call, and give how often each command ran for it, those of scripts included."""
     world.queue.shampoo._transport.assurance.watch.rest()  # what it looks for is no part of the call
     server.config_resetstat()
@@ -137,7 +137,7 @@ def compare(server: Server, calls: int, **how: Any) -> None:
     with server.client() as client:
         for n in range(calls):
             call = drawn.next(worlds[0])
-            hidden, missing = (spent(client, world, call) for world in worlds)
+            hidden, missing = (exhausted(client, world, call) for world in worlds)
             missing["hmget"] -= missing["hmget"] == hidden["hmget"] + 1
             alike = hidden == missing or (how["settings"] and call.tool in ("job_claim", "job_create"))
             assert alike, f"call {n}: {call}"

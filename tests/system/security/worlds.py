@@ -1,6 +1,6 @@
 """Two profiles that differ only in what their callers may not see, and what a caller learns of the same call in both.
 
-One world is full of what is hidden: other projects' jobs in every standing, lanes, quorums, principals, tokens, idle
+One world is full of what is hidden: other projects' jobs in every state, lanes, quorums, principals, tokens, idle
 callers, limits. In the other these ids name nothing, and as many events went by, so that every number that is drawn
 is the same in both. What is hidden has a name that begins so; an id stands under the name that it got in this world.
 """
@@ -192,7 +192,7 @@ def conceal(world: World, *, lanes: bool, settings: bool) -> None:
     registry.disable_principal("hidden-gone")
     registry.issue_token("hidden-worker")
     for project, kind in ((project, kind) for project in HIDDEN_PROJECTS for kind in ("k", "hidden-kind")):
-        _one_of_each_standing(world, boss, worker, project, kind)
+        _one_of_each_state(world, boss, worker, project, kind)
     for project in (*HIDDEN_PROJECTS[:2], "p"):
         quorum_id = registry.open_quorum(project, ["hidden-worker"])
         world.name("hidden quorum", quorum_id)
@@ -211,16 +211,16 @@ def conceal(world: World, *, lanes: bool, settings: bool) -> None:
             queue.shampoo.execute(Caller("hidden-worker", "h").move("job_wait", f"hidden-{kind}", "60000", kind))
 
 
-def _one_of_each_standing(world: World, boss: Client, worker: Client, project: str, kind: str) -> None:
+def _one_of_each_state(world: World, boss: Client, worker: Client, project: str, kind: str) -> None:
     """Leave a job that ended, one that is claimed, one that was given back, and one that waits."""
-    for standing in ("ended", "claimed", "released", "queued"):
+    for state in ("ended", "claimed", "released", "queued"):
         job_id = boss.job_create(kind=kind, project=project, payload=HIDDEN).job_id
         world.name("hidden job", job_id)
-        if standing != "queued":
+        if state != "queued":
             claim = worker.job_claim(kind=kind, lease_seconds=3_600)
-            if standing == "ended":
+            if state == "ended":
                 worker.complete(claim, result_ref=HIDDEN)
-            if standing == "released":
+            if state == "released":
                 worker.release(claim, reason=HIDDEN)
 
 

@@ -70,7 +70,7 @@ function tick() {
   const now = Date.now() + clock;
   for (const time of document.querySelectorAll("time[data-counts]")) {
     const rest = Date.parse(time.dateTime) - now;
-    if (time.dataset.counts === "down") time.textContent = rest > 0 ? `${length(rest)} left` : "lapsed";
+    if (time.dataset.counts === "down") time.textContent = rest > 0 ? `${length(rest)} left` : "expired";
     else time.textContent = length(Math.max(0, -rest));
   }
 }

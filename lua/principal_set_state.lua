@@ -7,19 +7,19 @@
 -- Cost:    O(1)
 -- Again:   under the same request id the first answer; else nothing is left to change: 0, no event
 -- Pieces:  clock, call, operator, profile, unpaused, replay, event
-local id, standing = ARGV[7], ARGV[8]
+local id, state = ARGV[7], ARGV[8]
 
 -- check
 local answer, reused = recall()
 if reused then return reused end
 if answer then return 1 end
-local principal = redis.call('HMGET', key_principal(id), 'standing', 'last_event')
+local principal = redis.call('HMGET', key_principal(id), 'state', 'last_event')
 if not principal[1] then return refuse('UNKNOWN_PRINCIPAL') end
-if principal[1] == standing then return 0 end
+if principal[1] == state then return 0 end
 
 -- write
-local event = record(next_event(), standing == 'live' and 'principal.enabled' or 'principal.disabled', id,
-  { from = principal[1], to = standing, prev = principal[2] })
-redis.call('HSET', key_principal(id), 'standing', standing, 'last_event', event)
+local event = record(next_event(), state == 'live' and 'principal.enabled' or 'principal.disabled', id,
+  { from = principal[1], to = state, prev = principal[2] })
+redis.call('HSET', key_principal(id), 'state', state, 'last_event', event)
 remember('1')
 return 1
