@@ -163,7 +163,7 @@ def finish() -> None:
 
 def reader_gone(seconds: float = 0.0) -> bool:
     """Wait that long, but no longer than somebody reads standard output; tell whether the reader has left."""
-    if not hasattr(select, "poll"):
+    if not hasattr(select, "poll") or sys.stdout is not sys.__stdout__:
         time.sleep(seconds)
         return False
     watched = select.poll()

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
-from tests.cli.conftest import PROGRAM, Cli
 from tests.conftest import REAL
 from tests.operations.retention.pruning import Ended, job_ids, keep, lines, prune_jobs, trim
+from tests.support.cli import PROGRAM, Cli
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
 from tests.system.faults.bulk import Bulk

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import contract
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 
 MIB = contract.limit("payload")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shampoo_queue import contract
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 
 TOOLS = [pytest.param(tool, id=tool.name) for tool in contract.TOOLS]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shampoo_queue import NotDurable
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)

@@ -15,8 +15,8 @@ from urllib.parse import quote
 import pytest
 
 from shampoo_queue.cli.program import _status
-from tests.cli.conftest import Cli
 from tests.support import servers
+from tests.support.cli import Cli
 from tests.support.servers import Server, free_port
 
 SECRET = "s3cr€t/päss@wörd"

@@ -11,9 +11,9 @@ import pytest
 
 from shampoo_queue.contract import limit
 from shampoo_queue.operations.seen import CLAIM_REASONS
-from tests.cli.conftest import Cli, cli, embedded, engine  # noqa: F401
-from tests.cli.test_terminal import on_terminal, plain
+from tests.cli.conftest import cli  # noqa: F401
 from tests.operations.queries.looks import spend
+from tests.support.cli import Cli, on_terminal, plain
 
 NOWHERE = str(uuid.UUID(int=0))
 

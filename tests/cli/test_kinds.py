@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 
 
 def test_a_limit_is_set_listed_and_lifted(cli: Cli) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from shampoo_queue.client.facade import Ops
 from shampoo_queue.operations.seen import Bulk
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 
 NOWHERE = str(uuid.UUID(int=0))
 

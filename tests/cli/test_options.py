@@ -10,7 +10,7 @@ from shampoo_queue.cli.call import FROM_INPUT, _beside, command_of
 from shampoo_queue.cli.catalogue import is_whole
 from shampoo_queue.cli.program import COMMANDS, shampoo
 from shampoo_queue.cli.settings import everywhere
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 
 TOOLS = [pytest.param(tool, id=tool.name) for tool in contract.TOOLS]
 REQUIRED = [(tool, name) for tool in contract.TOOLS for name in tool.required]

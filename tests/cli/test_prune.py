@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.operations.replay import link_of
-from tests.cli.conftest import Cli
 from tests.operations.retention.pruning import Ended, job_ids, keep, lines, profile
+from tests.support.cli import Cli
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import contract
-from tests.cli.conftest import PROGRAM, Cli, CliResult
+from tests.support.cli import PROGRAM, Cli, CliResult
 
 MIB = contract.limit("payload")
 CREATE = ["call", "job_create", "--as", "c", "--kind", "k", "--project", "p"]

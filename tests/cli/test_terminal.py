@@ -14,10 +14,10 @@ import pytest
 
 from shampoo_queue import contract
 from shampoo_queue.cli.terminal import render
-from tests.cli.conftest import PROGRAM, Cli
+from tests.support.cli import PROGRAM, Cli
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
-NASTY = "\x1b]0;owned\x07\x1b[2J\x9b31m\r\n\u202eevil"
+TERMINAL_ESCAPES = "\x1b]0;owned\x07\x1b[2J\x9b31m\r\n\u202eevil"
 STORED = {"TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
 
 
@@ -112,9 +112,9 @@ def test_any_width_in_the_environment_will_do(monkeypatch: pytest.MonkeyPatch, c
 
 
 def test_stored_text_cannot_command_the_terminal(cli: Cli) -> None:
-    conductor = cli.queue.shampoo.client("c", holder=NASTY)
-    job_id = conductor.job_create(kind="k", project="p", payload=NASTY).job_id
-    cli.queue.shampoo.ops.cancel(job_id, NASTY)
+    conductor = cli.queue.shampoo.client("c", holder=TERMINAL_ESCAPES)
+    job_id = conductor.job_create(kind="k", project="p", payload=TERMINAL_ESCAPES).job_id
+    cli.queue.shampoo.ops.cancel(job_id, TERMINAL_ESCAPES)
     for line in (["job", "show", job_id, "--payload"], ["history", job_id], ["history", "--json"]):
         shown = plain(on_terminal(cli, *line))
         assert "owned" in shown

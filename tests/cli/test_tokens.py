@@ -12,8 +12,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import Unauthenticated
-from tests.cli.conftest import Cli
-from tests.cli.test_terminal import on_terminal, plain
+from tests.support.cli import Cli, on_terminal, plain
 
 TOKEN = r"shp_[0-9A-Za-z]{12}_[0-9A-Za-z]{46}"
 

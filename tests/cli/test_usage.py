@@ -16,8 +16,7 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.transport.topology import redacted
-from tests.cli.conftest import PROGRAM, Cli
-from tests.cli.test_terminal import on_terminal, plain
+from tests.support.cli import PROGRAM, Cli, on_terminal, plain
 
 JOB = "00000000-0000-4000-8000-000000000000"
 

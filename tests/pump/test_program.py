@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from standardwebhooks import Webhook
 
-from tests.cli.conftest import PROGRAM, Cli
 from tests.conftest import REAL
 from tests.pump.queue import Sender
 from tests.pump.sink import Sink, silence
+from tests.support.cli import PROGRAM, Cli
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)

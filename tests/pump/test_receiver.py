@@ -22,9 +22,9 @@ import pytest
 from standardwebhooks import Webhook
 
 from shampoo_queue import Shampoo
-from tests.cli.conftest import Cli
 from tests.conftest import REAL
 from tests.pump.queue import Sender
+from tests.support.cli import Cli
 from tests.support.queue import Queue
 
 ROOT = Path(__file__).parents[2]

@@ -9,9 +9,9 @@ import pytest
 
 from shampoo_queue import AsyncShampoo, EngineError, Shampoo
 from shampoo_queue.storage import keys
-from tests.cli.conftest import Cli
 from tests.conftest import REAL
 from tests.server.conftest import token
+from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 

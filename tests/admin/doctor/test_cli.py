@@ -12,8 +12,8 @@ import pytest
 from shampoo_queue.storage import keys
 from tests.admin.doctor.scene import Scene
 from tests.admin.doctor.test_migrate import age
-from tests.cli.conftest import Cli
 from tests.conftest import REAL
+from tests.support.cli import Cli
 
 pytestmark = pytest.mark.parametrize("engine", REAL[:1], indirect=True)
 

@@ -14,8 +14,8 @@ from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import Unavailable
 from tests.admin.doctor.scene import Scene
 from tests.admin.doctor.test_migrate import age, learn_lanes
-from tests.cli.conftest import Cli
 from tests.conftest import REAL
+from tests.support.cli import Cli
 from tests.support.queue import Engine
 from tests.support.servers import Server, redis
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.admin.verify.scene import everything, operations, run
-from tests.cli.conftest import Cli, CliResult
+from tests.support.cli import Cli, CliResult
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)

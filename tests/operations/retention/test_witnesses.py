@@ -13,9 +13,9 @@ from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.retention import EventsPage, PruneOperations
 from shampoo_queue.storage.commands import Operation, T
-from tests.cli.conftest import Cli
 from tests.conftest import REAL
 from tests.operations.retention.pruning import Ended, job_ids, keep, profile, prune_jobs, trim
+from tests.support.cli import Cli
 from tests.support.queue import Engine, Queue
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)

@@ -23,10 +23,10 @@ from shampoo_queue.operations.tools import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_word
-from tests.cli.conftest import Cli
 from tests.conftest import no_redis
 from tests.contract import lua
 from tests.project.deploy.load import opened
+from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.support.servers import Server, redis, valkey

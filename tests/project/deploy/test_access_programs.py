@@ -19,9 +19,9 @@ from redis.exceptions import NoPermissionError, ResponseError
 from shampoo_queue import Shampoo, acl
 from shampoo_queue.contract.errors import NotDurable
 from shampoo_queue.storage import keys
-from tests.cli.conftest import Cli
 from tests.project.deploy import test_access_lists as lists
 from tests.project.deploy.test_access_lists import FILES, LOOKS, PROFILE, README, ROLES, client_of, url_of
+from tests.support.cli import Cli
 from tests.support.servers import Server, wait_until
 from tests.system.faults.cases import Stage, call_every_tool
 from tests.system.faults.flavours import Blocking

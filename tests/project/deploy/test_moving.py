@@ -10,9 +10,9 @@ import pytest
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.move import LEFT_BEHIND, CopyDiffers, Transfer
 from shampoo_queue.storage.keys import GLOBAL_PROFILE, build_key
-from tests.cli.conftest import Cli
 from tests.conftest import program
 from tests.project.deploy.load import Load, opened, peopled
+from tests.support.cli import Cli
 from tests.support.queue import Queue
 from tests.support.servers import Cluster, Server, wait_until
 from tests.system.faults.cases import Stage

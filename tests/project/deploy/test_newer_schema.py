@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from shampoo_queue.storage import keys
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 

@@ -18,9 +18,9 @@ from shampoo_queue import generate
 from shampoo_queue.contract import errors
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
-from tests.cli.conftest import Cli
 from tests.conftest import IN_CI
 from tests.project.deploy.load import opened
+from tests.support.cli import Cli
 from tests.support.queue import Queue
 from tests.support.servers import Server, redis, valkey, wait_until
 

@@ -21,7 +21,7 @@ import httpx2
 
 from shampoo_queue import AsyncShampoo
 from shampoo_queue.contract.errors import CallError
-from tests.cli.conftest import PROGRAM, Cli
+from tests.support.cli import PROGRAM, Cli
 from tests.support.queue import Queue
 from tests.system.parity.serving import Serve, environment
 

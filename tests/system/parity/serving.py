@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cached_property
 
-from tests.cli.conftest import PROGRAM
+from tests.support.cli import PROGRAM
 
 SECONDS = 30.0
 

@@ -14,9 +14,9 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.cli.conftest import PROGRAM
 from tests.conftest import no_redis
 from tests.contract.helpers import PROJECT
+from tests.support.cli import PROGRAM
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, free_port, redis
 from tests.system.parity.doors import HANDSHAKE, NOTHING, Agent, Http, message

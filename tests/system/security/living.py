@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from shampoo_queue.operations.tools import Caller
-from tests.cli.conftest import Cli, CliResult
+from tests.support.cli import Cli, CliResult
 from tests.support.queue import Queue
 
 # Every command that reads; a word in capitals is an id.

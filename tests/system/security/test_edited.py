@@ -13,7 +13,7 @@ from shampoo_queue.operations.extensions import EXTENSIONS, operation
 from shampoo_queue.operations.tools import Caller
 from shampoo_queue.storage.keys import prefix
 from tests.admin.doctor.scene import Scene
-from tests.cli.conftest import Cli
+from tests.support.cli import Cli
 from tests.system.security.living import read
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)

@@ -13,9 +13,8 @@ import pytest
 
 from shampoo_queue.cli import streams
 from shampoo_queue.server.metrics import Metrics
-from tests.cli.conftest import Cli
-from tests.cli.test_terminal import NASTY, plain
 from tests.operations.queries.test_metrics import named, scrape
+from tests.support.cli import TERMINAL_ESCAPES, Cli, plain
 from tests.support.queue import Queue
 from tests.system.security.living import live, read
 
@@ -26,7 +25,7 @@ OBEYED = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028-\u202e]")
 
 
 def test_no_command_lets_text_command_the_terminal(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    ids = live(queue, NAME, NASTY)
+    ids = live(queue, NAME, TERMINAL_ESCAPES)
     monkeypatch.setattr(streams, "is_terminal", lambda: True)
     told = ""
     for line, ended in read(Cli(queue), ids):
@@ -38,10 +37,10 @@ def test_no_command_lets_text_command_the_terminal(queue: Queue, monkeypatch: py
 
 
 def test_metrics_and_exports_read_back_as_they_were_written(queue: Queue) -> None:
-    live(queue, NAME, NASTY)
+    live(queue, NAME, TERMINAL_ESCAPES)
     text = asyncio.run(scrape(Metrics(), queue))
     assert {labels["kind"] for labels, _ in named(text, "shampoo_jobs")} == {NAME}
     lines = [json.loads(line) for line in Cli(queue).run("export").out.split(b"\n")[:-1]]
-    assert {line["payload"] for line in lines if "job_id" in line} == {NASTY}
+    assert {line["payload"] for line in lines if "job_id" in line} == {TERMINAL_ESCAPES}
     assert {line["kind"] for line in lines if "job_id" in line} == {NAME}
     assert len(lines) == 4 + len(queue.events())

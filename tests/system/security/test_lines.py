@@ -7,8 +7,8 @@ import random
 import pytest
 
 from shampoo_queue.cli.program import COMMANDS
-from tests.cli.conftest import Cli
 from tests.contract.helpers import raw, unchanged
+from tests.support.cli import Cli
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)

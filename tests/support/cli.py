@@ -1,0 +1,124 @@
+"""Run the `shampoo` command against the profile under test."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from shampoo_queue.cli.program import run
+from tests.support.queue import Queue
+
+PROGRAM = [sys.executable, "-m", "shampoo_queue.cli"]
+TERMINAL_ESCAPES = "\x1b]0;owned\x07\x1b[2J\x9b31m\r\n\u202eevil"
+
+
+@dataclass
+class CliResult:
+    """The exit status, stdout and stderr of one invocation."""
+
+    status: int
+    out: bytes
+    err: str
+
+    @property
+    def json(self) -> Any:
+        """The JSON document on stdout."""
+        return json.loads(self.out)
+
+    @property
+    def error(self) -> str:
+        """The status and error code, such as "1 denied". Asserts that the error line is the only output."""
+        assert self.out == b""
+        match = re.fullmatch(r"(\w+): \S.*\n", self.err)
+        assert match, self.err
+        return f"{self.status} {match[1]}"
+
+
+class _FakeTerminal(io.BytesIO):
+    def isatty(self) -> bool:
+        return True
+
+
+class Cli:
+    """Runs commands with the URL and profile of `queue` in the environment."""
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue = queue
+        self.env = {"SHAMPOO_URL": queue.engine.url, "SHAMPOO_PROFILE": queue.profile, "SHAMPOO_OPERATOR": "operator"}
+
+    def run(
+        self,
+        *arguments: str,
+        input: bytes = b"",
+        env: Mapping[str, str | None] | None = None,
+        tty: bool = False,
+        encoding: str = "utf-8",
+    ) -> CliResult:
+        """Run a command in this process. None in `env` unsets a variable; `tty` makes the output a terminal."""
+        out, err = (_FakeTerminal() if tty else io.BytesIO() for _ in range(2))
+        inherited = dict.fromkeys(name for name in os.environ if name.startswith("SHAMPOO_"))
+        with pytest.MonkeyPatch.context() as patch:
+            for name, value in {**inherited, **self.env, **(env or {})}.items():
+                if value is None:
+                    patch.delenv(name, raising=False)
+                else:
+                    patch.setenv(name, value)
+            for name, buffer in (("stdin", io.BytesIO(input)), ("stdout", out), ("stderr", err)):
+                patch.setattr(sys, name, io.TextIOWrapper(buffer, encoding))
+            status = run(list(arguments))
+            return CliResult(status, out.getvalue(), err.getvalue().decode(encoding))
+
+    def done(self, *arguments: str, input: bytes = b"", env: Mapping[str, str | None] | None = None) -> Any:
+        """Run a command that must succeed, and return its parsed JSON output."""
+        result = self.run(*arguments, input=input, env=env)
+        assert result.status == 0, result.err
+        return result.json
+
+    def environment(self, env: Mapping[str, str] | None = None) -> dict[str, str]:
+        """Return the environment for a subprocess."""
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("SHAMPOO_")}
+        return inherited | self.env | dict(env or {})
+
+    def process(
+        self, *arguments: str | bytes, input: bytes | None = b"", env: Mapping[str, str] | None = None, **options: Any
+    ) -> CliResult:
+        """Run a command in a subprocess. This is slow: use it only where real file descriptors matter."""
+        options.setdefault("stdout", subprocess.PIPE)
+        options.setdefault("stderr", subprocess.PIPE)
+        child = subprocess.run([*PROGRAM, *arguments], input=input, env=self.environment(env), timeout=60, **options)
+        return CliResult(child.returncode, child.stdout or b"", (child.stderr or b"").decode(errors="surrogateescape"))
+
+    def shell(self, line: str, env: Mapping[str, str] | None = None) -> CliResult:
+        """Run a bash command line in which `shampoo` is defined. For integration tests only."""
+        child = subprocess.run(
+            ["bash", "-c", f'shampoo() {{ "{sys.executable}" -m shampoo_queue.cli "$@"; }}; {line}'],
+            env=self.environment(env),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=60,
+        )
+        return CliResult(child.returncode, child.stdout, child.stderr.decode())
+
+
+def on_terminal(
+    cli: Cli, *arguments: str, columns: int = 100, env: dict[str, str] | None = None, status: int = 0
+) -> str:
+    """Run a command in this process as if on a color terminal, and return its stdout."""
+    terminal = {"TERM": "xterm-256color", "COLUMNS": str(columns), "LINES": "24", "NO_COLOR": None}
+    result = cli.run(*arguments, env={**terminal, **(env or {})}, tty=True)
+    assert result.status == status, result.err
+    return result.out.decode()
+
+
+def plain(text: str) -> str:
+    """Strip color codes."""
+    return re.sub(r"\x1b\[[0-9;]*m", "", text)
