@@ -16,7 +16,7 @@ from shampoo_queue.ops import OpsOperations
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Operation, T
 from shampoo_queue.transport.async_io import AsyncTransport
-from shampoo_queue.transport.durability import DurabilityLevel, to_the_end
+from shampoo_queue.transport.durability import DurabilityLevel, defer_not_durable
 from shampoo_queue.transport.rollback import Rollback
 from shampoo_queue.transport.sync_io import SyncTransport
 from shampoo_queue.transport.topology import Route, route
@@ -65,7 +65,7 @@ class _Opened:
 
         It is looked for with the first write after a failed try, and otherwise with a write every two seconds.
         """
-        return list(self._transport.assurance.watch.rollbacks)
+        return list(self._transport.rollbacks)
 
     @property
     def url(self) -> str:
@@ -146,7 +146,7 @@ class Shampoo(_Opened):
         return self._transport.run(operation)
 
     def _operate(self, operation: Operation[T]) -> T:
-        return self.execute(to_the_end(operation))
+        return self.execute(defer_not_durable(operation))
 
     def close(self) -> None:
         """Close the connections; an embedded server that this process started goes down with its last user here."""
@@ -216,7 +216,7 @@ class AsyncShampoo(_Opened):
         return await self.execute(operation)
 
     async def _operate(self, operation: Operation[T]) -> T:
-        return await self.execute(to_the_end(operation))
+        return await self.execute(defer_not_durable(operation))
 
     async def close(self) -> None:
         """Close the connections; an embedded server that this process started goes down with its last user here."""

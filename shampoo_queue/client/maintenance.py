@@ -20,7 +20,7 @@ from shampoo_queue.contract.errors import NotDurable, ShampooError
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.retention import PruneOperations
 from shampoo_queue.storage.commands import Operation, OperationCancelled, Sleep
-from shampoo_queue.transport.durability import to_the_end
+from shampoo_queue.transport.durability import defer_not_durable
 
 if TYPE_CHECKING:
     from shampoo_queue.client import AsyncShampoo, Shampoo
@@ -53,7 +53,7 @@ class Maintenance:
     def once(self, stopped: Callable[[], bool] = _never) -> Operation[None]:
         """Make one pass, unless somebody else is at it; ``stopped`` ends it early."""
         with suppress(NotDurable):  # what is gone is gone, and would go again
-            yield from to_the_end(self._pass(stopped))
+            yield from defer_not_durable(self._pass(stopped))
 
     def _pass(self, stopped: Callable[[], bool]) -> Operation[None]:
         if not (yield from self._operations.take_maintenance(self._name, LEASE_SECONDS)):

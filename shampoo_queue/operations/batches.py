@@ -32,6 +32,7 @@ from shampoo_queue.contract.errors import (
     Unauthenticated,
     Unavailable,
 )
+from shampoo_queue.contract.script_errors import parse_script_error
 from shampoo_queue.operations.tools import (
     INVALID_ID,
     Caller,
@@ -47,7 +48,6 @@ from shampoo_queue.operations.tools import (
 )
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.commands import DurableReply, Operation, ScriptCall, Stream, encoded_size, split_batches
-from shampoo_queue.transport.retry import parse_item_error
 
 R = TypeVar("R", bound=Result)
 
@@ -102,7 +102,7 @@ class _Batch:
         if answer == b"idempotent":
             fields["idempotent"] = True
         elif b" " in answer:
-            refused = parse_item_error(self.move.script, decode_text(answer), known_as)
+            refused = parse_script_error(self.move.script, decode_text(answer), known_as)
             assert isinstance(refused, ToolError)
             return refused
         meta = Meta(known_as, replayed=answer != b"", durability=self.durability)

@@ -18,6 +18,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 import orjson
@@ -34,7 +35,7 @@ from shampoo_queue.contract.errors import (
 )
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.storage.codec import decode_text, decode_timestamp, format_timestamp
-from shampoo_queue.storage.commands import DurableReply, Operation, ScriptCall
+from shampoo_queue.storage.commands import DurableReply, Effect, Operation, ScriptCall, always_unchanged
 
 log = logging.getLogger("shampoo_queue")
 
@@ -345,6 +346,12 @@ def changed_nothing(script: str, reply: list[Any]) -> bool:
     return script == "jobs_turn" and not reply[1] and all(map(_is_refusal, reply[0]))
 
 
+def _classify(script: str, reply: list[Any]) -> Effect:
+    if script == "job_wait" or changed_nothing(script, reply):
+        return Effect.UNCHANGED
+    return Effect.REPLAYED if replayed(script, reply) else Effect.WRITTEN
+
+
 def _is_refusal(answer: bytes) -> bool:
     return b" " in answer
 
@@ -394,7 +401,7 @@ def close(move: ScriptCall) -> Operation[None]:
     """Let no late copy of a call act, if there may be one. The answer counts, whether or not the server hears this."""
     if move.unanswered and move.arguments[3]:
         with suppress(CallError):
-            yield ScriptCall("call_close", move.arguments[:6], move.request_id)
+            yield ScriptCall("call_close", move.arguments[:6], move.request_id, classify=always_unchanged)
 
 
 class Caller:
@@ -476,7 +483,7 @@ class Caller:
     def many(self, script: str, taken: Taken, digest: str, arguments: ScriptArgs) -> ScriptCall:
         """Spell a call of many moves, under request ids that were taken for them."""
         beside = (self._known(), self.holder, taken.request_id, taken.slot_name(), digest, "")
-        return ScriptCall(script, (*beside, *arguments), taken.request_id)
+        return ScriptCall(script, (*beside, *arguments), taken.request_id, classify=partial(_classify, script))
 
     def digest(self, tool: str, given: Given, *also: str) -> str:
         """Give the digest under which a call of a tool without a fence is remembered."""
@@ -485,7 +492,7 @@ class Caller:
     def move(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
         """Run a script that is no tool's in the principal's name. It needs no request id: a repeat does no harm."""
         beside = (self._known(), self.holder, "", "", "", check_fence(fence))
-        return (yield ScriptCall(script, (*beside, *arguments)))
+        return (yield ScriptCall(script, (*beside, *arguments), classify=partial(_classify, script)))
 
     def _known(self) -> str:
         """Give the client_id, unless no principal can have it; or a token as the piece `token` reads it."""
@@ -516,7 +523,7 @@ class Caller:
         digest = digest_of(tool.name, holder, fence, _normal(tool, given), *also) if tool.writes else ""
         known_as = (request_id, slot, digest) if tool.writes else ("", "", "")
         arguments = (client_id, holder, *known_as, fence, *SPELLINGS[tool.name].arguments(given), *also)
-        move = ScriptCall(tool.name, arguments, request_id)
+        move = ScriptCall(tool.name, arguments, request_id, classify=partial(_classify, tool.name))
         try:
             reply = yield from (answered(move) if own else _carried(move))
         except NotDurable as short:

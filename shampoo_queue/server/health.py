@@ -9,7 +9,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import orjson
-from redis.exceptions import RedisError, ResponseError
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
@@ -17,7 +16,7 @@ from starlette.routing import Route
 from shampoo_queue.contract.errors import CallError, Denied, EngineError
 from shampoo_queue.server import answers
 from shampoo_queue.storage.commands import ScriptCall
-from shampoo_queue.transport.retry import PERSISTENT_ERRORS, TRANSIENT_ERRORS, error_word
+from shampoo_queue.transport.retry import PERSISTENT_ERRORS, TRANSIENT_ERRORS, redis_error_code
 from shampoo_queue.version import __version__
 
 if TYPE_CHECKING:
@@ -114,12 +113,12 @@ async def _probe(desk: Desk) -> dict[str, str]:
         return _found("redis", f"no answer within {PROBE_SECONDS:g} seconds")
     except EngineError:
         return _found("redis", "it cannot serve as it is set up")
-    except (RedisError, OSError) as error:
-        word = error_word(error)
+    except CallError as error:
+        word = redis_error_code(error) or error.code.upper()
         if word in ("UNAUTHENTICATED", "PAUSED"):  # a paused profile is an operator's wish, not this server's state
             return dict.fromkeys(CHECKS, "ok")
         # redis-py counts some answers of a server, that it is loading for one, as failures of the connection.
-        answered = isinstance(error, ResponseError)
+        answered = word != "UNAVAILABLE"
         why = (
             TRANSIENT_ERRORS.get(word)
             or PERSISTENT_ERRORS.get(word)

@@ -10,8 +10,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from redis.exceptions import RedisError, ResponseError
-
 from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, safe_name
 from shampoo_queue.contract.errors import (
@@ -34,7 +32,6 @@ from shampoo_queue.ops import OpsOperations
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation, ScriptCall, T
 from shampoo_queue.trace import span
-from shampoo_queue.transport.retry import error_word
 
 if TYPE_CHECKING:
     from shampoo_queue.client import AsyncShampoo
@@ -196,11 +193,10 @@ class Visitor:
         assert isinstance(check, ScriptCall)
         try:
             await self.queue._transport.once(check)
-        except ResponseError as error:
-            if error_word(error) == "UNAUTHENTICATED":
-                self._desk.failed(self.mark)
-                raise Unauthenticated from None
-        except (RedisError, OSError):
+        except Unauthenticated:
+            self._desk.failed(self.mark)
+            raise
+        except CallError:
             pass
 
     async def _claim_waiting(self, arguments: Any, until: float, beside: dict[str, Any]) -> ToolResult:

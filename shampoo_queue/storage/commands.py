@@ -1,33 +1,64 @@
-"""What an operation asks for, step by step. An operation is a generator that yields steps and is sent their replies; it
-does no I/O, so that one text serves blocking code and asyncio.
+"""The protocol between operations and the transport.
+
+An operation is a generator that yields steps and receives their replies. It does no I/O, so the same code serves the
+synchronous and the asyncio client.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any, TypeVar
 
 T = TypeVar("T")
-Item = TypeVar("Item")
+
+MAX_BATCH_BYTES = 2**20
+
+
+class Effect(Enum):
+    """What a successful script call did, which decides whether its reply waits for a durability check."""
+
+    WRITTEN = auto()
+    REPLAYED = auto()  # some or all of the result was written by an earlier call
+    UNCHANGED = auto()
+
+
+def always_written(_reply: Any) -> Effect:
+    """Classify every reply as a new write."""
+    return Effect.WRITTEN
+
+
+def always_unchanged(_reply: Any) -> Effect:
+    """Classify the replies of a script whose writes are safe to lose, such as waiter registrations."""
+    return Effect.UNCHANGED
 
 
 @dataclass(slots=True)
 class ScriptCall:
-    """One run of a script: its name and its arguments; the key is the profile's.
+    """Run a Lua script on the profile.
 
-    Whoever carries it notes that a try got no answer: then a copy may still be on its way when another try has one.
+    Attributes:
+        script: The script's name.
+        arguments: Its ``ARGV``.
+        request_id: Reported in errors, so that the caller can retry.
+        unanswered: Set by the transport when an attempt got no reply. That copy may still reach the server later.
+        classify: Returns the effect of a successful reply. Not used for scripts flagged ``no-writes``.
     """
 
     script: str
     arguments: tuple[str | bytes, ...]
     request_id: str | None = None
     unanswered: bool = False
+    classify: Callable[[Any], Effect] = always_written
 
 
 @dataclass(slots=True)
 class Command:
-    """One plain command of an operator's reading, for instance SCAN; ``outside`` says that its key is of no profile."""
+    """Run a plain Redis command that is safe to retry.
+
+    Set ``outside`` when its key is global, outside every profile: a cluster may store it on another node.
+    """
 
     arguments: tuple[str | bytes | int, ...]
     request_id: str | None = None
@@ -36,7 +67,7 @@ class Command:
 
 @dataclass(slots=True)
 class BlockingPop:
-    """Wait until a sign appears in a list of the profile, or for so many seconds; the reply is empty then."""
+    """BLPOP the profile's list ``family:name`` for at most ``seconds``. The reply is None on timeout."""
 
     family: str
     name: str
@@ -46,62 +77,59 @@ class BlockingPop:
 
 @dataclass(slots=True)
 class Sleep:
-    """Wait, without asking the server."""
+    """Wait without contacting the server."""
 
     seconds: float
 
 
 @dataclass(slots=True)
 class Stream:
-    """Moves that are sent one by one as they come, so that the server works on one while the next is being spelled.
+    """A lazy pipeline: each call is sent as soon as it is produced, so the server works while the next is encoded.
 
-    The reply is a list as of moves that travel together. Whoever spells them raises nothing.
+    The reply is the same as for a list of requests. The iterator must not raise.
     """
 
-    moves: Iterator[ScriptCall]
+    calls: Iterator[ScriptCall]
 
 
 class OperationCancelled(BaseException):
-    """Raised inside an operation whose caller was cancelled or interrupted: it may send one last move, and must end."""
-
-
-RedisRequest = ScriptCall | Command | BlockingPop
-# A list of moves travels together; its reply is a list of replies and `ShampooError`, in order.
-Step = RedisRequest | Sleep | Stream | list[RedisRequest]
-Operation = Generator[Step, Any, T]
-
-_TOGETHER = 100  # moves in one sending
-_BYTES_TOGETHER = 2**20
-
-
-def split_pipelines(moves: Iterable[RedisRequest]) -> Iterator[list[RedisRequest]]:
-    """Cut moves into sendings of bounded number and size."""
-    return split_batches(
-        moves, lambda move: encoded_size(move.arguments) if isinstance(move, ScriptCall) else 0, _TOGETHER
-    )
-
-
-def split_batches(items: Iterable[Item], weigh: Callable[[Item], int], most: int) -> Iterator[list[Item]]:
-    """Cut items into lists of at most so many, and of a MiB, or of one that weighs more by itself."""
-    part: list[Item] = []
-    size = 0
-    for item in items:
-        heavy = weigh(item)
-        if part and (len(part) == most or size + heavy > _BYTES_TOGETHER):
-            yield part
-            part, size = [], 0
-        part.append(item)
-        size += heavy
-    if part:
-        yield part
-
-
-def encoded_size(arguments: Iterable[str | bytes]) -> int:
-    """Give how many bytes a move's arguments are at most."""
-    return sum(len(argument) if argument.isascii() else 4 * len(argument) for argument in arguments)
+    """Thrown into an operation whose caller was cancelled or interrupted. It may yield one last cleanup call."""
 
 
 class DurableReply(list[Any]):
-    """A script's reply whose write is as safe as ``durability`` says."""
+    """A script's reply whose write was confirmed at the level named by ``durability``."""
 
     durability = "memory"
+
+
+RedisRequest = ScriptCall | Command | BlockingPop
+# A list of requests is pipelined. Its reply is a list with a reply or a `ShampooError` for each request, in order.
+Step = RedisRequest | Sleep | Stream | list[RedisRequest]
+Operation = Generator[Step, Any, T]
+
+
+def split_pipelines(requests: Iterable[RedisRequest]) -> Iterator[list[RedisRequest]]:
+    """Split requests into pipelines of bounded length and size."""
+    return split_batches(
+        requests, lambda call: encoded_size(call.arguments) if isinstance(call, ScriptCall) else 0, 100
+    )
+
+
+def split_batches(items: Iterable[T], size_of: Callable[[T], int], max_items: int) -> Iterator[list[T]]:
+    """Split items into batches of at most ``max_items`` and `MAX_BATCH_BYTES`. A larger item gets its own batch."""
+    batch: list[T] = []
+    batch_size = 0
+    for item in items:
+        size = size_of(item)
+        if batch and (len(batch) == max_items or batch_size + size > MAX_BATCH_BYTES):
+            yield batch
+            batch, batch_size = [], 0
+        batch.append(item)
+        batch_size += size
+    if batch:
+        yield batch
+
+
+def encoded_size(arguments: Iterable[str | bytes]) -> int:
+    """Return an upper bound on the arguments' size in UTF-8 bytes, without encoding them."""
+    return sum(len(argument) if argument.isascii() else 4 * len(argument) for argument in arguments)

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 from hiredis import pack_command
-from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import NoScriptError, RedisError, ResponseError
 
 from shampoo_queue.contract import errors
@@ -143,7 +142,7 @@ class AsyncTransport(EitherWire):
         if isinstance(step, list):
             return await self._carry_all(step)
         if isinstance(step, Stream):
-            return await self._carry_stream(step.moves)
+            return await self._carry_stream(step.calls)
         if isinstance(step, Command) and step.outside and (outside := self._for_outside()):
             await outside.start(None)
             return await outside._carry(step)
@@ -207,7 +206,7 @@ class AsyncTransport(EitherWire):
         """Carry one move without any patience; raise what the connection or the server says."""
         home = self._home()
         if home.pool is None:
-            raise RedisConnectionError("the queue is not open")
+            raise Unavailable("the queue is not open")
         try:
             try:
                 return await self._exchange(home.pool, self._spelled(move, home.pool))
@@ -217,6 +216,7 @@ class AsyncTransport(EitherWire):
         except (RedisError, OSError) as error:
             if not isinstance(error, ResponseError) or error_word(error) in TRANSIENT_ERRORS:
                 await self._mend(home, error)
+            RetryState(move, 0).pause(error, True)
             raise
 
     async def _carry_all(self, moves: Iterable[RedisRequest]) -> list[Any]:

@@ -27,7 +27,7 @@ from redis.exceptions import RedisError, ResponseError
 
 from shampoo_queue.contract.errors import ConfigurationError, EngineError, NotDurable
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.commands import DurableReply, Operation, RedisRequest, ScriptCall, T
+from shampoo_queue.storage.commands import DurableReply, Effect, Operation, RedisRequest, ScriptCall, T
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import TRANSIENT_ERRORS, error_word
 from shampoo_queue.transport.rollback import Spelled, Watch
@@ -39,7 +39,7 @@ _SETTINGS = ("CONFIG", "GET", *_ON_DISK)
 _MOST_REPLICAS = 100
 
 
-def to_the_end(operation: Operation[T]) -> Operation[T]:
+def defer_not_durable(operation: Operation[T]) -> Operation[T]:
     """Let an operation go on where a write stands; raise `NotDurable` at its end, with what it gives, if one was."""
     short: NotDurable | None = None
     go_on: Callable[[], Any] = partial(next, operation)
@@ -101,11 +101,8 @@ class Assurance:
         self,
         profile: str,
         level: DurabilityLevel,
-        replayed: Callable[[str, Any], bool],
-        changed_nothing: Callable[[str, Any], bool],
     ) -> None:
         self.level, self.watch = level, Watch(profile)
-        self.replayed, self._changed_nothing = replayed, changed_nothing
         self._place = self.watch.place
         self.nudge: Spelled = ("HINCRBY", keys.build_key(profile, "profile"), "history_bytes", "0")
         self.waiting: Spelled | None = None
@@ -179,7 +176,7 @@ class Assurance:
         """Whether a reply is a refusal, or to a move that found nothing to do."""
         if isinstance(reply, Exception):
             return True
-        return isinstance(move, ScriptCall) and self._changed_nothing(move.script, reply)
+        return isinstance(move, ScriptCall) and move.classify(reply) is Effect.UNCHANGED
 
 
 def _accept_disk(name: str, facts: Mapping[str, str], settings: Mapping[str, str]) -> None:
@@ -243,7 +240,7 @@ class Escort:
         return list(zip(self._moves, replies[len(self.ahead) :], strict=False))
 
     def _replayed(self, move: RedisRequest, reply: Any) -> bool:
-        return isinstance(move, ScriptCall) and self._assurance.replayed(move.script, reply)
+        return isinstance(move, ScriptCall) and move.classify(reply) is Effect.REPLAYED
 
     def _judged(self, reply: Any, verdict: Any) -> Any:
         if verdict is None:
@@ -271,9 +268,7 @@ class Escort:
 
 @cache
 def _script_writes(script: str) -> bool:
-    return (
-        script not in ("job_wait", "call_close") and "no-writes" not in scripts.script(script).text.partition("\n")[0]
-    )
+    return "no-writes" not in scripts.script(script).text.partition("\n")[0]
 
 
 def _writes(move: RedisRequest) -> bool:

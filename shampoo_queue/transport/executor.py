@@ -16,7 +16,6 @@ from typing import Any
 from redis.exceptions import NoScriptError, RedisError, ResponseError
 
 from shampoo_queue.contract.errors import NotDurable, Unavailable
-from shampoo_queue.operations.tools import INVALID_ID, changed_nothing, replayed
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import BlockingPop, Command, RedisRequest, ScriptCall
 from shampoo_queue.transport import scripts
@@ -120,14 +119,14 @@ class EitherWire:
     ) -> None:
         self.route, self.profile = route, profile
         self.retry_seconds = retry_seconds
-        self.assurance = Assurance(profile, level, replayed, changed_nothing)
+        self.assurance = Assurance(profile, level)
         self.warnings: list[str] = []
         self.schema = 0  # what the profile had at the last start, be it refused
         # While a slot moves key by key, its node runs no script that names a key which is not there. In a cluster each
         # of ours names one that never is, so that none meets half a profile.
-        missing = (keys.build_key(profile, "job", INVALID_ID),) if route.in_cluster else ()
+        missing = (keys.build_key(profile, "job", "-"),) if route.in_cluster else ()
         self._named = (str(1 + len(missing)), keys.build_key(profile, "profile"), *missing)
-        self._lua = lua
+        self.rollbacks = self.assurance.watch.rollbacks
         self._outside: Any = None
 
     def _for_outside(self) -> Any:
@@ -137,7 +136,7 @@ class EitherWire:
         return self._outside
 
     def _script(self, move: ScriptCall) -> scripts.Script:
-        script = scripts.script(move.script, self._lua)
+        script = scripts.script(move.script, scripts.folder_overrides.get(self.profile))
         return script.plain if self.route.in_memory else script
 
     def _spelled(self, move: RedisRequest, pool: Any) -> tuple[Any, ...]:

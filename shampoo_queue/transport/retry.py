@@ -141,12 +141,10 @@ class RetryState:
         return refusal
 
 
-def parse_item_error(script: str, said: str, request_id: str) -> CallError:
-    """Read what a script says of one of many moves that it refused, or that failed: a code, and what about."""
-    kind = errors.ERRORS_BY_CODE.get(said.partition(" ")[0].lower())
-    if kind and kind is not Internal:
-        return _refused(kind, said, request_id)
-    return _defect(script, said, request_id)
+def redis_error_code(error: Exception) -> str:
+    """Return the Redis error code behind an `Unavailable`, or an empty string if the server did not reply."""
+    code = error_word(error.__cause__) if isinstance(error.__cause__, Exception) else ""
+    return code if code in TRANSIENT_ERRORS or code in PERSISTENT_ERRORS else ""
 
 
 def _refused(kind: type[CallError], said: str, request_id: str | None) -> CallError:

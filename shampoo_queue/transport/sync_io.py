@@ -111,7 +111,7 @@ class SyncTransport(EitherWire):
         if isinstance(step, list):
             return self._carry_all(step)
         if isinstance(step, Stream):
-            return self._carry_stream(step.moves)
+            return self._carry_stream(step.calls)
         if isinstance(step, Command) and step.outside and (outside := self._for_outside()):
             if outside._pool is None:
                 outside.start(None)

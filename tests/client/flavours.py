@@ -63,9 +63,7 @@ class ClientMode:
 
     def open(self, queue: Queue, **options: Any) -> Any:
         """Open the profile under test once more, in this mode and on the same clock."""
-        opened = self.connect(queue.engine.url, profile=queue.profile, **options)
-        opened._transport._lua = queue.shampoo._transport._lua
-        return opened
+        return self.connect(queue.engine.url, profile=queue.profile, **options)
 
     def close(self) -> None:
         for opened in self.opened:

@@ -119,7 +119,7 @@ def test_a_batch_of_claims_raises_only_when_none_succeeded(queue: Queue, mode: C
 
 @REDIS7
 def test_an_idle_queue_is_asked_once_and_a_full_one_in_few_sendings(queue: Queue, mode: ClientMode) -> None:
-    pool = queue.shampoo._transport._pool.connection_kwargs
+    pool = queue.connection_options
     with Proxy((pool["host"], pool["port"])) as proxy:
         client = opened(queue, mode, proxy.url)
         assert client.claim_many(1) == []  # opens the connection, and lets the server know the script

@@ -157,7 +157,7 @@ def test_more_kinds_than_can_be_waited_for_are_found_and_other_work_makes_no_hot
 ) -> None:
     conductor = conductor_of(queue)
     queue.create(conductor, 3, kind="other", project="p")
-    pool = queue.shampoo._transport._pool.connection_kwargs
+    pool = queue.connection_options
     with (
         Proxy((pool["host"], pool["port"])) as proxy,
         Shampoo.connect(proxy.url, profile=queue.profile) as shampoo,

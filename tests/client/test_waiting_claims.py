@@ -147,7 +147,7 @@ class DeadLine:
     def __init__(self, queue: Queue, seconds: str = "0", *kinds: str) -> None:
         self.waiter = claiming(new_waiter(), kinds)
         assert Idle(queue).waits("w", self.waiter, *kinds)
-        script = scripts.script("job_claim", queue.shampoo._transport._lua)
+        script = scripts.script("job_claim", queue.lua_folder)
         queue.command("SCRIPT", "LOAD", script.text)
         beside = ("w", "h", f"~{new_waiter()}.0.1", f"{new_waiter()}.0", "digest", "")
         claim: Any = ("EVALSHA", script.sha, 1, queue.key("profile"), *beside, "", LEASE, self.waiter)

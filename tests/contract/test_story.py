@@ -77,7 +77,6 @@ def test_the_same_story_on_asyncio_gives_the_same_answers(queue: Queue, clock: C
 
     async def story() -> list[dict[str, Any]]:
         async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile, operator="operator") as opened:
-            opened._transport._lua = queue.shampoo._transport._lua
             c = opened.client("c", holder="h")
             stream = (await c.lane_create(quorum_id=quorum_id)).lane_id
             job_id = (await c.job_create(kind="k", lane_id=stream)).job_id

@@ -28,7 +28,6 @@ Sample = tuple[str, frozenset[tuple[str, str]]]
 async def scrape(metrics: Metrics, queue: Queue) -> bytes:
     """Read the metrics with the profile under test, on its clock."""
     opened = AsyncShampoo.connect(queue.engine.url, profile=queue.profile)
-    opened._transport._lua = queue.shampoo._transport._lua
     try:
         return await metrics.text({queue.profile: opened})
     finally:

@@ -64,7 +64,7 @@ class Journal:
         """Write down the moves of a step; give the step to take, and the moves' numbers, 0 for what is not judged."""
         if isinstance(step, Stream):
             numbers: list[int] = []
-            return Stream(self._streamed(step.moves, numbers)), numbers
+            return Stream(self._streamed(step.calls, numbers)), numbers
         return step, [self._begin(one) for one in (step if isinstance(step, list) else [step])]
 
     def _streamed(self, moves: Iterator[ScriptCall], numbers: list[int]) -> Iterator[ScriptCall]:

@@ -32,6 +32,11 @@ def test_lua(folder: Path) -> None:
 test_lua.__test__ = False  # type: ignore[attr-defined]
 
 
+def use_scripts(profile: str, folder: Path | None) -> None:
+    """Make every client of a profile in this process load its scripts from ``folder``."""
+    scripts.folder_overrides[profile] = folder
+
+
 @dataclass
 class Engine:
     """One server, or set of servers, of the test session."""
@@ -67,13 +72,28 @@ class Queue:
     def connect(self, **options: Any) -> Shampoo:
         """Open the same profile once more, on the same clock."""
         options.setdefault("operator", "operator")
-        opened = Shampoo.connect(self.engine.url, profile=self.profile, **options)
-        if hasattr(self, "shampoo"):
-            opened._transport._lua = self.shampoo._transport._lua
-        return opened
+        return Shampoo.connect(self.engine.url, profile=self.profile, **options)
+
+    def use_scripts(self, folder: Path | None) -> None:
+        """Load this profile's scripts from another folder, or from the real one again."""
+        use_scripts(self.profile, folder)
+
+    @property
+    def lua_folder(self) -> Path | None:
+        """The folder last passed to `use_scripts`."""
+        return scripts.folder_overrides.get(self.profile)
+
+    def script(self, name: str) -> scripts.Script:
+        """Return a script as this profile's clients send it."""
+        return scripts.script(name, self.lua_folder)
+
+    @property
+    def connection_options(self) -> dict[str, Any]:
+        """The redis-py options of a connection to this profile's server: ``host`` and ``port``, or ``path``."""
+        return dict(self.shampoo._transport._pool.connection_kwargs)
 
     def stop_clock(self, now: int = 1_800_000_000_000) -> Clock:
-        self.shampoo._transport._lua = _lua[-1]
+        self.use_scripts(_lua[-1])
         return Clock(self, now)
 
     def principal(self, client_id: str, *grants: str, conductor: bool = False, holder: str | None = "h") -> Client:

@@ -215,7 +215,7 @@ def test_a_call_with_a_token_is_one_evalsha_and_nothing_else(queue: Queue, clock
     queue.principal("c", PROJECT, conductor=True)
     known = client(queue, queue.shampoo.registry.issue_token("c"))
     for script in scripts.names():
-        queue.command("SCRIPT", "LOAD", scripts.script(script, queue.shampoo._transport._lua).text)
+        queue.command("SCRIPT", "LOAD", scripts.script(script, queue.lua_folder).text)
     for call in calls(known)[:9]:
         queue.command("CONFIG", "RESETSTAT")
         with suppress(*_REFUSED):

@@ -8,7 +8,6 @@ from typing import Any
 from redis import Redis
 
 from shampoo_queue.operations.tools import creation_digest
-from shampoo_queue.storage.commands import ScriptCall
 from shampoo_queue.storage.keys import prefix
 from tests.support import audit
 from tests.support.proxy import Address
@@ -32,7 +31,7 @@ class Bulk:
 
     def run(self, script: str, caller: str, calls: Iterable[Sequence[str]]) -> list[Any]:
         """Run one script for each list of arguments and give the replies in order."""
-        text = self._queue.shampoo._transport._script(ScriptCall(script, ())).text
+        text = self._queue.script(script).text
         sha = self.redis.script_load(text)
         key, head = self._queue.key("profile"), (caller, "h", "", "", "", "")
         return list(self._piped(("EVALSHA", sha, 1, key, *head, *arguments) for arguments in calls))

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.storage.commands import ScriptCall
 from shampoo_queue.transport import scripts
 from tests.support.queue import Queue
 from tests.system.faults.flavours import ClientMode
@@ -70,7 +69,7 @@ class Stage:
     def load_scripts(self) -> None:
         """Let the server know every script, so that no call meets NOSCRIPT."""
         for name in scripts.names():
-            script = self.queue.shampoo._transport._script(ScriptCall(name, ()))
+            script = self.queue.script(name)
             self.queue.command("SCRIPT", "LOAD", script.text)
 
 

@@ -148,7 +148,7 @@ def closing_all_of(servers: Sequence[Server]) -> Iterator[None]:
 
 def address(queue: Queue) -> Address:
     """Where the server of a profile listens."""
-    known: dict[str, Any] = queue.shampoo._transport._pool.connection_kwargs
+    known: dict[str, Any] = queue.connection_options
     return str(known["path"]) if "path" in known else (str(known["host"]), int(known["port"]))
 
 

@@ -41,7 +41,6 @@ class Blocking:
 
     def __init__(self, queue: Queue, url: str, **options: Any) -> None:
         self.shampoo = Shampoo.connect(url, profile=queue.profile, operator="operator", **options)
-        self.shampoo._transport._lua = queue.shampoo._transport._lua
         self._clients: dict[str, Client] = {}
 
     def client(self, client_id: str) -> Client:
@@ -70,7 +69,6 @@ class Asyncio:
     def __init__(self, queue: Queue, url: str, **options: Any) -> None:
         self._runner, self._closed = asyncio.Runner(), False
         self.shampoo = AsyncShampoo.connect(url, profile=queue.profile, operator="operator", **options)
-        self.shampoo._transport._lua = queue.shampoo._transport._lua
         self._clients: dict[str, AsyncClient] = {}
         self.run(self.shampoo.__aenter__)
 

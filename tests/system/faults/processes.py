@@ -150,10 +150,11 @@ def _shift_clock(seconds: float) -> None:
 
 def _opened(url: str, profile: str, lua: str) -> Any:
     from shampoo_queue import Shampoo
+    from tests.support.queue import use_scripts
 
     shampoo = Shampoo.connect(url, profile=profile, retry_seconds=30)
     if lua:
-        shampoo._transport._lua = Path(lua)
+        use_scripts(profile, Path(lua))
     return shampoo
 
 

@@ -44,7 +44,7 @@ def nurseries() -> Iterator[dict[str, Nursery]]:
 def skewed(stage: Stage, nurseries: dict[str, Nursery]) -> dict[str, Child]:
     """A process of each clock, all in the name of one principal."""
     queue = stage.queue
-    order = ("caller", queue.engine.url, queue.profile, "w", "skewed", str(queue.shampoo._transport._lua))
+    order = ("caller", queue.engine.url, queue.profile, "w", "skewed", str(queue.lua_folder))
     return {name: nursery.fork(*order) for name, nursery in nurseries.items()}
 
 

@@ -161,10 +161,10 @@ end }, { __index = real })
 @pytest.fixture
 def fail_at(queue: Queue, clock: Clock, tmp_path: Path) -> Callable[[int], Any]:
     """Let the nth write of every script from now on fail; 0 for none."""
-    shutil.copytree(queue.shampoo._transport._lua or scripts.folder(), tmp_path / "faulty")
+    shutil.copytree(queue.lua_folder or scripts.folder(), tmp_path / "faulty")
     file = tmp_path / "faulty" / "_clock.lua"
     file.write_text(FAULTY + file.read_text())
-    queue.shampoo._transport._lua = tmp_path / "faulty"
+    queue.use_scripts(tmp_path / "faulty")
     key = queue.key("test-fault")
     return lambda n: queue.command("SET", key, n) if n else queue.command("DEL", key)
 

@@ -61,7 +61,7 @@ def test_an_expired_lease_is_taken_over_by_one_of_thirty_two_processes(queue: Qu
     conductor = queue.principal("c", "p", conductor=True)
     clock = queue.stop_clock()
     claimers = nursery.fork_many(
-        CLAIMERS, "caller", queue.engine.url, queue.profile, "c", "racer", str(queue.shampoo._transport._lua)
+        CLAIMERS, "caller", queue.engine.url, queue.profile, "c", "racer", str(queue.lua_folder)
     )
     job_id = conductor.job_create(kind="k", project="p").job_id
     for attempt in range(1, 6):

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 import pytest
 
-from shampoo_queue.storage.commands import ScriptCall
 from shampoo_queue.transport import scripts
 from tests.conftest import REAL
 from tests.support.queue import Clock, Queue
@@ -20,7 +19,7 @@ Connect = Callable[..., Blocking | Asyncio]
 
 def known(queue: Queue) -> int:
     """How many of the scripts the server of the profile knows at the moment."""
-    every = [queue.shampoo._transport._script(ScriptCall(name, ())).sha for name in scripts.names()]
+    every = [queue.script(name).sha for name in scripts.names()]
     return sum(queue.command("SCRIPT", "EXISTS", *every))
 
 

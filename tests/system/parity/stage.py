@@ -28,7 +28,7 @@ def set_up(door: Door) -> dict[str, str]:
     ids = _entries(queue, clock)
     for client_id in CALLERS:  # at every door, so that all histories have the same length
         door.token(client_id)
-    queue.shampoo._transport._lua = None
+    queue.use_scripts(None)
     queue.command("DEL", queue.key("test-clock"))
     return ids
 

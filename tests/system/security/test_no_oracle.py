@@ -39,9 +39,8 @@ def pair(
     def made(full: bool) -> World:
         door = opening()
         world = World(door, full, door.queue.stop_clock(START) if stopped else None)
-        wire = door.queue.shampoo._transport
-        if changed and wire._lua:
-            wire._lua = changed(wire._lua)
+        if changed and door.queue.lua_folder:
+            door.queue.use_scripts(changed(door.queue.lua_folder))
         furnish(world)
         conceal(world, lanes=lanes, settings=settings)
         return world

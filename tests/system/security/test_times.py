@@ -95,7 +95,7 @@ def test_a_planted_leak_of_time_is_found(
 ) -> None:
     lua = planted(tmp_path, "time", scripts.folder())
     for world in worlds:
-        door.desk.queue(world.queue.profile)._transport._lua = lua
+        world.queue.use_scripts(lua)
     found = timed(door, worlds, "job_release")
     with capsys.disabled():
         print(f"\nplanted: {found}")

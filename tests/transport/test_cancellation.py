@@ -237,7 +237,6 @@ def test_a_claim_that_went_through_although_it_was_cancelled_comes_back_by_its_l
 
     async def story() -> None:
         async with AsyncShampoo.connect(server.url, profile=own.profile) as shampoo:
-            shampoo._transport._lua = own.shampoo._transport._lua
             client = shampoo.client("c")
             assert not await client.job_claim(kind="none")  # so that the server knows the script
             await cut_off_in_flight(server, client.job_claim(lease_seconds=60))

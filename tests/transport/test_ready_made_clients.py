@@ -67,7 +67,6 @@ def same_as_url(engine: Engine, mode: ClientMode) -> Iterator[Any]:
         opened.append(queue)
         clock = queue.stop_clock()
         shampoo = mode.connect(target, profile=queue.profile, operator="op")
-        shampoo._transport._lua = queue.shampoo._transport._lua
         answers: list[Any] = Names(queue.profile).plain(told(shampoo, clock))
         return answers
 
@@ -231,7 +230,7 @@ def test_a_pool_of_one_connection_is_enough_for_every_call(durability: str, queu
     queue.principal("c", "p", conductor=True)
     before = queue.command("CONFIG", "GET", "appendonly", "appendfsync")
     queue.command("CONFIG", "SET", "appendonly", "yes", "appendfsync", "always")
-    known = queue.shampoo._transport._pool.connection_kwargs
+    known = queue.connection_options
     address = f"redis://{known['host']}:{known['port']}"
     pool = redis.BlockingConnectionPool.from_url(address, max_connections=1, timeout=1)
     try:
