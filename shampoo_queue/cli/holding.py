@@ -50,7 +50,6 @@ def pause(kind: str | None, profile: bool, reason: str) -> None:
 @click.argument("name", required=False)
 @click.option("--kind", metavar="KIND", help="Let jobs of a paused kind be claimed again.")
 @click.option("--whole-profile", "profile", is_flag=True, help="Take writes of the profile again.")
-@click.option("--anyway", is_flag=True, help="Also where it was moved away: two of it would share every job.")
 @click.option("--principal", metavar="CLIENT", help="Let a drained principal claim again.")
 @click.option("--holder", "drained_holder", metavar="HOLDER", help="Let a drained holder claim again.")
 @click.option("--project", metavar="PROJECT", help="Let a drained project be claimed again; '' for untagged work.")
@@ -58,7 +57,6 @@ def resume(
     name: str | None,
     kind: str | None,
     profile: bool,
-    anyway: bool,
     principal: str | None,
     drained_holder: str | None,
     project: str | None,
@@ -75,7 +73,7 @@ def resume(
             answer({"kind": name, "paused": False, "changed": queue.ops.resume_kind(name)}, moved=True)
         elif what == "whole-profile":
             answer(
-                {"profile": queue.profile, "paused": False, "changed": queue.ops.resume_profile(anyway=anyway)},
+                {"profile": queue.profile, "paused": False, "changed": queue.ops.resume_profile()},
                 moved=True,
             )
         else:

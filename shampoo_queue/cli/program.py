@@ -47,7 +47,6 @@ COMMANDS = {
     "pause": "holding",
     "resume": "holding",
     "drain": "holding",
-    "move": "move",
     "kind": "kinds",
     "work": "work",
     "pump": "pump",

@@ -609,13 +609,9 @@ class Ops:
         """
         return self._run(self._operations.pause_profile(reason))
 
-    def resume_profile(self, *, anyway: bool = False) -> bool:
-        """Let a paused profile take writes again; give whether that changed anything.
-
-        Raises `ProfileMoved` where it was moved away, or is a copy that was not proved yet, unless ``anyway``: two of
-        the same profile that both take writes give the same job to two owners.
-        """
-        return self._run(self._operations.resume_profile(anyway=anyway))
+    def resume_profile(self) -> bool:
+        """Let a paused profile take writes again; give whether that changed anything."""
+        return self._run(self._operations.resume_profile())
 
     def drain(self, what: str, name: str) -> bool:
         """Let a ``principal``, a ``holder`` or a ``project`` claim nothing new; give whether that changed anything.
@@ -1433,13 +1429,9 @@ class AsyncOps:
         """
         return await self._run(self._operations.pause_profile(reason))
 
-    async def resume_profile(self, *, anyway: bool = False) -> bool:
-        """Let a paused profile take writes again; give whether that changed anything.
-
-        Raises `ProfileMoved` where it was moved away, or is a copy that was not proved yet, unless ``anyway``: two of
-        the same profile that both take writes give the same job to two owners.
-        """
-        return await self._run(self._operations.resume_profile(anyway=anyway))
+    async def resume_profile(self) -> bool:
+        """Let a paused profile take writes again; give whether that changed anything."""
+        return await self._run(self._operations.resume_profile())
 
     async def drain(self, what: str, name: str) -> bool:
         """Let a ``principal``, a ``holder`` or a ``project`` claim nothing new; give whether that changed anything.

@@ -11,7 +11,7 @@
     │   └── Unavailable, Internal
     ├── OperatorError                 what the registry and the operators' moves can raise
     │   └── UnknownPrincipal, PrincipalExists, UnknownQuorum, UnknownTask, JobNotRequeueable, LimitReached,
-    │       UnknownToken, TokenNotLive, ProfileMoved
+    │       UnknownToken, TokenNotLive
     ├── DoorError                     what a door refuses before a call reaches a tool
     │   └── BadRequest, NotFound, MethodNotAllowed, TooLarge, UnsupportedMediaType, RateLimited
     └── ConfigurationError            a URL, profile or option that cannot be right
@@ -211,10 +211,6 @@ class UnknownToken(OperatorError, code="unknown_token", words="unknown token", h
 
 class TokenNotLive(OperatorError, code="token_not_live", words="token is revoked or expired"):
     """Only a live token can be replaced: issue a new one."""
-
-
-class ProfileMoved(OperatorError, code="profile_moved", words="the profile was moved away, or is half copied"):
-    """What goes on elsewhere must not go on here too; who knows that it does not can resume it anyway."""
 
 
 class RequestError(CallError):

@@ -64,13 +64,9 @@ class HoldingOperations(Operating):
         """
         return bool((yield from self._operator.move("profile_pause", "paused", _reason(reason))))
 
-    def resume_profile(self, *, anyway: bool = False) -> Operation[bool]:
-        """Let a paused profile take writes again; give whether that changed anything.
-
-        Raises `ProfileMoved` where it was moved away, or is a copy that was not proved yet, unless ``anyway``: two of
-        the same profile that both take writes give the same job to two owners.
-        """
-        return bool((yield from self._operator.move("profile_pause", "", "", "anyway" if anyway else "")))
+    def resume_profile(self) -> Operation[bool]:
+        """Let a paused profile take writes again; give whether that changed anything."""
+        return bool((yield from self._operator.move("profile_pause", "", "")))
 
     def drain(self, what: str, name: str) -> Operation[bool]:
         """Let a ``principal``, a ``holder`` or a ``project`` claim nothing new; give whether that changed anything.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.contract.errors import InvalidArgument, LimitReached, ProfileMoved, Unavailable, UnknownPrincipal
+from shampoo_queue.contract.errors import InvalidArgument, LimitReached, Unavailable, UnknownPrincipal
 from tests.contract.helpers import PROJECT, quorum_with
 from tests.support.queue import Clock, Queue
 
@@ -194,15 +194,3 @@ def test_a_paused_profile_takes_no_write_and_answers_every_read(queue: Queue, cl
     conductor.job_complete(job_id=str(claim.job_id), outcome="completed")
     assert claimed(conductor) == other
     impatient.close()
-
-
-@pytest.mark.parametrize("mark", ["moved", "moving"])
-def test_a_profile_that_was_moved_or_is_half_copied_is_resumed_on_purpose_only(queue: Queue, mark: str) -> None:
-    queue.shampoo.ops.pause_profile()
-    queue.command("HSET", queue.key("profile"), mark, "elsewhere")
-    before = queue.contents()
-    with pytest.raises(ProfileMoved):
-        queue.shampoo.ops.resume_profile()
-    assert queue.contents() == before
-    assert queue.shampoo.ops.resume_profile(anyway=True) is True
-    assert mark not in queue.contents()[queue.key("profile")][1]

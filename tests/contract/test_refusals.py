@@ -66,14 +66,7 @@ def provocations(queue: Queue, clock: Clock) -> Provoked:
         "token_not_live": lambda: registry.rotate_token(revoked),
         "job_not_requeueable": lambda: ops.requeue(waiting),
         "limit_reached": lambda: registry.grant("full", "one more"),
-        "profile_moved": lambda: moved_away(queue),  # the last, for the profile stays paused
     }
-
-
-def moved_away(queue: Queue) -> None:
-    queue.shampoo.ops.pause_profile()
-    queue.command("HSET", queue.key("profile"), "moved", "redis://elsewhere")
-    queue.shampoo.ops.resume_profile()
 
 
 def counted(queue: Queue) -> dict[str, int]:

@@ -351,8 +351,6 @@ def _profile(found: Profile, told: Told) -> Iterator[str]:
         "pruned",
         "checkpoint",
         "checkpoint_link",
-        "moved",
-        "came",
     ):  # held against the rest where they are used
         if name in stored:
             wanted[name] = stored[name]

@@ -399,14 +399,6 @@ def test_the_command_line_keeps_a_profile_as_an_operator(server: Server, stage: 
         ended = Cli(stage.queue).run(*line, env={"SHAMPOO_URL": url_of(server, "operator")})
         assert ended.status == 0, (line, ended.err)
     assert stage.queue.problems() == []
-    # To another database of the server and back, with its tokens.
-    stage.queue.shampoo.registry.issue_token("w")
-    here, there = url_of(server, "operator"), url_of(server, "operator").removesuffix("0") + "1"
-    for source, target in ((here, there), (there, here)):
-        for more in (("pause", "--whole-profile"), ("move", "--to", target), ("move", "--to", target, "--forget")):
-            ended = Cli(stage.queue).run(*more, env={"SHAMPOO_URL": source})
-            assert ended.status == 0, (more, ended.err)
-    assert stage.queue.problems() == []
 
 
 def test_a_server_for_others_needs_no_more_than_the_doors_have(server: Server, stage: Stage) -> None:

@@ -14,7 +14,7 @@ from tests.support.queue import Queue
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 
 # Commands that begin no server and end by themselves.
-ENDING = sorted(COMMANDS.keys() - {"top", "move", "work", "pump", "serve", "mcp", "demo"})
+ENDING = sorted(COMMANDS.keys() - {"top", "work", "pump", "serve", "mcp", "demo"})
 KNOWN = "job_claim job_create list show add revoke --as c --kind k --args {} --json -- - --limit --project p --after"
 ODD = [
     "",
