@@ -50,7 +50,7 @@ local function leads_to(job, member, job_id, project, kind)
     and entry(job.seq, job_id) == member
 end
 
--- Tell whether a payload is as long as it was; a job of version 0.3.0 does not say. What was lost must not run as empty.
+-- Check the payload against its recorded length, so that a lost payload never runs as an empty one.
 local function is_whole(job, payload) return job.bytes == 0 or #(payload or '') == job.bytes end
 
 local aside = {}

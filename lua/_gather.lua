@@ -1,7 +1,7 @@
 -- Many moves in one script. Each has a request id of its own, one of as many as there are moves, of which the call
 -- carries the last. The places in the index change together, once for each pair of project and kind, and the events are
--- one run; not in a profile of an older schema, whose other processes may not know runs.
-in_runs = (tonumber(profile.schema) or 0) >= RUNS
+-- one run.
+in_runs = true
 local stem, last_number = request_id:match('^(.-)(%d+)$')
 local known, lines, kept_lines = {}, {}, 0
 local forgotten = ' ' .. whole(now + REPLAY_LIBRARY) .. ' '

@@ -1,9 +1,7 @@
--- The newest lane of each quorum, as `newest` has them. Versions before it create lanes that it does not know of: what
--- it says holds only while it knows of as many lanes as there are.
+-- `newest` indexes the newest lane of each quorum. It is trusted only while its lane count matches the lane indexes.
 local LANE_STATES = { 'open', 'in_progress', 'done', 'failed', 'cancelled' }
 
--- Give how many lanes `newest` knows of, and how many there are; nothing where it cannot be read, because it is of
--- another type, or an access list of before it keeps the caller from it.
+-- Return the lane count stored in `newest` and the actual count, or nil if the key is unreadable.
 local function lanes_known()
   local known, there = redis.pcall('ZSCORE', key_newest(), ''), 0
   if type(known) == 'table' then return nil end

@@ -25,7 +25,7 @@ end
 -- write
 local waiter, further = ARGV[9] or '', ''
 if waiter ~= '' then
-  local mark = redis.pcall('LPOP', key_wake(waiter)) -- an access list of before it does not allow that
+  local mark = redis.pcall('LPOP', key_wake(waiter))
   wanted = type(mark) == 'string' and mark:match('^kind:(.*)$')
   if not wanted then return { '', '', '', '', '', '', '', '', '' } end
 end

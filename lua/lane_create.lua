@@ -31,8 +31,7 @@ end
 if depends_on ~= '' and redis.call('HGET', key_lane(depends_on), 'quorum_id') ~= quorum_id then
   return refuse('DEPENDENCY_NOT_IN_QUORUM')
 end
-local known, there
-if (tonumber(profile.schema) or 0) >= RUNS then known, there = lanes_known() end
+local known, there = lanes_known()
 
 -- write
 local seq = next_event()

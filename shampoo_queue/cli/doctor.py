@@ -12,11 +12,10 @@ import click
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.progress import shown
 from shampoo_queue.cli.resuming import keep, kept
-from shampoo_queue.cli.settings import Command, current, whole
+from shampoo_queue.cli.settings import Command, current
 from shampoo_queue.cli.terminal import answer, cell, printed
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.storage import keys
 
 if TYPE_CHECKING:
     from shampoo_queue.admin.doctor import Drift
@@ -120,27 +119,3 @@ def sentence(drift: Drift, dry_run: bool) -> str:
     if drift.beyond:
         said += f"; beyond repair: {drift.beyond}"
     return said
-
-
-@click.command(cls=Command)
-@click.option("--to", metavar="NUMBER", help=f"The schema to bring the profile to; {keys.SCHEMA} unless given.")
-def migrate(to: str | None) -> None:
-    """Bring what an older version stored to this one's schema.
-
-    Run it when the last process of the older version is gone. It may run on a queue at work; broken off, it begins
-    again. Where there is nothing to do it says so.
-    """
-    wanted = keys.SCHEMA if to is None else whole(to)
-    if not isinstance(wanted, int):
-        raise InvalidArgument("--to must be a whole number")
-    with current().open() as queue, shown() as show:
-        looked, page = 0, _patiently(partial(queue.ops.migrate_page, to_schema=wanted))
-        if page.cursor is not None:
-            streams.note("migrating: processes of an older version must be gone; what they still write is not counted")
-        while page.cursor is not None:
-            looked += page.looked
-            show("entries", looked, looked)
-            page = _patiently(partial(queue.ops.migrate_page, page.cursor, to_schema=wanted))
-    if page.migrated:
-        streams.note("then: shampoo doctor --repair, which writes what lists of lanes are read by from now on")
-    answer({"from": page.from_schema, "to": page.to_schema, "migrated": page.migrated}, moved=page.migrated)

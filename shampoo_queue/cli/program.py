@@ -40,7 +40,6 @@ COMMANDS = {
     "export": "export",
     "verify": "verify",
     "doctor": "doctor",
-    "migrate": "doctor",
     "expire": "jobs",
     "prune": "prune",
     "settings": "configure",

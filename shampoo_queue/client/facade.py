@@ -10,7 +10,6 @@ from typing import Any, Protocol, TypeVar
 
 from shampoo_queue import contract
 from shampoo_queue.admin.doctor import DoctorPage
-from shampoo_queue.admin.doctor.migrate import MigratePage
 from shampoo_queue.admin.export import ExportPage
 from shampoo_queue.admin.verify import Verified
 from shampoo_queue.contract import (
@@ -805,17 +804,6 @@ class Ops:
         else prunes or mends.
         """
         return self._run(self._operations.doctor_page(cursor, repair=repair))
-
-    def migrate_page(self, cursor: dict[str, Any] | None = None, *, to_schema: int = 3) -> MigratePage:
-        """Take one bounded step towards a schema; pass its cursor on to take the next.
-
-        Run it when the last process of the older version is gone: what that one still writes is not counted, and
-        `doctor_page` finds it. Until the last step the profile stays what it was, so a migration may be broken off and
-        begun again. Meanwhile nothing is pruned. Raises `InvalidArgument` for a schema that this version does not know,
-        `LimitReached` where more than 1,000 counters begin, or `Unavailable`, also where somebody else prunes or
-        mends.
-        """
-        return self._run(self._operations.migrate_page(cursor, to_schema=to_schema))
 
     def keeping(self) -> Keeping:
         """Tell what the profile has, and what its settings let it keep."""
@@ -1625,17 +1613,6 @@ class AsyncOps:
         else prunes or mends.
         """
         return await self._run(self._operations.doctor_page(cursor, repair=repair))
-
-    async def migrate_page(self, cursor: dict[str, Any] | None = None, *, to_schema: int = 3) -> MigratePage:
-        """Take one bounded step towards a schema; pass its cursor on to take the next.
-
-        Run it when the last process of the older version is gone: what that one still writes is not counted, and
-        `doctor_page` finds it. Until the last step the profile stays what it was, so a migration may be broken off and
-        begun again. Meanwhile nothing is pruned. Raises `InvalidArgument` for a schema that this version does not know,
-        `LimitReached` where more than 1,000 counters begin, or `Unavailable`, also where somebody else prunes or
-        mends.
-        """
-        return await self._run(self._operations.migrate_page(cursor, to_schema=to_schema))
 
     async def keeping(self) -> Keeping:
         """Tell what the profile has, and what its settings let it keep."""

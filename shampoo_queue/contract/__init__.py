@@ -641,7 +641,6 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "profile.set": ("from", "to", "reason"),
     "profile.pruned": ("to", "reason"),
     "profile.repaired": ("reason",),
-    "profile.migrated": ("from", "to"),
     "lane.created": ("project", "to", "digest"),
     "lane.state_changed": ("project", "from", "to"),
     "lane.reviewed": ("project", "from", "to"),

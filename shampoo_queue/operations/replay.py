@@ -305,8 +305,6 @@ def _fold_profile(profile: Facts, what: str, event: Stored) -> None:
         profile["paused"] = event["reason"] or "1"
     elif what == "resumed":
         profile.pop("paused", None)
-    elif what == "migrated":
-        profile["schema"] = event["to"]
 
 
 _FOLDS: dict[str, Callable[[Facts, str, Stored], None]] = {

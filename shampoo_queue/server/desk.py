@@ -74,12 +74,12 @@ class Served(AsyncShampoo):
         try:
             return await super().execute(operation)
         except EngineError as error:
-            if self._transport.schema <= keys.SCHEMA:
+            if self._transport.schema in (0, keys.SCHEMA):
                 raise
             if not self._said:
                 self._said = True
                 log.warning("%s", error)
-            reason = f"the profile's keys are of schema {self._transport.schema}, newer than this server knows"
+            reason = f"the profile's keys are of schema {self._transport.schema}, not the supported one"
             raise Unavailable(f"{reason} ({keys.SCHEMA})") from None
 
 

@@ -12,10 +12,8 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-# The version of what is stored. A client refuses to start on a profile of a later one. From COUNTED on (0.4.0) jobs
-# have their payload's length, counters are kept and every event is linked; from RUNS on (0.5.0) batches are runs.
+# Version of the storage layout. Clients reject a profile that stores any other number.
 SCHEMA = 3
-COUNTED, RUNS = 2, 3
 
 PROFILE = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
 
@@ -114,7 +112,7 @@ KEYS = (
         "zset",
         (),
         "every quorum_id with lanes, by the seq of its newest; the member '' has how many lanes it knows of, and while "
-        "that is not how many there are, versions before it made some, and nothing rests on it",
+        "that is not how many there are, nothing rests on it",
     ),
     Key("carried", "zset", (), "`<family>:<entity_id>` with events before the checkpoint, by the newest of these"),
     Key("checkpoint", "hash", (), "the same names to what the trimmed history told of each"),

@@ -68,7 +68,7 @@ _LIMITS_IN_LUA = {
     "MAX_DRAINED": "drained",
 }
 # The numbers that a script may name, each given to those whose text does.
-NUMBERS_IN_LUA = {**{lua: limit(of) for lua, of in _LIMITS_IN_LUA.items()}, "SCHEMA": keys.SCHEMA, "RUNS": keys.RUNS}
+NUMBERS_IN_LUA = {**{lua: limit(of) for lua, of in _LIMITS_IN_LUA.items()}, "SCHEMA": keys.SCHEMA}
 
 # Profiles whose scripts this process loads from another folder. Tests use it to substitute the clock.
 folder_overrides: dict[str, Path | None] = {}

@@ -508,10 +508,10 @@ def check_server(name: str, info: Mapping[str, str], policy: str | None) -> list
 
 def check_schema(name: str, profile: str, stored: int) -> None:
     """Raise `EngineError` when a profile was written by a version whose schema this one does not know."""
-    if stored > keys.SCHEMA:
+    if stored and stored != keys.SCHEMA:
         raise EngineError(
-            f"{name}: profile {profile} has schema {stored}, and this version of shampoo_queue knows schemas up to "
-            f"{keys.SCHEMA}: upgrade it (pip install -U shampoo_queue)"
+            f"{name}: profile {profile} has schema {stored}, but this version of shampoo_queue supports only schema "
+            f"{keys.SCHEMA}: install the version that wrote it, or use another profile"
         )
 
 

@@ -57,7 +57,7 @@ def test_the_long_run_meets_every_tool_and_nearly_every_refusal(queues: list[Que
     assert all(tool.result.__name__ in text for tool in contract.TOOLS)
     seen = set(queue.events())
     # Those are told by what prunes, mends and migrates, which has tests of its own.
-    assert set(contract.FIELDS_BY_EVENT) - {"profile.pruned", "profile.repaired", "profile.migrated"} == seen
+    assert set(contract.FIELDS_BY_EVENT) - {"profile.pruned", "profile.repaired"} == seen
     for error in (
         *("JobNotFound", "JobNotClaimed", "LeaseExpired", "JobAlreadyTerminal", "LaneNotFound", "ProjectMismatch"),
         *("UnknownLane", "QuorumNotOpen", "UnknownClient", "TaskNotFound", "DependencyNotInQuorum", "Denied"),

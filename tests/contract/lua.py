@@ -28,7 +28,7 @@ READS = _words(
     "SISMEMBER TIME"
 )
 RANGES = _words("ZRANGE XRANGE XREVRANGE HGETALL")
-# Reads of what may be a key of another type by an operator's hand, or one that an older access list forbids.
+# Reads of what may be a key of another type by an operator's hand.
 GUARDED = _words("HMGET GET STRLEN ZSCORE LPOP")
 WRITES = _words(
     "SET DEL UNLINK EXPIRE PEXPIRE INCR INCRBY HSET HDEL HINCRBY ZADD ZREM ZREMRANGEBYSCORE ZINCRBY SADD SREM LPUSH "

@@ -138,7 +138,7 @@ def test_every_move_tells_what_it_did(queue: Queue, clock: Clock) -> None:
         ("token.revoked", ids["newer token"], "operator", {"from": "live", "to": "revoked", "reason": "w"}),
     ]  # fmt: skip
     # Those have tests of their own: they prune, mend and migrate.
-    elsewhere = {"profile.pruned", "profile.repaired", "profile.migrated"}
+    elsewhere = {"profile.pruned", "profile.repaired"}
     assert (
         {event.event for event in events}
         == set(FIELDS_BY_EVENT) - elsewhere

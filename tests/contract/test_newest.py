@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import random
-import re
 import shutil
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -14,9 +13,8 @@ from typing import Any
 import pytest
 from redis import Redis
 
-from shampoo_queue import Client, Shampoo, acl
+from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract import LANE_STATES
-from shampoo_queue.storage.keys import prefix
 from shampoo_queue.transport import scripts
 from tests.conftest import REAL
 from tests.contract.helpers import PROJECT, lane, quorum_with
@@ -225,26 +223,6 @@ def test_a_key_of_another_type_stops_no_lane(queue: Queue) -> None:
     assert queue.command("GET", queue.key("newest")) == b"x"
     mend(queue)
     assert known(queue)[""] == MANY
-
-
-@pytest.mark.parametrize("engine", ["redis7"], indirect=True)
-def test_an_access_list_without_the_key_stops_no_lane(queue: Queue) -> None:
-    """Access lists are loaded by hand: one of a version before keeps its users from the key."""
-    _, _, quorums = worker_in(queue, MANY)
-    (role,) = (role for role in acl.ROLES if role.name == "client")
-    newest = f"~{prefix(acl.PROFILE)}newest "
-    assert newest in role.rule()
-    name = f"before-{queue.profile}"
-    rules = re.sub(r"#\S+", ">secret", role.rule().replace(newest, "").replace(acl.PROFILE, queue.profile)).split()[2:]
-    with Redis.from_url(queue.engine.url) as admin:
-        admin.execute_command("ACL", "SETUSER", name, *rules)
-        url = queue.engine.url.replace("://", f"://{name}:secret@")
-        with Shampoo.connect(url, profile=queue.profile) as narrow:
-            made = [narrow.client("c").lane_create(quorum_id=quorum_id).lane_id for quorum_id in quorums]
-            assert listed(narrow.client("w")) == made[::-1]
-        admin.execute_command("ACL", "DELUSER", name)
-    assert known(queue) == {}
-    mend(queue)
 
 
 # What it spares ---------------------------------------------------------------------------------------------------

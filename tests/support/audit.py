@@ -18,7 +18,7 @@ from typing import Any
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, LANE_STATES
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.tools import creation_digest
-from shampoo_queue.storage.keys import COUNTED, KEYS, SCHEMA, prefix
+from shampoo_queue.storage.keys import KEYS, SCHEMA, prefix
 
 # Key to (type, content, milliseconds to live or -1). Content: dict, list of (member, score) or of (id, fields), text.
 Snapshot = dict[str, tuple[str, Any, int]]
@@ -113,7 +113,6 @@ class Told:
         self.checkpoint = int(stored.get("checkpoint", 0))
         self.head, self.bytes = stored.get("checkpoint_link", ""), 0
         self.run: list[str] = []  # the newest link, then what stands behind it in the same run
-        self.in_runs = False
         self.has_quotas = False
         self.entities: dict[str, dict[str, Facts]] = defaultdict(dict)
         self.digests: dict[tuple[str, str], str] = {}
@@ -160,7 +159,6 @@ class Told:
         number, _, rest = entry_id.partition("-")
         self.numbers.append(int(number))
         event = dict(zip(fields[::2], fields[1::2], strict=True))
-        self.in_runs = self.in_runs or event.get("link") == ""
         values = "".join(f"{len(event.get(name, '').encode())}:{event.get(name, '')}," for name in EVENT_FIELDS[:-1])
         self.bytes += len(values.encode())
         self._chain(entry_id, event, f"{number}\n{values}")
@@ -337,8 +335,6 @@ def _profile(found: Profile, told: Told) -> Iterator[str]:
     wanted = dict(told.entities["profile"].get(found.name, {})) if newest else {}
     if newest:
         wanted |= {"seq": str(newest), "head": told.head, "history_bytes": str(told.bytes), "schema": str(SCHEMA)}
-        if not told.in_runs and not found.only("newest", []) and stored.get("schema") == str(COUNTED):
-            wanted["schema"] = str(COUNTED)
         wanted |= {
             "ended": str(len(ended)),
             "ended_bytes": str(sum(len(found["payload"].get(job_id, "").encode()) for job_id in ended)),
@@ -559,8 +555,6 @@ def _newest(found: Profile) -> Iterator[str]:
             wanted[quorum_id] = max(wanted.get(quorum_id, 0.0), float(seq))
     if found["lane"]:
         wanted[""] = float(len(found["lane"]))
-    if found.only("profile", {}).get("schema") == str(COUNTED):
-        wanted = {}  # an older version does not know the key
     yield from _compared("newest", {"": set(found.only("newest", []))}, {"": set(wanted.items())})
 
 

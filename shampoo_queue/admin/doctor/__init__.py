@@ -12,12 +12,12 @@ from typing import Any
 
 from shampoo_queue.admin.doctor.holding import held, leave, new_lease
 from shampoo_queue.admin.doctor.looking import Drift
-from shampoo_queue.admin.doctor.migrate import MigrateOperations, MigratePage
 from shampoo_queue.admin.doctor.walk import STAGES, Walk
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.operating import Operating
 from shampoo_queue.storage.commands import Operation
 
-__all__ = ["DoctorOperations", "DoctorPage", "Drift", "MigratePage"]
+__all__ = ["DoctorOperations", "DoctorPage", "Drift"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class DoctorPage:
     unjudged: int = 0
 
 
-class DoctorOperations(MigrateOperations):
+class DoctorOperations(Operating):
     """Hold a profile's keys against each other and mend them; bring them to this version's schema."""
 
     def doctor_page(self, cursor: dict[str, Any] | None = None, *, repair: bool = False) -> Operation[DoctorPage]:

@@ -22,7 +22,6 @@ from shampoo_queue.admin.doctor.told import (
 )
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
-from shampoo_queue.storage.keys import COUNTED
 
 ENTITIES = ("job", "lane", "principal", "quorum", "task", "token", "kind", "project", "holder", "profile")
 _PAYLOADS = 2**20
@@ -106,7 +105,7 @@ class Entries(Stepping):
 
     def _contents(self, jobs: dict[str, Told], last: bool) -> Operation[None]:
         """Hold jobs against the digests of their creation; what no known kind explains is looked at again, later."""
-        counted = yield from self._is_of(COUNTED)
+        counted = True
         known = Known(**{what: tuple(names) for what, names in self.cursor["known"].items()}) if last else Known()
         together: list[str] = []
         size = 0

@@ -15,7 +15,7 @@ from shampoo_queue.contract import EVENT_FIELDS
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.replay import RUN_MOST, Chain, Facts, Stored, family_of, link_of, read_entry
 from shampoo_queue.storage.commands import Operation, ScriptCall
-from shampoo_queue.storage.keys import COUNTED, RUNS
+from shampoo_queue.storage.keys import SCHEMA
 
 PAGE = 300
 MOST_LOST = 10_000
@@ -208,8 +208,8 @@ def check_turn(project: str, number: str) -> Check:
 def check_schema(linked: bool, in_runs: bool) -> Check:
     """Find a profile whose events all have links, or are in runs, and that does not say so by its schema."""
     looks: list[Look] = [("HMGET", key("profile"), "schema", "checkpoint"), ("EDGES", key("history"))]
-    shown, edges, newest = yield [*looks, ("ZSCORE", key("newest"), "")]
-    due = RUNS if in_runs or newest not in (None, ANOTHER_TYPE) else COUNTED if linked else 1
+    shown, edges = yield looks
+    due = SCHEMA
     if ANOTHER_TYPE in (shown, edges) or due == 1 or not edges[1]:
         return []
     if is_number(shown[0]) and int(shown[0]) >= due:

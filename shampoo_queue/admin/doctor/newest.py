@@ -28,7 +28,6 @@ from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation, RedisRequest
-from shampoo_queue.storage.keys import RUNS
 
 _ALL = [key("lanes", state, "all", "") for state in LANE_STATES]
 _LOOKS: list[Look] = [
@@ -98,8 +97,6 @@ class Newest(Stepping):
         While it lags, each quorum is mended in passing, and one drift at the end tells of all of them. A profile of an
         older schema has none.
         """
-        if not (yield from self._is_of(RUNS)):
-            return False
         census = yield from take_census(self._operator)
         if census is None:
             return False

@@ -161,8 +161,6 @@ class Walk(Entries, Newest):
         Nothing else is mended meanwhile, so that only others' mends move the profile's newest event.
         """
         if self.cursor.get("count") is None:
-            if not (yield from self._is_of(keys.COUNTED)):
-                return False
             self.cursor["count"] = yield from counts.begin(self._operator)
             self.cursor["counted"] = self.cursor.get("counted", 0) + 1
         count = self.cursor["count"]

@@ -9,9 +9,7 @@ from typing import Any
 import orjson
 import pytest
 
-from shampoo_queue.storage import keys
 from tests.admin.doctor.scene import Scene
-from tests.admin.doctor.test_migrate import age
 from tests.conftest import REAL
 from tests.support.cli import Cli
 
@@ -86,18 +84,6 @@ def test_a_walk_is_taken_up_where_its_file_says(stage: Scene, cli: Cli, tmp_path
     assert (ended.status, ended.json["found"], ended.json["beyond_repair"]) == (1, 2, 1)
     kept.write_text(json.dumps({"stage": "nowhere"}))
     assert cli.run("doctor", "--resume", str(kept)).error == "2 invalid_argument"
-
-
-def test_migrate_says_what_it_did_and_that_nothing_is_left(stage: Scene, cli: Cli) -> None:
-    age(stage)
-    ended = cli.run("migrate")
-    assert ended.json == {"from": 1, "to": keys.SCHEMA, "migrated": True}
-    assert "older version must be gone" in ended.err
-    assert cli.done("migrate") == {"from": keys.SCHEMA, "to": keys.SCHEMA, "migrated": False}
-    assert cli.run("migrate", "--to", "7").error == "2 invalid_argument"
-    assert "shampoo doctor --repair" in ended.err
-    assert b'"newest_lags"' in cli.run("doctor", "--repair").out
-    assert cli.done("doctor")["found"] == 0
 
 
 def test_a_walk_may_be_laid_aside_after_every_step(stage: Scene) -> None:

@@ -13,7 +13,6 @@ from shampoo_queue.admin.doctor.holding import Held
 from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import Unavailable
 from tests.admin.doctor.scene import Scene
-from tests.admin.doctor.test_migrate import age, learn_lanes
 from tests.conftest import REAL
 from tests.support.cli import Cli
 from tests.support.queue import Engine
@@ -168,15 +167,12 @@ def test_a_slower_doctor_takes_no_good_key_away(stage: Scene, name: str) -> None
 def test_the_command_waits_and_says_for_whom(stage: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.cli.doctor.WAIT_SECONDS", 0.3)
     stage.shampoo.ops.take_maintenance("somebody", 60)
-    for arguments in (("doctor", "--repair"), ("migrate",)):
-        if arguments == ("migrate",):
-            age(stage)
+    for arguments in (("doctor", "--repair"),):
         ended = Cli(stage.queue).run(*arguments)
         assert ended.status == 3
         assert "waiting: " in ended.err
         assert "somebody keeps this profile's maintenance" in ended.err
     stage.shampoo.ops.end_maintenance("somebody", 0, 0)
-    assert Cli(stage.queue).done("migrate")["migrated"]
 
 
 # Another server -------------------------------------------------------------------------------------------------
@@ -211,18 +207,3 @@ def test_a_server_that_begins_anew_makes_no_counter_wrong(restarting: tuple[Serv
     assert act.done
     assert (found, unjudged) == ([], 0)
     assert scene.queue.problems() == []
-
-
-def test_a_server_that_begins_anew_leaves_no_job_unmeasured(restarting: tuple[Server, Scene]) -> None:
-    server, scene = restarting
-    age(scene)
-    page, steps = scene.shampoo.ops.migrate_page(), 0
-    while page.cursor is not None:
-        steps += 1
-        if steps in (2, 9):
-            restart(server)
-        page = scene.shampoo.ops.migrate_page(page.cursor)
-    assert page.migrated
-    learn_lanes(scene)
-    assert scene.walk() == []
-    assert scene.differences() == 0

@@ -17,7 +17,7 @@ from shampoo_queue.storage.commands import Operation, T
 from tests.support.queue import Queue
 
 # What only repairs, pruning and migrations write.
-RARE = {"profile.pruned", "profile.repaired", "profile.migrated"}
+RARE = {"profile.pruned", "profile.repaired"}
 
 
 @dataclass

@@ -210,22 +210,3 @@ def test_a_job_that_vanished_stays_carried_and_a_pruned_one_does_not(engine: Any
     assert f"job:{lost}" in carried
     assert f"job:{pruned}" not in carried
     queue.close()
-
-
-@real
-def test_events_of_a_version_without_links_are_trimmed_too(engine: Any) -> None:
-    queue = Queue(engine)  # not audited: the older version's profile is made by hand
-    ended = Ended(queue)
-    old = ended.end(2)
-    for number in numbers(queue):
-        rewrite(queue, number, link=None)
-    queue.command("HDEL", queue.key("profile"), "head", "schema", "history_bytes", "ended", "ended_bytes")
-    ended.end(2)
-    keep(queue, keep_history=3)
-    newest = int(profile(queue)["seq"])
-    assert trim(queue) == newest - 2
-    keep(queue, keep_history=1)
-    ended.end()
-    assert trim(queue) == 5
-    assert f"job:{old[0]}" in queue.snapshot()[queue.key("checkpoint")][1]
-    queue.close()

@@ -169,18 +169,6 @@ def set_aside(stage: Stage) -> None:
     stage.queue.command("DEL", stage.queue.key("ready", "p", "k"))
 
 
-def unmeasured(stage: Stage) -> None:
-    """Make a job as an older version did."""
-    stage.job = stage.conductor.job_create(kind="k", project="p", payload="x").job_id
-    stage.queue.command("HDEL", stage.queue.key("job", stage.job), "bytes")
-
-
-def migrating(stage: Stage) -> list[str]:
-    asked = ("schema", "pruned", "checkpoint", "last_event")
-    schema, *still = stage.queue.command("HMGET", stage.queue.key("profile"), *asked)
-    return [schema.decode(), schema.decode(), *((one or b"").decode() for one in still), "backlog", "jobs:p", "0"]
-
-
 def pruned(stage: Stage) -> list[str]:
     return [str(stage.queue.command("HGET", stage.queue.key("profile"), "pruned") or b"0", "ascii")]
 
@@ -208,7 +196,6 @@ RUNS: dict[str, tuple[Prepare, Arguments]] = {
     "job_create": (nothing, lambda _: [str(uuid.uuid4()), "k", "x", "p", "", "d"]),
     "job_expire": (set_aside, lambda stage: [stage.job]),
     "job_hand_back": (Stage.claimed, lambda stage: [stage.job, ""]),
-    "job_measure": (unmeasured, lambda stage: [stage.job]),
     "job_prune": (nothing, lambda stage: [*pruned(stage), str(int(pruned(stage)[0]) + 1)]),
     "job_release": (Stage.claimed, lambda stage: [stage.job]),
     "job_renew": (Stage.claimed, lambda stage: [stage.job, "90000"]),
@@ -231,7 +218,6 @@ RUNS: dict[str, tuple[Prepare, Arguments]] = {
     "principal_revoke": (people, lambda _: ["w", "q"]),
     "principal_set_conductor": (people, lambda _: ["w2", "1"]),
     "principal_set_state": (people, lambda _: ["w2", "disabled"]),
-    "profile_migrate": (nothing, migrating),
     "profile_pause": (nothing, lambda _: ["paused", "why"]),
     "profile_set": (nothing, lambda _: ["max_jobs", str(next(_numbers))]),
     "project_limit": (nothing, lambda _: ["p", "max_jobs", str(1_000 + next(_numbers))]),

@@ -12,7 +12,7 @@ from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
-REASON = f"the profile's keys are of schema {keys.SCHEMA + 1}, newer than this server knows ({keys.SCHEMA})"
+REASON = f"the profile's keys are of schema {keys.SCHEMA + 1}, not the supported one ({keys.SCHEMA})"
 
 redis7 = pytest.mark.parametrize("engine", ["redis7"], indirect=True)
 

@@ -14,7 +14,6 @@ from tests.project.deploy.load import Load
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
 from tests.system.faults.test_killed_workers import whole_history
-from tests.upgrade.test_side_by_side import check_ownership
 
 T = TypeVar("T")
 LOST = (LeaseExpired, JobNotClaimed, JobAlreadyTerminal)
@@ -88,3 +87,22 @@ class Stubborn(Load):
         assert set(self.won) <= set(claims)
         assert len(set(self.ended)) == len(self.ended)
         assert queue.problems() == []
+
+
+def check_ownership(story: list[Event]) -> None:
+    """A job has one owner at a time, each acquisition a higher fence, and one end, under the fence of its owner."""
+    owner: str | None = None
+    fence = 0
+    for event in story:
+        if event.event == "job.claimed":
+            assert owner is None
+            assert event.fence > fence
+            owner, fence = event.holder, event.fence
+        elif event.event == "job.reclaimed":
+            assert owner is not None
+            owner = None
+        elif event.event in ("job.released", "job.completed"):
+            assert event.holder == owner
+            owner = None
+    assert [event.event for event in story].count("job.completed") == 1
+    assert story[-1].event == "job.completed"
