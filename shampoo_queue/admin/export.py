@@ -14,7 +14,7 @@ from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.history import read_event
 from shampoo_queue.operations.operating import Operating
-from shampoo_queue.operations.replay import Stored, read_entry
+from shampoo_queue.operations.replay import StoredEvent, read_entry
 from shampoo_queue.operations.retention import WalkedJob, walk_jobs
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
@@ -81,7 +81,7 @@ def job_line(job: WalkedJob) -> Line:
     return line | {"payload": job.payload}
 
 
-def event_line(event: Stored) -> Line:
+def event_line(event: StoredEvent) -> Line:
     """Tell one event as `history` does, and its place in the chain."""
     names = [part for name, value in event.items() if name != "number" for part in (name, value)]
     line: Line = {"cursor": f"history:{event['number']}", **read_event((event["number"], names))}

@@ -10,18 +10,17 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any
 
-import orjson
-
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
 from shampoo_queue.operations.replay import (
     LANE_LINKS,
-    RUN_MOST,
+    MAX_RUN_EVENTS,
     Chain,
-    Facts,
-    Stored,
+    Fields,
+    StoredEvent,
     compare,
+    contradictions,
     fold,
-    misfits,
+    parse_checkpoint,
     read_entry,
 )
 from shampoo_queue.operations.tools import creation_digest
@@ -47,7 +46,7 @@ CODES = {
     "misfit": "An event contradicts what history told before.",
     "broken_chain": "The event that another names as the one before it, of the same entity, is not there.",
     "stored": "A stored field is not what history tells.",
-    "digest": "Facts that never change differ from the digest of their creation.",
+    "digest": "Fields that never change differ from the digest of their creation.",
     "missing": "An entity of which history tells is gone.",
     "last_event": "What an entity calls its last event is none of its own, or not its last.",
     "counter": "The profile's counter is behind its newest event.",
@@ -109,28 +108,10 @@ class Walk:
         self.after, self.entry, self.link, self.until = to, f"{to}-0", link, max(to, self.until)
 
 
-def unsound(name: str, stored: Any, newest: int) -> str:
-    """Say what is wrong with a number up to which the profile says that things are gone; '' when nothing is."""
-    value = decode_int(decode_text(stored or b""))
-    if stored is not None and decode_text(stored) != str(value):
-        return f"the profile's `{name}` is not a number"
-    return f"the profile's `{name}` is beyond its newest event" if value > newest else ""
-
-
-def facts_of(kept: Any) -> Facts | None:
-    """Read what the checkpoint tells of an entity; None when there is nothing, or nothing that can be read."""
-    try:
-        facts = orjson.loads(kept or b"")
-    except orjson.JSONDecodeError:
-        return None
-    sound = isinstance(facts, dict) and all(isinstance(value, str) for value in facts.values())
-    return facts if sound and facts.get("last_event", "").isdigit() else None
-
-
 class Page:
     """The reckoning of one page. ``known`` are the entities met last, with what history told of them by then."""
 
-    def __init__(self, walk: Walk, known: dict[Key, Facts]) -> None:
+    def __init__(self, walk: Walk, known: dict[Key, Fields]) -> None:
         self.walk, self.known = walk, known
         self.chain = Chain(walk.link)
         self.found: list[Difference] = []
@@ -154,14 +135,14 @@ class Page:
 
         Of a run that is too long, no more than shows that it is.
         """
-        room = max(0, RUN_MOST - self.chain.others)
+        room = max(0, MAX_RUN_EVENTS - self.chain.others)
         rest = list(takewhile(lambda entry: entry[1][-2:] == [b"link", b""], entries[:room]))
         self.asked = len(rest)
         return rest
 
-    def read(self, entries: list[Any]) -> list[Stored]:
+    def read(self, entries: list[Any]) -> list[StoredEvent]:
         """Hold entries against their order and their links; give the events among them."""
-        walk, events = self.walk, list[Stored]()
+        walk, events = self.walk, list[StoredEvent]()
         for entry_id, fields in entries:
             at, _, rest = entry_id.partition(b"-")
             n = int(at)
@@ -189,7 +170,7 @@ class Page:
         if len(walk.gaps) < _GAPS:
             walk.gaps.append([first, last])
 
-    def _event(self, n: int, at: bytes, fields: list[bytes]) -> Stored | None:
+    def _event(self, n: int, at: bytes, fields: list[bytes]) -> StoredEvent | None:
         walk, names, head = self.walk, fields[::2], ""
         if names == _LINKED:
             values = fields[1:-2:2]
@@ -225,7 +206,7 @@ class Page:
             run = f", the last {others} of which were written together," if others else ""
             sentence = f"event {n} is not linked to what stands before it{run} as it now reads"
             self.tell("history", n, "altered", sentence)
-        elif others == RUN_MOST - 1:
+        elif others == MAX_RUN_EVENTS - 1:
             self.tell("history", n, "altered", f"event {n} has an empty link, as have {others} before it")
 
     def _unlinked(self, n: int) -> None:
@@ -267,7 +248,7 @@ class Page:
 
     # What the events tell of entities ------------------------------------------------------------------------------
 
-    def unknown(self, events: Iterable[Stored]) -> dict[int, tuple[Key, str]]:
+    def unknown(self, events: Iterable[StoredEvent]) -> dict[int, tuple[Key, str]]:
         """Give the events for which it must be read what history told before, by number: entity and event before."""
         asked: dict[int, tuple[Key, str]] = {}
         met = set()
@@ -287,9 +268,9 @@ class Page:
         ``missing`` is the number of the event behind them that does not stand in the feed, ``kept`` what the
         checkpoint tells of the entity.
         """
-        facts: Facts | None = None
+        facts: Fields | None = None
         if missing:
-            facts = facts_of(kept)
+            facts = parse_checkpoint(kept)
             if facts is None or int(facts["last_event"]) < decode_int(missing):
                 self._lost[key] = "" if chain else missing
                 return
@@ -299,9 +280,9 @@ class Page:
         if facts is not None:
             self.known[key] = facts
 
-    def fold(self, events: Iterable[Stored]) -> dict[Key, Stored]:
+    def fold(self, events: Iterable[StoredEvent]) -> dict[Key, StoredEvent]:
         """Hold each event against what history told before it; give the last one of each entity."""
-        last: dict[Key, Stored] = {}
+        last: dict[Key, StoredEvent] = {}
         for event in events:
             key = (event["event"].partition(".")[0], event["entity_id"])
             last[key] = event
@@ -317,7 +298,7 @@ class Page:
                 if self._is_missing(decode_int(event["prev"])):
                     self._lost[key] = ""
                     continue
-            for sentence in misfits(facts, event):
+            for sentence in contradictions(facts, event):
                 self.tell(key, int(event["number"]), "misfit", f"event {event['number']} {event['event']} {sentence}")
             self.known[key] = fold(facts, event)
         return last
@@ -341,7 +322,7 @@ class Page:
 
     # The hashes --------------------------------------------------------------------------------------------------
 
-    def compare(self, key: Key, at: int, stored: Mapping[str, str]) -> Facts | None:
+    def compare(self, key: Key, at: int, stored: Mapping[str, str]) -> Fields | None:
         """Compare a hash with what history tells; give that, or None when it is not known."""
         family, entity_id = key
         facts = self.known.get(key)
@@ -382,6 +363,6 @@ class Page:
         self.walk.found += len(self.found)
 
 
-def has_ended(event: Stored) -> bool:
+def has_ended(event: StoredEvent) -> bool:
     """Tell whether a job stands as completed or failed after an event of it."""
     return event["event"] in ("job.completed", "job.failed")

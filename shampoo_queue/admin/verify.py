@@ -11,10 +11,28 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, TypeVar
 
-from shampoo_queue.admin.reckoning import AT_ONCE, CODES, Difference, Key, Page, Walk, facts_of, has_ended, unsound
+from shampoo_queue.admin.reckoning import (
+    AT_ONCE,
+    CODES,
+    Difference,
+    Key,
+    Page,
+    Walk,
+    has_ended,
+    parse_checkpoint,
+)
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.operating import Operating
-from shampoo_queue.operations.replay import FAMILIES, LANE_LINKS, RUN_MOST, Facts, head_at, read_entry, told_fields
+from shampoo_queue.operations.replay import (
+    FAMILIES,
+    LANE_LINKS,
+    MAX_RUN_EVENTS,
+    Fields,
+    bound_error,
+    head_at,
+    read_entry,
+    replayed_fields,
+)
 from shampoo_queue.operations.tools import creation_digest
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_int, decode_text
@@ -29,7 +47,7 @@ _PAYLOADS = 16  # payloads read together, at most 1 MiB each
 _BESIDE = {"job": ("kind", "lane_id"), "lane": LANE_LINKS}
 # What a look asks for; nothing asks for the whole hash, where the number of fields varies.
 _ASKED = {
-    family: () if family in ("principal", "quorum") else (*told_fields(family), *_BESIDE.get(family, ()))
+    family: () if family in ("principal", "quorum") else (*replayed_fields(family), *_BESIDE.get(family, ()))
     for family in FAMILIES
 }
 
@@ -58,7 +76,7 @@ class Verified:
     unlinked: int
     number: int
     link: str
-    _known: dict[Key, Facts] = field(repr=False, compare=False)
+    _known: dict[Key, Fields] = field(repr=False, compare=False)
 
 
 class VerifyOperations(Operating):
@@ -70,7 +88,7 @@ class VerifyOperations(Operating):
         The head is the event's link, or the digest of the run that it ends. It is empty when there is no event, or when
         a version before 0.4.0 wrote it. Raises `Unavailable`.
         """
-        newest = yield Command(("XREVRANGE", self._key("history"), "+", "-", "COUNT", str(RUN_MOST)))
+        newest = yield Command(("XREVRANGE", self._key("history"), "+", "-", "COUNT", str(MAX_RUN_EVENTS)))
         if not newest:
             return 0, ""
         return int(read_entry(newest[0])["number"]), head_at(newest) or ""
@@ -140,7 +158,7 @@ class VerifyOperations(Operating):
             walk.until = last
         if not newest and not seq:
             yield from self._lost(page)
-        if why := unsound("pruned", pruned, walk.until):
+        if why := bound_error("pruned", pruned, walk.until):
             walk.believes = False
             page.tell("profile", walk.until, "bound", why)
         yield from self._trimmed(page, checkpoint, link)
@@ -151,7 +169,7 @@ class VerifyOperations(Operating):
         # Read after the checkpoint: what was trimmed meanwhile stands no more, and an event that stands was not.
         stands = yield Command(("XRANGE", self._key("history"), "-", "+", "COUNT", "1"))
         oldest = decode_int(decode_text(stands[0][0]).partition("-")[0]) if stands else 0
-        if why := unsound("checkpoint", checkpoint, walk.until):
+        if why := bound_error("checkpoint", checkpoint, walk.until):
             page.tell("profile", walk.until, "bound", why)
         elif 0 < oldest <= upto:
             told = f"event {oldest} stands, and the profile says that events up to {upto} are trimmed"
@@ -172,7 +190,7 @@ class VerifyOperations(Operating):
     def _was_migrated(self) -> Operation[bool]:
         """Tell whether among the trimmed events was the one from which on all have a link."""
         kept = yield Command(("HGET", self._key("checkpoint"), f"profile:{self._profile}"))
-        return "schema" in (facts_of(kept) or {})
+        return "schema" in (parse_checkpoint(kept) or {})
 
     def _feed(self, page: Page, last: int) -> Operation[None]:
         """Walk the feed as far as an event; behind the newest one, judge what only the whole tells."""
@@ -191,7 +209,7 @@ class VerifyOperations(Operating):
     def _ahead(self, page: Page, last: int) -> Command:
         """Ask for the next stretch of the feed, as far as this page goes; at its end for what may be left of a run."""
         left = last - page.walk.after
-        page.asked = min(AT_ONCE, left) if left > 0 else RUN_MOST
+        page.asked = min(AT_ONCE, left) if left > 0 else MAX_RUN_EVENTS
         return self._range(page.walk.entry, page.walk.until, page.asked)
 
     def _range(self, entry: str, until: int, most: int) -> Command:
@@ -349,7 +367,7 @@ class VerifyOperations(Operating):
         ended: set[str] = set()
         for (member, at), kept in zip(members, told, strict=True):
             family, _, entity_id = member.partition(":")
-            facts = facts_of(kept)
+            facts = parse_checkpoint(kept)
             if facts and facts["last_event"] == str(at) and family in FAMILIES:
                 page.known[family, entity_id] = facts
                 looks.setdefault(family, []).append((entity_id, str(at)))

@@ -4,7 +4,7 @@ It also knows how events are chained: `Chain`.
 
 What history tells of an entity is its *facts*: a flat dict of texts, so that it can be kept as JSON. They are the
 fields that its hash must have, and two that no hash has: ``first``, the number of the event that began the entity, and
-``digest``, that of its immutable facts. `fold` takes every event as the truth; `misfits` says in what an event
+``digest``, that of its immutable facts. `fold` takes every event as the truth; `contradictions` says in what an event
 contradicts the facts that it met.
 """
 
@@ -14,18 +14,20 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+import orjson
+
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, JOB_STATES, LANE_TRANSITIONS
 from shampoo_queue.operations.tools import creation_digest
-from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.codec import decode_int, decode_text
 
-Facts = dict[str, str]
+Fields = dict[str, str]
 # An event as it is stored, every value as text, and its ``number``.
-Stored = dict[str, str]
+StoredEvent = dict[str, str]
 
 FAMILIES = ("job", "lane", "principal", "quorum", "task", "token", "kind", "project", "holder", "profile")
 """The families that events tell of: the part of an event's name before the dot, and the name of the hash's key."""
 
-BIRTHS = {
+CREATION_EVENTS = {
     "job": "created",
     "lane": "created",
     "principal": "added",
@@ -66,11 +68,11 @@ LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch"
 
 # The events as they are stored --------------------------------------------------------------------------------
 
-RUN_MOST = 200
+MAX_RUN_EVENTS = 200
 """The most events of a run, as lua/_event.lua writes them: those of one script that makes many moves."""
 
 
-def read_entry(entry: Any) -> Stored:
+def read_entry(entry: Any) -> StoredEvent:
     """Read one entry of the stream as it stands there, `prev` and `link` too."""
     entry_id, fields = entry
     flat = [decode_text(field) for field in fields]
@@ -126,7 +128,7 @@ class Chain:
             self._digest = hashlib.sha1(f"{self._link}\n".encode(), usedforsecurity=False)
         self._digest.update(_OF_A_RUN % (str(number).encode(), *_measured(values)))
         self.others += 1
-        return self.others < RUN_MOST
+        return self.others < MAX_RUN_EVENTS
 
 
 def head_at(entries: Iterable[Any]) -> str | None:
@@ -148,25 +150,38 @@ def head_at(entries: Iterable[Any]) -> str | None:
     return None
 
 
-def family_of(event: Stored) -> str:
+def family_of(event: StoredEvent) -> str:
     """Give the family of the entity that an event tells of."""
     return event["event"].partition(".")[0]
 
 
-# Facts and the stored hash ------------------------------------------------------------------------------------
+# Fields and the stored hash ------------------------------------------------------------------------------------
 
 
-def stored_key(family: str) -> str:
-    """Give the name, in the table of keys, of a family's hash; its one part is the entity's id, a profile has none."""
-    return family
+def parse_checkpoint(raw: bytes | str | None) -> Fields | None:
+    """Parse an entity's checkpoint entry. Return None if it is missing or unreadable."""
+    try:
+        fields = orjson.loads(raw or b"")
+    except orjson.JSONDecodeError:
+        return None
+    valid = isinstance(fields, dict) and all(isinstance(value, str) for value in fields.values())
+    return fields if valid and decode_int(fields.get("last_event", "")) else None
 
 
-def told_fields(family: str) -> tuple[str, ...]:
+def bound_error(name: str, stored: bytes | str | None, newest: int) -> str:
+    """Describe why an event number in the profile hash is invalid. Return "" if it is valid or unset."""
+    value = decode_int(decode_text(stored or b""))
+    if stored is not None and decode_text(stored) != str(value):
+        return f"the profile's `{name}` is not a number"
+    return f"the profile's `{name}` is beyond its newest event" if value > newest else ""
+
+
+def replayed_fields(family: str) -> tuple[str, ...]:
     """Give the fields of a family's hash that history tells, grants and participants apart."""
     return _TOLD[family]
 
 
-def expected_fields(family: str, facts: Facts) -> dict[str, str]:
+def expected_fields(family: str, facts: Fields) -> dict[str, str]:
     """Give what the stored hash must say, without empty fields: what history does not tell is not among it.
 
     Untold are a job's kind, lane_id, payload and its length (its digest tells these), lease, due_at and result_ref; a
@@ -178,7 +193,7 @@ def expected_fields(family: str, facts: Facts) -> dict[str, str]:
     return fields
 
 
-def compare(family: str, facts: Facts, stored: Mapping[str, str]) -> list[tuple[str, str, str]]:
+def compare(family: str, facts: Fields, stored: Mapping[str, str]) -> list[tuple[str, str, str]]:
     """Give each told field in which a stored hash differs: its name, what is stored, what history tells."""
     due = expected_fields(family, facts)
     # A profile that was never migrated was born with its schema, and no event tells that.
@@ -193,7 +208,7 @@ def compare(family: str, facts: Facts, stored: Mapping[str, str]) -> list[tuple[
 # The fold -----------------------------------------------------------------------------------------------------
 
 
-def fold(facts: Facts | None, event: Stored) -> Facts:
+def fold(facts: Fields | None, event: StoredEvent) -> Fields:
     """Give what history tells of an entity after one more event of it; the facts given are left as they are.
 
     ``facts`` is None before its first event.
@@ -205,7 +220,7 @@ def fold(facts: Facts | None, event: Stored) -> Facts:
     return after
 
 
-def _fold_job(job: Facts, what: str, event: Stored) -> None:
+def _fold_job(job: Fields, what: str, event: StoredEvent) -> None:
     if what == "reclaimed":  # tells only that the claim behind it is a takeover
         return
     job["state"], job["changed_at"] = event["to"], event["at"]
@@ -225,13 +240,13 @@ def _fold_job(job: Facts, what: str, event: Stored) -> None:
 _AXES = {"reviewed": "review_state", "merged": "merge_state"}
 
 
-def _fold_lane(lane: Facts, what: str, event: Stored) -> None:
+def _fold_lane(lane: Fields, what: str, event: StoredEvent) -> None:
     lane[_AXES.get(what, "state")], lane["changed_at"] = event["to"], event["at"]
     if what == "created":
         lane |= {"project": event["project"], "created_at": event["at"], "digest": event["digest"]}
 
 
-def _fold_principal(principal: Facts, what: str, event: Stored) -> None:
+def _fold_principal(principal: Fields, what: str, event: StoredEvent) -> None:
     if what == "added":
         conductor = "1" if event["to"] == "conductor" else "0"
         principal |= {"state": "live", "conductor": conductor, "created_at": event["at"]}
@@ -247,7 +262,7 @@ def _fold_principal(principal: Facts, what: str, event: Stored) -> None:
         _fold_drained(principal, what, event)
 
 
-def _fold_drained(entity: Facts, what: str, event: Stored) -> None:
+def _fold_drained(entity: Fields, what: str, event: StoredEvent) -> None:
     if what == "drained":
         entity["drained"] = "1"
     elif what == "resumed":
@@ -256,7 +271,7 @@ def _fold_drained(entity: Facts, what: str, event: Stored) -> None:
         _put(entity, event["reason"], event["to"])
 
 
-def _put(entity: Facts, name: str, value: str) -> None:
+def _put(entity: Fields, name: str, value: str) -> None:
     """Set what operators set; an empty value takes it back."""
     if value:
         entity[name] = value
@@ -264,7 +279,7 @@ def _put(entity: Facts, name: str, value: str) -> None:
         entity.pop(name, None)
 
 
-def _fold_quorum(quorum: Facts, what: str, event: Stored) -> None:
+def _fold_quorum(quorum: Fields, what: str, event: StoredEvent) -> None:
     participant = f"participant:{event['reason']}"
     if what == "opened":
         quorum |= {"project": event["project"], "state": "open", "created_at": event["at"]}
@@ -277,19 +292,19 @@ def _fold_quorum(quorum: Facts, what: str, event: Stored) -> None:
         quorum.pop(participant, None)
 
 
-def _fold_task(task: Facts, what: str, event: Stored) -> None:
+def _fold_task(task: Fields, what: str, event: StoredEvent) -> None:
     task["state"] = event["to"]
     if what == "added":
         task["created_at"] = event["at"]
 
 
-def _fold_token(token: Facts, what: str, event: Stored) -> None:
+def _fold_token(token: Fields, what: str, event: StoredEvent) -> None:
     token["state"] = event["to"]
     if what == "issued":
         token |= {"client_id": event["reason"], "created_at": event["at"]}
 
 
-def _fold_kind(kind: Facts, what: str, event: Stored) -> None:
+def _fold_kind(kind: Fields, what: str, event: StoredEvent) -> None:
     if what == "limited":
         _put(kind, "limit", event["to"])
     elif what == "paused":
@@ -298,7 +313,7 @@ def _fold_kind(kind: Facts, what: str, event: Stored) -> None:
         kind.pop("paused", None)
 
 
-def _fold_profile(profile: Facts, what: str, event: Stored) -> None:
+def _fold_profile(profile: Fields, what: str, event: StoredEvent) -> None:
     if what == "set":
         _put(profile, event["reason"], event["to"])
     elif what == "paused":
@@ -307,7 +322,7 @@ def _fold_profile(profile: Facts, what: str, event: Stored) -> None:
         profile.pop("paused", None)
 
 
-_FOLDS: dict[str, Callable[[Facts, str, Stored], None]] = {
+_FOLDS: dict[str, Callable[[Fields, str, StoredEvent], None]] = {
     "job": _fold_job,
     "lane": _fold_lane,
     "principal": _fold_principal,
@@ -324,12 +339,12 @@ _FOLDS: dict[str, Callable[[Facts, str, Stored], None]] = {
 # What an event must say of the facts that it meets --------------------------------------------------------------
 
 
-def misfits(facts: Facts | None, event: Stored) -> list[str]:
+def contradictions(facts: Fields | None, event: StoredEvent) -> list[str]:
     """Say, a sentence each, in what an event contradicts the facts that it meets; nothing when it fits."""
     family, _, what = event["event"].partition(".")
     if event["event"] not in FIELDS_BY_EVENT:
         return ["is an event of no known name"]
-    birth = BIRTHS.get(family)
+    birth = CREATION_EVENTS.get(family)
     if facts is None and birth and what != birth:
         return ["tells of an entity that no event began"]
     if facts is not None and what == birth:
@@ -350,7 +365,7 @@ def misfits(facts: Facts | None, event: Stored) -> list[str]:
     return wrong
 
 
-def _due_job(job: Facts, what: str, event: Stored) -> Facts:
+def _due_job(job: Fields, what: str, event: StoredEvent) -> Fields:
     if what == "created":
         return {"to": "queued"}
     if what == "reclaimed":
@@ -378,7 +393,7 @@ _JOB_MOVES = {
 }
 
 
-def _job_misfits(job: Facts, what: str, event: Stored) -> Iterator[str]:
+def _job_misfits(job: Fields, what: str, event: StoredEvent) -> Iterator[str]:
     if not event["actor"]:
         yield "names no actor"
     state = job.get("state", "")
@@ -390,13 +405,13 @@ def _job_misfits(job: Facts, what: str, event: Stored) -> Iterator[str]:
             yield f"has fence {fence!r}, which is not above {last or '0'!r}"
 
 
-def _due_lane(lane: Facts, what: str, event: Stored) -> Facts:
+def _due_lane(lane: Fields, what: str, event: StoredEvent) -> Fields:
     if what == "created":
         return {"to": "open"}
     return {"project": lane.get("project", ""), "from": lane.get(_AXES.get(what, "state"), "")}
 
 
-def _due_principal(principal: Facts, what: str, event: Stored) -> Facts:
+def _due_principal(principal: Fields, what: str, event: StoredEvent) -> Fields:
     if what == "conductor_set":
         return {"from": principal.get("conductor", "")}
     if what in ("enabled", "disabled"):
@@ -404,25 +419,25 @@ def _due_principal(principal: Facts, what: str, event: Stored) -> Facts:
     return {}
 
 
-def _due_quorum(quorum: Facts, what: str, event: Stored) -> Facts:
+def _due_quorum(quorum: Fields, what: str, event: StoredEvent) -> Fields:
     if what == "opened":
         return {"to": "open", "digest": creation_digest(event["entity_id"], event["project"])}
     due = {"project": quorum.get("project", "")}
     return due | {"from": quorum.get("state", ""), "to": "closed"} if what == "closed" else due
 
 
-def _due_task(task: Facts, what: str, event: Stored) -> Facts:
+def _due_task(task: Fields, what: str, event: StoredEvent) -> Fields:
     return {"to": "live"} if what == "added" else {"from": task.get("state", ""), "to": "closed"}
 
 
-def _due_token(token: Facts, what: str, event: Stored) -> Facts:
+def _due_token(token: Fields, what: str, event: StoredEvent) -> Fields:
     if what == "issued":
         return {"to": "live"}
     due = {"from": token.get("state", ""), "reason": token.get("client_id", "")}
     return due | {"to": "revoked" if what == "revoked" else "live"}
 
 
-def _due_elsewhere(entity: Facts, what: str, event: Stored) -> Facts:
+def _due_elsewhere(entity: Fields, what: str, event: StoredEvent) -> Fields:
     """What operators set: of a kind, a project, a holder, the profile."""
     if event["event"] == "kind.limited":
         return {"from": entity.get("limit", "")}
@@ -431,7 +446,7 @@ def _due_elsewhere(entity: Facts, what: str, event: Stored) -> Facts:
     return {}
 
 
-_DUE: dict[str, Callable[[Facts, str, Stored], Facts]] = {
+_DUE: dict[str, Callable[[Fields, str, StoredEvent], Fields]] = {
     "job": _due_job,
     "lane": _due_lane,
     "principal": _due_principal,
@@ -464,10 +479,10 @@ def replay(
     return {name: facts for name, facts in known.items() if facts} if entities is None else known
 
 
-def _shown_job(facts: Facts) -> dict[str, Any]:
+def _shown_job(facts: Fields) -> dict[str, Any]:
     numbers = {name: int(facts.get(name) or 0) for name in ("attempts", "fence")}
     return {"state": facts.get("state", ""), "owner": facts.get("owner", ""), **numbers}
 
 
-def _shown_lane(facts: Facts) -> dict[str, Any]:
+def _shown_lane(facts: Fields) -> dict[str, Any]:
     return {name: facts.get(name, "") for name in ("state", "review_state", "merge_state")}

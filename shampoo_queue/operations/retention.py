@@ -12,10 +12,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from shampoo_queue.admin.reckoning import facts_of, unsound
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
 from shampoo_queue.operations.operating import Operating
-from shampoo_queue.operations.replay import Chain, Facts, Stored, family_of, fold
+from shampoo_queue.operations.replay import Chain, Fields, StoredEvent, bound_error, family_of, fold, parse_checkpoint
 from shampoo_queue.operations.settings import SETTINGS, _value
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_int, decode_text
@@ -96,7 +95,7 @@ class Carried:
 
     member: str
     number: str
-    facts: Facts
+    facts: Fields
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +106,7 @@ class EventsPage:
     ``broken`` says why they cannot be trimmed: the history does not hold, and `verify` should say more.
     """
 
-    events: tuple[Stored, ...]
+    events: tuple[StoredEvent, ...]
     after: int
     upto: int
     link: str
@@ -136,7 +135,7 @@ class PruneOperations(Operating):
         reply = yield Command(("HMGET", keys.build_key(self._profile, "profile"), *names))
         found = dict(zip(names, reply, strict=True))
         newest = decode_int(decode_text(found["seq"] or b"0"))
-        wrong = [unsound(name, found[name], newest) for name in ("seq", "pruned", "checkpoint")]
+        wrong = [bound_error(name, found[name], newest) for name in ("seq", "pruned", "checkpoint")]
         return Keeping(
             **{name: decode_int(decode_text(found[name] or b"0")) for name in _COUNTS},
             checkpoint_link=decode_text(found["checkpoint_link"] or b""),
@@ -257,7 +256,7 @@ def _is_told_ended(job: WalkedJob) -> bool:
     """Tell whether history says so too; the event itself was looked at where it stands."""
     if not job.carried:
         return True
-    facts = facts_of(job.carried) or {}
+    facts = parse_checkpoint(job.carried) or {}
     return facts.get("state") in _OUTCOMES and facts["last_event"] == str(job.event)
 
 
@@ -279,7 +278,7 @@ class _DueEvents:
         self._link = last.link if last else state.checkpoint_link
         self._left = last.left if last else state.seq - state.checkpoint
         self._left_bytes = last.left_bytes if last else state.history_bytes
-        self.events = list[Stored]()
+        self.events = list[StoredEvent]()
         self._bytes, self.more, self.broken = 0, False, ""
         keep = state.settings
         seconds, most, largest = keep["keep_history_seconds"], keep["keep_history"], keep["keep_history_bytes"]
@@ -311,12 +310,12 @@ class _DueEvents:
         if not told and len(self.events) < EVENTS_TOGETHER and self._most is None and self._largest is None:
             self.events.clear()
 
-    def _is_due(self, event: Stored) -> bool:
+    def _is_due(self, event: StoredEvent) -> bool:
         aged = self._until is not None and decode_int(event["at"] or "0") <= self._until
         many = self._most is not None and self._left > self._most
         return aged or many or (self._largest is not None and self._left_bytes > self._largest)
 
-    def _take(self, event: Stored, length: int) -> None:
+    def _take(self, event: StoredEvent, length: int) -> None:
         self.events.append(event)
         self._left, self._bytes = self._left - 1, self._bytes + length
         self._left_bytes = max(0, self._left_bytes - length)
@@ -344,11 +343,11 @@ class _DueEvents:
         )
 
 
-def _read(entry: Any) -> tuple[Stored, list[bytes]]:
+def _read(entry: Any) -> tuple[StoredEvent, list[bytes]]:
     """Read an event, and its facts as they are stored, without its link; of a foreign entry only the number."""
     entry_id, fields = entry
     found = [part if isinstance(part, bytes) else str(part).encode() for part in fields]
-    stored: Stored = {"number": decode_text(entry_id).partition("-")[0], "event": ""}
+    stored: StoredEvent = {"number": decode_text(entry_id).partition("-")[0], "event": ""}
     if found[: 2 * _VALUES : 2] != _NAMES:
         return stored, []
     return stored | dict(zip(EVENT_FIELDS, map(decode_text, found[1::2]), strict=False)), found[1 : 2 * _VALUES : 2]
@@ -359,7 +358,7 @@ def _length(values: Iterable[bytes]) -> int:
     return sum(len(value) + len(str(len(value))) + 2 for value in values)
 
 
-def _follows(chain: Chain, event: Stored, values: Sequence[bytes]) -> bool:
+def _follows(chain: Chain, event: StoredEvent, values: Sequence[bytes]) -> bool:
     """Tell whether an event stands where its link says. One without any, of a version that made none, may anywhere.
 
     What is cut out of the chain, altered within a run, or robbed of its link shows at the next link.
@@ -367,11 +366,11 @@ def _follows(chain: Chain, event: Stored, values: Sequence[bytes]) -> bool:
     return "link" not in event or chain.follow(event["number"], event["link"], values)
 
 
-def _member(event: Stored) -> str:
+def _member(event: StoredEvent) -> str:
     return f"{family_of(event)}:{event['entity_id']}"
 
 
-def _facts(stored: Any) -> Facts | None:
+def _facts(stored: Any) -> Fields | None:
     """Read what the checkpoint carries of one entity; raise an error when that cannot be read."""
     if stored is None:
         return None

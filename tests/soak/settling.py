@@ -8,7 +8,7 @@ from pathlib import Path
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT, JobOutcome
-from shampoo_queue.operations.replay import RUN_MOST
+from shampoo_queue.operations.replay import MAX_RUN_EVENTS
 from tests.soak.journal import Recorded
 
 DRAIN_SECONDS = 60.0  # longer than any lease or delay of the soak
@@ -63,7 +63,7 @@ def pruned(shampoo: Shampoo) -> Iterator[str]:
         more = events.more
     keeping = shampoo.ops.keeping()
     events_kept = keeping.seq - keeping.checkpoint
-    if keeping.ended > KEPT["keep_jobs"] or events_kept > KEPT["keep_history"] + RUN_MOST:
+    if keeping.ended > KEPT["keep_jobs"] or events_kept > KEPT["keep_history"] + MAX_RUN_EVENTS:
         yield f"{keeping.ended} ended jobs and {events_kept} events stay after a pruning to {KEPT}"
 
 

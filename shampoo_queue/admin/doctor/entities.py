@@ -10,7 +10,7 @@ from shampoo_queue.admin.doctor.looking import ANOTHER_TYPE, Check, Drift, Look,
 from shampoo_queue.admin.doctor.names import facts, is_number, key, score
 from shampoo_queue.contract import LANE_STATES
 from shampoo_queue.contract.tokens import SCOPES
-from shampoo_queue.operations.replay import BIRTHS, FAMILIES
+from shampoo_queue.operations.replay import CREATION_EVENTS, FAMILIES
 
 INDEXES = {"principal": "principals", "quorum": "quorums", "task": "tasks", "token": "tokens"}
 FAMILY_OF = {index: family for family, index in INDEXES.items()}
@@ -85,7 +85,7 @@ def check_registered(family: str, name: str) -> Check:
     hash_, at = yield looks
     if ANOTHER_TYPE in (hash_, at) or hash_[1] is None:
         return []
-    birth = f"{family}.{BIRTHS[family]}"
+    birth = f"{family}.{CREATION_EVENTS[family]}"
     if is_number(at):
         looks += [("EVENT", key("history"), at), ("HMGET", key("checkpoint"), f"{family}:{name}")]
         hash_, at, event, kept = yield looks
@@ -115,7 +115,7 @@ def _first(family: str, name: str, number: Shown) -> Generator[list[Look], list[
         if not isinstance(event, list) or not event or event[0][1][3] != name:
             return kept_facts(kept).get("first", "")
         told = facts(event[0][1])
-        if told["event"] == f"{family}.{BIRTHS[family]}":
+        if told["event"] == f"{family}.{CREATION_EVENTS[family]}":
             return str(number)
         number = told.get("prev")
     return ""

@@ -13,13 +13,13 @@ from shampoo_queue.admin.doctor.names import is_link, is_number, key
 from shampoo_queue.admin.doctor.told import Name, fold_all, hash_key
 from shampoo_queue.contract import EVENT_FIELDS
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.replay import RUN_MOST, Chain, Facts, Stored, family_of, link_of, read_entry
+from shampoo_queue.operations.replay import MAX_RUN_EVENTS, Chain, Fields, StoredEvent, family_of, link_of, read_entry
 from shampoo_queue.storage.commands import Operation, ScriptCall
 from shampoo_queue.storage.keys import SCHEMA
 
 PAGE = 300
 MOST_LOST = 10_000
-RECENT = RUN_MOST + 20
+RECENT = MAX_RUN_EVENTS + 20
 ENDS = ("job.completed", "job.failed")
 
 # What one walk remembers, as a plain dict: see `begin`.
@@ -63,7 +63,7 @@ def walk_page(operator: Operator, walk: Walk) -> Operation[tuple[list[Drift], in
     """Walk one page; give what is wrong with it and how many events it had, none at the end."""
     entries = _whole_runs((yield from read_feed(operator, walk["after"])))
     drifts: list[Drift] = []
-    newest: dict[Name, Stored] = {}
+    newest: dict[Name, StoredEvent] = {}
     chain = Chain(walk["link"])
     for entry in entries:
         event = read_entry(entry)
@@ -82,7 +82,7 @@ def _whole_runs(entries: list[Any]) -> list[Any]:
     return entries[: begins[-1]] if len(entries) == PAGE and begins and begins[-1] else entries
 
 
-def _whole(walk: Walk, chain: Chain, entry: Any, event: Stored) -> list[Drift]:
+def _whole(walk: Walk, chain: Chain, entry: Any, event: StoredEvent) -> list[Drift]:
     """Hold one event against what stands before it."""
     number, before = int(event["number"]), walk["after"]
     walk["after"] = number
@@ -109,7 +109,7 @@ def _whole(walk: Walk, chain: Chain, entry: Any, event: Stored) -> list[Drift]:
     return found
 
 
-def _altered(walk: Walk, chain: Chain, event: Stored, values: list[bytes], *, follows: bool) -> list[int]:
+def _altered(walk: Walk, chain: Chain, event: StoredEvent, values: list[bytes], *, follows: bool) -> list[int]:
     """Follow the chain to an event; give the events that turn out to be altered.
 
     Where its link is over an earlier head, those between stand beside the chain: they were put there, and it is sound.
@@ -143,7 +143,7 @@ def weight(values: Iterable[bytes]) -> int:
     return sum(len(str(len(value))) + len(value) + 2 for value in values)
 
 
-def _find_lost(operator: Operator, walk: Walk, newest: dict[Name, Stored]) -> Operation[list[Drift]]:
+def _find_lost(operator: Operator, walk: Walk, newest: dict[Name, StoredEvent]) -> Operation[list[Drift]]:
     """Remember which entities of a page are gone, or name an older event as their newest."""
     names = list(newest)
     looks: list[Look] = [("HMGET", hash_key(name), "last_event") for name in names]
@@ -167,7 +167,7 @@ def _find_lost(operator: Operator, walk: Walk, newest: dict[Name, Stored]) -> Op
 
 def begin_again(operator: Operator, walk: Walk) -> Operation[Walk]:
     """Begin to fold the events of what is lost, from what the checkpoint keeps of it."""
-    told: dict[str, Facts | None] = {}
+    told: dict[str, Fields | None] = {}
     members = list(walk["lost"])
     for n in range(0, len(members), 200):
         some = members[n : n + 200]

@@ -20,7 +20,7 @@ from shampoo_queue.admin.doctor.looking import (
 from shampoo_queue.admin.doctor.names import is_link, is_number, key
 from shampoo_queue.contract import EVENT_FIELDS
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.replay import Stored, head_at, link_of, read_entry
+from shampoo_queue.operations.replay import StoredEvent, head_at, link_of, read_entry
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, Operation
 
@@ -44,7 +44,7 @@ def find_last(operator: Operator, profile: str) -> Operation[str]:
     return kept_facts(kept).get("last_event", "")
 
 
-def _newest(profile: str, wanted: Callable[[Stored], bool]) -> Operation[Stored | None]:
+def _newest(profile: str, wanted: Callable[[StoredEvent], bool]) -> Operation[StoredEvent | None]:
     """Walk the feed back to the first event that is wanted."""
     before, history = "+", keys.build_key(profile, "history")
     while True:
@@ -172,7 +172,7 @@ def find_pruned(operator: Operator, profile: str) -> Operation[str]:
     return "0" if event is None else event["to"]
 
 
-def _tells_of_jobs(event: Stored) -> bool:
+def _tells_of_jobs(event: StoredEvent) -> bool:
     reason = event.get("reason", "")
     told = event.get("event") == "profile.pruned" and is_number(event.get("to"))
     return told and reason.startswith("jobs ") and not reason.startswith("jobs 0,")

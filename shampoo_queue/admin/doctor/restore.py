@@ -8,14 +8,14 @@ from collections.abc import Generator
 from shampoo_queue.admin.doctor.looking import ANOTHER_TYPE, Check, Drift, Look, Shown, Write, as_bytes, is_digest
 from shampoo_queue.admin.doctor.names import entry, facts, is_number, key, score
 from shampoo_queue.admin.doctor.told import LINKS, MANY, Known, Name, hash_key
-from shampoo_queue.operations.replay import Facts, expected_fields, told_fields
+from shampoo_queue.operations.replay import Fields, expected_fields, replayed_fields
 
 _TOLD = "written anew from its events"
 _LOOKS = 400
 _WAYS = 200_000
 
 
-def check_lost(name: Name, told: Facts, known: Known) -> Check:
+def check_lost(name: Name, told: Fields, known: Known) -> Check:
     """Find an entry that is gone, or names another newest event than it has; ``told`` is what its events lead to."""
     family, entity_id = name
     (shown,) = yield [("HGETALL", hash_key(name))]
@@ -48,9 +48,11 @@ def check_lost(name: Name, told: Facts, known: Known) -> Check:
     return [Drift("entry_lost", hash_key(name), "is gone, its events are there", _TOLD, beyond, writes=(write,))]
 
 
-def _back_on_its_events(name: Name, told: Facts, stored: dict[str, str]) -> Drift:
+def _back_on_its_events(name: Name, told: Fields, stored: dict[str, str]) -> Drift:
     due = expected_fields(name[0], told)
-    gone = [field for field in stored if field not in due and (field in told_fields(name[0]) or field.startswith(MANY))]
+    gone = [
+        field for field in stored if field not in due and (field in replayed_fields(name[0]) or field.startswith(MANY))
+    ]
     writes: list[Write] = [("HSET", hash_key(name), *(part for field in due.items() for part in field))]
     writes += [("HDEL", hash_key(name), *gone)] if gone else []
     last = stored.get("last_event", "")[:20]
@@ -64,7 +66,7 @@ def _back_on_its_events(name: Name, told: Facts, stored: dict[str, str]) -> Drif
 Untold = Generator[list[Look], list[Shown], tuple[dict[str, str], str]]
 
 
-def _untold_of_job(job_id: str, told: Facts, known: Known) -> Untold:
+def _untold_of_job(job_id: str, told: Fields, known: Known) -> Untold:
     """Find a job's kind, lane, payload's length and deadline: in the indexes that still name it, and by its digest."""
     lost = "nothing names its kind any more: create the job again from where its payload is kept"
     kinds = known.kinds[:_LOOKS]
@@ -102,7 +104,7 @@ def _untold_of_job(job_id: str, told: Facts, known: Known) -> Untold:
     return untold, beyond
 
 
-def _untold_of_lane(lane_id: str, told: Facts, known: Known) -> Untold:
+def _untold_of_lane(lane_id: str, told: Fields, known: Known) -> Untold:
     """Find a lane's quorum in the indexes that still name it, and its links by its digest where these are few."""
     quorums, state = known.quorums[:_LOOKS], told.get("state", "")
     looks: list[Look] = [("HGETALL", key("lane", lane_id))]

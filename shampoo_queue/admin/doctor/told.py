@@ -13,7 +13,16 @@ from shampoo_queue.admin.doctor.looking import ANOTHER_TYPE, Check, Drift, Look,
 from shampoo_queue.admin.doctor.names import facts as hash_facts
 from shampoo_queue.admin.doctor.names import is_number, key
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.replay import Facts, Stored, compare, family_of, fold, misfits, read_entry, told_fields
+from shampoo_queue.operations.replay import (
+    Fields,
+    StoredEvent,
+    compare,
+    contradictions,
+    family_of,
+    fold,
+    read_entry,
+    replayed_fields,
+)
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
 # The fields that no event tells, beside those that events tell.
@@ -38,9 +47,9 @@ def hash_key(name: Name) -> str:
     return key("profile") if name[0] == "profile" else key(*name)
 
 
-def read_chains(operator: Operator, heads: Iterable[str]) -> Operation[dict[Name, dict[int, Stored]]]:
+def read_chains(operator: Operator, heads: Iterable[str]) -> Operation[dict[Name, dict[int, StoredEvent]]]:
     """Walk back from events to the first ones, or to where the history was trimmed; give them by entity and number."""
-    caller, found = (operator.operator, "", "", "", "", ""), defaultdict[Name, dict[int, Stored]](dict)
+    caller, found = (operator.operator, "", "", "", "", ""), defaultdict[Name, dict[int, StoredEvent]](dict)
     left = [head for head in heads if is_number(head)]
     while left:
         entries, more = yield ScriptCall("history_read", (*caller, "-", "", "250", "1", *left[:500]))
@@ -51,25 +60,25 @@ def read_chains(operator: Operator, heads: Iterable[str]) -> Operation[dict[Name
     return found
 
 
-def fold_chain(events: dict[int, Stored], last: str, kept: Facts) -> Facts | None:
+def fold_chain(events: dict[int, StoredEvent], last: str, kept: Fields) -> Fields | None:
     """Fold an entity's events up to the one numbered ``last`` onto what the checkpoint keeps of it.
 
     None when an event between is not there, or what is there is not to be folded.
     """
-    number, chain = last, list[Stored]()
+    number, chain = last, list[StoredEvent]()
     while is_number(number) and int(number) in events and number != kept.get("last_event"):
         chain.append(events[int(number)])
         number = chain[-1].get("prev", "")
-    told: Facts | None = dict(kept) if kept and number == kept.get("last_event") else None
+    told: Fields | None = dict(kept) if kept and number == kept.get("last_event") else None
     if not chain or (told is None and number):
         return told
     return fold_all(told, reversed(chain))
 
 
-def fold_all(told: Facts | None, events: Iterable[Stored]) -> Facts | None:
+def fold_all(told: Fields | None, events: Iterable[StoredEvent]) -> Fields | None:
     """Fold events onto facts; None as soon as one cannot follow, for then history is no witness."""
     for event in events:
-        if misfits(told, event):
+        if contradictions(told, event):
             return None
         told = fold(told, event)
     return told
@@ -83,7 +92,7 @@ class Told:
     last: str
     size: int
     kind: str
-    facts: Facts | None
+    facts: Fields | None
     kept: bool = False
 
 
@@ -109,14 +118,14 @@ def told_of(operator: Operator, names: Sequence[Name], altered: set[int]) -> Ope
 # Checks -------------------------------------------------------------------------------------------------------
 
 
-def check_told(name: Name, told: Facts) -> Check:
+def check_told(name: Name, told: Fields) -> Check:
     """Hold the told fields of one hash against its history, as of the newest event that the hash itself names."""
     (shown,) = yield [("HGETALL", hash_key(name))]
     stored = hash_facts(shown)
     if stored.get("last_event") != told["last_event"]:
         return []  # it has moved on
     drifts = _differing(name, told, stored)
-    known = (*told_fields(name[0]), *UNTOLD.get(name[0], ()))
+    known = (*replayed_fields(name[0]), *UNTOLD.get(name[0], ()))
     strange = sorted(field for field in stored if field not in known and not field.startswith(MANY))
     if strange:
         writes = (("HDEL", hash_key(name), *strange[:100]),)
@@ -125,7 +134,7 @@ def check_told(name: Name, told: Facts) -> Check:
     return drifts
 
 
-def _differing(name: Name, told: Facts, stored: dict[str, str]) -> list[Drift]:
+def _differing(name: Name, told: Fields, stored: dict[str, str]) -> list[Drift]:
     differing = compare(name[0], told, stored)
     if not differing:
         return []
@@ -139,7 +148,7 @@ def _differing(name: Name, told: Facts, stored: dict[str, str]) -> list[Drift]:
     return [Drift("differs_from_history", hash_key(name), says, mend, writes=tuple(writes))]
 
 
-def check_kept(job_id: str, told: Facts) -> Check:
+def check_kept(job_id: str, told: Fields) -> Check:
     """Hold a job against what the checkpoint alone tells of it: where they differ in where it stands, one of them was
     edited, and the indexes tell which."""
     name = ("job", job_id)
@@ -169,7 +178,7 @@ def _due(facts: dict[str, str]) -> list[bool]:
     return [is_open and not last, is_open and last, state == "claimed"]
 
 
-def check_lane_links(lane_id: str, told: Facts) -> Check:
+def check_lane_links(lane_id: str, told: Fields) -> Check:
     """Hold a lane's links, which no event tells, against the digest that its first event carries."""
     name = key("lane", lane_id)
     (shown,) = yield [("HMGET", name, *LINKS)]
@@ -197,7 +206,7 @@ class Known:
         return next((pair for pair in pairs if is_digest(digest, job_id, *pair, payload)), None)
 
 
-def check_content(job_id: str, told: Facts, known: Known, counted: bool) -> Check:
+def check_content(job_id: str, told: Fields, known: Known, counted: bool) -> Check:
     """Hold a job's kind, lane and payload against the digest of its creation, and its `bytes` against its payload.
 
     ``counted`` says that the profile's jobs have `bytes`.

@@ -11,7 +11,7 @@ from shampoo_queue import Client
 from shampoo_queue.admin.verify import Difference, Verified, VerifyOperations
 from shampoo_queue.contract import FIELDS_BY_EVENT
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.replay import Stored, fold, link_of, read_entry
+from shampoo_queue.operations.replay import StoredEvent, fold, link_of, read_entry
 from shampoo_queue.operations.retention import PruneOperations
 from shampoo_queue.storage.commands import Operation, T
 from tests.support.queue import Queue
@@ -155,11 +155,13 @@ def codes(queue: Queue, **facts: Any) -> set[tuple[str, str]]:
     return {(difference.entity, difference.code) for difference in walked(queue, **facts)[0]}
 
 
-def stored_events(queue: Queue) -> list[Stored]:
+def stored_events(queue: Queue) -> list[StoredEvent]:
     return [read_entry(entry) for entry in queue.command("XRANGE", queue.key("history"), "-", "+")]
 
 
-def rewrite(queue: Queue, change: Callable[[list[Stored]], list[Stored] | None], *, relink: bool = False) -> None:
+def rewrite(
+    queue: Queue, change: Callable[[list[StoredEvent]], list[StoredEvent] | None], *, relink: bool = False
+) -> None:
     """Write the feed anew, changed; linked again from end to end, too, as somebody thorough would."""
     events = stored_events(queue)
     events = change(events) or events
@@ -193,7 +195,7 @@ def prune(queue: Queue, *, jobs: bool = True, events: bool = True) -> tuple[int,
     return gone, trimmed
 
 
-def facts_by(events: list[Stored]) -> dict[tuple[str, str], dict[str, str]]:
+def facts_by(events: list[StoredEvent]) -> dict[tuple[str, str], dict[str, str]]:
     """Fold events by entity."""
     known: dict[tuple[str, str], dict[str, str]] = {}
     for event in events:

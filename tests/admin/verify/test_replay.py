@@ -10,18 +10,17 @@ import pytest
 
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
 from shampoo_queue.operations.replay import (
-    BIRTHS,
+    CREATION_EVENTS,
     FAMILIES,
     SETTINGS,
-    Facts,
-    Stored,
+    Fields,
+    StoredEvent,
     compare,
+    contradictions,
     expected_fields,
     fold,
     link_of,
-    misfits,
-    stored_key,
-    told_fields,
+    replayed_fields,
 )
 from shampoo_queue.operations.settings import SETTINGS as SET
 from tests.admin.verify.scene import RARE, everything, facts_by, stored_events
@@ -33,7 +32,7 @@ engines = pytest.mark.parametrize("engine", ["memory", *REAL], indirect=True)
 
 def test_every_family_that_events_tell_of_is_folded() -> None:
     assert {name.partition(".")[0] for name in FIELDS_BY_EVENT} == set(FAMILIES)
-    assert {f"{family}.{birth}" for family, birth in BIRTHS.items()} <= set(FIELDS_BY_EVENT)
+    assert {f"{family}.{birth}" for family, birth in CREATION_EVENTS.items()} <= set(FIELDS_BY_EVENT)
     assert set(SETTINGS) == set(SET)
 
 
@@ -42,14 +41,14 @@ def test_all_that_happens_folds_to_what_is_stored(queue: Queue) -> None:
     everything(queue)
     events = stored_events(queue)
     assert {event["event"] for event in events} == set(FIELDS_BY_EVENT) - RARE
-    known: dict[tuple[str, str], Facts] = {}
+    known: dict[tuple[str, str], Fields] = {}
     for event in events:
         key = (event["event"].partition(".")[0], event["entity_id"])
-        assert misfits(known.get(key), event) == [], event
+        assert contradictions(known.get(key), event) == [], event
         known[key] = fold(known.get(key), event)
     for (family, entity_id), facts in known.items():
         parts = () if family == "profile" else (entity_id,)
-        flat = queue.command("HGETALL", queue.key(stored_key(family), *parts))
+        flat = queue.command("HGETALL", queue.key((family), *parts))
         stored = {name.decode(): value.decode() for name, value in zip(flat[::2], flat[1::2], strict=True)}
         assert compare(family, facts, stored) == []
         assert expected_fields(family, facts).items() <= stored.items()
@@ -80,12 +79,12 @@ def test_an_event_out_of_its_place_or_with_another_fact_does_not_fit(queue: Queu
         before = facts_by([e for e in events[:n] if e["entity_id"] == event["entity_id"]])
         facts = before.get((family, event["entity_id"]))
         for altered in _altered(event):
-            assert misfits(facts, altered), altered
+            assert contradictions(facts, altered), altered
         checked.add(event["event"])
     assert checked == set(FIELDS_BY_EVENT) - RARE
 
 
-# Facts that nothing before the event tells; where an event has them, its link alone guards them.
+# Fields that nothing before the event tells; where an event has them, its link alone guards them.
 _FREE = {
     "job.created": {"project", "digest"},
     "job.failed": {"reason"},
@@ -105,7 +104,7 @@ _FREE = {
 }
 
 
-def _altered(event: Stored) -> Iterator[Stored]:
+def _altered(event: StoredEvent) -> Iterator[StoredEvent]:
     yield event | {"prev": "999999"}
     yield event | {"event": "job.vanished"}
     for name in FIELDS_BY_EVENT[event["event"]]:
@@ -113,15 +112,15 @@ def _altered(event: Stored) -> Iterator[Stored]:
             yield event | {name: "another"}
 
 
-def _job(*events: Stored) -> Facts | None:
-    facts: Facts | None = None
+def _job(*events: StoredEvent) -> Fields | None:
+    facts: Fields | None = None
     for event in events:
-        assert misfits(facts, event) == []
+        assert contradictions(facts, event) == []
         facts = fold(facts, event)
     return facts
 
 
-def _event(name: str, number: int, **facts: str) -> Stored:
+def _event(name: str, number: int, **facts: str) -> StoredEvent:
     told = {**dict.fromkeys(EVENT_FIELDS, ""), "event": name, "entity_id": "j", "actor": "a", "at": "5"}
     return told | {"number": str(number), "project": "p"} | facts
 
@@ -148,8 +147,8 @@ COMPLETED = _event("job.completed", 3, **{"from": "claimed"}, to="completed", at
         ((CREATED, CLAIMED, COMPLETED), COMPLETED | {"from": "completed", "prev": "3"}, "a job that is completed"),
     ],
 )
-def test_a_job_moves_only_as_the_contract_says(before: tuple[Stored, ...], event: Stored, said: str) -> None:
-    found = misfits(_job(*before), event)
+def test_a_job_moves_only_as_the_contract_says(before: tuple[StoredEvent, ...], event: StoredEvent, said: str) -> None:
+    found = contradictions(_job(*before), event)
     assert any(said in sentence for sentence in found), found
 
 
@@ -169,8 +168,8 @@ def test_a_link_is_over_the_link_before_the_number_and_every_byte() -> None:
 
 
 def test_a_hash_lacks_what_history_does_not_tell() -> None:
-    facts: Facts = {"first": "1", "state": "live", "conductor": "0", "created_at": "5", "last_event": "1"}
+    facts: Fields = {"first": "1", "state": "live", "conductor": "0", "created_at": "5", "last_event": "1"}
     assert compare("principal", facts, expected_fields("principal", facts)) == []
     stored = expected_fields("principal", facts) | {"grant:p": "1", "drained": "1"}
     assert compare("principal", facts, stored) == [("drained", "1", ""), ("grant:p", "1", "")]
-    assert "grant:p" not in told_fields("principal")
+    assert "grant:p" not in replayed_fields("principal")

@@ -11,7 +11,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import EVENT_FIELDS
 from shampoo_queue.operations.batches import BatchOperations, JobOutcome
-from shampoo_queue.operations.replay import RUN_MOST, Chain, Stored, link_of
+from shampoo_queue.operations.replay import MAX_RUN_EVENTS, Chain, StoredEvent, link_of
 from shampoo_queue.operations.retention import EVENTS_TOGETHER
 from tests.admin.verify.scene import codes, operations, rewrite, run, stored_events, walked
 from tests.conftest import REAL
@@ -20,7 +20,7 @@ from tests.support.queue import Queue
 real = pytest.mark.parametrize("engine", REAL, indirect=True)
 one = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 LUA = Path(__file__).parents[3] / "lua"
-Change = Callable[[list[Stored]], list[Stored]]
+Change = Callable[[list[StoredEvent]], list[StoredEvent]]
 
 
 def batched(queue: Queue) -> Client:
@@ -39,7 +39,7 @@ def batched(queue: Queue) -> Client:
     return client
 
 
-def heads(events: list[Stored]) -> list[str]:
+def heads(events: list[StoredEvent]) -> list[str]:
     """Give the head at each event."""
     chain, found = Chain(""), list[str]()
     for event in events:
@@ -48,11 +48,11 @@ def heads(events: list[Stored]) -> list[str]:
     return found
 
 
-def values_of(event: Stored) -> list[bytes]:
+def values_of(event: StoredEvent) -> list[bytes]:
     return [event[name].encode() for name in EVENT_FIELDS[:-1]]
 
 
-def runs_of(events: list[Stored]) -> list[range]:
+def runs_of(events: list[StoredEvent]) -> list[range]:
     """Give the places of each run's events, oldest first."""
     begins = [n for n, event in enumerate(events) if event["link"]]
     return [range(a, b) for a, b in zip(begins, [*begins[1:], len(events)], strict=True)]
@@ -62,13 +62,13 @@ def changed(n: int, **facts: str) -> Change:
     return lambda events: [*events[:n], events[n] | facts, *events[n + 1 :]]
 
 
-def renumbered(events: list[Stored]) -> list[Stored]:
+def renumbered(events: list[StoredEvent]) -> list[StoredEvent]:
     first = int(events[0]["number"])
     return [event | {"number": str(first + n)} for n, event in enumerate(events)]
 
 
 def without_link(n: int) -> Change:
-    def change(events: list[Stored]) -> list[Stored]:
+    def change(events: list[StoredEvent]) -> list[StoredEvent]:
         del events[n]["link"]
         return events
 
@@ -205,7 +205,7 @@ def test_a_run_that_is_too_long_is_named_whatever_its_head(unaudited: Queue) -> 
     for _ in range(3):
         client.create_many([{"kind": "k", "project": "p"}] * 100)
 
-    def joined(events: list[Stored]) -> list[Stored]:
+    def joined(events: list[StoredEvent]) -> list[StoredEvent]:
         return [event if n == 0 else event | {"link": ""} for n, event in enumerate(events)]
 
     rewrite(unaudited, joined)
@@ -214,9 +214,9 @@ def test_a_run_that_is_too_long_is_named_whatever_its_head(unaudited: Queue) -> 
         chain.follow(event["number"], event["link"], values_of(event))
     unaudited.command("HSET", unaudited.key("profile"), "head", chain.head or "")
     found, _ = walked(unaudited)
-    assert [(difference.number, difference.code) for difference in found] == [(RUN_MOST + 1, "altered")]
+    assert [(difference.number, difference.code) for difference in found] == [(MAX_RUN_EVENTS + 1, "altered")]
     small, page = walked(unaudited, 10)
-    assert (RUN_MOST + 1, "altered") in {(difference.number, difference.code) for difference in small}
+    assert (MAX_RUN_EVENTS + 1, "altered") in {(difference.number, difference.code) for difference in small}
     assert page.done == page.total
 
 
@@ -224,20 +224,20 @@ def test_a_run_that_is_too_long_is_named_whatever_its_head(unaudited: Queue) -> 
 
 
 def test_the_bound_of_a_run_is_the_same_wherever_it_counts() -> None:
-    assert re.findall(r"\blocal RUN = (\d+)", (LUA / "_event.lua").read_text()) == [str(RUN_MOST)]
+    assert re.findall(r"\blocal RUN = (\d+)", (LUA / "_event.lua").read_text()) == [str(MAX_RUN_EVENTS)]
     inspect = (LUA / "_inspect.lua").read_text()
-    assert re.findall(r"'XREVRANGE', key, from, '-', 'COUNT', (\d+)", inspect) == [str(RUN_MOST)]
-    assert EVENTS_TOGETHER >= RUN_MOST  # else a run could never be trimmed
+    assert re.findall(r"'XREVRANGE', key, from, '-', 'COUNT', (\d+)", inspect) == [str(MAX_RUN_EVENTS)]
+    assert EVENTS_TOGETHER >= MAX_RUN_EVENTS  # else a run could never be trimmed
 
 
 @one
 def test_a_script_with_more_events_than_a_run_may_have_begins_another(
     queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(BatchOperations, "together", 2 * RUN_MOST + 1)
+    monkeypatch.setattr(BatchOperations, "together", 2 * MAX_RUN_EVENTS + 1)
     client = queue.principal("c", "p", conductor=True)
-    client.create_many([{"kind": "k", "project": "p"}] * (2 * RUN_MOST + 1))
-    assert [len(places) for places in runs_of(stored_events(queue))][-3:] == [RUN_MOST, RUN_MOST, 1]
+    client.create_many([{"kind": "k", "project": "p"}] * (2 * MAX_RUN_EVENTS + 1))
+    assert [len(places) for places in runs_of(stored_events(queue))][-3:] == [MAX_RUN_EVENTS, MAX_RUN_EVENTS, 1]
     assert walked(queue)[0] == []
 
 

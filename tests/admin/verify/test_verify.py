@@ -12,7 +12,7 @@ import pytest
 from shampoo_queue.admin.reckoning import CODES
 from shampoo_queue.contract import EVENT_FIELDS
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.replay import Stored
+from shampoo_queue.operations.replay import StoredEvent
 from tests.admin.verify.scene import Scene, codes, everything, operations, prune, rewrite, run, stored_events, walked
 from tests.conftest import REAL
 from tests.support.queue import Queue
@@ -196,11 +196,11 @@ def test_a_payload_of_another_type_is_named_and_the_walk_goes_on(unaudited: Queu
 # Tampering with the feed -------------------------------------------------------------------------------------------
 
 
-def _alter(events: list[Stored], number: int, **facts: str) -> list[Stored]:
+def _alter(events: list[StoredEvent], number: int, **facts: str) -> list[StoredEvent]:
     return [event | facts if event["number"] == str(number) else event for event in events]
 
 
-def _index(events: list[Stored], name: str) -> int:
+def _index(events: list[StoredEvent], name: str) -> int:
     return next(n for n, event in enumerate(events) if event["event"] == name)
 
 
@@ -250,7 +250,7 @@ def test_events_that_are_put_in_or_change_places_are_found(unaudited: Queue) -> 
     assert codes(unaudited) >= {("profile", "counter"), ("history", "malformed")}
     rewrite(unaudited, lambda events: events[:-1])
 
-    def swapped(events: list[Stored]) -> list[Stored]:
+    def swapped(events: list[StoredEvent]) -> list[StoredEvent]:
         a, b = events[20], events[21]
         return [*events[:20], b | {"number": a["number"]}, a | {"number": b["number"]}, *events[22:]]
 
@@ -262,7 +262,7 @@ def test_events_that_are_put_in_or_change_places_are_found(unaudited: Queue) -> 
 def test_entries_that_are_no_events_are_named_and_passed(unaudited: Queue) -> None:
     everything(unaudited)
 
-    def strange(events: list[Stored]) -> list[Stored]:
+    def strange(events: list[StoredEvent]) -> list[StoredEvent]:
         events[10] = {"number": events[10]["number"], "event": "job.created"}
         events[12] = events[12] | {"event": "job.vanished"}
         return events
@@ -297,14 +297,14 @@ def test_a_history_rewritten_from_end_to_end_contradicts_the_hashes_or_what_was_
     number, link = run(unaudited, operations(unaudited).history_head())
     assert codes(unaudited, expect=(number, link)) == set()
 
-    def thorough(events: list[Stored]) -> list[Stored]:
+    def thorough(events: list[StoredEvent]) -> list[StoredEvent]:
         return [event | ({"holder": "elsewhere"} if event["number"] == "5" else {}) for event in events]
 
     rewrite(unaudited, thorough, relink=True)
     assert codes(unaudited) == set()
     assert codes(unaudited, expect=(number, link)) == {("history", "expected")}
 
-    def owner(events: list[Stored]) -> list[Stored]:
+    def owner(events: list[StoredEvent]) -> list[StoredEvent]:
         of = scene.jobs["claimed"]
         return [
             event | ({"actor": "mallory"} if event["entity_id"] == of and event["event"] == "job.claimed" else {})
@@ -365,14 +365,14 @@ def test_every_code_has_its_sentence() -> None:
 # Events of version 0.3.0 ------------------------------------------------------------------------------------------
 
 
-def _as_written_before(events: list[Stored], upto: int) -> list[Stored]:
+def _as_written_before(events: list[StoredEvent], upto: int) -> list[StoredEvent]:
     """Take the links off the first events, as version 0.3.0 wrote them."""
     for event in events[:upto]:
         del event["link"]
     return events
 
 
-def _relinked(queue: Queue, change: Callable[[list[Stored]], list[Stored]]) -> None:
+def _relinked(queue: Queue, change: Callable[[list[StoredEvent]], list[StoredEvent]]) -> None:
     """Write the feed anew, with the links that it would have where the events have any."""
     from shampoo_queue.operations.replay import link_of
 
@@ -396,7 +396,7 @@ def test_events_without_links_are_taken_until_the_profile_is_migrated(unaudited:
     assert (found, page.unlinked) == ([], 50)
 
     # Between linked events too, for versions may run side by side.
-    def mixed(events: list[Stored]) -> list[Stored]:
+    def mixed(events: list[StoredEvent]) -> list[StoredEvent]:
         del events[70]["link"]
         return events
 
@@ -409,7 +409,7 @@ def test_events_without_links_are_taken_until_the_profile_is_migrated(unaudited:
     found, _ = walked(unaudited)
     assert [(d.number, d.code) for d in found] == [(1, "unlinked")]
 
-    def migrated(events: list[Stored]) -> list[Stored]:
+    def migrated(events: list[StoredEvent]) -> list[StoredEvent]:
         facts = {"event": "profile.migrated", "entity_id": unaudited.profile, "project": "", "to": "2", "prev": ""}
         return _alter(events, 30, **facts)
 
