@@ -70,13 +70,15 @@ def pump(
     """
     client_id = runs.caller()
     secrets = secrets or _variable("SHAMPOO_PUMP_SECRETS")
-    made = _pump(kind, networks, secrets, concurrency, lease, keeps_up=not no_maintenance)
+    made = _pump(kind, networks, secrets, concurrency, lease, maintenance=not no_maintenance)
     with runs.shown(made.worker.stats, "pump") as queue:
         ended = made.run(queue, client_id, holder=current().wanted("holder"), burst=burst, grace_seconds=grace)
     return runs.leave(ended)
 
 
-def _pump(kind: str, networks: tuple[str, ...], secrets: str, concurrency: int, lease: int, *, keeps_up: bool) -> Pump:
+def _pump(
+    kind: str, networks: tuple[str, ...], secrets: str, concurrency: int, lease: int, *, maintenance: bool
+) -> Pump:
     """Set the pump up; raise `ConfigurationError`."""
     if not all(find_spec(name) for name in EXTRA):
         raise ConfigurationError("the pump needs more packages: pip install 'shampoo_queue[pump]'")
@@ -86,7 +88,9 @@ def _pump(kind: str, networks: tuple[str, ...], secrets: str, concurrency: int, 
     signer = Signer.read(secrets) if secrets else Signer.none()
     allowed = parse_networks(said)
     try:
-        return Pump(signer, kind=kind, allowed=allowed, concurrency=concurrency, lease_seconds=lease, keeps_up=keeps_up)
+        return Pump(
+            signer, kind=kind, allowed=allowed, concurrency=concurrency, lease_seconds=lease, maintenance=maintenance
+        )
     except OSError as error:
         # Only the certificates are read here: from where the environment says, or else from the system.
         named = next((name for name in ("SSL_CERT_FILE", "SSL_CERT_DIR") if os.environ.get(name)), "the system")

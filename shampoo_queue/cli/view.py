@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from rich.table import Table
     from rich.text import Text
 
-    from shampoo_queue.worker import Running, Stats
+    from shampoo_queue.worker import RunningJob, Stats
 
 REFRESHES_A_SECOND = 4
 PACE_SECONDS = 10.0
@@ -93,7 +93,7 @@ class View:
         return Text(f"  {streams.visible(kind):<16.16} ") + bar + Text(f" {busy}/{places}")
 
 
-def _jobs(running: tuple[Running, ...]) -> Table:
+def _jobs(running: tuple[RunningJob, ...]) -> Table:
     """List the jobs that have run longest, each with the age of its lease since the last renewal."""
     from rich.table import Table
 

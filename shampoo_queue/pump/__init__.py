@@ -6,10 +6,10 @@
 ``shampoo pump --as CLIENT`` is the same from the command line. It needs ``pip install 'shampoo_queue[pump]'``.
 """
 
-from shampoo_queue.pump.breaker import Patience
+from shampoo_queue.pump.breaker import HostPolicy
 from shampoo_queue.pump.deliver import Limits
 from shampoo_queue.pump.network import parse_networks
 from shampoo_queue.pump.pump import Pump
 from shampoo_queue.pump.signing import Signer
 
-__all__ = ["Limits", "Patience", "Pump", "Signer", "parse_networks"]
+__all__ = ["HostPolicy", "Limits", "Pump", "Signer", "parse_networks"]

@@ -26,7 +26,7 @@ _log = logging.getLogger("shampoo_queue.pump")
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class HostPolicy:
     """How a host is spared, in seconds and counts."""
 
     per_host: int = 4
@@ -93,7 +93,7 @@ class _Waiter:
 class Hosts:
     """Who may send to which host now. It belongs to one event loop."""
 
-    def __init__(self, patience: Patience, concurrency: float = inf) -> None:
+    def __init__(self, patience: HostPolicy, concurrency: float = inf) -> None:
         self._patience, self._concurrency = patience, concurrency
         self._hosts: dict[Origin, _Host] = {}
         self._running = self._waiting = self._bytes = 0

@@ -19,7 +19,7 @@ from shampoo_queue.client import Shampoo
 from shampoo_queue.client.maintenance import maintenance_thread
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.pump.breaker import Crowded, Hosts, Patience, Stopping
+from shampoo_queue.pump.breaker import Crowded, HostPolicy, Hosts, Stopping
 from shampoo_queue.pump.deliver import Limits, Verdict, deliver
 from shampoo_queue.pump.network import Connector, Network, Resolver
 from shampoo_queue.pump.payload import BadPayload, Delivery, parse
@@ -51,16 +51,16 @@ class Pump:
         concurrency: int = CONCURRENCY,
         lease_seconds: int = LEASE_SECONDS,
         limits: Limits | None = None,
-        patience: Patience | None = None,
+        host_policy: HostPolicy | None = None,
         backoff_seconds: Sequence[float] = BACKOFF_SECONDS,
         resolve: Resolver | None = None,
-        keeps_up: bool = False,
+        maintenance: bool = False,
     ) -> None:
         """Set a pump up for the jobs of a kind; raise `ConfigurationError`.
 
-        ``concurrency`` deliveries are made at once; up to ``patience.most_waiting`` jobs more are kept for hosts that
+        ``concurrency`` deliveries are made at once; up to ``host_policy.most_waiting`` jobs are kept for hosts that
         are full or down. ``allowed`` names networks beyond the public ones. After attempt *n* a job waits at least
-        ``backoff_seconds[n - 1]``, the last of them after all later ones. ``keeps_up`` lets it prune the profile too.
+        ``backoff_seconds[n - 1]``, the last of them after all later ones. ``maintenance`` lets it prune too.
         """
         self._signer = signer or Signer.none()
         self._lease_seconds = lease_seconds
@@ -69,8 +69,8 @@ class Pump:
         self._backoff = tuple(backoff_seconds)
         self._connector = Connector(allowed, resolve)
         self._tls = httpcore2.default_ssl_context()
-        self._patience = patience or Patience()
-        self._concurrency, self._keeps_up = concurrency, keeps_up
+        self._patience = host_policy or HostPolicy()
+        self._concurrency, self._keeps_up = concurrency, maintenance
         self._begin()
         self.worker = Worker()
         # A job that waits for its host takes a place of the worker, so that healthy hosts are still claimed for.

@@ -11,7 +11,7 @@
 """
 
 from shampoo_queue.worker.job import Fail, Job, Lost, Release
-from shampoo_queue.worker.observe import Ended, Running, Stats
+from shampoo_queue.worker.observe import JobResult, RunningJob, Stats
 from shampoo_queue.worker.worker import Worker
 
-__all__ = ["Ended", "Fail", "Job", "Lost", "Release", "Running", "Stats", "Worker"]
+__all__ = ["Fail", "Job", "JobResult", "Lost", "Release", "RunningJob", "Stats", "Worker"]

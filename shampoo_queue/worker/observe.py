@@ -25,7 +25,7 @@ HOOKS_SECONDS = 5.0  # that hooks still to be called may take when the worker st
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class JobResult:
     """How a job ended, for ``on_done``: outcome completed, failed or released."""
 
     outcome: str
@@ -35,7 +35,7 @@ class Ended:
 
 
 @dataclass(frozen=True, slots=True)
-class Running:
+class RunningJob:
     """One handler at work. ``lease_seconds_left`` is by the worker's own, cautious count."""
 
     job_id: str
@@ -57,7 +57,7 @@ class Stats:
 
     state: str = "not running"
     slots: dict[str, int] = field(default_factory=dict)
-    running: tuple[Running, ...] = ()
+    running: tuple[RunningJob, ...] = ()
     completed: int = 0
     failed: int = 0
     released: int = 0
@@ -72,11 +72,11 @@ class Stats:
         return self.completed + self.failed + self.released + self.lost
 
 
-def running(held: Held) -> Running:
+def running(held: Held) -> RunningJob:
     """Describe a handler at work."""
     claim, lease = held.claim, held.handler.lease_seconds
     left = max(0.0, held.deadline - now())
-    return Running(claim.job_id, claim.kind, claim.attempts, held.seconds, lease, left)
+    return RunningJob(claim.job_id, claim.kind, claim.attempts, held.seconds, lease, left)
 
 
 def log_end(held: Held, outcome: str, seconds: float, level: int = logging.INFO, why: str = "") -> None:
@@ -133,7 +133,7 @@ class Hooks:
     """The functions that a worker calls; each may be several."""
 
     on_claim: list[Callable[[Job], Any]] = field(default_factory=list)
-    on_done: list[Callable[[Job, Ended], Any]] = field(default_factory=list)
+    on_done: list[Callable[[Job, JobResult], Any]] = field(default_factory=list)
     on_lost: list[Callable[[Job], Any]] = field(default_factory=list)
 
 
@@ -151,7 +151,7 @@ class Teller(threading.Thread):
     def done(self, held: Held, ending: JobOutcome, seconds: float) -> None:
         """Tell of an ending that the queue has accepted."""
         if self._hooks.on_done:
-            ended = Ended(ending.outcome, seconds, ending.result_ref, ending.reason)
+            ended = JobResult(ending.outcome, seconds, ending.result_ref, ending.reason)
             self._tell(self._hooks.on_done, held.shown(), ended)
 
     def lost(self, held: Held) -> None:

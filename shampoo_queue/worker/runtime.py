@@ -119,7 +119,7 @@ class Runtime:
 
     def stats(self) -> Stats:
         """Take a picture of what goes on."""
-        state = "stopping" if self._stop.asked else "away" if self._outage.lasting else "working"
+        state = "stopping" if self._stop.asked else "reconnecting" if self._outage.lasting else "working"
         slots = {name: kind.handler.concurrency for name, kind in self._places.kinds.items()}
         at_work = tuple(map(running, list(self._places.running)))
         return Stats(state, slots, at_work, **self._endings.counts)

@@ -14,13 +14,13 @@ from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker.handlers import BACKOFF_SECONDS, CONCURRENCY, Handler, RunsIn, handler_of
 from shampoo_queue.worker.job import Job
-from shampoo_queue.worker.observe import Ended, Hooks, Stats
+from shampoo_queue.worker.observe import Hooks, JobResult, Stats
 from shampoo_queue.worker.runtime import Options, Runtime
 from shampoo_queue.worker.surroundings import attentive, event_loop, stopped_by_signals
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=Callable[[Job], Any])
-D = TypeVar("D", bound=Callable[[Job, Ended], Any])
+D = TypeVar("D", bound=Callable[[Job, JobResult], Any])
 
 CLOSE_SECONDS = 2.0
 
@@ -86,7 +86,7 @@ class Worker:
         return hook
 
     def on_done(self, hook: D) -> D:
-        """Call a function with each `Job` and how it `Ended`, once the queue knows."""
+        """Call a function with each `Job` and how it `JobResult`, once the queue knows."""
         self._hooks.on_done.append(_plain(hook))
         return hook
 

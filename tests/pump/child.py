@@ -21,7 +21,7 @@ from typing import Any
 import httpcore2
 
 from shampoo_queue import Shampoo
-from shampoo_queue.pump import Limits, Patience, Pump
+from shampoo_queue.pump import HostPolicy, Limits, Pump
 from shampoo_queue.pump.network import Address, Connector
 
 LEASE_SECONDS = 3  # what a child that runs must never need between two renewals, however slow the machine
@@ -56,7 +56,7 @@ def main(url: str, profile: str, holder: str, where: str) -> None:
         concurrency=8,
         lease_seconds=LEASE_SECONDS,
         limits=Limits(),
-        patience=replace(Patience(), first_pause_seconds=0.1, most_pause_seconds=0.2),
+        host_policy=replace(HostPolicy(), first_pause_seconds=0.1, most_pause_seconds=0.2),
         backoff_seconds=(0.01,),
     )
     pump._connector = Stopping(where)

@@ -11,18 +11,18 @@ from typing import Any
 
 from shampoo_queue import Client
 from shampoo_queue.contract import JobInfo
-from shampoo_queue.pump import Patience, Pump, Signer
+from shampoo_queue.pump import HostPolicy, Pump, Signer
 from tests.pump.core import EASY, LOOPBACK
 from tests.support.queue import Queue
 
 # As patient with hosts as usual, but quick in all that a test would wait for.
-QUICK_PATIENCE = replace(Patience(), first_pause_seconds=0.1, most_pause_seconds=0.4)
+QUICK_PATIENCE = replace(HostPolicy(), first_pause_seconds=0.1, most_pause_seconds=0.4)
 QUICK_BACKOFF = (0.01, 0.01, 0.01, 0.01)
 
 
 def pump(signer: Signer | None = None, **options: Any) -> Pump:
     """Set up a pump that may reach this machine and tries again at once."""
-    usual = {"allowed": LOOPBACK, "limits": EASY, "patience": QUICK_PATIENCE, "backoff_seconds": QUICK_BACKOFF}
+    usual = {"allowed": LOOPBACK, "limits": EASY, "host_policy": QUICK_PATIENCE, "backoff_seconds": QUICK_BACKOFF}
     return Pump(signer, **{**usual, **options})
 
 

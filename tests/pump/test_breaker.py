@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.pump.breaker import MOST_REMEMBERED, Crowded, Hosts, Patience
+from shampoo_queue.pump.breaker import MOST_REMEMBERED, Crowded, HostPolicy, Hosts
 from shampoo_queue.pump.payload import Origin
 
 HOST, OTHER = Origin("http", "a.example", 80), Origin("http", "a.example", 81)
-PATIENCE = Patience(
+PATIENCE = HostPolicy(
     per_host=2,
     opens_after=3,
     first_pause_seconds=0.2,

@@ -53,12 +53,12 @@ def test_one_hung_endpoint_does_not_block_the_deliveries_behind_it(queue: Queue,
 
 def test_a_hung_host_with_more_jobs_than_can_be_kept_does_not_block_either_and_is_not_hammered(queue: Queue) -> None:
     # What is given back comes again after the longest pause.
-    patience = replace(QUICK_PATIENCE, quiet_seconds=0.5, most_waiting=10, most_pause_seconds=60.0)
+    host_policy = replace(QUICK_PATIENCE, quiet_seconds=0.5, most_waiting=10, most_pause_seconds=60.0)
     with Sink() as slow, Sink() as healthy:
         sender = Sender(queue)
         hung = [sender.create(slow.on("/", silence)) for _ in range(60)]
         behind = sender.create(healthy.uri())
-        with pumping(queue, pump(limits=Limits(), concurrency=8, patience=patience)):
+        with pumping(queue, pump(limits=Limits(), concurrency=8, host_policy=host_policy)):
             assert sender.ended(behind).state == "completed"
             attempts = [sender.client.job(job_id).attempts for job_id in hung]
         assert max(attempts) == 1

@@ -29,8 +29,8 @@ def test_two_pumps_side_by_side_make_each_delivery_once(queue: Queue) -> None:
     with Sink() as sink:
         sender = Sender(queue)
         sink.on("/", after(0.01, 200))
-        patience = replace(QUICK_PATIENCE, most_waiting=4)
-        with pumping(queue, pump(patience=patience, concurrency=4), pump(patience=patience, concurrency=4)):
+        host_policy = replace(QUICK_PATIENCE, most_waiting=4)
+        with pumping(queue, pump(host_policy=host_policy, concurrency=4), pump(host_policy=host_policy, concurrency=4)):
             jobs = [sender.create(sink.uri()) for _ in range(200)]
             assert {sender.ended(job_id).state for job_id in jobs} == {"completed"}
         assert Counter(one.job_id for one in sink.requests) == Counter(jobs)
@@ -103,7 +103,7 @@ def test_a_stop_gives_back_at_once_what_waits_for_its_host_and_lets_the_rest_end
     with Sink() as sink:
         sender = Sender(queue)
         jobs = [sender.create(sink.on("/", after(1.0, 200))) for _ in range(6)]
-        one = pump(limits=Limits(), patience=replace(QUICK_PATIENCE, per_host=2))
+        one = pump(limits=Limits(), host_policy=replace(QUICK_PATIENCE, per_host=2))
         with pumping(queue, one):
             sink.wait_for(2)
             one.worker.stop()
@@ -118,8 +118,8 @@ def test_a_host_that_comes_back_gets_its_jobs_without_having_burnt_their_attempt
         sender = Sender(queue)
         sink.on("/", *[500] * 8, 200)
         jobs = [sender.create(sink.uri()) for _ in range(100)]
-        patience = replace(QUICK_PATIENCE, first_pause_seconds=0.3)
-        with pumping(queue, pump(patience=patience, backoff_seconds=(0.3,))):
+        host_policy = replace(QUICK_PATIENCE, first_pause_seconds=0.3)
+        with pumping(queue, pump(host_policy=host_policy, backoff_seconds=(0.3,))):
             attempts = [sender.ended(job_id).attempts for job_id in jobs]
         assert sum(attempts) == len(sink.requests) == 108
         assert max(attempts) <= 3

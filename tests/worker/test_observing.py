@@ -17,7 +17,7 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from shampoo_queue import systemd
-from shampoo_queue.worker import Ended, Job, Worker
+from shampoo_queue.worker import Job, JobResult, Worker
 from tests.worker.bench import Bench, Program, wait_for, worker_in
 
 SECRET = "payload-marker"
@@ -62,7 +62,7 @@ def test_hooks_are_called_in_order_and_cannot_hurt(bench: Bench) -> None:
         raise ValueError("a hook's own fault")
 
     @worker.on_done
-    def done(job: Job, ended: Ended) -> None:
+    def done(job: Job, ended: JobResult) -> None:
         told.append((ended.outcome, job.job_id, ended.result_ref, ended.reason))
         raise SystemExit
 

@@ -161,7 +161,7 @@ class KeptUp(RunningServer):
     async def _main(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.server.capture_signals = nullcontext  # type: ignore[method-assign, assignment]  # the main thread's alone
-        await _serve(self.desk, self.server, self._socket, keeps_up=True)
+        await _serve(self.desk, self.server, self._socket, maintenance=True)
 
 
 def forget_gone_profiles(queue: Queue) -> None:
@@ -187,6 +187,6 @@ def test_pump_keeps_its_profile_up_when_it_is_asked_to(queue: Queue) -> None:
     with pumping(queue, pump()):
         time.sleep(0.3)
         assert len(job_ids(queue)) == 20
-    with pumping(queue, pump(keeps_up=True)):
+    with pumping(queue, pump(maintenance=True)):
         wait_until(lambda: is_pruned(queue), "the pump has pruned")
     assert job_ids(queue) == left
