@@ -28,7 +28,7 @@ def work_off(worker: Client) -> int:
     done = 0
     endings: list[JobOutcome] = []
     while True:
-        ended, claims = worker.turn(endings, MANY, kind="checksum", lease_seconds=60)
+        ended, claims = worker.finish_and_claim(endings, MANY, kind="checksum", lease_seconds=60)
         done += sum(not isinstance(answer, ToolError) for answer in ended)  # a job that is another's by now, for one
         if not claims:
             return done

@@ -1,8 +1,7 @@
 """A distributed work queue on Redis for fleets of executors: nine tools, atomic moves, fenced leases, full history."""
 
 from shampoo_queue import contract
-from shampoo_queue.client import AsyncShampoo, Shampoo
-from shampoo_queue.client.facade import AsyncClient, Client
+from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.contract import Meta, errors
 from shampoo_queue.contract.errors import (
     ConfigurationError,

@@ -46,7 +46,7 @@ def _described(tool: contract.Tool) -> dict[str, Any]:
         "result": contract.result_schema(tool.name),
         "boundaries": tool.boundaries,
         "lifecycle": tool.lifecycle,
-        "refusals": [*contract.COMMON_ERRORS, *tool.refusals],
+        "refusals": [*contract.COMMON_ERRORS, *tool.error_codes],
         "events": list(tool.events),
         "example": dict(tool.example),
         "example_result": dict(tool.example_result),
@@ -60,7 +60,7 @@ def _shown(tool: contract.Tool) -> Iterator[tuple[str, str | list[str]]]:
     yield "result", ", ".join(tool.result_keys)
     yield "boundaries", tool.boundaries
     yield "lifecycle", tool.lifecycle
-    yield "refusals", ", ".join((*contract.COMMON_ERRORS, *tool.refusals))
+    yield "refusals", ", ".join((*contract.COMMON_ERRORS, *tool.error_codes))
     yield "events", ", ".join(tool.events) or "none"
     yield "example", [json.dumps(tool.example), json.dumps(tool.example_result)]
 

@@ -11,7 +11,7 @@ import click
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.settings import Command, current, whole
 from shampoo_queue.cli.terminal import for_people, printed
-from shampoo_queue.client.facade import Ops
+from shampoo_queue.client import Ops
 from shampoo_queue.operations.settings import NONE, Value, check
 
 

@@ -10,7 +10,7 @@ import click
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.settings import Command, current
 from shampoo_queue.cli.terminal import answer
-from shampoo_queue.client.facade import Ops
+from shampoo_queue.client import Ops
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import InvalidArgument
 

@@ -11,7 +11,7 @@ import click
 
 from shampoo_queue.cli.settings import Group, current
 from shampoo_queue.cli.terminal import answer
-from shampoo_queue.client.facade import Registry
+from shampoo_queue.client import Registry
 
 
 @contextmanager

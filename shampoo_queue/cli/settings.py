@@ -18,7 +18,7 @@ from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 if TYPE_CHECKING:
     from shampoo_queue.client import Shampoo
-    from shampoo_queue.client.facade import Run
+    from shampoo_queue.client.binding import SyncExecute
     from shampoo_queue.contract.errors import NotDurable
     from shampoo_queue.storage.commands import Operation, T
 
@@ -72,10 +72,10 @@ class Settings:
             **self.wanted_durability(),
         )
         for offered in (queue.registry, queue.ops):
-            offered._run = partial(self._answered, offered._run)
+            offered.execute = partial(self._answered, offered.execute)
         return queue
 
-    def _answered(self, run: Run, operation: Operation[T]) -> T:
+    def _answered(self, run: SyncExecute, operation: Operation[T]) -> T:
         """Run an operation; give its answer also where it stands less safely than was asked."""
         from shampoo_queue.contract.errors import NotDurable
 
@@ -164,7 +164,7 @@ class WrongValue(click.ClickException):
     """A value that can never be right, which is wrong usage whatever the queue holds."""
 
     def __init__(self, refused: InvalidArgument) -> None:
-        super().__init__(refused.message.removeprefix(f"{refused.words}: "))
+        super().__init__(refused.message.removeprefix(f"{refused.base_message}: "))
         self._code = refused.code
 
     def show(self, file: IO[str] | None = None) -> None:

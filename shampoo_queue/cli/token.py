@@ -11,7 +11,7 @@ import click
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.settings import Group, current
 from shampoo_queue.cli.terminal import answer
-from shampoo_queue.client.facade import Registry
+from shampoo_queue.client import Registry
 from shampoo_queue.contract.errors import CallError, InvalidArgument
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.registry import IssuedToken

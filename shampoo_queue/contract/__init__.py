@@ -33,7 +33,7 @@ LIMITS: dict[str, Limit] = {
     "kind": Limit(64, "characters", "a job's kind"),
     "project": Limit(128, "characters", "a project, a client_id, a holder, a result_commit"),
     "link": Limit(128, "characters", "job_create's lane_id, depends_on, task_id, assignee_client_id"),
-    "place": Limit(512, "characters", "repo, branch, base_ref, worktree"),
+    "git_location": Limit(512, "characters", "repo, branch, base_ref, worktree"),
     "request_id": Limit(128, "visible ASCII characters", "a request id"),
     "result_ref": Limit(2_048, "UTF-8 bytes", "a result_ref"),
     "payload": Limit(1_048_576, "UTF-8 bytes", "a payload"),
@@ -49,15 +49,15 @@ LIMITS: dict[str, Limit] = {
     "history_page": Limit(1_000, "events", "one page of history"),
     "replay_library": Limit(60_000, "milliseconds", "how long the library's own request ids are remembered"),
     "replay_caller": Limit(600_000, "milliseconds", "how long a caller's request ids are remembered"),
-    "replay_shelf": Limit(32, "answers", "a caller's remembered ids on one of a principal's 4,096 shelves"),
-    "token_stay": Limit(315_360_000, "seconds", "the longest life of a token that expires"),
+    "replay_bucket": Limit(32, "answers", "a caller's remembered ids on one of a principal's 4,096 shelves"),
+    "token_ttl": Limit(315_360_000, "seconds", "the longest life of a token that expires"),
     "reason": Limit(512, "characters", "a reason in history"),
     "delay": Limit(31_536_000, "seconds", "the longest delay of a job"),
     "limited_kinds": Limit(50, "kinds", "kinds with a limit on how many run at a time"),
     "drained": Limit(100, "names", "principals, holders and projects that are drained at a time"),
     "waiter_kinds": Limit(16, "kinds", "kinds that one idle caller waits for; more wait for any"),
-    "wait_look": Limit(8_000, "milliseconds", "the longest time between two looks of an idle caller"),
-    "wait_stay": Limit(60_000, "milliseconds", "how long an idle caller stays registered unless it says so again"),
+    "wait_poll": Limit(8_000, "milliseconds", "the longest time between two looks of an idle caller"),
+    "waiter_ttl": Limit(60_000, "milliseconds", "how long an idle caller stays registered unless it says so again"),
 }
 
 
@@ -103,7 +103,7 @@ Text = Annotated[str, AfterValidator(_unicode)]
 Id = Annotated[Text, Field(description="an id; any text that was not made here names nothing")]
 Kind = Annotated[str, Field(min_length=1, max_length=limit("kind"), pattern=_NO_CONTROLS)]
 Link = Annotated[str, Field(min_length=1, max_length=limit("link"))]
-Place = Annotated[str, Field(max_length=limit("place"), pattern=_NO_CONTROLS)]
+Place = Annotated[str, Field(max_length=limit("git_location"), pattern=_NO_CONTROLS)]
 Commit = Annotated[str, Field(max_length=limit("project"), pattern=_NO_CONTROLS)]
 OwnProject = Annotated[str, Field(max_length=limit("project"), pattern=_NOT_STAR)]
 AnyProject = Annotated[str, Field(pattern=_NO_CONTROLS)]
@@ -118,7 +118,7 @@ class Arguments(BaseModel):
 
     model_config = ConfigDict(strict=True, extra="forbid", frozen=True)
 
-    def given(self) -> dict[str, Any]:
+    def provided(self) -> dict[str, Any]:
         """Give the arguments that were given, with what the contract calls the same as absent left out."""
         empty_is_absent = EMPTY_IS_ABSENT[type(self)]
         return {
@@ -394,7 +394,7 @@ class Tool:
     result: type[Result]
     boundaries: str
     lifecycle: str
-    refusals: tuple[str, ...]
+    error_codes: tuple[str, ...]
     events: tuple[str, ...]
     example: Mapping[str, Any]
     example_result: Mapping[str, Any]
@@ -433,7 +433,7 @@ TOOLS: tuple[Tool, ...] = (
         "A job has 5 attempts; claim passes over one that has exhausted them.",
         lifecycle="queued, or claimed with an expired lease, to claimed: the caller owns it, attempts rise by one, the "
         "fence rises. A takeover also records job.reclaimed, naming the former owner.",
-        refusals=("request_id_reused",),
+        error_codes=("request_id_reused",),
         events=("job.claimed", "job.reclaimed"),
         example={"kind": "delivery", "lease_seconds": 300},
         example_result={
@@ -455,7 +455,7 @@ TOOLS: tuple[Tool, ...] = (
         "lease. A job out of scope reads as missing.",
         lifecycle="claimed to completed or failed, for good. The same outcome again succeeds with idempotent:true and "
         "changes nothing. A lane never moves because a job ended.",
-        refusals=(
+        error_codes=(
             "request_id_reused",
             "job_not_found",
             "job_already_terminal",
@@ -475,7 +475,7 @@ TOOLS: tuple[Tool, ...] = (
         boundaries="Needs the conductor role and the very grant of the resulting project; star scope never suffices, "
         "untagged work needs the empty grant, and * is no project. With a lane the project is the lane's.",
         lifecycle="The job begins as queued, with no owner.",
-        refusals=("denied", "request_id_reused", "lane_not_found", "project_mismatch", "quota_exceeded"),
+        error_codes=("denied", "request_id_reused", "lane_not_found", "project_mismatch", "quota_exceeded"),
         events=("job.created",),
         example={"kind": "delivery", "payload": '{"uri":"example"}', "project": "shared-ops"},
         example_result={"job_id": _UUID, "state": "queued"},
@@ -489,7 +489,7 @@ TOOLS: tuple[Tool, ...] = (
         boundaries="The owner or a conductor, in scope; a job out of scope reads as missing. The owner may release "
         "after its lease expired, as long as nobody took over.",
         lifecycle="claimed to queued: owner and lease are cleared, attempts are kept.",
-        refusals=("request_id_reused", "job_not_found", "job_not_claimed", "lease_expired"),
+        error_codes=("request_id_reused", "job_not_found", "job_not_claimed", "lease_expired"),
         events=("job.released",),
         example={"job_id": _UUID},
         example_result={"job_id": _UUID, "state": "queued"},
@@ -504,7 +504,7 @@ TOOLS: tuple[Tool, ...] = (
         "quorum that is missing or out of scope reads as unknown_lane.",
         lifecycle="The lane begins as open, with no review and no merge; it inherits the quorum's project for good. "
         "Links are checked now and never again.",
-        refusals=(
+        error_codes=(
             "denied",
             "request_id_reused",
             "unknown_lane",
@@ -526,7 +526,7 @@ TOOLS: tuple[Tool, ...] = (
         boundaries="Conductors and star principals see every lane of the profile; others need the project and "
         "participation in the quorum. What is hidden leaves no mark and takes no place in the page.",
         lifecycle="Reads only; nothing is recorded.",
-        refusals=(),
+        error_codes=(),
         events=(),
         example={"limit": 20, "quorum_id": _UUID},
         example_result={
@@ -557,7 +557,7 @@ TOOLS: tuple[Tool, ...] = (
         boundaries="Conductors only. merged needs done, approved and a commit; conflicted needs in_progress or done; "
         "skipped needs any state but done. A recorded merged is final.",
         lifecycle="Records the outcome, and the commit when one is given. Execution and review state stay.",
-        refusals=("denied", "request_id_reused", "unknown_lane", "lane_not_mergeable"),
+        error_codes=("denied", "request_id_reused", "unknown_lane", "lane_not_mergeable"),
         events=("lane.merged",),
         example={"lane_id": _UUID, "outcome": "merged", "result_commit": "abc123"},
         example_result={"lane_id": _UUID, "merge_state": "merged"},
@@ -572,7 +572,7 @@ TOOLS: tuple[Tool, ...] = (
         "lane's assignee, who must see the lane.",
         lifecycle="Empty or changes_requested to pending on submit; pending to approved or changes_requested on a "
         "verdict. Execution state stays.",
-        refusals=("denied", "request_id_reused", "unknown_lane", "review_closed", "nothing_under_review"),
+        error_codes=("denied", "request_id_reused", "unknown_lane", "review_closed", "nothing_under_review"),
         events=("lane.reviewed",),
         example={"decision": "approve", "lane_id": _UUID},
         example_result={"lane_id": _UUID, "review_state": "approved"},
@@ -586,7 +586,7 @@ TOOLS: tuple[Tool, ...] = (
         boundaries="Conductors only. A missing lane and a state that does not exist both read as unknown_lane.",
         lifecycle="open to in_progress; in_progress to done or failed; open or in_progress to cancelled. done, failed "
         "and cancelled never change.",
-        refusals=("denied", "request_id_reused", "unknown_lane", "illegal_lane_transition"),
+        error_codes=("denied", "request_id_reused", "unknown_lane", "illegal_lane_transition"),
         events=("lane.state_changed",),
         example={"lane_id": _UUID, "state": "in_progress"},
         example_result={"lane_id": _UUID, "state": "in_progress"},

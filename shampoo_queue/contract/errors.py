@@ -40,14 +40,14 @@ class CallError(ShampooError):
     """
 
     code: ClassVar[str]
-    words: ClassVar[str]
+    base_message: ClassVar[str]
     http_status: ClassVar[int] = 409
     retryable: bool = False
     # What a script may say beside the code, and what that means.
     details: ClassVar[dict[str, str]] = {}
 
     def __init__(self, detail: str = "", *, request_id: str | None = None, outcome_unknown: bool = False) -> None:
-        self.message = f"{self.words}: {detail}" if detail else self.words
+        self.message = f"{self.base_message}: {detail}" if detail else self.base_message
         self.request_id = request_id
         self.outcome_unknown = outcome_unknown
         super().__init__(self.message)
@@ -55,7 +55,7 @@ class CallError(ShampooError):
     def __init_subclass__(cls, *, code: str = "", words: str = "", http: int = 409, **kwargs: object) -> None:
         super().__init_subclass__(**kwargs)
         if code:
-            cls.code, cls.words, cls.http_status = code, words, http
+            cls.code, cls.base_message, cls.http_status = code, words, http
 
     def __reduce__(self) -> tuple[object, ...]:
         return _rebuild, (type(self), self.message, self.request_id, self.outcome_unknown, self.retryable)

@@ -205,7 +205,7 @@ class BatchOperations:
         if "delay_seconds" in job:
             delay = milliseconds(job["delay_seconds"])
             job = {name: value for name, value in job.items() if name != "delay_seconds"}
-        given = validate_arguments(_CREATE, job).given()
+        given = validate_arguments(_CREATE, job).provided()
         also = () if delay == "0" else (delay,)
         return (*created_job(given), delay, self._caller.digest("job_create", given, *also))
 
@@ -231,11 +231,11 @@ class BatchOperations:
             won += fresh
         return won
 
-    def end_many(
+    def finish_many(
         self, endings: Iterable[JobOutcome]
     ) -> Operation[list[JobCompleteResult | JobReleaseResult | ToolError]]:
         """Let go of claims; give in order the result of each, or the error that it alone met."""
-        ended, _ = yield from self.turn(endings, 0)
+        ended, _ = yield from self.finish_and_claim(endings, 0)
         return ended
 
     def complete_many(
@@ -245,12 +245,12 @@ class BatchOperations:
         ended, _ = yield from self._turn(done, _to_complete, _Wanted.read(None, None), 0)
         return ended
 
-    def turn(
+    def finish_and_claim(
         self, endings: Iterable[JobOutcome], count: int, *, kind: str | None = None, lease_seconds: int | None = None
     ) -> Operation[tuple[list[JobCompleteResult | JobReleaseResult | ToolError], list[JobClaimResult]]]:
         """Let go of claims and claim up to ``count`` jobs, at most 25, in their place: in one round trip.
 
-        Gives as `end_many` and `claim_many`. Raises as ``job_claim`` only where there is nothing to end: otherwise the
+        Gives as `finish_many` and `claim_many`. Raises as ``job_claim`` only where there is nothing to end: else the
         endings tell what went wrong, and there are no claims.
         """
         _check_count(count, MAX_JOBS_PER_SCRIPT)
@@ -338,7 +338,7 @@ class _Wanted:
 
     @classmethod
     def read(cls, kind: Any, lease_seconds: Any) -> _Wanted:
-        given = validate_arguments(_CLAIM, {"kind": kind, "lease_seconds": lease_seconds}).given()
+        given = validate_arguments(_CLAIM, {"kind": kind, "lease_seconds": lease_seconds}).provided()
         return cls(given, given.get("lease_seconds", limit("lease_default")))
 
     @property

@@ -55,7 +55,7 @@ def _each(operator: Operator, script: str, job_ids: Iterable[str], *arguments: s
 def _try(operator: Operator, script: str, job_id: str, *arguments: str) -> Generator[Step, Any, CallError | None]:
     """Make one move; give its refusal instead of raising it, for the others go on."""
     try:
-        yield from operator.move(script, job_id, *arguments)
+        yield from operator.run_script(script, job_id, *arguments)
     except CallError as error:
         return error
     return None

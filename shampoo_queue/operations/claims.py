@@ -87,7 +87,7 @@ class ClaimOperations(BatchOperations):
             or not limit("lease_min") <= seconds <= limit("lease_max")
         ):
             raise InvalidArgument("lease_seconds must be a whole number from 1 to 3600")
-        reply = yield from self._caller.move("job_renew", _id(claim.job_id), str(seconds * 1000), fence=fence)
+        reply = yield from self._caller.run_script("job_renew", _id(claim.job_id), str(seconds * 1000), fence=fence)
         return JobRenewResult(job_id=claim.job_id, lease_until=format_timestamp(int(reply[0])))
 
     def complete(self, claim: JobClaimResult, *, result_ref: str | None = None) -> Operation[JobCompleteResult]:
@@ -182,7 +182,7 @@ class ClaimOperations(BatchOperations):
         try:
             return (yield from self._wait_registered(waiter, asked, _until(timeout), sleep))
         except OperationCancelled:
-            yield from self._caller.move("job_wait", waiter, "0")
+            yield from self._caller.run_script("job_wait", waiter, "0")
             raise
 
     def _wait_registered(
@@ -192,20 +192,20 @@ class ClaimOperations(BatchOperations):
         while True:
             now = time.monotonic()
             if now >= until:
-                yield from self._caller.move("job_wait", waiter, "0")
+                yield from self._caller.run_script("job_wait", waiter, "0")
                 return False
             register = now >= registered_until
-            stay = str(limit("wait_stay")) if register else ""
-            reply = yield from self._caller.move("job_wait", waiter, stay, *asked)
+            stay = str(limit("waiter_ttl")) if register else ""
+            reply = yield from self._caller.run_script("job_wait", waiter, stay, *asked)
             if decode_text(reply[0]) == "now":
                 return True
             answered = time.monotonic()  # the server counts from before this instant, so nobody looks too early
             if register:
                 # Before the server forgets it, and not all callers at the same time.
-                registered_until = now + limit("wait_stay") / 1000 * random.uniform(0.6, 0.8)
+                registered_until = now + limit("waiter_ttl") / 1000 * random.uniform(0.6, 0.8)
             # A whole look is cut a little, so that many callers do not fall into step.
             seconds = int(reply[0]) / 1000
-            if seconds >= limit("wait_look") / 1000:
+            if seconds >= limit("wait_poll") / 1000:
                 seconds *= random.uniform(0.85, 1.0)
             if woken := (yield from sleep(min(until, answered + seconds))):
                 return woken
@@ -225,17 +225,17 @@ class ClaimOperations(BatchOperations):
                     return answer
         return False
 
-    def leave(self, waiter: str) -> Operation[None]:
+    def stop_waiting(self, waiter: str) -> Operation[None]:
         """Take back what `wait_for_work` registered, and end one that waits in another thread or loop."""
         if not isinstance(waiter, str) or not is_unicode(waiter):
             raise InvalidArgument("waiter must be a name from new_waiter()")
-        yield from self._caller.move("job_wait", waiter, "-1")
+        yield from self._caller.run_script("job_wait", waiter, "-1")
 
     # One job -------------------------------------------------------------------------------------------------
 
     def job(self, job_id: str) -> Operation[JobInfo]:
         """Tell how a job stands. Raises `JobNotFound` also when the caller does not cover its project."""
-        found = [decode_text(part) for part in (yield from self._caller.move("job_get", _known_id(job_id)))]
+        found = [decode_text(part) for part in (yield from self._caller.run_script("job_get", _known_id(job_id)))]
         kind, project, lane_id, state, attempts, result_ref, reason, created_at, changed_at, due_at = found
         if state not in JOB_STATES:
             raise Internal("the job was edited beyond use")

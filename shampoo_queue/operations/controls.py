@@ -37,7 +37,7 @@ class HoldingOperations(Operating):
         """
         if most is not None and (isinstance(most, bool) or not isinstance(most, int) or not 1 <= most <= _MOST_RUNNING):
             raise InvalidArgument(f"a limit must be a whole number from 1 to {_MOST_RUNNING:,}")
-        reply = yield from self._operator.move("kind_limit", _kind(kind), "" if most is None else str(most))
+        reply = yield from self._operator.run_script("kind_limit", _kind(kind), "" if most is None else str(most))
         return bool(reply)
 
     def kind_limits(self) -> Operation[dict[str, int]]:
@@ -51,22 +51,22 @@ class HoldingOperations(Operating):
         What runs goes on, and creations are taken. A limit of the kind holds again when it is resumed. Raises
         `LimitReached` when 50 kinds are paused or have a limit.
         """
-        return bool((yield from self._operator.move("kind_pause", _kind(kind), "paused")))
+        return bool((yield from self._operator.run_script("kind_pause", _kind(kind), "paused")))
 
     def resume_kind(self, kind: str) -> Operation[bool]:
         """Let a paused kind be claimed again; give whether that changed anything."""
-        return bool((yield from self._operator.move("kind_pause", _kind(kind), "")))
+        return bool((yield from self._operator.run_script("kind_pause", _kind(kind), "")))
 
     def pause_profile(self, reason: str = "") -> Operation[bool]:
         """Refuse every write of the profile as `Unavailable`, for moving it; give whether that changed anything.
 
         Leases go on running out. Calls ride a short pause out, as they do an outage.
         """
-        return bool((yield from self._operator.move("profile_pause", "paused", _reason(reason))))
+        return bool((yield from self._operator.run_script("profile_pause", "paused", _reason(reason))))
 
     def resume_profile(self) -> Operation[bool]:
         """Let a paused profile take writes again; give whether that changed anything."""
-        return bool((yield from self._operator.move("profile_pause", "", "")))
+        return bool((yield from self._operator.run_script("profile_pause", "", "")))
 
     def drain(self, what: str, name: str) -> Operation[bool]:
         """Let a ``principal``, a ``holder`` or a ``project`` claim nothing new; give whether that changed anything.
@@ -74,11 +74,11 @@ class HoldingOperations(Operating):
         What it holds it may complete, renew and release. Raises `UnknownPrincipal`, or `LimitReached` when 100 names
         are drained.
         """
-        return bool((yield from self._operator.move("drain_set", *_drainable(what, name), "drained")))
+        return bool((yield from self._operator.run_script("drain_set", *_drainable(what, name), "drained")))
 
     def resume(self, what: str, name: str) -> Operation[bool]:
         """Let what was drained claim again; give whether that changed anything."""
-        return bool((yield from self._operator.move("drain_set", *_drainable(what, name), "")))
+        return bool((yield from self._operator.run_script("drain_set", *_drainable(what, name), "")))
 
     def drained(self) -> Operation[list[tuple[str, str]]]:
         """Give what is drained: pairs of ``principal``, ``holder`` or ``project`` and its name."""
@@ -128,7 +128,7 @@ class HoldingOperations(Operating):
         Its attempts are kept. Whoever held it hears `LeaseExpired` or `JobNotClaimed` from its next call on.
         """
         try:
-            yield from self._operator.move("job_hand_back", job_id, _reason(reason), fence=fence)
+            yield from self._operator.run_script("job_hand_back", job_id, _reason(reason), fence=fence)
         except (JobNotClaimed, LeaseExpired, JobNotFound):
             return False
         return True

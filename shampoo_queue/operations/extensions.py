@@ -62,7 +62,7 @@ Reason = Literal[
 class ExtensionArguments(Arguments):
     """The arguments of an extension tool; an empty text is a value like any other."""
 
-    def given(self) -> dict[str, Any]:
+    def provided(self) -> dict[str, Any]:
         return {name: value for name, value in self.__dict__.items() if value is not None}
 
 
@@ -225,7 +225,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         boundaries="The owner of a live lease alone, under the fence of its claim, which stands beside the arguments "
         "and must be given. A job out of scope reads as missing.",
         lifecycle="The lease ends the given time after the call. No state changes and no event is recorded.",
-        refusals=("job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired"),
+        error_codes=("job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired"),
         events=(),
         example={"job_id": _UUID, "lease_seconds": 300},
         example_result={"job_id": _UUID, "lease_until": _AT},
@@ -238,7 +238,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         result=JobInfo,
         boundaries=_SCOPE,
         lifecycle=_READS,
-        refusals=("job_not_found",),
+        error_codes=("job_not_found",),
         events=(),
         example={"job_id": _UUID},
         example_result={
@@ -264,7 +264,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         boundaries=f"{_SCOPE} It leaves no gap in a page. A page may be short before the end: go on with its cursor "
         "until that is empty. A cursor tells how many events the profile has had.",
         lifecycle=_READS,
-        refusals=(),
+        error_codes=(),
         events=(),
         example={"status": "exhausted", "limit": 20},
         example_result={
@@ -301,7 +301,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         result=JobHistoryResult,
         boundaries=_SCOPE,
         lifecycle=_READS,
-        refusals=("job_not_found",),
+        error_codes=("job_not_found",),
         events=(),
         example={"job_id": _UUID},
         example_result={
@@ -332,7 +332,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         boundaries=f"{_SCOPE} partial tells that a bound was reached and counts may be too low; damaged is null unless "
         "the caller covers all projects.",
         lifecycle=_READS,
-        refusals=(),
+        error_codes=(),
         events=(),
         example={},
         example_result={
@@ -351,7 +351,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         result=JobExplainResult,
         boundaries=_SCOPE,
         lifecycle=_READS,
-        refusals=("job_not_found",),
+        error_codes=("job_not_found",),
         events=(),
         example={"job_id": _UUID},
         example_result={
@@ -383,7 +383,7 @@ def _renew(caller: Caller, given: Given, fence: int | None) -> Operation[Mapping
     if fence is None:
         raise InvalidArgument("job_renew needs the fence of the claim beside its arguments")
     lease = given.get("lease_seconds", limit("lease_default")) * 1000
-    reply = yield from caller.move("job_renew", _id(given["job_id"]), str(lease), fence=fence)
+    reply = yield from caller.run_script("job_renew", _id(given["job_id"]), str(lease), fence=fence)
     return {"job_id": given["job_id"], "lease_until": format_timestamp(int(reply[0]))}
 
 
@@ -419,6 +419,6 @@ def operation(
         raise UnknownTool(f"there is no tool {safe_name(name)}")
     if not isinstance(arguments, Mapping):
         raise InvalidArgument("arguments must be an object")
-    answer = ToolResult((yield from _RUN[tool.name](caller, validate_arguments(tool, arguments).given(), fence)))
+    answer = ToolResult((yield from _RUN[tool.name](caller, validate_arguments(tool, arguments).provided(), fence)))
     answer.meta = Meta(request_id)
     return answer

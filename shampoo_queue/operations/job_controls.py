@@ -40,7 +40,7 @@ class JobOperations(Operating):
         With the ``fence`` that somebody saw, only when the job was not claimed since. Raises `JobNotFound`,
         `JobNotRequeueable`, `LeaseExpired` for another fence, or `Unavailable`.
         """
-        yield from self._operator.move("job_requeue", _job_id(job_id), fence=fence)
+        yield from self._operator.run_script("job_requeue", _job_id(job_id), fence=fence)
 
     def cancel(self, job_id: str, reason: str) -> Operation[None]:
         """End a job that has no outcome yet as failed, with a reason of 1 to 512 characters.
@@ -49,7 +49,7 @@ class JobOperations(Operating):
         """
         if not isinstance(reason, str) or not reason or len(reason) > limit("reason") or not is_unicode(reason):
             raise InvalidArgument(f"reason must be text of 1 to {limit('reason')} characters")
-        yield from self._operator.move("job_cancel", _job_id(job_id), reason)
+        yield from self._operator.run_script("job_cancel", _job_id(job_id), reason)
 
     def expire(self) -> Operation[Expired]:
         """Hold every job against the indexes, in bounded batches, and put back what is missing there.
@@ -65,7 +65,7 @@ class JobOperations(Operating):
             cursor, found = yield Command(("SCAN", cursor, "MATCH", _glob(start) + "*", "COUNT", str(_BATCH)))
             job_ids = [decode_text(key)[len(start) :] for key in found]
             for n in range(0, len(job_ids), _BATCH):
-                reply = yield from self._operator.move("job_expire", *job_ids[n : n + _BATCH])
+                reply = yield from self._operator.run_script("job_expire", *job_ids[n : n + _BATCH])
                 expired, exhausted, put_back = expired + reply[0], exhausted + reply[1], put_back + reply[2]
                 damaged |= set(decode_text(reply[3]).split())
             if decode_text(cursor) == "0":

@@ -78,7 +78,7 @@ class SightOperations:
     def _look(self, script: str, *arguments: str) -> Operation[Any]:
         if isinstance(self._caller, Operator):
             return (yield ScriptCall(script, (self._caller.operator, "", "", "", "", "", "operator", *arguments)))
-        return (yield from self._caller.move(script, "", *arguments))
+        return (yield from self._caller.run_script(script, "", *arguments))
 
     # Jobs ----------------------------------------------------------------------------------------------------
 

@@ -105,7 +105,7 @@ class Operator:
         self._presented = isinstance(operator, TokenCredential)
         self._ids = RequestIds()
 
-    def move(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
+    def run_script(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
         """Run one operator's move under a request id of its own."""
         if self._presented and script not in PRESENTABLE:
             raise Denied("this move asks for access to Redis, not for a token")
@@ -154,7 +154,7 @@ def _stay(seconds: Any) -> str:
     """Spell how long a token lives, in milliseconds; empty for ever."""
     if seconds is None:
         return ""
-    most = limit("token_stay")
+    most = limit("token_ttl")
     if isinstance(seconds, bool) or not isinstance(seconds, int) or not 1 <= seconds <= most:
         raise InvalidArgument(f"expires_seconds must be a whole number from 1 to {most:,}")
     return str(seconds * 1000)
@@ -182,7 +182,7 @@ class RegistryOperations:
         if not isinstance(conductor, bool):
             raise InvalidArgument("conductor must be true or false")
         given = _names("grant", grants, limit("grants"), empty=True)
-        reply = yield from self._operator.move(
+        reply = yield from self._operator.run_script(
             "principal_add", _name("client_id", client_id), "1" if conductor else "0", *given
         )
         return bool(reply)
@@ -190,19 +190,21 @@ class RegistryOperations:
     def grant(self, client_id: str, project: str) -> Operation[bool]:
         """Grant a project, ``""`` for untagged work, ``"*"`` for star scope; give whether it is new."""
         name = _name("project", project, empty=True)
-        return bool((yield from self._operator.move("principal_grant", _name("client_id", client_id), name)))
+        return bool((yield from self._operator.run_script("principal_grant", _name("client_id", client_id), name)))
 
     def revoke(self, client_id: str, project: str) -> Operation[bool]:
         """Take a grant; give whether it was held."""
         name = _name("project", project, empty=True)
-        return bool((yield from self._operator.move("principal_revoke", _name("client_id", client_id), name)))
+        return bool((yield from self._operator.run_script("principal_revoke", _name("client_id", client_id), name)))
 
     def set_conductor(self, client_id: str, conductor: bool = True) -> Operation[bool]:
         """Give or take the conductor role; give whether that changed anything."""
         if not isinstance(conductor, bool):
             raise InvalidArgument("conductor must be true or false")
         flag = "1" if conductor else "0"
-        return bool((yield from self._operator.move("principal_set_conductor", _name("client_id", client_id), flag)))
+        return bool(
+            (yield from self._operator.run_script("principal_set_conductor", _name("client_id", client_id), flag))
+        )
 
     def disable_principal(self, client_id: str) -> Operation[bool]:
         """Let every call of a principal be refused as unauthenticated; give whether it was live."""
@@ -213,7 +215,7 @@ class RegistryOperations:
         return bool((yield from self._state(client_id, "live")))
 
     def _state(self, client_id: str, state: str) -> Operation[Any]:
-        return self._operator.move("principal_set_state", _name("client_id", client_id), state)
+        return self._operator.run_script("principal_set_state", _name("client_id", client_id), state)
 
     def principals(self) -> Operation[list[Principal]]:
         """List every principal, in the order in which they were added."""
@@ -233,22 +235,24 @@ class RegistryOperations:
             raise InvalidArgument("project must not be '*'")
         quorum_id = str(uuid.uuid4())
         given = _names("participant", participants, limit("participants"))
-        yield from self._operator.move("quorum_open", quorum_id, project, creation_digest(quorum_id, project), *given)
+        yield from self._operator.run_script(
+            "quorum_open", quorum_id, project, creation_digest(quorum_id, project), *given
+        )
         return quorum_id
 
     def close_quorum(self, quorum_id: str) -> Operation[bool]:
         """Close a quorum to new lanes; give whether it was open."""
-        return bool((yield from self._operator.move("quorum_close", _quorum_id(quorum_id))))
+        return bool((yield from self._operator.run_script("quorum_close", _quorum_id(quorum_id))))
 
     def add_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
         """Let a principal take part in a quorum; give whether that is new."""
         name = _name("client_id", client_id)
-        return bool((yield from self._operator.move("quorum_add_participant", _quorum_id(quorum_id), name)))
+        return bool((yield from self._operator.run_script("quorum_add_participant", _quorum_id(quorum_id), name)))
 
     def remove_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
         """Take a principal out of a quorum; give whether it took part."""
         name = _name("client_id", client_id)
-        return bool((yield from self._operator.move("quorum_remove_participant", _quorum_id(quorum_id), name)))
+        return bool((yield from self._operator.run_script("quorum_remove_participant", _quorum_id(quorum_id), name)))
 
     def quorums(self) -> Operation[list[Quorum]]:
         """List every quorum, in the order in which they were opened."""
@@ -269,12 +273,12 @@ class RegistryOperations:
     def add_task(self, task_id: str | None = None) -> Operation[str]:
         """Register a live task and give its id, a new UUID when none is given; a closed one raises `UnknownTask`."""
         name = str(uuid.uuid4()) if task_id is None else _name("task_id", task_id)
-        yield from self._operator.move("task_add", name)
+        yield from self._operator.run_script("task_add", name)
         return name
 
     def close_task(self, task_id: str) -> Operation[bool]:
         """Close a task to new lanes; give whether it was live."""
-        return bool((yield from self._operator.move("task_close", _name("task_id", task_id))))
+        return bool((yield from self._operator.run_script("task_close", _name("task_id", task_id))))
 
     def tasks(self) -> Operation[list[Task]]:
         """List every task, in the order in which they were added."""
@@ -306,7 +310,7 @@ class RegistryOperations:
         """
         if isinstance(overlap_seconds, bool) or not isinstance(overlap_seconds, int) or overlap_seconds < 0:
             raise InvalidArgument("overlap_seconds must be a whole number, 0 or more")
-        overlap, stay = min(overlap_seconds, limit("token_stay")), _stay(expires_seconds)
+        overlap, stay = min(overlap_seconds, limit("token_ttl")), _stay(expires_seconds)
         facts = yield Command(
             ("HMGET", keys.build_key(self._profile, "token", _token_id(token_id)), "client_id", "scope")
         )
@@ -316,7 +320,7 @@ class RegistryOperations:
 
     def revoke_token(self, token_id: str) -> Operation[bool]:
         """Revoke a token from the very next call on; give whether it was not revoked before. Raises `UnknownToken`."""
-        return bool((yield from self._operator.move("token_revoke", _token_id(token_id))))
+        return bool((yield from self._operator.run_script("token_revoke", _token_id(token_id))))
 
     def tokens(self) -> Operation[list[Token]]:
         """List every token that was issued, in that order, by its id. A token that expired is listed as live."""
@@ -338,7 +342,7 @@ class RegistryOperations:
         yield Command(("SADD", keys.build_key(keys.GLOBAL_PROFILE, "profiles"), self._profile), outside=True)
         facts = (token_id, client_id, scope, presented.digest, stay, replaces, str(overlap * 1000))
         try:
-            reply = yield from self._operator.move("token_issue", *facts)
+            reply = yield from self._operator.run_script("token_issue", *facts)
         except CallError as error:
             if not error.outcome_unknown and not isinstance(error, NotDurable):
                 yield Command(("DEL", way), outside=True)

@@ -166,7 +166,7 @@ class PruneOperations(Operating):
     def prune_jobs(self, page: JobsPage) -> Operation[Gone | None]:
         """Delete the jobs of a page. One that has moved since stays; None when somebody else has pruned meanwhile."""
         named = (part for job in page.jobs for part in (job.job_id, str(job.event), job.carried))
-        gone, size = yield from self._operator.move("job_prune", str(page.after), str(page.upto), *named)
+        gone, size = yield from self._operator.run_script("job_prune", str(page.after), str(page.upto), *named)
         return None if gone < 0 else Gone(gone, size)
 
     def events_to_trim(self, last: EventsPage | None = None) -> Operation[EventsPage]:
@@ -184,15 +184,15 @@ class PruneOperations(Operating):
         pruned = (yield from self.keeping()).pruned
         named = (part for carried in page.carried for part in _spelled(carried, page.upto, pruned))
         bounds = (page.after, page.events[0]["number"], page.upto, page.link, page.bytes)
-        return bool((yield from self._operator.move("history_trim", *map(str, bounds), *named)))
+        return bool((yield from self._operator.run_script("history_trim", *map(str, bounds), *named)))
 
     def take_maintenance(self, name: str, seconds: float) -> Operation[bool]:
         """Take the lease under which one at a time prunes, or keep it for longer; give whether it is ``name``'s."""
-        return bool((yield from self._operator.move("maintenance_take", name, str(round(seconds * 1000)))))
+        return bool((yield from self._operator.run_script("maintenance_take", name, str(round(seconds * 1000)))))
 
     def end_maintenance(self, name: str, jobs: int, events: int) -> Operation[bool]:
         """Give that lease up, and tell in history how many jobs and events are gone, if any are."""
-        return bool((yield from self._operator.move("maintenance_end", name, str(jobs), str(events))))
+        return bool((yield from self._operator.run_script("maintenance_end", name, str(jobs), str(events))))
 
     def _due_events(self, last: EventsPage | None) -> Operation[_DueEvents]:
         """Read the oldest events. They are judged when nobody has trimmed between that and what is said of them."""

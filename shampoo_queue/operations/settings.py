@@ -84,11 +84,11 @@ class SettingsOperations(Operating):
 
     def change_setting(self, name: str, value: int | None) -> Operation[bool]:
         """Set one setting, None for no bound; give whether that changed anything. Raises `InvalidArgument`."""
-        return bool((yield from self._operator.move("profile_set", *_checked(name, value))))
+        return bool((yield from self._operator.run_script("profile_set", *_checked(name, value))))
 
     def reset_setting(self, name: str) -> Operation[bool]:
         """Give one setting its default back; give whether that changed anything. Raises `InvalidArgument`."""
-        return bool((yield from self._operator.move("profile_set", _known(name).name, "")))
+        return bool((yield from self._operator.run_script("profile_set", _known(name).name, "")))
 
     def project_settings(self, project: str) -> Operation[dict[str, Value]]:
         """Give what bounds one project: its own settings, or else the profile's."""
@@ -109,7 +109,7 @@ class SettingsOperations(Operating):
     def _of_project(self, project: str, name: str, value: str) -> Operation[bool]:
         _known_of_project(name)
         checked = _name("project", project, empty=True)
-        return bool((yield from self._operator.move("project_limit", checked, name, value)))
+        return bool((yield from self._operator.run_script("project_limit", checked, name, value)))
 
 
 def check(name: str, value: int | str | None = NONE, *, of_project: bool = False) -> None:

@@ -489,7 +489,7 @@ class Caller:
         """Give the digest under which a call of a tool without a fence is remembered."""
         return digest_of(tool, self.holder, "", _normal(BY_NAME[tool], given), *also)
 
-    def move(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
+    def run_script(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
         """Run a script that is no tool's in the principal's name. It needs no request id: a repeat does no harm."""
         beside = (self._known(), self.holder, "", "", "", check_fence(fence))
         return (yield ScriptCall(script, (*beside, *arguments), classify=partial(_classify, script)))
@@ -514,7 +514,7 @@ class Caller:
             raise UnknownTool(f"there is no tool {safe_name(name)}")
         if not isinstance(arguments, Mapping):
             raise InvalidArgument("arguments must be an object")
-        given = validate_arguments(tool, arguments).given()
+        given = validate_arguments(tool, arguments).provided()
         own = slot is not None
         slot = slot or slot_of(check_request_id(request_id))
         fence = check_fence(fence)

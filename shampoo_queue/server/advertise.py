@@ -50,7 +50,7 @@ def advertised(tool: Tool) -> t.Tool:
 
 def described(tool: Tool) -> str:
     """Write what a model needs in order to use a tool well."""
-    refusals = "; ".join(f"{code} ({errors.ERRORS_BY_CODE[code].words})" for code in tool.refusals)
+    refusals = "; ".join(f"{code} ({errors.ERRORS_BY_CODE[code].base_message})" for code in tool.error_codes)
     common = ", ".join(contract.COMMON_ERRORS)
     return "\n".join(
         (

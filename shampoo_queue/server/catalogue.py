@@ -96,7 +96,7 @@ def entries() -> tuple[Entry, ...]:
 def _entry(tool: Tool) -> Entry:
     arguments = tuple(_argument(tool, name) for name in (*tool.required, *tool.optional))
     results = tuple(_results(tool))
-    errors = tuple(map(_error, tool.refusals))
+    errors = tuple(map(_error, tool.error_codes))
     shown = [
         *(tool.name, tool.access, tool.summary, tool.boundaries, tool.lifecycle, *tool.events),
         *(f"{one.name} {one.limits} {one.meaning}" for one in (*arguments, *results)),
@@ -147,7 +147,7 @@ def _limits(name: str, schema: dict[str, Any]) -> str:
 
 def _error(code: str) -> Error:
     kind = ERRORS_BY_CODE[code]
-    return Error(code, kind.http_status, kind.words, (kind.__doc__ or "").split("\n\n")[0])
+    return Error(code, kind.http_status, kind.base_message, (kind.__doc__ or "").split("\n\n")[0])
 
 
 # Examples at every door -------------------------------------------------------------------------------------------

@@ -123,7 +123,7 @@ class Metrics:
             async with together:
                 try:
                     async with asyncio.timeout(_READ_SECONDS):
-                        return await queue.execute(_read(queue._route.in_memory))
+                        return await queue.execute(_read(queue.in_memory))
                 except (ShampooError, TimeoutError):
                     return None
 

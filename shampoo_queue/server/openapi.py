@@ -129,7 +129,7 @@ def _call(tool: Tool, offered: Mapping[str, Tool]) -> dict[str, Any]:
 
 def _codes(tool: Tool) -> list[str]:
     """Give every code that a call can answer, whichever way it is refused."""
-    return list(dict.fromkeys((*_GUARD, *_CALL, *COMMON_ERRORS, *tool.refusals, "unknown_tool")))
+    return list(dict.fromkeys((*_GUARD, *_CALL, *COMMON_ERRORS, *tool.error_codes, "unknown_tool")))
 
 
 def _result(tool: Tool, offered: Mapping[str, Tool]) -> dict[str, Any]:
@@ -205,7 +205,7 @@ def _refusal(status: int, kinds: list[type[CallError]]) -> dict[str, Any]:
         "additionalProperties": False,
     }
     schema = {"type": "object", "required": ["error"], "properties": {"error": error}, "additionalProperties": False}
-    examples = {kind.code: {"value": {"error": {"code": kind.code, "message": kind.words}}} for kind in kinds}
+    examples = {kind.code: {"value": {"error": {"code": kind.code, "message": kind.base_message}}} for kind in kinds}
     content = {"application/json": {"schema": schema, "examples": examples}}
     return {"description": _MEANING[status], "headers": headers, "content": content}
 

@@ -88,7 +88,7 @@ def _described(tool: Tool) -> dict[str, Any]:
         "description": f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
         "inputSchema": takes,
         "outputSchema": gives,
-        "refusals": list(tool.refusals),
+        "refusals": list(tool.error_codes),
     }
 
 

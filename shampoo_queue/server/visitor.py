@@ -26,9 +26,9 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.contract.tokens import SCOPES, TokenCredential
 from shampoo_queue.operations import extensions
 from shampoo_queue.operations.claims import ClaimOperations, new_waiter
+from shampoo_queue.operations.job_controls import JobOperations
 from shampoo_queue.operations.registry import Operator, Principal, RegistryOperations, Token
 from shampoo_queue.operations.tools import Caller, ToolResult
-from shampoo_queue.ops import OpsOperations
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation, ScriptCall, T
 from shampoo_queue.trace import span
@@ -80,7 +80,7 @@ class Visitor:
 
     async def prove(self) -> None:
         """Raise `Unauthenticated` unless the credential and its principal are live now."""
-        await self.run(self.caller.move("token_check"))
+        await self.run(self.caller.run_script("token_check"))
 
     async def run(self, operation: Operation[T]) -> T:
         """Run an operation of this visitor's caller; it is refused as unauthenticated like any call."""
@@ -189,10 +189,10 @@ class Visitor:
 
     async def _prove_if_it_answers(self) -> None:
         """Raise `Unauthenticated` when the server says so; with one that says nothing there is no waiting."""
-        check = next(self.caller.move("token_check"))
+        check = next(self.caller.run_script("token_check"))
         assert isinstance(check, ScriptCall)
         try:
-            await self.queue._transport.once(check)
+            await self.queue.transport.once(check)
         except Unauthenticated:
             self._desk.failed(self.mark)
             raise
@@ -237,15 +237,15 @@ class Visitor:
 
     async def role(self) -> Role:
         """Tell what the visitor's principal is now."""
-        _, conductor, star = await self._operate(self.caller.move("token_check"))
+        _, conductor, star = await self._operate(self.caller.run_script("token_check"))
         return Role(decode_text(conductor) == "1", decode_text(star) == "1")
 
     async def requeue(self, job_id: str, *, fence: int | None = None) -> None:
-        """Queue an exhausted or failed job again, as `OpsOperations.requeue`. Needs the conductor role and its sight.
+        """Queue an exhausted or failed job again, as `JobOperations.requeue`. Needs the conductor role and its sight.
 
         ``fence`` is the one that the person saw: when the job was claimed since, it raises `LeaseExpired`.
         """
-        await self._operate(OpsOperations(self._operator(), self.profile).requeue(job_id, fence=fence))
+        await self._operate(JobOperations(self._operator(), self.profile).requeue(job_id, fence=fence))
 
     async def revoke_token(self, token_id: str) -> bool:
         """Revoke a token of one's own; a conductor with star scope revokes any."""

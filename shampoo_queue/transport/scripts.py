@@ -61,10 +61,10 @@ _LIMITS_IN_LUA = {
     "STAR_PROJECTS": "star_projects",
     "REPLAY_LIBRARY": "replay_library",
     "REPLAY_CALLER": "replay_caller",
-    "REPLAY_SHELF": "replay_shelf",
+    "REPLAY_SHELF": "replay_bucket",
     "LIMITED_KINDS": "limited_kinds",
-    "WAIT_LOOK": "wait_look",
-    "WAIT_STAY": "wait_stay",
+    "WAIT_LOOK": "wait_poll",
+    "WAIT_STAY": "waiter_ttl",
     "MAX_DRAINED": "drained",
 }
 # The numbers that a script may name, each given to those whose text does.

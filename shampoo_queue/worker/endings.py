@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from math import inf
 from typing import Any
 
-from shampoo_queue.client.facade import Client
+from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobReleaseResult
 from shampoo_queue.contract.errors import (
@@ -59,7 +59,7 @@ class Endings:
         """Send all in one batch. Raises `ToolError` when the queue refuses the caller altogether."""
         if batch := self._sendable(len(self._unsent)):
             try:
-                answers = self._client.end_many([ending for _, ending in batch])
+                answers = self._client.finish_many([ending for _, ending in batch])
             except (Unavailable, Internal) as error:
                 answers = [error] * len(batch)
             self._take_all(batch, answers)
@@ -74,7 +74,7 @@ class Endings:
             return None
         claims: Sequence[JobClaimResult] = ()
         try:
-            answers, claims = self._client.turn(
+            answers, claims = self._client.finish_and_claim(
                 [ending for _, ending in batch], count, kind=handler.kind, lease_seconds=handler.lease_seconds
             )
         except (Unavailable, Internal) as error:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from shampoo_queue.contract import limit
 
 if TYPE_CHECKING:
-    from shampoo_queue.client.facade import Client
+    from shampoo_queue.client import Client
 
 
 class Fail(Exception):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from shampoo_queue.client.facade import Client
+from shampoo_queue.client import Client
 from shampoo_queue.worker.held import Held
 
 

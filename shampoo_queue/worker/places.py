@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 
-from shampoo_queue.client.facade import Client
+from shampoo_queue.client import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.held import Held

@@ -22,7 +22,7 @@ from shampoo_queue.client import Shampoo
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
-from shampoo_queue.operations.batches import BatchOperations, JobOutcome, recover_claims
+from shampoo_queue.operations.batches import BatchOperations, JobOutcome
 from shampoo_queue.worker.endings import Endings
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.held import Held, Leases
@@ -85,7 +85,7 @@ class Runtime:
         self._claim_at = -inf
         self._unheard: deque[tuple[Unavailable, Kind, float]] = deque()  # claims without an answer, and when they left
         # Whoever asks again does so for a while, and must have ended before the server has forgotten.
-        self._heard_within = limit("replay_library") / 1000 - shampoo._transport.retry_seconds - 1
+        self._heard_within = limit("replay_library") / 1000 - shampoo.retry_seconds - 1
         self._stop = Stop(options.grace_seconds)
         self._turned_at = now()
         self._ready = self._warm = False
@@ -303,7 +303,7 @@ class Runtime:
             if now() < sent_at + self._heard_within:
                 again_at = now()  # the first sending may not have come to the server: then this one claims
                 try:
-                    for claim in kind.client._run(recover_claims(error)):
+                    for claim in kind.client.recover_claims(error):
                         self._begin(kind, [claim], sent_at if claim.replayed else again_at)
                 except Unavailable as still:
                     self._claim_at = now() + self._outage.gone(still)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from random import uniform
 
-from shampoo_queue.client.facade import Client
+from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
@@ -114,7 +114,7 @@ class Scout(threading.Thread):
             self._client._operations, self._waiter, kinds, seconds, self._claims_for, self._note_sending
         )
         try:
-            woken = self._client._run(waiting)
+            woken = self._client.execute(waiting)
         except Unavailable as error:
             if error.outcome_unknown and error.request_id:
                 self._unheard = (self._waiter, self._claims_for, error.request_id)
@@ -126,7 +126,7 @@ class Scout(threading.Thread):
         self._note_sending()
         self._unheard = None
         try:
-            return self._client._run(recover_claim(self._client._operations, *unheard))
+            return self._client.execute(recover_claim(self._client._operations, *unheard))
         except (Unavailable, Internal):
             self._unheard = unheard
             raise
@@ -160,6 +160,6 @@ class Scout(threading.Thread):
 
     def _call_back(self) -> None:
         try:
-            self._client.leave(self._waiter)
+            self._client.stop_waiting(self._waiter)
         except ToolError as error:
             self._outage.gone(error)

@@ -15,7 +15,15 @@ def test_the_catalogue_tells_everything_of_a_tool(cli: Cli, tool: contract.Tool)
     ended = cli.run("tools", "--text", tool.name)
     shown = " ".join(ended.out.decode().split())
     assert (ended.status, ended.err) == (0, "")
-    for told in (tool.name, tool.access, tool.summary, tool.boundaries, tool.lifecycle, *tool.refusals, *tool.events):
+    for told in (
+        tool.name,
+        tool.access,
+        tool.summary,
+        tool.boundaries,
+        tool.lifecycle,
+        *tool.error_codes,
+        *tool.events,
+    ):
         assert told in shown
     for name in tool.required:
         assert f"{name}: required" in shown

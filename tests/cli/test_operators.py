@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.client.facade import Ops
+from shampoo_queue.client import Ops
 from shampoo_queue.operations.seen import Bulk
 from tests.support.cli import Cli
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import AsyncShampoo, Shampoo
-from shampoo_queue.client.facade import AsyncClient, AsyncOps, AsyncRegistry
+from shampoo_queue.client import AsyncClient, AsyncOps, AsyncRegistry
 from tests.support.queue import Queue
 
 FLAVOURS = ("sync", "async")

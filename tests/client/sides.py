@@ -199,9 +199,9 @@ class Batches(Side):
         answers: list[Any] = []
         try:
             if count > MAX_JOBS_PER_SCRIPT:
-                answers += client.end_many(endings)
+                answers += client.finish_many(endings)
                 return [*answers, *client.claim_many(count, **wanted)]
-            answers, claims = client.turn(endings, count, **wanted)
+            answers, claims = client.finish_and_claim(endings, count, **wanted)
             if claims and claims[-1].meta.more:
                 claims += client.claim_many(count - len(claims), **wanted)
         except ToolError as error:

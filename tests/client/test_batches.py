@@ -49,7 +49,7 @@ def test_a_batch_goes_through_its_whole_life_in_order(queue: Queue, mode: Client
         JobOutcome(claim, ("completed", "failed", "released")[n % 3], f"r{n}", f"why {n}")
         for n, claim in enumerate(claims)
     ]
-    ended = client.end_many(endings)
+    ended = client.finish_many(endings)
     assert [each.job_id for each in ended] == created
     assert codes(ended) == (["completed", "failed", "queued"] * 84)[:250]
     for n in (0, 1, 2):
@@ -89,13 +89,13 @@ def test_each_meets_its_own_error_in_its_place(queue: Queue, mode: ClientMode) -
         nobody,
         JobOutcome(second, "completed"),
     ]
-    assert codes(client.end_many(endings)) == ["job_not_claimed", *["invalid_argument"] * 3, "completed"]
+    assert codes(client.finish_many(endings)) == ["job_not_claimed", *["invalid_argument"] * 3, "completed"]
     assert codes(client.renew_many([first, nothing, second])) == [
         "job_not_claimed",
         "invalid_argument",
         "job_already_terminal",
     ]
-    for empty in (client.create_many([]), client.end_many([]), client.complete_many([]), client.renew_many([])):
+    for empty in (client.create_many([]), client.finish_many([]), client.complete_many([]), client.renew_many([])):
         assert empty == []
 
 
@@ -243,7 +243,7 @@ def test_an_error_that_one_job_meets_stops_none_behind_it(queue: Queue, mode: Cl
 def test_claims_of_large_payloads_come_in_bounded_scripts(queue: Queue, mode: ClientMode) -> None:
     client = opened(queue, mode)
     client.create_many([{"kind": "k", "project": "p", "payload": "x" * (MEBIBYTE // 2)}] * 6)
-    _, claims = client.turn([], 6, kind="k")
+    _, claims = client.finish_and_claim([], 6, kind="k")
     assert len(claims) == 2
     assert claims[-1].meta.more
     assert len(client.claim_many(6, kind="k")) == 4

@@ -204,7 +204,7 @@ def test_ids_of_callers_are_bounded_on_their_shelf(queue: Queue, clock: Clock, m
     """Field report 32: a shelf keeps its newest answers; the oldest is forgotten first, and the call acts anew."""
     queue.principal("c", "p", conductor=True)
     client = mode.open(queue).client("c")
-    most = limit("replay_shelf")
+    most = limit("replay_bucket")
     ids = [name for name, _ in zip(on_one_shelf(), range(most + 3), strict=False)]
     made = [create(client, name) for name in ids]
     (key,) = (key for key in replay_keys(queue) if "ids-" in key)

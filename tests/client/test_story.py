@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import AsyncClient, AsyncShampoo, Client, Shampoo, contract
-from shampoo_queue.client.facade import AsyncOps, AsyncRegistry, Ops, Registry
+from shampoo_queue.client import AsyncOps, AsyncRegistry, Ops, Registry
 from shampoo_queue.contract import errors
 from tests.client.flavours import TWO, ClientMode, on
 from tests.support.queue import Clock, Engine, Queue

@@ -35,7 +35,11 @@ def test_a_refusal_travels_between_processes_whole(kind: type[errors.CallError])
     sent.retryable = not sent.retryable
     for got in (pickle.loads(pickle.dumps(sent)), copy.deepcopy(sent)):
         assert type(got) is kind
-        assert (got.code, got.message, str(got)) == (sent.code, f"{kind.words}: a detail", f"{kind.words}: a detail")
+        assert (got.code, got.message, str(got)) == (
+            sent.code,
+            f"{kind.base_message}: a detail",
+            f"{kind.base_message}: a detail",
+        )
         assert (got.request_id, got.outcome_unknown, got.retryable) == ("r-1", True, sent.retryable)
 
 

@@ -178,7 +178,7 @@ def test_leaving_ends_a_wait_in_another_thread(queue: Queue, threads: ThreadPool
     found = threads.submit(client.wait_for_work, waiter, ["k"], 20)
     waiting(queue, "k")
     begun = time.monotonic()
-    client.leave(waiter)
+    client.stop_waiting(waiter)
     found.result(SOON)
     assert time.monotonic() - begun < SOON
     assert not queue.command("EXISTS", queue.key("waiting", "k"), queue.key("waiter", waiter))
@@ -336,7 +336,7 @@ def test_a_caller_disabled_while_it_waits_is_told_so_when_it_is_woken(
     waiting(queue)
     queue.shampoo.registry.disable_principal("w")
     (name,) = queue.command("ZRANGE", queue.key("waiting", ""), 0, 0)
-    queue.shampoo.client("c").leave(name.decode())  # as if its time for the next look had come
+    queue.shampoo.client("c").stop_waiting(name.decode())  # as if its time for the next look had come
     with pytest.raises(errors.Unauthenticated):
         found.result(SOON)
     with pytest.raises(errors.Unauthenticated):
@@ -392,7 +392,7 @@ def test_what_is_asked_for_is_checked_before_anything_is_sent(queue: Queue) -> N
             client.claim_wait(wrong, timeout=0)
     for wrong in (None, 1, b"x", "\ud800", []):
         with pytest.raises(errors.InvalidArgument, match="waiter"):
-            client.leave(wrong)
+            client.stop_waiting(wrong)
         with pytest.raises(errors.InvalidArgument, match="waiter"):
             client.wait_for_work(wrong, [], 0)
     none = client.job_claim(kind="none")
@@ -402,7 +402,7 @@ def test_what_is_asked_for_is_checked_before_anything_is_sent(queue: Queue) -> N
         client.create_many([5, {"kind": "k", "project": "p"}]),  # type: ignore[list-item]
         client.complete_many([5, (none, None)]),  # type: ignore[list-item]
         client.renew_many([5, none]),  # type: ignore[list-item]
-        client.end_many([5, JobOutcome(none, "completed")]),  # type: ignore[list-item]
+        client.finish_many([5, JobOutcome(none, "completed")]),  # type: ignore[list-item]
     ):
         assert isinstance(answers[0], errors.InvalidArgument)
         assert len(answers) == 2

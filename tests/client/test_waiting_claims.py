@@ -196,7 +196,7 @@ def test_a_sleep_that_ends_without_a_sign_of_work_takes_nothing(
         (job_id,) = queue.create(conductor, project="p")
         if ends == "leave":
             until_asleep(queue)
-            queue.shampoo.client("w").leave(line.waiter)
+            queue.shampoo.client("w").stop_waiting(line.waiter)
         slept, claim = line.replies()
         assert (slept == b"*-1\r\n") is (ends == "time")
         assert claim == b"*9\r\n" + 9 * b"$0\r\n\r\n"

@@ -111,7 +111,7 @@ def _refusal(code: str, call: Callable[P, object], *args: P.args, **kwargs: P.kw
     error = caught.value
     assert error.code == code
     assert type(error) is ERRORS_BY_CODE[code]
-    assert error.message.startswith(error.words)
+    assert error.message.startswith(error.base_message)
     assert (error.retryable, error.outcome_unknown) == (False, False)
     return error
 

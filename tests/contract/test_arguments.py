@@ -149,7 +149,7 @@ def test_the_table_here_names_every_argument() -> None:
 @each_argument
 def test_what_is_within_the_limits_is_accepted(tool: str, name: str) -> None:
     for value in TABLE[tool][name].good():
-        given = validate_arguments(BY_NAME[tool], REQUIRED[tool] | {name: value}).given()
+        given = validate_arguments(BY_NAME[tool], REQUIRED[tool] | {name: value}).provided()
         if value == "" and name in EMPTY_IS_ABSENT.get(tool, ()):
             assert name not in given
         elif (tool, name) == ("lane_list", "limit"):
@@ -183,8 +183,8 @@ def test_null_is_the_same_as_absent(tool: str, name: str) -> None:
         assert complaint(tool, call) == complaint(tool, call | {name: None}) == f"invalid argument: {name} is required"
     else:
         assert (
-            validate_arguments(BY_NAME[tool], call | {name: None}).given()
-            == validate_arguments(BY_NAME[tool], call).given()
+            validate_arguments(BY_NAME[tool], call | {name: None}).provided()
+            == validate_arguments(BY_NAME[tool], call).provided()
         )
 
 

@@ -277,7 +277,7 @@ def test_a_completion_has_no_reason(queue: Queue, clock: Clock) -> None:
     queue.create(conductor, 2, project=PROJECT)
     first, second = conductor.claim_many(2)
     conductor.complete(first, result_ref="r")
-    (found,) = conductor.end_many([JobOutcome(second, "completed", result_ref="r", reason="not told")])
+    (found,) = conductor.finish_many([JobOutcome(second, "completed", result_ref="r", reason="not told")])
     assert getattr(found, "state", found) == "completed"
     for claim in (first, second):
         assert (conductor.job(claim.job_id).reason, conductor.job(claim.job_id).result_ref) == ("", "r")

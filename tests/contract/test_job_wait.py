@@ -86,7 +86,7 @@ def release(queue: Queue, clock: Clock, conductor: Client) -> None:
 
 
 def release_in_a_batch(queue: Queue, clock: Clock, conductor: Client) -> None:
-    conductor.end_many([JobOutcome(conductor.job_claim(kind="held"), "released")])
+    conductor.finish_many([JobOutcome(conductor.job_claim(kind="held"), "released")])
 
 
 def release_for_soon(queue: Queue, clock: Clock, conductor: Client) -> None:

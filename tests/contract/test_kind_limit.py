@@ -213,7 +213,7 @@ def test_a_star_finds_a_job_behind_thousands_of_projects_with_held_work(queue: Q
                 queue.command("ZADD", queue.key("projects"), clock.now + 3_600_000, moved[1])
 
     moved: list[str] = []
-    claiming = star._caller.typed(JobClaimResult, "job_claim", {})
+    claiming = star.caller.typed(JobClaimResult, "job_claim", {})
     assert queue.shampoo.execute(disturbed(claiming)).job_id == free
     queue.command("ZADD", queue.key("projects"), *moved)
     conductor.job_release(job_id=free)

@@ -94,4 +94,4 @@ def test_a_refusal_reads_alike_on_every_engine(queue: Queue, clock: Clock) -> No
             call()
         details = {f": {detail}" for detail in ERRORS_BY_CODE[code].details.values()} or {""}
         assert caught.value.code == code
-        assert caught.value.message in {ERRORS_BY_CODE[code].words + detail for detail in details}
+        assert caught.value.message in {ERRORS_BY_CODE[code].base_message + detail for detail in details}

@@ -149,7 +149,7 @@ def test_an_id_is_taken_to_the_letter(queue: Queue, clock: Clock) -> None:
 
 
 def test_a_shelf_holds_a_bounded_number_of_answers(queue: Queue, clock: Clock) -> None:
-    conductor, most = queue.principal("c", PROJECT, conductor=True), limit("replay_shelf")
+    conductor, most = queue.principal("c", PROJECT, conductor=True), limit("replay_bucket")
     ids = one_shelf(most + 1)
     jobs = [created(conductor, request_id) for request_id in ids]
     assert [created(conductor, request_id) for request_id in ids[1:]] == [(job_id, True) for job_id, _ in jobs[1:]]

@@ -55,14 +55,14 @@ def test_every_piece_is_known_and_used() -> None:
 
 @pytest.mark.parametrize("tool", contract.TOOLS, ids=lambda tool: tool.name)
 def test_a_tools_script_refuses_what_the_contract_promises(tool: contract.Tool) -> None:
-    promised = {"unauthenticated", *tool.refusals}
+    promised = {"unauthenticated", *tool.error_codes}
     assert {code.lower() for code in move(tool.name).listed("Refuses")} == promised
 
 
 def test_every_refusal_has_somebody_who_makes_it() -> None:
     in_lua = {code.lower() for name in NAMES for code in move(name).listed("Refuses")}
     in_python = {"invalid_argument", "unknown_tool", "unavailable", "internal"}
-    promised = {code for tool in contract.TOOLS for code in (*contract.COMMON_ERRORS, *tool.refusals)}
+    promised = {code for tool in contract.TOOLS for code in (*contract.COMMON_ERRORS, *tool.error_codes)}
     assert promised <= set(TOOL_ERRORS)
     assert not in_lua & in_python
     assert set(ERRORS_BY_CODE) == in_lua | in_python

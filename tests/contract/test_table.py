@@ -121,7 +121,7 @@ def test_the_examples_are_those_of_the_catalogue(tool: contract.Tool) -> None:
 
 @each_tool
 def test_the_examples_hold_against_the_schemas_and_the_check(tool: contract.Tool) -> None:
-    assert validate_arguments(tool, tool.example).given() == tool.example
+    assert validate_arguments(tool, tool.example).provided() == tool.example
     assert faults(argument_schema(tool.name), dict(tool.example)) == []
     assert faults(result_schema(tool.name), dict(tool.example_result)) == []
     assert tool.result.model_validate(tool.example_result).model_dump().items() >= tool.example_result.items()
@@ -243,7 +243,7 @@ def test_the_limits_are_those_of_the_contract() -> None:
         "kind": 64,
         "project": 128,
         "link": 128,
-        "place": 512,
+        "git_location": 512,
         "request_id": 128,
         "result_ref": 2_048,
         "payload": 1_048_576,
@@ -263,8 +263,8 @@ def test_the_limits_are_those_of_the_contract() -> None:
         "delay": 31_536_000,
         "limited_kinds": 50,
         "waiter_kinds": 16,
-        "wait_look": 8_000,
-        "wait_stay": 60_000,
+        "wait_poll": 8_000,
+        "waiter_ttl": 60_000,
     }.items()
 
 

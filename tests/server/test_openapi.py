@@ -57,7 +57,7 @@ def test_every_status_and_every_code_of_a_tool_is_documented(document: dict[str,
     responses = document["paths"][f"/v1/tools/{tool.name}"]["post"]["responses"]
     assert set(responses) >= STATUSES - {"409"}
     kinds = {**TOOL_ERRORS, **REQUEST_ERRORS}
-    for code in (*contract.COMMON_ERRORS, *tool.refusals, *REQUEST_ERRORS):
+    for code in (*contract.COMMON_ERRORS, *tool.error_codes, *REQUEST_ERRORS):
         response = responses[str(kinds[code].http_status)]
         response = found(document, response["$ref"]) if "$ref" in response else response
         error = response["content"]["application/json"]["schema"]["properties"]["error"]

@@ -20,7 +20,7 @@ from tests.support.servers import quickly, wait_until
 pytestmark = pytest.mark.parametrize("engine", ["embedded", "redis7"], indirect=True)
 
 CLAIM = "/v1/tools/job_claim"
-LOOK = 0.85 * limit("wait_look") / 1000  # seconds, at least, after which one who waits looks by itself
+LOOK = 0.85 * limit("wait_poll") / 1000  # seconds, at least, after which one who waits looks by itself
 
 
 @pytest.fixture

@@ -154,15 +154,15 @@ def turn(this: Round, who: str) -> None:
             endings = [_ending(dice, claim) for claim in held if dice.random() > 0.002]
             if held and dice.random() < 0.3:
                 others = [_ending(dice, claim) for claim in held]
-                acts: list[Callable[[], Any]] = [lambda: client.end_many(endings)]  # noqa: B023 - awaited below
-                acts.append(dice.choice((lambda: client.end_many(others), lambda: client.renew_many(held[:10]))))  # noqa: B023
+                acts: list[Callable[[], Any]] = [lambda: client.finish_many(endings)]  # noqa: B023 - awaited below
+                acts.append(dice.choice((lambda: client.finish_many(others), lambda: client.renew_many(held[:10]))))  # noqa: B023
                 for done in [both.submit(act) for act in acts]:
                     with this.bearing():
                         done.result()
                 endings = []
             held = ()
             with this.bearing():
-                _, held = client.turn(
+                _, held = client.finish_and_claim(
                     endings, MAX_JOBS_PER_SCRIPT, kind=dice.choice((None, "many", "many")), lease_seconds=LEASE
                 )
             if not held:

@@ -15,8 +15,7 @@ from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from shampoo_queue.client import Shampoo
-from shampoo_queue.client.facade import Client, Ops
+from shampoo_queue.client import Client, Ops, Shampoo
 from shampoo_queue.contract.errors import ShampooError, ToolError
 from shampoo_queue.operations.tools import Caller
 from shampoo_queue.storage.commands import Operation, ScriptCall, Step, Stream, T
@@ -103,7 +102,7 @@ class Recorded(Shampoo):
         """Open a profile and write down into a file."""
         opened = cls.connect(url, profile=profile, **options)
         opened._journal = Journal(journal)
-        opened.ops = Ops(opened._ops, opened.execute)
+        opened.ops = Ops(opened.operator, profile, opened.execute)
         return opened
 
     def client(self, client_id: str, *, holder: str | None = None) -> Client:

@@ -22,9 +22,9 @@ def drained(url: str, profile: str, journal: Path) -> list[str]:
         client = shampoo.client(LAST)
         until = time.monotonic() + DRAIN_SECONDS
         while time.monotonic() < until:
-            _, won = client.turn([], MAX_JOBS_PER_SCRIPT)
+            _, won = client.finish_and_claim([], MAX_JOBS_PER_SCRIPT)
             while won:
-                _, won = client.turn([JobOutcome(claim, "completed") for claim in won], MAX_JOBS_PER_SCRIPT)
+                _, won = client.finish_and_claim([JobOutcome(claim, "completed") for claim in won], MAX_JOBS_PER_SCRIPT)
             stand = shampoo.ops.status(thorough=False).jobs
             if stand["exhausted"]:
                 for jobs in _exhausted(shampoo):

@@ -32,7 +32,7 @@ class Pair:
         self.job_claim, self.job_complete = worker.job_claim, worker.job_complete
         self.job_create, self.create_many = conductor.job_create, conductor.create_many
         self.claim_wait, self.claim_many = worker.claim_wait, worker.claim_many
-        self.renew_many, self.end_many = worker.renew_many, worker.end_many
+        self.renew_many, self.finish_many = worker.renew_many, worker.finish_many
 
 
 @dataclass
@@ -116,7 +116,7 @@ class Storm:
         assert [(claim.job_id, claim.payload) for claim in claims] == list(zip(created, wanted, strict=True))
         renewed = good(await client.renew_many(claims))
         assert [one.job_id for one in renewed] == created
-        ended = good(await client.end_many(JobOutcome(claim, "completed") for claim in claims))
+        ended = good(await client.finish_many(JobOutcome(claim, "completed") for claim in claims))
         assert [one.job_id for one in ended] == created
 
     async def settle(self) -> None:

@@ -78,7 +78,7 @@ def leave(operator: Operator, cursor: dict[str, Any]) -> Operation[None]:
 def _leave(operator: Operator, cursor: dict[str, Any]) -> Operation[None]:
     if cursor.get("lease"):
         with suppress(ShampooError):
-            yield from operator.move("maintenance_leave", cursor["lease"])
+            yield from operator.run_script("maintenance_leave", cursor["lease"])
 
 
 def _runs(operator: Operator) -> Operation[bool]:

@@ -128,7 +128,7 @@ def mend(operator: Operator, judged: Iterable[Judged]) -> Operation[list[Drift]]
         else:
             parts.append(part)
     for together in _cut(parts):
-        digits = yield from operator.move("doctor_mend", *(p for part in together for p in part.spelled))
+        digits = yield from operator.run_script("doctor_mend", *(p for part in together for p in part.spelled))
         for part, digit in zip(together, decode_text(digits), strict=True):
             told += [replace(drift, mended=digit == "1" and bool(drift.writes)) for drift in part.judged.drifts]
     return told

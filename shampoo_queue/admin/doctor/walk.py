@@ -55,7 +55,7 @@ class Walk(Entries, Newest):
         is_ = decode_text((yield Command(("TYPE", self._profile_key(name)))))
         if is_ in ("none", wanted):
             return False
-        mended = bool(self._repair and (yield from self._operator.move("doctor_clear", name, wanted)))
+        mended = bool(self._repair and (yield from self._operator.run_script("doctor_clear", name, wanted)))
         beyond = "" if name == "profile" else head.KEEP
         says = f"is a {is_}, not a {wanted}: no move can be made"
         write: Write = ("UNLINK", name)

@@ -209,7 +209,9 @@ def _flash(request: Request, session: Session | None) -> dict[str, str] | None:
         return None
     if code in FLASHES:
         return {"text": FLASHES[code], "tone": "completed"}
-    return {"text": f"Refused: {ERRORS_BY_CODE[code].words}.", "tone": "failed"} if code in ERRORS_BY_CODE else None
+    return (
+        {"text": f"Refused: {ERRORS_BY_CODE[code].base_message}.", "tone": "failed"} if code in ERRORS_BY_CODE else None
+    )
 
 
 def _seal(session: Session, path: str, code: str) -> str:

@@ -148,7 +148,7 @@ def test_a_paused_profile_is_walked_and_not_mended(stage: Scene) -> None:
         stage.command("RENAME", stage.key("history"), stage.key("kept"))
         stage.command("SET", stage.key("history"), "x")
         with pytest.raises(Unavailable, match="paused"):
-            hasty.execute(stage.doctor._operator.move("doctor_clear", "history", "stream"))
+            hasty.execute(stage.doctor._operator.run_script("doctor_clear", "history", "stream"))
     assert stage.command("TYPE", stage.key("history")) in (b"string", "string")
     stage.command("RENAME", stage.key("kept"), stage.key("history"))
     assert stage.queue.contents() == before
@@ -159,7 +159,7 @@ def test_a_paused_profile_is_walked_and_not_mended(stage: Scene) -> None:
 def test_a_slower_doctor_takes_no_good_key_away(stage: Scene, name: str) -> None:
     kind = stage.command("TYPE", stage.key(name)).decode()
     before = stage.queue.contents()
-    assert stage.shampoo.execute(stage.doctor._operator.move("doctor_clear", name, kind)) == 0
+    assert stage.shampoo.execute(stage.doctor._operator.run_script("doctor_clear", name, kind)) == 0
     assert stage.queue.contents() == before
 
 

@@ -31,11 +31,11 @@ def batched(queue: Queue) -> Client:
     client.create_many([{"kind": "k", "project": "p"}] * 3)
     client.job_create(kind="k", project="p")
     client.create_many([{"kind": "k", "project": "p"}])
-    _, claims = client.turn([], 4, kind="k")
+    _, claims = client.finish_and_claim([], 4, kind="k")
     client.release(claims.pop())
     completed, failed, released = claims
     endings = [JobOutcome(completed, "completed"), JobOutcome(failed, "failed"), JobOutcome(released, "released")]
-    client.turn(endings, 5, kind="k")
+    client.finish_and_claim(endings, 5, kind="k")
     return client
 
 

@@ -187,7 +187,7 @@ def test_more_jobs_without_attempts_than_a_look_counts_are_told(queue: Queue) ->
     called = people(queue)
     called["boss"].create_many([{"kind": "k", "project": "a"}] * 502)
     for _ in range(5):
-        called["a"].end_many([JobOutcome(claim, "released") for claim in called["a"].claim_many(502)])
+        called["a"].finish_many([JobOutcome(claim, "released") for claim in called["a"].claim_many(502)])
     for who in ("star", "a"):
         status = Looks(queue, who).queue_status()
         assert status["partial"] and counts(status)["k"] == dict.fromkeys(COUNTED, 0) | {"exhausted": 500}

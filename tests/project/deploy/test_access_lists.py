@@ -16,7 +16,8 @@ import pytest
 from redis import Redis
 from redis.exceptions import NoPermissionError, RedisError
 
-from shampoo_queue import Shampoo, acl
+from deploy.redis import acl
+from shampoo_queue import Shampoo
 from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract import errors, tokens
 from shampoo_queue.operations.tools import INVALID_ID

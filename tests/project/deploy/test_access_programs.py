@@ -16,7 +16,8 @@ from typing import Any
 import pytest
 from redis.exceptions import NoPermissionError, ResponseError
 
-from shampoo_queue import Shampoo, acl
+from deploy.redis import acl
+from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import NotDurable
 from shampoo_queue.storage import keys
 from tests.project.deploy import test_access_lists as lists

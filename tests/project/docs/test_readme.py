@@ -14,7 +14,9 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Shampoo, generate
+from scripts import generate
+from scripts.reference import inline
+from shampoo_queue import Shampoo
 from shampoo_queue.transport import scripts
 
 README = generate.ROOT / "README.md"
@@ -86,17 +88,17 @@ def test_the_worker_works(tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.parametrize("name", generate.TABLES)
+@pytest.mark.parametrize("name", inline.TABLES)
 def test_a_table_is_the_one_that_would_be_generated(name: str) -> None:
     texts = [README.read_text("utf-8"), (README.parent / "docs" / "redis-cli.md").read_text("utf-8")]
-    wanted = f"<!-- {name}: generated -->\n{generate.TABLES[name]()}\n<!-- {name}: end -->"
+    wanted = f"<!-- {name}: generated -->\n{inline.TABLES[name]()}\n<!-- {name}: end -->"
     assert any(wanted in text for text in texts)
 
 
 def test_a_derived_file_that_drifted_is_noticed() -> None:
     text = README.read_text("utf-8")
-    assert generate.with_tables(text) == text
-    assert generate.with_tables(text.replace("| `job_claim` |", "| `job_grab` |")) == text
+    assert inline.with_tables(text) == text
+    assert inline.with_tables(text.replace("| `job_claim` |", "| `job_grab` |")) == text
 
 
 def test_the_derived_files_are_what_would_be_written() -> None:
@@ -110,7 +112,7 @@ def test_a_stale_file_is_named_and_written_anew(
     (tmp_path / "README.md").write_text("<!-- limits: generated -->\nstale\n<!-- limits: end -->\n", "utf-8")
     monkeypatch.setattr(generate, "ROOT", tmp_path)
     assert generate.main(["--check"]) == 1
-    assert capsys.readouterr().err.count("is out of date: make generate") == len(generate.derived())
+    assert capsys.readouterr().err.count("is out of date: make generate") == len(generate.render_documents()) + 1
     assert generate.main([]) == 0
     assert "class AsyncClient:" in (tmp_path / "shampoo_queue" / "facade.py").read_text("utf-8")
     assert "| a payload | 1,048,576 | UTF-8 bytes |" in (tmp_path / "README.md").read_text("utf-8")

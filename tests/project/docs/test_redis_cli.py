@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import generate
+from scripts import generate
 from shampoo_queue.contract import errors
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts

@@ -20,11 +20,11 @@ from urllib.parse import unquote, urlsplit
 import click
 import pytest
 
+from scripts.generate import ROOT
+from scripts.reference import commands as reference
 from shampoo_queue import Shampoo
 from shampoo_queue.cli.program import shampoo
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
-from shampoo_queue.generate import ROOT
-from shampoo_queue.reference import commands as reference
 from shampoo_queue.transport.embedded import default_path
 from tests.conftest import IN_CI
 from tests.project.docs import terminal

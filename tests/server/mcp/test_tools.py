@@ -48,7 +48,7 @@ def test_the_list_is_the_nine_in_a_fixed_order_with_strict_schemas_and_all_hints
             assert hints.destructive_hint == (tool.name in ENDING)
             assert hints.idempotent_hint == (tool.name in {"job_complete", *READING})
             assert hints.open_world_hint is False
-            for said in (known.summary, known.boundaries, known.lifecycle, *known.refusals):
+            for said in (known.summary, known.boundaries, known.lifecycle, *known.error_codes):
                 assert said in (tool.description or "")
 
     run(story)

@@ -174,7 +174,7 @@ def test_an_executor_requeues_nothing(queue: Queue, people: People) -> None:
     job_id = claimed(queue)
     queue.shampoo.client("worker").job_complete(job_id=job_id, outcome="failed")
     bob = people("bob", "p", conductor=False)
-    assert bob.move(f"/ui/jobs/{job_id}/requeue") == f"Refused: {ERRORS_BY_CODE['denied'].words}."
+    assert bob.move(f"/ui/jobs/{job_id}/requeue") == f"Refused: {ERRORS_BY_CODE['denied'].base_message}."
     assert last(queue, job_id) == ("job.failed", "worker")
 
 
@@ -198,8 +198,8 @@ def test_a_long_result_is_bounded_in_bytes(queue: Queue, ada: Person) -> None:
 
 def test_refusals_are_said_in_the_contracts_words(queue: Queue, ada: Person, people: People) -> None:
     job_id = queue.create(queue.principal("boss", "p", conductor=True), project="p")[0]
-    assert ada.move(f"/ui/jobs/{job_id}/release") == f"Refused: {ERRORS_BY_CODE['job_not_claimed'].words}."
-    assert ada.move(f"/ui/jobs/{job_id}/requeue") == f"Refused: {ERRORS_BY_CODE['job_not_requeueable'].words}."
+    assert ada.move(f"/ui/jobs/{job_id}/release") == f"Refused: {ERRORS_BY_CODE['job_not_claimed'].base_message}."
+    assert ada.move(f"/ui/jobs/{job_id}/requeue") == f"Refused: {ERRORS_BY_CODE['job_not_requeueable'].base_message}."
     held = queue.principal("worker", "p").job_claim().job_id
     bob = people("bob", "p", conductor=False)
     assert bob.move(f"/ui/jobs/{held}/release", fence=fence_on(bob, held)) == "Refused: job is not claimed."

@@ -45,9 +45,9 @@ def test_each_tool_is_told_whole(stranger: Person, tool: contract.Tool) -> None:
             assert f"{int(value):,}" in text, f"{name} has a limit"
         for choice in re.findall(r'"enum": \[(.*?)\]', json.dumps(schema)):
             assert all(one.strip('" ') in text for one in choice.split(","))
-    for code in tool.refusals:
+    for code in tool.error_codes:
         assert code in text
-        assert ERRORS_BY_CODE[code].words in text
+        assert ERRORS_BY_CODE[code].base_message in text
     for door in ("HTTP", "Python", "Command line", "MCP"):
         assert door in text
     for call in (
@@ -72,7 +72,7 @@ def test_what_every_tool_answers_is_told_once(stranger: Person) -> None:
     for code in contract.COMMON_ERRORS:
         assert code in common
         assert str(ERRORS_BY_CODE[code].http_status) in common
-        assert ERRORS_BY_CODE[code].words in common
+        assert ERRORS_BY_CODE[code].base_message in common
 
 
 @pytest.mark.parametrize(

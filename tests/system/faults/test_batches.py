@@ -140,7 +140,7 @@ def test_endings_cut_anywhere_are_made_once(kind: Kind, nth: int, stage: Stage, 
         JobOutcome(claim, outcomes[n % 4], "r", "why", 0.0 if n % 4 == 2 else 60.0)  # type: ignore[arg-type]
         for n, claim in enumerate(claims)
     ]
-    ended = mode.library("w", "end_many", endings)
+    ended = mode.library("w", "finish_many", endings)
     assert cut.met.is_set()
     assert states(ended) == ["completed", "failed", "queued", "queued"] * (COUNT // 4)
     events = stage.queue.events()
@@ -157,7 +157,7 @@ def test_a_turn_cut_anywhere_ends_each_claim_and_makes_the_next_once(
     claims = stage.worker.claim_many(5)
     mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind)
-    ended, following = mode.library("w", "turn", [JobOutcome(claim, "completed") for claim in claims], 5)
+    ended, following = mode.library("w", "finish_and_claim", [JobOutcome(claim, "completed") for claim in claims], 5)
     assert cut.met.is_set()
     assert states(ended) == ["completed"] * 5
     assert len({claim.job_id for claim in (*claims, *following)}) == 10

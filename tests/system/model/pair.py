@@ -145,7 +145,9 @@ class Pair:
         wanted: dict[str, Any] = {"kind": kind, "lease_seconds": lease_seconds}
 
         def real() -> Any:
-            ended, claims = self.queue.shampoo.client(who, holder="h").turn(map(_ending, ends), count, **wanted)
+            ended, claims = self.queue.shampoo.client(who, holder="h").finish_and_claim(
+                map(_ending, ends), count, **wanted
+            )
             return [_each(answer) for answer in (*ended, *claims)]
 
         def expected(said: Any) -> Any:

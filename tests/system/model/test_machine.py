@@ -50,7 +50,7 @@ def test_every_answer_is_the_models(queue: Queue) -> None:
 @pytest.mark.parametrize("engine", ENGINES, indirect=True)
 def test_every_answer_is_the_models_in_long_histories(queue: Queue) -> None:
     met = run(queue.engine, int(os.environ.get("SHAMPOO_SEED", "5")), examples=1500, steps=120)
-    asked = {(tool.name, code) for tool in TOOLS for code in tool.refusals if code != "quota_exceeded"}
+    asked = {(tool.name, code) for tool in TOOLS for code in tool.error_codes if code != "quota_exceeded"}
     assert asked <= met, sorted(asked - met)
 
 

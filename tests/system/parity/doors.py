@@ -163,7 +163,7 @@ def refusal_in(body: Any, status: int | None = None) -> Heard:
     code, message = body["error"]["code"], body["error"]["message"]
     kind = (ERRORS_BY_CODE | REQUEST_ERRORS)[code]
     assert status in (None, kind.http_status)
-    assert message.startswith(kind.words)
+    assert message.startswith(kind.base_message)
     return Heard(code, message)
 
 

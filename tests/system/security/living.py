@@ -51,5 +51,5 @@ def live(queue: Queue, name: str, text: str = "") -> dict[str, str]:
     for what, its_name in (("holder", name), ("project", project), ("principal", name)):
         ops.drain(what, its_name)
         ops.resume(what, its_name)
-    queue.shampoo.execute(Caller(name, name).move("job_wait", name, "60000", name))
+    queue.shampoo.execute(Caller(name, name).run_script("job_wait", name, "60000", name))
     return {"job": job_id, "lane": lane_id, "principal": name}

@@ -40,7 +40,7 @@ def _text(raw: bytes) -> str:
 
 def _arguments(raw: bytes) -> object:
     """Check the arguments of the tool that the first byte chooses."""
-    return validate_arguments(TOOLS[raw[0] % len(TOOLS)] if raw else TOOLS[0], answers.parse(raw[1:])).given()
+    return validate_arguments(TOOLS[raw[0] % len(TOOLS)] if raw else TOOLS[0], answers.parse(raw[1:])).provided()
 
 
 def _entry(raw: bytes) -> object:

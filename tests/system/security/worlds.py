@@ -119,7 +119,7 @@ class World:
 
     def wait(self, client_id: str, kind: str) -> str:
         """Let a caller wait for work; give what it is told."""
-        waiting = Caller(client_id, "h").move("job_wait", f"waiter-{client_id}", "60000", kind)
+        waiting = Caller(client_id, "h").run_script("job_wait", f"waiter-{client_id}", "60000", kind)
         return repr(self.queue.shampoo.execute(waiting))
 
     def go_on(self, seconds: float) -> None:
@@ -208,7 +208,7 @@ def conceal(world: World, *, lanes: bool, settings: bool) -> None:
         queue.shampoo.ops.change_project_setting(HIDDEN, "max_jobs", 30)
         queue.shampoo.ops.drain("project", "hidden-q")
         for kind in ("", "k"):
-            queue.shampoo.execute(Caller("hidden-worker", "h").move("job_wait", f"hidden-{kind}", "60000", kind))
+            queue.shampoo.execute(Caller("hidden-worker", "h").run_script("job_wait", f"hidden-{kind}", "60000", kind))
 
 
 def _one_of_each_state(world: World, boss: Client, worker: Client, project: str, kind: str) -> None:

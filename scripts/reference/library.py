@@ -8,11 +8,11 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from scripts.reference.tables import code, listed, paragraphs, table
 from shampoo_queue import contract, worker
-from shampoo_queue.client import Shampoo, facade
+from shampoo_queue.client import Shampoo, synchronous
 from shampoo_queue.contract import errors
 from shampoo_queue.contract.errors import NotDurable
-from shampoo_queue.reference.tables import code, listed, paragraphs, table
 
 WIDTH = 100
 _PACKAGE = __name__.partition(".")[0]
@@ -29,7 +29,7 @@ _ERRORS = (
 
 def library() -> str:
     """Render the library's public classes."""
-    surfaces = (facade.Client, facade.Registry, facade.Ops)
+    surfaces = (synchronous.Client, synchronous.Registry, synchronous.Ops)
     parts = [
         "# Library\n\n`AsyncShampoo` and what it gives have the same methods, to be awaited; `AsyncShampoo.connect` "
         "itself is a plain function, and reaches the server at first use or on `async with`.\n",
@@ -50,7 +50,7 @@ def _given(surfaces: Iterable[type]) -> list[type]:
     for surface in surfaces:
         for _, method in _public(surface):
             for word in re.findall(r"\w+", str(getattr(method, "__annotations__", {}).get("return", ""))):
-                named = getattr(contract, word, None) or vars(facade).get(word)
+                named = getattr(contract, word, None) or vars(synchronous).get(word)
                 if not inspect.isclass(named) or issubclass(named, Exception):
                     continue
                 if named.__module__.startswith(f"{_PACKAGE}."):

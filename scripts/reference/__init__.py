@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from shampoo_queue.reference import commands, contract, library, server
+from scripts.reference import commands, contract, library, server
 
 FOLDER = "docs/reference"
 

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
+from scripts.reference.tables import table
 from shampoo_queue.cli.program import shampoo
-from shampoo_queue.reference.tables import table
 
 WIDTH = 100
 

@@ -6,6 +6,7 @@ import inspect
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from scripts.reference.tables import code, listed, table
 from shampoo_queue import contract
 from shampoo_queue.admin import reckoning
 from shampoo_queue.contract import errors
@@ -13,7 +14,6 @@ from shampoo_queue.operations import seen
 from shampoo_queue.operations.extensions import EXTENSIONS
 from shampoo_queue.operations.see import JOB_REASONS
 from shampoo_queue.operations.settings import NONE, OF_PROJECT, SETTINGS, Setting
-from shampoo_queue.reference.tables import code, listed, table
 from shampoo_queue.storage import keys
 
 
@@ -46,7 +46,7 @@ def _tool(tool: contract.Tool) -> str:
             f"{tool.boundaries}\n",
             f"{tool.lifecycle}\n",
             f"- Answers: {listed(tool.result_keys)}",
-            f"- Refuses, in this order: {listed(tool.refusals)}",
+            f"- Refuses, in this order: {listed(tool.error_codes)}",
             f"- Events: {listed(tool.events)}\n",
         ]
     )
@@ -70,7 +70,7 @@ def refusals() -> str:
         ("Of the doors", "What a call over HTTP can hear before it reaches a tool.", errors.REQUEST_ERRORS),
     ):
         rows = (
-            (f"`{code}`", kind.words, f"`{kind.__name__}`", kind.http_status, _paragraph(kind))
+            (f"`{code}`", kind.base_message, f"`{kind.__name__}`", kind.http_status, _paragraph(kind))
             for code, kind in kinds.items()
         )
         parts.append(f"## {title}\n\n{about}\n\n" + table(("code", "message begins", "class", "HTTP", "when"), rows))

@@ -1,0 +1,627 @@
+"""The asyncio API. After editing this file, run `make generate` to update `synchronous.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+from shampoo_queue.admin.doctor import DoctorOperations
+from shampoo_queue.admin.export import ExportOperations
+from shampoo_queue.admin.verify import VerifyOperations
+from shampoo_queue.client.binding import AsyncExecute, Namespace, bind_async
+from shampoo_queue.client.connection import AsyncConnection
+from shampoo_queue.contract import (
+    JobClaimResult,
+    JobCompleteResult,
+    JobCreateResult,
+    JobInfo,
+    JobReleaseResult,
+    JobRenewResult,
+    LaneCreateResult,
+    LaneListResult,
+    LaneMergeResult,
+    LaneReviewResult,
+    LaneSetStateResult,
+)
+from shampoo_queue.contract.errors import ToolError, Unavailable
+from shampoo_queue.operations import batches
+from shampoo_queue.operations.batches import JobOutcome
+from shampoo_queue.operations.bulk import BulkOperations
+from shampoo_queue.operations.claims import ClaimOperations, delayed, recover_claim, wait_and_claim
+from shampoo_queue.operations.controls import HoldingOperations
+from shampoo_queue.operations.history import Event, HistoryOperations
+from shampoo_queue.operations.job_controls import JobOperations
+from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.operations.retention import PruneOperations
+from shampoo_queue.operations.see import SeeOperations
+from shampoo_queue.operations.settings import SettingsOperations
+from shampoo_queue.operations.tools import Caller, ToolResult
+
+
+class AsyncShampoo(AsyncConnection):
+    """One profile of a queue. Open it with `connect`, and close it with `close` or use it as a context manager."""
+
+    def client(self, client_id: str, *, holder: str | None = None) -> AsyncClient:
+        """Return a client that calls the tools as one principal.
+
+        Args:
+            client_id: The principal. The server checks it on every call, not here.
+            holder: The name of this process in the history. Defaults to `host/pid`.
+        """
+        return AsyncClient(Caller(client_id, holder), self.execute)
+
+    @cached_property
+    def registry(self) -> AsyncRegistry:
+        """Management of principals, tokens, quorums and tasks."""
+        return AsyncRegistry(self.operator, self.profile, self._execute_fully)
+
+    @cached_property
+    def ops(self) -> AsyncOps:
+        """Queries and controls for operators."""
+        return AsyncOps(self.operator, self.profile, self._execute_fully)
+
+    async def history(
+        self, entity_id: str | None = None, after: int | str | None = None, limit: int = 100
+    ) -> list[Event]:
+        """Return one page of events, oldest first.
+
+        Args:
+            entity_id: A job, lane, principal, quorum or task. Defaults to the whole profile.
+            after: The `id` of the last event already read.
+            limit: The page size, at most 1,000.
+        """
+        return await self.execute(HistoryOperations(self.operator).history(entity_id, after, limit))
+
+
+class AsyncClient:
+    """The nine tools, and helpers built on them, called as one principal. Safe for concurrent use.
+
+    Besides the errors it lists, any method can raise `Unauthenticated`, `InvalidArgument`, `Unavailable` or
+    `Internal`. Batch methods return an item's error in its position in the result instead of raising it.
+
+    Tools that write accept a `request_id`, an idempotency key of up to 128 visible ASCII characters that is generated
+    if omitted. Repeating a call with the same ID returns the original result; using it for a different call raises
+    `RequestIdReused`. If an error has `outcome_unknown` set, repeat the call with `error.request_id`.
+
+    Attributes:
+        caller: The identity to pass to low-level operations.
+        execute: Runs a low-level operation on this client's connection.
+    """
+
+    def __init__(self, caller: Caller, execute: AsyncExecute) -> None:
+        self.caller = caller
+        self.execute = execute
+        self._operations = ClaimOperations(caller)
+
+    @property
+    def client_id(self) -> str:
+        """The principal that makes the calls."""
+        return str(self.caller.client_id)
+
+    @property
+    def holder(self) -> str:
+        """The name of this process in the history."""
+        return self.caller.holder
+
+    async def call(
+        self,
+        tool: str,
+        arguments: Mapping[str, Any] | None = None,
+        *,
+        request_id: str | None = None,
+        fence: int | None = None,
+        holder: str | None = None,
+    ) -> ToolResult:
+        """Call one of the nine tools by name.
+
+        Args:
+            tool: The tool's name, such as `"job_claim"`.
+            arguments: The tool's arguments. A value of `None` counts as omitted.
+            request_id: The idempotency key.
+            fence: The claim's fencing token, for `job_complete` and `job_release`.
+            holder: Overrides the client's holder for this call.
+
+        Returns:
+            The tool's JSON result as a dict, with the fence and request ID in its `meta` attribute.
+
+        Raises:
+            ToolError: The tool does not exist or rejected the call.
+        """
+        return await self.execute(self.caller.call(tool, arguments, request_id=request_id, fence=fence, holder=holder))
+
+    # The nine tools
+
+    async def job_create(
+        self,
+        *,
+        kind: str,
+        lane_id: str | None = None,
+        payload: str | None = None,
+        project: str | None = None,
+        request_id: str | None = None,
+        delay_seconds: float = 0.0,
+    ) -> JobCreateResult:
+        """Create a queued job.
+
+        Args:
+            kind: The type of work, up to 64 characters. Claims can filter by it.
+            lane_id: The lane the job belongs to. The job inherits the lane's project.
+            payload: Opaque text for the executor, up to 1 MiB of UTF-8.
+            project: The job's project. Without a project or a lane, the job is untagged.
+            request_id: The idempotency key.
+            delay_seconds: How long until the job becomes claimable, up to a year.
+
+        Raises:
+            Denied: The caller is not a conductor or has no explicit grant for the project. `*` is not enough.
+            LaneNotFound: The lane does not exist.
+            ProjectMismatch: `project` differs from the lane's project.
+            QuotaExceeded: The project or the payload exceeds a limit set by an operator.
+        """
+        arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
+        return await self.execute(
+            self.caller.typed(
+                JobCreateResult, "job_create", arguments, request_id=request_id, also=delayed(delay_seconds)
+            )
+        )
+
+    async def job_claim(
+        self, *, kind: str | None = None, lease_seconds: int | None = None, request_id: str | None = None
+    ) -> JobClaimResult:
+        """Claim one job that is queued or whose lease has expired, without waiting.
+
+        Only projects within the caller's grants are considered. Each claim uses one of the job's attempts.
+
+        Args:
+            kind: Claim only jobs of this kind.
+            lease_seconds: The lease duration, from 1 to 3,600. Defaults to 300.
+            request_id: The idempotency key.
+
+        Returns:
+            The claim, which is falsy if no job was available.
+        """
+        arguments = {"kind": kind, "lease_seconds": lease_seconds}
+        return await self.execute(self.caller.typed(JobClaimResult, "job_claim", arguments, request_id=request_id))
+
+    async def job_complete(
+        self,
+        *,
+        job_id: str,
+        outcome: str,
+        result_ref: str | None = None,
+        request_id: str | None = None,
+        fence: int | None = None,
+    ) -> JobCompleteResult:
+        """Record the final outcome of a claimed job.
+
+        The owner needs an unexpired lease; a conductor may complete any claimed job within its grants. Repeating the
+        same outcome succeeds with `idempotent` set.
+
+        Args:
+            job_id: The claimed job.
+            outcome: `"completed"` or `"failed"`.
+            result_ref: An opaque reference to the job's output, up to 2,048 bytes of UTF-8.
+            request_id: The idempotency key.
+            fence: The claim's fencing token. It stops a late call from affecting a newer claim.
+
+        Raises:
+            JobNotFound: The job is missing or outside the caller's grants.
+            JobAlreadyTerminal: The job finished with a different outcome or owner.
+            JobNotClaimed: The job is queued or belongs to another principal.
+            LeaseExpired: The lease has expired or the fence is stale.
+        """
+        arguments = {"job_id": job_id, "outcome": outcome, "result_ref": result_ref}
+        return await self.execute(
+            self.caller.typed(JobCompleteResult, "job_complete", arguments, request_id=request_id, fence=fence)
+        )
+
+    async def job_release(
+        self, *, job_id: str, request_id: str | None = None, fence: int | None = None
+    ) -> JobReleaseResult:
+        """Return a claimed job to the queue, as its owner or a conductor. The attempt still counts.
+
+        Args:
+            job_id: The claimed job.
+            request_id: The idempotency key.
+            fence: The claim's fencing token. It stops a late call from affecting a newer claim.
+
+        Raises:
+            JobNotFound: The job is missing or outside the caller's grants.
+            JobNotClaimed: The job is not claimed or belongs to another principal.
+            LeaseExpired: The fence is stale.
+        """
+        arguments = {"job_id": job_id}
+        return await self.execute(
+            self.caller.typed(JobReleaseResult, "job_release", arguments, request_id=request_id, fence=fence)
+        )
+
+    async def lane_create(
+        self,
+        *,
+        quorum_id: str,
+        assignee_client_id: str | None = None,
+        base_ref: str | None = None,
+        branch: str | None = None,
+        depends_on: str | None = None,
+        repo: str | None = None,
+        task_id: str | None = None,
+        worktree: str | None = None,
+        request_id: str | None = None,
+    ) -> LaneCreateResult:
+        """Create a lane, a reviewable stream of work.
+
+        Args:
+            quorum_id: An open quorum. The lane inherits its project.
+            assignee_client_id: The principal that may submit the lane for review.
+            base_ref: The Git ref the work starts from.
+            branch: The Git branch.
+            depends_on: Another lane of the same quorum.
+            repo: The Git repository.
+            task_id: The task the lane works on.
+            worktree: The path of the Git worktree.
+            request_id: The idempotency key.
+
+        Raises:
+            Denied: The caller is not a conductor or has no explicit grant for the project.
+            UnknownLane: The quorum is missing or outside the caller's grants.
+            QuorumNotOpen: The quorum is closed.
+            UnknownClient: The assignee is missing or disabled.
+            TaskNotFound: The task is missing or closed.
+            DependencyNotInQuorum: `depends_on` is not a lane of this quorum.
+        """
+        arguments = {
+            "quorum_id": quorum_id,
+            "assignee_client_id": assignee_client_id,
+            "base_ref": base_ref,
+            "branch": branch,
+            "depends_on": depends_on,
+            "repo": repo,
+            "task_id": task_id,
+            "worktree": worktree,
+        }
+        return await self.execute(self.caller.typed(LaneCreateResult, "lane_create", arguments, request_id=request_id))
+
+    async def lane_list(
+        self,
+        *,
+        limit: int | None = None,
+        project: str | None = None,
+        quorum_id: str | None = None,
+        state: str | None = None,
+    ) -> LaneListResult:
+        """List the lanes visible to the caller, newest first.
+
+        Args:
+            limit: The page size, clamped to between 1 and 100. Defaults to 50.
+            project: Only lanes of this project; `""` selects untagged lanes.
+            quorum_id: Only lanes of this quorum.
+            state: Only lanes in this execution state.
+        """
+        arguments = {"limit": limit, "project": project, "quorum_id": quorum_id, "state": state}
+        return await self.execute(self.caller.typed(LaneListResult, "lane_list", arguments))
+
+    async def lane_set_state(self, *, lane_id: str, state: str, request_id: str | None = None) -> LaneSetStateResult:
+        """Change a lane's execution state.
+
+        A lane goes from `open` to `in_progress`, and then to `done` or `failed`. Until then it can be `cancelled`.
+
+        Raises:
+            Denied: The caller is not a conductor.
+            UnknownLane: The lane or the state does not exist.
+            IllegalLaneTransition: The lane cannot reach `state` from its current state.
+        """
+        arguments = {"lane_id": lane_id, "state": state}
+        return await self.execute(
+            self.caller.typed(LaneSetStateResult, "lane_set_state", arguments, request_id=request_id)
+        )
+
+    async def lane_review(self, *, lane_id: str, decision: str, request_id: str | None = None) -> LaneReviewResult:
+        """Submit a lane for review, or decide a pending review.
+
+        Args:
+            lane_id: The lane.
+            decision: `"submit"` (assignee or conductor), `"approve"` or `"request-changes"` (conductor only).
+            request_id: The idempotency key.
+
+        Raises:
+            Denied: The caller may not make this decision.
+            UnknownLane: The lane is missing or not visible to the caller.
+            ReviewClosed: The lane was submitted while its review is pending or approved.
+            NothingUnderReview: There is no pending review to decide.
+        """
+        arguments = {"lane_id": lane_id, "decision": decision}
+        return await self.execute(self.caller.typed(LaneReviewResult, "lane_review", arguments, request_id=request_id))
+
+    async def lane_merge(
+        self, *, lane_id: str, outcome: str, result_commit: str | None = None, request_id: str | None = None
+    ) -> LaneMergeResult:
+        """Record the outcome of merging a lane. This does not run Git.
+
+        Args:
+            lane_id: The lane.
+            outcome: `"merged"` (the lane must be done and approved), `"conflicted"` (in progress or done) or
+                `"skipped"` (not done).
+            result_commit: The resulting commit. Required for `"merged"`.
+            request_id: The idempotency key.
+
+        Raises:
+            Denied: The caller is not a conductor.
+            UnknownLane: The lane does not exist.
+            LaneNotMergeable: The outcome's conditions are not met, or the lane is already merged.
+        """
+        arguments = {"lane_id": lane_id, "outcome": outcome, "result_commit": result_commit}
+        return await self.execute(self.caller.typed(LaneMergeResult, "lane_merge", arguments, request_id=request_id))
+
+    # Working with a claim
+
+    async def renew(self, claim: JobClaimResult, *, lease_seconds: int | None = None) -> JobRenewResult:
+        """Restart the lease of a claim that has not expired. No event is recorded. Errors are as for `job_complete`.
+
+        Args:
+            claim: The caller's current claim.
+            lease_seconds: The duration from now, from 1 to 3,600. Defaults to the claim's original duration.
+        """
+        return await self.execute(self._operations.renew(claim, lease_seconds=lease_seconds))
+
+    async def complete(self, claim: JobClaimResult, *, result_ref: str | None = None) -> JobCompleteResult:
+        """Mark a job as completed by calling `job_complete` with the claim's fence."""
+        return await self.execute(self._operations.complete(claim, result_ref=result_ref))
+
+    async def fail(
+        self, claim: JobClaimResult, *, reason: str = "", result_ref: str | None = None
+    ) -> JobCompleteResult:
+        """Mark a job as failed by calling `job_complete` with the claim's fence. To retry it, use `release` instead.
+
+        Args:
+            claim: The caller's current claim.
+            reason: Stored with the job, truncated to 512 characters.
+            result_ref: An opaque reference to the job's output.
+        """
+        return await self.execute(self._operations.fail(claim, reason=reason, result_ref=result_ref))
+
+    async def release(self, claim: JobClaimResult, *, delay_seconds: float = 0.0, reason: str = "") -> JobReleaseResult:
+        """Return a job to the queue by calling `job_release` with the claim's fence.
+
+        Args:
+            claim: The caller's current claim.
+            delay_seconds: How long until the job is claimable again, up to a year. Rounded up to a millisecond.
+            reason: Recorded in the history, truncated to 512 characters.
+        """
+        return await self.execute(self._operations.release(claim, delay_seconds=delay_seconds, reason=reason))
+
+    # Reading and waiting
+
+    async def job(self, job_id: str) -> JobInfo:
+        """Return a job's current state.
+
+        Raises:
+            JobNotFound: The job is missing or outside the caller's grants.
+        """
+        return await self.execute(self._operations.job(job_id))
+
+    async def wait(self, job_id: str, *, timeout: float | None = None) -> JobInfo:
+        """Poll a job at least once a second until it is completed or failed, and return it.
+
+        Raises:
+            TimeoutError: The job did not finish within `timeout` seconds.
+            JobNotFound: The job is missing or outside the caller's grants.
+        """
+        return await self.execute(self._operations.wait(job_id, timeout=timeout))
+
+    async def claim_wait(
+        self, kind: str | Sequence[str] | None = None, *, lease_seconds: int | None = None, timeout: float | None = None
+    ) -> JobClaimResult:
+        """Claim a job, waiting until one is available.
+
+        A caller that is cancelled or crashes while waiting may have claimed at most one job. That job becomes
+        claimable again when its lease expires.
+
+        Args:
+            kind: One kind, several kinds, or `None` for any.
+            lease_seconds: The lease duration, from 1 to 3,600. Defaults to 300.
+            timeout: The longest wait in seconds, or `None` to wait indefinitely.
+
+        Returns:
+            The claim, which is falsy after a timeout.
+        """
+        return await self.execute(self._operations.claim_wait(kind, lease_seconds=lease_seconds, timeout=timeout))
+
+    # Batches
+
+    async def create_many(self, jobs: Iterable[Mapping[str, Any]]) -> list[JobCreateResult | ToolError]:
+        """Create many jobs in few round trips. Each job succeeds or fails independently.
+
+        To resolve errors with `outcome_unknown`, call `job_create` with each error's `request_id`, in the original
+        order. `RequestIdReused` then means that the job was rejected and does not exist.
+
+        Args:
+            jobs: For each job, a mapping with `kind` and optionally `payload`, `project`, `lane_id`, `delay_seconds`.
+
+        Returns:
+            One result or error per job, in order.
+        """
+        return await self.execute(self._operations.create_many(jobs))
+
+    async def claim_many(
+        self, count: int, *, kind: str | None = None, lease_seconds: int | None = None
+    ) -> list[JobClaimResult]:
+        """Claim up to `count` jobs (at most 10,000), each with its own lease and fence.
+
+        All leases start now, so claim only as many jobs as you can work on at once. Errors are raised only if nothing
+        was claimed. Claims that missed the requested durability are still returned; check their `durability`.
+        """
+        return await self.execute(self._operations.claim_many(count, kind=kind, lease_seconds=lease_seconds))
+
+    async def renew_many(
+        self, claims: Sequence[JobClaimResult], *, lease_seconds: int | None = None
+    ) -> list[JobRenewResult | ToolError]:
+        """Renew many claims like `renew`, and return one result or error per claim, in order."""
+        return await self.execute(self._operations.renew_many(claims, lease_seconds=lease_seconds))
+
+    async def complete_many(
+        self, done: Iterable[tuple[JobClaimResult, str | None]]
+    ) -> list[JobCompleteResult | ToolError]:
+        """Complete `(claim, result_ref)` pairs, and return one result or error per pair, in order."""
+        return await self.execute(self._operations.complete_many(done))
+
+    async def finish_many(
+        self, outcomes: Iterable[JobOutcome]
+    ) -> list[JobCompleteResult | JobReleaseResult | ToolError]:
+        """Complete, fail or release many claims, and return one result or error per outcome, in order."""
+        return await self.execute(self._operations.finish_many(outcomes))
+
+    async def finish_and_claim(
+        self, outcomes: Iterable[JobOutcome], count: int, *, kind: str | None = None, lease_seconds: int | None = None
+    ) -> tuple[list[JobCompleteResult | JobReleaseResult | ToolError], list[JobClaimResult]]:
+        """Record outcomes and claim up to `count` more jobs (at most 25) in one round trip.
+
+        If the whole call fails, the error is returned for each outcome. It is raised only if no outcome was sent.
+
+        Returns:
+            The results of `finish_many` and `claim_many`, as a pair.
+        """
+        return await self.execute(
+            self._operations.finish_and_claim(outcomes, count, kind=kind, lease_seconds=lease_seconds)
+        )
+
+    # Building blocks for workers
+
+    async def wait_for_work(self, waiter: str, kinds: Sequence[str], timeout: float) -> bool:
+        """Wait for a notification that a job may be claimable, without claiming it.
+
+        Args:
+            waiter: An ID from `operations.waiting.new_waiter`. Concurrent waits need different IDs.
+            kinds: The kinds to wait for; empty for any.
+            timeout: The longest wait in seconds.
+
+        Returns:
+            Whether a claim is worth trying; false after a timeout.
+        """
+        return await self.execute(self._operations.wait_for_work(waiter, kinds, timeout))
+
+    async def wait_and_claim(
+        self,
+        waiter: str,
+        kinds: Sequence[str],
+        timeout: float,
+        lease_seconds: int | None,
+        before_send: Callable[[], object] = lambda: None,
+    ) -> JobClaimResult | bool:
+        """Wait like `wait_for_work`, and have the server claim the job as soon as the notification arrives.
+
+        Args:
+            waiter: An ID from `operations.waiting.claiming_waiter`.
+            kinds: The kinds to wait for; empty for any.
+            timeout: The longest wait in seconds.
+            lease_seconds: The lease duration, or `None` for the default.
+            before_send: Called before each claim is sent. The lease starts after the last such call.
+
+        Returns:
+            The claim if there is one, and otherwise whether a claim is worth trying.
+        """
+        return await self.execute(wait_and_claim(self._operations, waiter, kinds, timeout, lease_seconds, before_send))
+
+    async def stop_waiting(self, waiter: str) -> None:
+        """Unregister a waiter, and wake it if it is blocked in another thread or task."""
+        await self.execute(self._operations.stop_waiting(waiter))
+
+    async def recover_claim(self, waiter: str, lease_seconds: int | None, request_id: str) -> JobClaimResult:
+        """Resend the claim of a `wait_and_claim` whose outcome is unknown. The result is falsy if it got no job."""
+        return await self.execute(recover_claim(self._operations, waiter, lease_seconds, request_id))
+
+    async def recover_claims(self, error: Unavailable) -> list[JobClaimResult]:
+        """Resend the `claim_many` or `finish_and_claim` call that failed with `error`, and return its live claims.
+
+        Call this within 60 seconds of the original call, while the server still has its request ID.
+        """
+        return await self.execute(batches.recover_claims(error))
+
+
+class AsyncRegistry(Namespace[AsyncExecute]):
+    """Manages principals, tokens, quorums and tasks. Changes take effect on the next call.
+
+    Any method can raise `OperatorError`, `InvalidArgument` or `Unavailable`.
+    """
+
+    add_principal = bind_async(RegistryOperations, RegistryOperations.add_principal)
+    grant = bind_async(RegistryOperations, RegistryOperations.grant)
+    revoke = bind_async(RegistryOperations, RegistryOperations.revoke)
+    set_conductor = bind_async(RegistryOperations, RegistryOperations.set_conductor)
+    disable_principal = bind_async(RegistryOperations, RegistryOperations.disable_principal)
+    enable_principal = bind_async(RegistryOperations, RegistryOperations.enable_principal)
+    principals = bind_async(RegistryOperations, RegistryOperations.principals)
+    principals_page = bind_async(RegistryOperations, RegistryOperations.principals_page)
+    open_quorum = bind_async(RegistryOperations, RegistryOperations.open_quorum)
+    close_quorum = bind_async(RegistryOperations, RegistryOperations.close_quorum)
+    add_participant = bind_async(RegistryOperations, RegistryOperations.add_participant)
+    remove_participant = bind_async(RegistryOperations, RegistryOperations.remove_participant)
+    quorums = bind_async(RegistryOperations, RegistryOperations.quorums)
+    add_task = bind_async(RegistryOperations, RegistryOperations.add_task)
+    close_task = bind_async(RegistryOperations, RegistryOperations.close_task)
+    tasks = bind_async(RegistryOperations, RegistryOperations.tasks)
+    issue_token = bind_async(RegistryOperations, RegistryOperations.issue_token)
+    rotate_token = bind_async(RegistryOperations, RegistryOperations.rotate_token)
+    revoke_token = bind_async(RegistryOperations, RegistryOperations.revoke_token)
+    tokens = bind_async(RegistryOperations, RegistryOperations.tokens)
+    tokens_page = bind_async(RegistryOperations, RegistryOperations.tokens_page)
+
+
+class AsyncOps(Namespace[AsyncExecute]):
+    """Queries and controls for operators. They cover the whole profile, regardless of grants."""
+
+    requeue = bind_async(JobOperations, JobOperations.requeue)
+    cancel = bind_async(JobOperations, JobOperations.cancel)
+    expire = bind_async(JobOperations, JobOperations.expire)
+    job = bind_async(JobOperations, JobOperations.job)
+    lane = bind_async(JobOperations, JobOperations.lane)
+    payload = bind_async(JobOperations, JobOperations.payload)
+
+    requeue_many = bind_async(BulkOperations, BulkOperations.requeue_many)
+    cancel_many = bind_async(BulkOperations, BulkOperations.cancel_many)
+
+    limit_kind = bind_async(HoldingOperations, HoldingOperations.limit_kind)
+    kind_limits = bind_async(HoldingOperations, HoldingOperations.kind_limits)
+    pause_kind = bind_async(HoldingOperations, HoldingOperations.pause_kind)
+    resume_kind = bind_async(HoldingOperations, HoldingOperations.resume_kind)
+    pause_profile = bind_async(HoldingOperations, HoldingOperations.pause_profile)
+    resume_profile = bind_async(HoldingOperations, HoldingOperations.resume_profile)
+    drain = bind_async(HoldingOperations, HoldingOperations.drain)
+    resume = bind_async(HoldingOperations, HoldingOperations.resume)
+    drained = bind_async(HoldingOperations, HoldingOperations.drained)
+    paused_kinds = bind_async(HoldingOperations, HoldingOperations.paused_kinds)
+    held_by = bind_async(HoldingOperations, HoldingOperations.held_by)
+    leases_of = bind_async(HoldingOperations, HoldingOperations.leases_of)
+    hand_back = bind_async(HoldingOperations, HoldingOperations.hand_back)
+
+    settings = bind_async(SettingsOperations, SettingsOperations.settings)
+    change_setting = bind_async(SettingsOperations, SettingsOperations.change_setting)
+    reset_setting = bind_async(SettingsOperations, SettingsOperations.reset_setting)
+    project_settings = bind_async(SettingsOperations, SettingsOperations.project_settings)
+    change_project_setting = bind_async(SettingsOperations, SettingsOperations.change_project_setting)
+    reset_project_setting = bind_async(SettingsOperations, SettingsOperations.reset_project_setting)
+
+    jobs = bind_async(SeeOperations, SeeOperations.jobs)
+    look = bind_async(SeeOperations, SeeOperations.look)
+    explain = bind_async(SeeOperations, SeeOperations.explain)
+    explain_claim = bind_async(SeeOperations, SeeOperations.explain_claim)
+    who = bind_async(SeeOperations, SeeOperations.who)
+    lanes = bind_async(SeeOperations, SeeOperations.lanes)
+    event_before = bind_async(SeeOperations, SeeOperations.event_before)
+    has_begun = bind_async(SeeOperations, SeeOperations.has_begun)
+    status = bind_async(SeeOperations, SeeOperations.status)
+
+    history_head = bind_async(VerifyOperations, VerifyOperations.history_head)
+    verify_page = bind_async(VerifyOperations, VerifyOperations.verify_page)
+
+    doctor_page = bind_async(DoctorOperations, DoctorOperations.doctor_page)
+
+    keeping = bind_async(PruneOperations, PruneOperations.keeping)
+    jobs_to_prune = bind_async(PruneOperations, PruneOperations.jobs_to_prune)
+    prune_jobs = bind_async(PruneOperations, PruneOperations.prune_jobs)
+    events_to_trim = bind_async(PruneOperations, PruneOperations.events_to_trim)
+    trim_history = bind_async(PruneOperations, PruneOperations.trim_history)
+    take_maintenance = bind_async(PruneOperations, PruneOperations.take_maintenance)
+    end_maintenance = bind_async(PruneOperations, PruneOperations.end_maintenance)
+
+    export_page = bind_async(ExportOperations, ExportOperations.export_page)
+    export_end = bind_async(ExportOperations, ExportOperations.export_end)
