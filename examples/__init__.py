@@ -1,1 +1,1 @@
-"""Small, whole programs on the queue, to read and to start from."""
+"""Small, complete example programs."""

@@ -1,9 +1,9 @@
-"""Count the primes below a number, in processes: the range is cut into jobs, the results are summed up.
+"""Count the primes below a number by splitting the range into jobs that run in child processes.
 
     shampoo work examples.count_primes:worker --as worker-1
     python -m examples.count_primes 500000
 
-Both use the queue of SHAMPOO_URL, or else the embedded server in your data folder.
+Both use the queue at SHAMPOO_URL, or by default the embedded server in your data directory.
 """
 
 import json
@@ -14,22 +14,21 @@ from math import isqrt
 from shampoo_queue import Shampoo, ShampooError, ToolError
 from shampoo_queue.worker import Fail, Job, Worker
 
-PIECE = 50_000  # numbers that one job looks at
+CHUNK_SIZE = 50_000  # numbers per job
 
 worker = Worker()
 
 
 @worker.handles("count-primes", runs_in="process", concurrency=2, lease_seconds=10, time_limit=120, attempts=2)
 def count_primes(job: Job) -> str:
-    """Count the primes of one piece.
+    """Count the primes in one chunk.
 
-    It computes without a pause, yet keeps its lease: the parent process renews it. After ``time_limit`` seconds the
-    parent kills it; the job gets one more attempt and has failed then.
+    The parent process renews the lease while this computes, and kills the child after ``time_limit`` seconds.
     """
-    piece = job.json()
-    if not 0 <= piece["first"] <= piece["last"]:
-        raise Fail("a piece goes from first to last, both from 0")
-    return str(sum(map(is_prime, range(piece["first"], piece["last"] + 1))))
+    chunk = job.json()
+    if not 0 <= chunk["first"] <= chunk["last"]:
+        raise Fail("expected 0 <= first <= last")
+    return str(sum(map(is_prime, range(chunk["first"], chunk["last"] + 1))))
 
 
 def is_prime(number: int) -> bool:
@@ -43,18 +42,18 @@ def main(arguments: list[str]) -> int:
     below = int(arguments[0])
     with Shampoo.connect(os.environ.get("SHAMPOO_URL") or "embedded://") as shampoo:
         conductor = shampoo.client("conductor-1")
-        pieces = [{"first": first, "last": min(first + PIECE, below) - 1} for first in range(0, below, PIECE)]
-        jobs = [{"kind": "count-primes", "project": "examples", "payload": json.dumps(piece)} for piece in pieces]
+        chunks = [{"first": first, "last": min(first + CHUNK_SIZE, below) - 1} for first in range(0, below, CHUNK_SIZE)]
+        jobs = [{"kind": "count-primes", "project": "examples", "payload": json.dumps(chunk)} for chunk in chunks]
         total = 0
-        for answer in conductor.create_many(jobs):
-            if isinstance(answer, ToolError):
-                raise answer
-            job = conductor.wait(answer.job_id, timeout=300)
+        for result in conductor.create_many(jobs):
+            if isinstance(result, ToolError):
+                raise result
+            job = conductor.wait(result.job_id, timeout=300)
             if job.state == "failed":
                 print(f"job {job.job_id} failed: {job.reason}", file=sys.stderr)
                 return 1
             total += int(job.result_ref)
-    print(f"{total:,} primes below {below:,}, counted in {len(pieces)} jobs")
+    print(f"{total:,} primes below {below:,}, counted in {len(chunks)} jobs")
     return 0
 
 

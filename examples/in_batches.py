@@ -1,9 +1,8 @@
-"""Work off many small jobs in batches: each round trip ends some and claims the next.
+"""Process many small jobs in batches: each round trip finishes one batch and claims the next.
 
     python -m examples.in_batches 10000
 
-It uses the queue of SHAMPOO_URL, or else the embedded server in your data folder. Run it more than once at a time: the
-jobs are shared out.
+Uses the queue at SHAMPOO_URL, or by default the embedded server in your data directory. Several copies share the work.
 """
 
 import os
@@ -12,36 +11,36 @@ from zlib import crc32
 
 from shampoo_queue import Client, JobOutcome, Shampoo, ShampooError, ToolError
 
-MANY = 25  # jobs in hand at a time: no more than are worked off well within their leases
+BATCH_SIZE = 25  # leases are not renewed, so a batch must finish well within one
 
 
 def create(conductor: Client, count: int) -> None:
-    """Create so many jobs; raise the first error that one met."""
+    """Create ``count`` jobs, raising the first error."""
     jobs = ({"kind": "checksum", "project": "examples", "payload": f"number {n}"} for n in range(count))
-    for answer in conductor.create_many(jobs):
-        if isinstance(answer, ToolError):
-            raise answer
+    for result in conductor.create_many(jobs):
+        if isinstance(result, ToolError):
+            raise result
 
 
-def work_off(worker: Client) -> int:
-    """Work until nothing is left to claim; give how many jobs were ended."""
+def process_all(worker: Client) -> int:
+    """Process jobs until none can be claimed. Return the number completed."""
     done = 0
-    endings: list[JobOutcome] = []
+    outcomes: list[JobOutcome] = []
     while True:
-        ended, claims = worker.finish_and_claim(endings, MANY, kind="checksum", lease_seconds=60)
-        done += sum(not isinstance(answer, ToolError) for answer in ended)  # a job that is another's by now, for one
+        results, claims = worker.finish_and_claim(outcomes, BATCH_SIZE, kind="checksum", lease_seconds=60)
+        done += sum(not isinstance(result, ToolError) for result in results)  # a lost job yields an error
         if not claims:
             return done
-        endings = [JobOutcome(claim, "completed", f"{crc32(claim.payload.encode()):08x}") for claim in claims]
+        outcomes = [JobOutcome(claim, "completed", f"{crc32(claim.payload.encode()):08x}") for claim in claims]
 
 
 def main(arguments: list[str]) -> int:
-    """Create the jobs and work them off."""
+    """Create the jobs and process them."""
     if len(arguments) != 1 or not arguments[0].isdecimal():
         sys.exit(__doc__)
     with Shampoo.connect(os.environ.get("SHAMPOO_URL") or "embedded://") as shampoo:
         create(shampoo.client("conductor-1"), int(arguments[0]))
-        print(f"{work_off(shampoo.client('worker-1')):,} jobs completed")
+        print(f"{process_all(shampoo.client('worker-1')):,} jobs completed")
     return 0
 
 

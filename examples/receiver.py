@@ -1,8 +1,8 @@
-"""Receive deliveries: believe signed ones only, and refuse a sender whose job has gone to a newer one.
+"""A webhook receiver that verifies signatures and rejects stale fencing tokens.
 
     SECRET=whsec_… python -m examples.receiver 8080
 
-A job may be delivered more than once, by the same sender or its successor: `Webhook-Id` tells that it is the same.
+A job may be delivered more than once. Use `Webhook-Id` to detect duplicates.
 """
 
 import os
@@ -12,34 +12,34 @@ from threading import Lock
 
 from standardwebhooks import Webhook, WebhookVerificationError
 
-MOST_BYTES = 2_000_000
-newest: dict[str, int] = {}  # the highest fence seen of each job; keep it where your data is
-one_at_a_time = Lock()
+MAX_BODY_BYTES = 2_000_000
+highest_fence: dict[str, int] = {}  # by job ID; in production, store it with your data
+lock = Lock()
 
 
 class Receiver(BaseHTTPRequestHandler):
-    timeout = 10  # seconds in which a client may be silent
+    timeout = 10  # seconds before an idle client is disconnected
 
     def do_POST(self) -> None:
-        told = self.headers["Content-Length"] or ""
-        if not told.isdecimal():
-            return self.answer(411)
-        if (length := int(told[:20])) > MOST_BYTES:
-            return self.answer(413)
+        content_length = self.headers["Content-Length"] or ""
+        if not content_length.isdecimal():
+            return self.respond(411)
+        if (length := int(content_length[:20])) > MAX_BODY_BYTES:
+            return self.respond(413)
         body = self.rfile.read(length)
         try:
             Webhook(os.environ["SECRET"]).verify(body, dict(self.headers), json_parse=False)
             job_id, fence = self.headers["Webhook-Id"], int(self.headers["Shampoo-Fence"])
         except (WebhookVerificationError, TypeError, ValueError):
-            return self.answer(401)
-        with one_at_a_time:
-            if fence < newest.get(job_id, 0):
-                return self.answer(409)
-            newest[job_id] = fence
-            print(job_id, body.decode(), flush=True)  # here goes your own work, before the answer
-        return self.answer(204)
+            return self.respond(401)
+        with lock:
+            if fence < highest_fence.get(job_id, 0):
+                return self.respond(409)
+            highest_fence[job_id] = fence
+            print(job_id, body.decode(), flush=True)  # do your work here, before responding
+        return self.respond(204)
 
-    def answer(self, status: int) -> None:
+    def respond(self, status: int) -> None:
         self.send_response(status)
         self.end_headers()
 

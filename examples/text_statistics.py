@@ -1,9 +1,9 @@
-"""Count what is in text files, in threads; the sums are the jobs' results.
+"""Count lines, words and characters in text files, using a thread handler.
 
     shampoo work examples.text_statistics:worker --as worker-1
     python -m examples.text_statistics FILE…
 
-Both use the queue of SHAMPOO_URL, or else the embedded server in your data folder.
+Both use the queue at SHAMPOO_URL, or by default the embedded server in your data directory.
 """
 
 import json
@@ -19,7 +19,7 @@ worker = Worker()
 
 @worker.handles("text-statistics", lease_seconds=30, concurrency=4)
 def statistics(job: Job) -> str:
-    """Count the lines, words and characters of one file. What is returned becomes the job's result_ref."""
+    """Count the lines, words and characters of one file. The return value becomes the job's result_ref."""
     path = Path(job.json()["path"])
     try:
         text = path.read_text("utf-8", errors="replace")
@@ -30,7 +30,7 @@ def statistics(job: Job) -> str:
 
 
 def main(paths: list[str]) -> int:
-    """Create one job for each file, wait for them all, and print what came of each."""
+    """Create one job for each file, wait for them all, and print the results."""
     if not paths:
         sys.exit(__doc__)
     with Shampoo.connect(os.environ.get("SHAMPOO_URL") or "embedded://") as shampoo:

@@ -1,9 +1,9 @@
-"""Deliver jobs over HTTP: signed, bounded, and kept off inner networks.
+"""Deliver jobs as signed HTTP requests (webhooks), with timeouts and SSRF protection.
 
     pump = Pump(Signer.read("secrets.json"))
     pump.run(shampoo, client_id)
 
-``shampoo pump --as CLIENT`` is the same from the command line. It needs ``pip install 'shampoo_queue[pump]'``.
+``shampoo pump --as CLIENT`` does the same from the command line. Requires ``pip install 'shampoo_queue[pump]'``.
 """
 
 from shampoo_queue.pump.breaker import HostPolicy

@@ -1,8 +1,8 @@
-"""Let each host hold back only itself: so many deliveries at once, and none but a probe while the host is down.
+"""Per-host concurrency limits and circuit breakers, so that a slow or dead host delays only its own jobs.
 
-A claim has exhausted an attempt already, so a job whose host is full or down is kept here, under its lease, instead of
-being tried or given back. A job is given back untried only when too many are kept, or when it is kept for too long for
-a host that shows no sign of life: that costs it one attempt. The last attempt is never given back, but made.
+Claiming a job uses one of its attempts. A job whose host is busy or down therefore waits here, under its lease. It is
+evicted (released unsent, losing that attempt) only if too many jobs are waiting or its host stays unresponsive. A job
+on its last attempt is sent instead of evicted.
 """
 
 from __future__ import annotations
@@ -19,56 +19,66 @@ from math import inf
 from shampoo_queue.contract import limit
 from shampoo_queue.pump.payload import Origin
 
-MOST_REMEMBERED = 1_024
-LATE_SECONDS = 0.5  # for a look, by which it shows that the whole process stood still
+MAX_TRACKED_HOSTS = 1_024
+STALL_SECONDS = 0.5  # a sweep this late means that the whole process was suspended
 
-_log = logging.getLogger("shampoo_queue.pump")
+log = logging.getLogger("shampoo_queue.pump")
 
 
 @dataclass(frozen=True, slots=True)
 class HostPolicy:
-    """How a host is spared, in seconds and counts."""
+    """Per-host limits and circuit breaker settings.
+
+    Attributes:
+        per_host: Concurrent deliveries to one host.
+        failure_threshold: Consecutive network failures that open the circuit.
+        first_pause_seconds: Delay before the first probe. It doubles after each failed probe.
+        max_pause_seconds: Upper bound of that delay.
+        unresponsive_seconds: Time without a response to pending requests after which a host counts as down.
+        max_waiting: Jobs that may wait in this process, across all hosts.
+        max_waiting_bytes: Total payload size of those jobs.
+        max_backlog_seconds: Longest delay for a job evicted from a busy host.
+        max_wait_seconds: How long a job may wait for a host that is down.
+        sweep_seconds: Interval between checks of these time limits.
+    """
 
     per_host: int = 4
-    opens_after: int = 5
+    failure_threshold: int = 5
     first_pause_seconds: float = 5.0
-    most_pause_seconds: float = 600.0
-    quiet_seconds: float = 20.0  # without a sign of life from a host that is being sent to
-    most_waiting: int = 1_000
-    most_waiting_bytes: int = 64 * 2**20
-    longest_guess_seconds: float = 3_600.0  # of the time that a busy host needs for what waits
-    most_wait_seconds: float = 600.0
-    look_seconds: float = 0.25
+    max_pause_seconds: float = 600.0
+    unresponsive_seconds: float = 20.0
+    max_waiting: int = 1_000
+    max_waiting_bytes: int = 64 * 2**20
+    max_backlog_seconds: float = 3_600.0
+    max_wait_seconds: float = 600.0
+    sweep_seconds: float = 0.25
 
 
-class Crowded(Exception):
-    """This job should be given back: it cannot be kept any longer for a host that does not answer.
-
-    ``delay_seconds`` is how long the host is left alone at least.
-    """
+class Evicted(Exception):
+    """The job cannot keep waiting for its host. Release it for at least ``delay_seconds``."""
 
     def __init__(self, reason: str, delay_seconds: float) -> None:
         super().__init__(reason)
         self.delay_seconds = delay_seconds
 
 
-class Stopping(Crowded):
-    """This job should be given back because the pump stops."""
+class Stopping(Evicted):
+    """The job was evicted because the pump is shutting down."""
 
 
 @dataclass(slots=True)
-class Turn:
-    """One delivery's leave to be sent. Set ``alive`` to what the host showed: True, False, or None for nothing."""
+class Permit:
+    """Permission to send one request. Set ``responded`` afterwards; leave it None if the host was not contacted."""
 
-    alive: bool | None = None
+    responded: bool | None = None
 
 
 @dataclass(slots=True)
 class _Host:
-    alive_at: float
-    proven: bool = False
+    active_at: float
+    has_responded: bool = False
     running: int = 0
-    seconds_each: float = 1.0
+    average_seconds: float = 1.0
     failures: int = 0
     pause_seconds: float = 0.0
     next_probe_at: float = 0.0
@@ -80,230 +90,240 @@ class _Host:
 class _Waiter:
     attempts: int
     size: int
-    number: int
-    began_at: float
-    called: asyncio.Future[None]
+    sequence: int
+    started_at: float
+    admitted: asyncio.Future[None]
 
     @property
-    def last(self) -> bool:
-        """Whether this attempt is the job's last."""
+    def last_attempt(self) -> bool:
         return self.attempts >= limit("attempts")
 
 
-class Hosts:
-    """Who may send to which host now. It belongs to one event loop."""
+class HostScheduler:
+    """Decides when each delivery may start. Use it from one event loop only."""
 
-    def __init__(self, patience: HostPolicy, concurrency: float = inf) -> None:
-        self._patience, self._concurrency = patience, concurrency
+    def __init__(self, policy: HostPolicy, concurrency: float = inf) -> None:
+        self._policy, self._concurrency = policy, concurrency
         self._hosts: dict[Origin, _Host] = {}
         self._running = self._waiting = self._bytes = 0
-        self._looking = self._stopped = False
-        self._looked_at = self._stood_still_at = -inf
-        self._numbers = itertools.count()
+        self._sweep_scheduled = self._stopped = False
+        self._swept_at = self._stalled_at = -inf
+        self._sequence = itertools.count()
 
     @property
     def waiting(self) -> int:
-        """How many jobs are kept here."""
+        """The number of jobs waiting for a permit."""
         return self._waiting
 
     @asynccontextmanager
-    async def turn(self, origin: Origin, attempts: int, size: int = 0) -> AsyncIterator[Turn]:
-        """Wait until the host may be sent to, and count as one of its deliveries inside; raise `Crowded`.
+    async def acquire(self, origin: Origin, attempts: int, size: int = 0) -> AsyncIterator[Permit]:
+        """Wait for a delivery slot and hold it for the duration of the block.
 
-        Of jobs kept for one host, those with more ``attempts`` behind them stay when room is short. ``size`` is what
-        keeping the job costs, in bytes.
+        Args:
+            origin: The destination host.
+            attempts: Attempts the job has used. Jobs that have used fewer are evicted first.
+            size: The payload size, counted against ``max_waiting_bytes``.
+
+        Raises:
+            Evicted: The job cannot wait any longer.
         """
-        host = self._hosts.setdefault(origin, _Host(alive_at=asyncio.get_running_loop().time()))
-        if host.waiting or not self._free(host):
+        host = self._hosts.setdefault(origin, _Host(active_at=asyncio.get_running_loop().time()))
+        if host.waiting or not self._has_capacity(host):
             await self._wait(origin, host, attempts, size)
         else:
-            self._begin(host)
-        self._look_again()
-        turn, began_at = Turn(), asyncio.get_running_loop().time()
+            self._take_slot(host)
+        self._schedule_sweep()
+        permit, started_at = Permit(), asyncio.get_running_loop().time()
         try:
-            yield turn
+            yield permit
         finally:
-            self._end(host)
-            # What failed because this process stood still says nothing of the host.
-            blameless = turn.alive is False and began_at < self._stood_still_at
-            self._learn(origin, host, None if blameless else turn.alive)
-            if turn.alive:
-                host.seconds_each += 0.2 * (asyncio.get_running_loop().time() - began_at - host.seconds_each)
-            self._call_all()
-            self._forget(origin, host)
+            self._free_slot(host)
+            # A timeout caused by our own suspension is not the host's fault.
+            stalled = permit.responded is False and started_at < self._stalled_at
+            self._record_result(origin, host, None if stalled else permit.responded)
+            if permit.responded:
+                host.average_seconds += 0.2 * (asyncio.get_running_loop().time() - started_at - host.average_seconds)
+            self._admit_all()
+            self._prune(origin, host)
 
     def stop(self) -> None:
-        """Give back every job that waits now or later, or make its last attempt; those that are being sent go on."""
+        """Evict current and future waiters. Deliveries in flight continue."""
         self._stopped = True
         for host in self._hosts.values():
             for waiter in list(host.waiting):
-                self._send_off(host, waiter, Stopping("the pump stops", self._pause_left(host)))
+                self._evict(host, waiter, Stopping("the pump is stopping", self._pause_left(host)))
 
-    def _begin(self, host: _Host) -> None:
+    def _take_slot(self, host: _Host) -> None:
         if not host.running:
-            host.alive_at = asyncio.get_running_loop().time()  # its silence counts from now
+            host.active_at = asyncio.get_running_loop().time()  # idle time does not count as unresponsive
         host.running += 1
         self._running += 1
 
-    def _end(self, host: _Host) -> None:
+    def _free_slot(self, host: _Host) -> None:
         host.running -= 1
         self._running -= 1
 
-    def _free(self, host: _Host) -> bool:
-        """Whether one more delivery may go to the host now.
+    def _has_capacity(self, host: _Host) -> bool:
+        """Return whether another delivery to the host may start now.
 
-        A host that is down gets one at a time; and so does, when every second place is taken, one that has not
-        answered yet, lest hosts that hang take the places of those that do not.
+        An open circuit allows a single probe. Once half of all slots are in use, new and failing hosts get a single
+        slot too, so that hung hosts cannot starve healthy ones.
         """
         if self._running >= self._concurrency or asyncio.get_running_loop().time() < host.next_probe_at:
             return False
-        doubtful = host.failures > 0 or not host.proven
-        alone = host.failures >= self._patience.opens_after or (doubtful and self._running >= self._concurrency / 2)
-        return host.running < (1 if alone else self._patience.per_host)
+        suspect = host.failures > 0 or not host.has_responded
+        probing = host.failures >= self._policy.failure_threshold or (
+            suspect and self._running >= self._concurrency / 2
+        )
+        return host.running < (1 if probing else self._policy.per_host)
 
     async def _wait(self, origin: Origin, host: _Host, attempts: int, size: int) -> None:
-        """Keep a job until it is called; it then counts as running already."""
+        """Wait to be admitted. On return the caller holds a slot."""
         loop = asyncio.get_running_loop()
-        waiter = _Waiter(attempts, size, next(self._numbers), loop.time(), loop.create_future())
-        if self._stopped and not waiter.last:
-            raise Stopping("the pump stops", self._pause_left(host))
+        waiter = _Waiter(attempts, size, next(self._sequence), loop.time(), loop.create_future())
+        if self._stopped and not waiter.last_attempt:
+            raise Stopping("the pump is stopping", self._pause_left(host))
         if self._stopped:
-            return self._begin(host)
+            return self._take_slot(host)
         host.waiting.append(waiter)
         self._waiting += 1
         self._bytes += size
-        self._look_again()
-        self._call(host)
-        self._make_room()
+        self._schedule_sweep()
+        self._admit_waiters(host)
+        self._enforce_limits()
         try:
-            await waiter.called
+            await waiter.admitted
         except asyncio.CancelledError:
             if waiter in host.waiting:
                 self._remove(host, waiter)
-            elif not waiter.called.cancelled() and waiter.called.exception() is None:
-                # Called and cancelled in the same moment: the next one may go.
-                self._end(host)
-                self._call_all()
+            elif not waiter.admitted.cancelled() and waiter.admitted.exception() is None:
+                # Cancelled right after being admitted: pass the slot on.
+                self._free_slot(host)
+                self._admit_all()
             raise
         finally:
-            self._forget(origin, host)
+            self._prune(origin, host)
 
-    def _call(self, host: _Host) -> None:
-        """Let those go who may; set a clock when a pause is all that they wait for."""
-        while host.waiting and self._free(host):
+    def _admit_waiters(self, host: _Host) -> None:
+        """Admit as many waiters as fit, and schedule the next probe if the circuit is open."""
+        while host.waiting and self._has_capacity(host):
             waiter = host.waiting[0]
             self._remove(host, waiter)
-            self._let_go(host, waiter)
+            self._admit(host, waiter)
         loop = asyncio.get_running_loop()
         if host.waiting and host.timer is None and host.next_probe_at > loop.time():
-            host.timer = loop.call_at(host.next_probe_at, self._pause_over, host)
+            host.timer = loop.call_at(host.next_probe_at, self._end_pause, host)
 
-    def _call_all(self) -> None:
-        """Let those go for whom there is a place now: hosts with few deliveries under way first."""
-        for host in sorted((one for one in self._hosts.values() if one.waiting), key=lambda one: one.running):
-            self._call(host)
+    def _admit_all(self) -> None:
+        """Fill free slots, starting with the hosts that have the fewest deliveries in flight."""
+        for host in sorted((entry for entry in self._hosts.values() if entry.waiting), key=lambda entry: entry.running):
+            self._admit_waiters(host)
 
-    def _let_go(self, host: _Host, waiter: _Waiter) -> None:
-        if not waiter.called.done():  # else it was cancelled, and has not run since
-            self._begin(host)
-            waiter.called.set_result(None)
+    def _admit(self, host: _Host, waiter: _Waiter) -> None:
+        if not waiter.admitted.done():  # a cancelled waiter may not have removed itself yet
+            self._take_slot(host)
+            waiter.admitted.set_result(None)
 
-    def _pause_over(self, host: _Host) -> None:
+    def _end_pause(self, host: _Host) -> None:
         host.timer = None
-        self._call(host)
+        self._admit_waiters(host)
 
-    def _look_again(self) -> None:
-        """Look after a while, as long as there is anything to look at."""
-        if not self._looking and any(host.running or host.waiting for host in self._hosts.values()):
-            self._looking = True
+    def _schedule_sweep(self) -> None:
+        """Keep the periodic sweep running while any host is in use."""
+        if not self._sweep_scheduled and any(host.running or host.waiting for host in self._hosts.values()):
+            self._sweep_scheduled = True
             loop = asyncio.get_running_loop()
-            self._looked_at = loop.time()
-            loop.call_later(self._patience.look_seconds, self._look)
+            self._swept_at = loop.time()
+            loop.call_later(self._policy.sweep_seconds, self._sweep)
 
-    def _look(self) -> None:
-        """Notice what time alone brings about: that this process stood still, that jobs were kept for too long."""
-        self._looking = False
+    def _sweep(self) -> None:
+        """Detect a suspension of this process, and evict jobs that have waited too long."""
+        self._sweep_scheduled = False
         now = asyncio.get_running_loop().time()
-        if now - self._looked_at > self._patience.look_seconds + LATE_SECONDS:
-            self._stood_still_at = now
+        if now - self._swept_at > self._policy.sweep_seconds + STALL_SECONDS:
+            self._stalled_at = now
             for host in self._hosts.values():
-                host.alive_at = now
-        for host in self._lifeless():
-            for waiter in [one for one in host.waiting if one.began_at <= now - self._patience.most_wait_seconds]:
-                self._send_off(host, waiter, self._crowded(host, "it does not answer"))
-        self._make_room()
-        self._look_again()
+                host.active_at = now
+        for host in self._unresponsive_hosts():
+            for waiter in [entry for entry in host.waiting if entry.started_at <= now - self._policy.max_wait_seconds]:
+                self._evict(host, waiter, self._long_eviction(host, "not responding"))
+        self._enforce_limits()
+        self._schedule_sweep()
 
-    def _make_room(self) -> None:
-        """Make room at the cost of the host with most jobs waiting, a lifeless one if any, and of its newest jobs."""
-        patience = self._patience
-        while self._waiting > patience.most_waiting or self._bytes > patience.most_waiting_bytes:
-            lifeless = self._lifeless()
-            host = max(lifeless or self._hosts.values(), key=lambda host: len(host.waiting))
-            waiter = max(host.waiting, key=lambda waiter: (-waiter.attempts, waiter.number))
-            if lifeless:
-                crowded = self._crowded(host, "it does not answer, and too many jobs wait")
+    def _enforce_limits(self) -> None:
+        """Evict the newest jobs from the longest backlog, preferring unresponsive hosts, until the limits hold."""
+        policy = self._policy
+        while self._waiting > policy.max_waiting or self._bytes > policy.max_waiting_bytes:
+            unresponsive = self._unresponsive_hosts()
+            host = max(unresponsive or self._hosts.values(), key=lambda host: len(host.waiting))
+            waiter = max(host.waiting, key=lambda waiter: (-waiter.attempts, waiter.sequence))
+            if unresponsive:
+                eviction = self._long_eviction(host, "not responding, and too many jobs are waiting")
             else:
-                needed = len(host.waiting) * host.seconds_each / patience.per_host
-                delay = min(max(needed, self._pause_left(host)), patience.longest_guess_seconds)
-                crowded = Crowded("it is busy, and too many jobs wait", delay)
-            self._send_off(host, waiter, crowded)
+                backlog_seconds = len(host.waiting) * host.average_seconds / policy.per_host
+                delay = min(max(backlog_seconds, self._pause_left(host)), policy.max_backlog_seconds)
+                eviction = Evicted("busy, and too many jobs are waiting", delay)
+            self._evict(host, waiter, eviction)
 
-    def _lifeless(self) -> list[_Host]:
-        """Give the hosts that are down, or have been quiet for long, and have jobs waiting."""
-        quiet_since = asyncio.get_running_loop().time() - self._patience.quiet_seconds
+    def _unresponsive_hosts(self) -> list[_Host]:
+        """Return the hosts with waiters whose circuit is open or whose requests hang."""
+        cutoff = asyncio.get_running_loop().time() - self._policy.unresponsive_seconds
         return [
             host
             for host in self._hosts.values()
             if host.waiting
-            and (host.failures >= self._patience.opens_after or (host.running and host.alive_at <= quiet_since))
+            and (host.failures >= self._policy.failure_threshold or (host.running and host.active_at <= cutoff))
         ]
 
-    def _crowded(self, host: _Host, reason: str) -> Crowded:
-        """Say that a job must go untried, for the longest pause at once: each return costs it one more attempt."""
-        return Crowded(reason, max(self._pause_left(host), self._patience.most_pause_seconds))
+    def _long_eviction(self, host: _Host, reason: str) -> Evicted:
+        """Build an eviction with the maximum delay, because every further claim costs the job an attempt."""
+        return Evicted(reason, max(self._pause_left(host), self._policy.max_pause_seconds))
 
     def _pause_left(self, host: _Host) -> float:
         return max(0.0, host.next_probe_at - asyncio.get_running_loop().time())
 
-    def _send_off(self, host: _Host, waiter: _Waiter, why: Crowded) -> None:
-        """Give a job back; or let it be tried, where another claim could not be had."""
+    def _evict(self, host: _Host, waiter: _Waiter, eviction: Evicted) -> None:
+        """Evict a waiter, or admit it if it could never be claimed again."""
         self._remove(host, waiter)
-        if waiter.last:
-            self._let_go(host, waiter)
-        elif not waiter.called.done():
-            waiter.called.set_exception(why)
+        if waiter.last_attempt:
+            self._admit(host, waiter)
+        elif not waiter.admitted.done():
+            waiter.admitted.set_exception(eviction)
 
     def _remove(self, host: _Host, waiter: _Waiter) -> None:
         host.waiting.remove(waiter)
         self._waiting -= 1
         self._bytes -= waiter.size
 
-    def _learn(self, origin: Origin, host: _Host, alive: bool | None) -> None:
-        """Count a failure or a sign of life; each failure of a host that is down doubles its pause."""
-        patience = self._patience
-        if alive:
-            if host.failures >= patience.opens_after:
-                _log.info("%s answers again", origin)
-            host.failures, host.pause_seconds, host.next_probe_at, host.proven = 0, 0.0, 0.0, True
-            host.alive_at = asyncio.get_running_loop().time()
-        elif alive is False:
+    def _record_result(self, origin: Origin, host: _Host, responded: bool | None) -> None:
+        """Update the circuit: a response closes it, and each failed probe doubles the pause."""
+        policy = self._policy
+        if responded:
+            if host.failures >= policy.failure_threshold:
+                log.info("%s is responding again", origin)
+            host.failures, host.pause_seconds, host.next_probe_at, host.has_responded = 0, 0.0, 0.0, True
+            host.active_at = asyncio.get_running_loop().time()
+        elif responded is False:
             host.failures += 1
             now = asyncio.get_running_loop().time()
-            if host.failures >= patience.opens_after and now >= host.next_probe_at:
+            if host.failures >= policy.failure_threshold and now >= host.next_probe_at:
                 if not host.pause_seconds:
-                    _log.warning("%s failed %d times in a row; its jobs wait", origin, host.failures)
+                    log.warning("%s failed %d times in a row; pausing deliveries", origin, host.failures)
                 host.pause_seconds = min(
-                    max(host.pause_seconds * 2, patience.first_pause_seconds), patience.most_pause_seconds
+                    max(host.pause_seconds * 2, policy.first_pause_seconds), policy.max_pause_seconds
                 )
-                # Spread, so that pumps side by side do not probe at the same moment.
+                # Jitter keeps several pumps from probing together.
                 host.next_probe_at = now + host.pause_seconds * random.uniform(1.0, 1.25)
 
-    def _forget(self, origin: Origin, host: _Host) -> None:
-        """Drop what need not be remembered, so that memory does not grow with the hosts ever seen."""
+    def _prune(self, origin: Origin, host: _Host) -> None:
+        """Drop the state of idle hosts to keep memory bounded."""
         if not host.failures and not host.running and not host.waiting:
             self._hosts.pop(origin, None)
-        elif len(self._hosts) > MOST_REMEMBERED:
-            idle = [(one.next_probe_at, key) for key, one in self._hosts.items() if not one.running and not one.waiting]
+        elif len(self._hosts) > MAX_TRACKED_HOSTS:
+            idle = [
+                (entry.next_probe_at, key)
+                for key, entry in self._hosts.items()
+                if not entry.running and not entry.waiting
+            ]
             for _, key in sorted(idle, key=lambda pair: pair[0])[: len(idle) // 2]:
                 del self._hosts[key]

@@ -1,7 +1,7 @@
-"""Decide which addresses may be connected, and connect to the very address that was decided about.
+"""SSRF protection: connect only to public or explicitly allowed addresses.
 
-A name is looked up here, once; every address it stands for is judged, and the connection is made to a judged
-address, never to the name again. So no spelling of an address and no name that changes its answer gets past the rule.
+A host name is resolved once, and the connection goes to a checked IP address rather than to the name. This defeats DNS
+rebinding and alternative address notations.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Resolver = Callable[[str, int], Awaitable[list[Address]]]
 
-MOST_LOOK_UPS = 256
-MOST_ADDRESSES = 8
+MAX_PENDING_LOOKUPS = 256
+MAX_ADDRESSES = 8
 
-# Written out, because what Python calls global changes between its releases.
+# Listed explicitly because `ipaddress.is_global` differs between Python versions.
 _NOT_PUBLIC = {
     ipaddress.ip_network(network): rule
     for network, rule in {
         "0.0.0.0/8": "unspecified",
         "10.0.0.0/8": "private",
-        "100.64.0.0/10": "shared by carriers",
+        "100.64.0.0/10": "carrier-grade NAT",
         "127.0.0.0/8": "loopback",
-        "168.63.129.16/32": "the platform of a cloud",
+        "168.63.129.16/32": "cloud metadata",
         "169.254.0.0/16": "link-local",
         "172.16.0.0/12": "private",
         "192.0.0.0/24": "reserved",
         "192.0.2.0/24": "documentation",
-        "192.88.99.0/24": "a relay",
+        "192.88.99.0/24": "6to4 relay",
         "192.168.0.0/16": "private",
         "198.18.0.0/15": "benchmarks",
         "198.51.100.0/24": "documentation",
@@ -52,7 +52,7 @@ _NOT_PUBLIC = {
         "ff00::/8": "multicast",
         "2001::/23": "reserved",
         "2001:db8::/32": "documentation",
-        "2002::/16": "a relay",
+        "2002::/16": "6to4 relay",
         "3fff::/20": "documentation",
     }.items()
 }
@@ -60,28 +60,25 @@ _GLOBAL_UNICAST = ipaddress.IPv6Network("2000::/3")
 _NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
 
 
-class Refused(Exception):
-    """The target may not be connected, now or later; the message names the rule and no address."""
+class BlockedAddress(Exception):
+    """The destination is not allowed. The message names the rule but never the address."""
 
 
-class NotFound(Exception):
-    """The name stands for no address at the moment."""
+class ResolutionError(Exception):
+    """The host name could not be resolved. A later attempt may succeed."""
 
 
 def parse_networks(texts: Iterable[str]) -> tuple[Network, ...]:
-    """Read networks such as ``10.0.0.0/8``; raise `ConfigurationError`."""
-    found = []
-    for text in texts:
-        try:
-            found.append(ipaddress.ip_network(text.strip()))
-        except ValueError as error:
-            raise ConfigurationError(f"not a network in CIDR form: {error}") from None
-    return tuple(found)
+    """Parse CIDR strings such as ``10.0.0.0/8``. Raises `ConfigurationError` if one is invalid."""
+    try:
+        return tuple(ipaddress.ip_network(text.strip()) for text in texts)
+    except ValueError as error:
+        raise ConfigurationError(f"not a network in CIDR form: {error}") from None
 
 
-def why_not(address: Address, allowed: tuple[Network, ...] = ()) -> str | None:
-    """Give the rule that forbids to connect to an address; None when it is public, or inside an allowed network."""
-    address = _inner(address)
+def blocked_reason(address: Address, allowed: tuple[Network, ...] = ()) -> str | None:
+    """Return why an address is blocked, or None if it is public or in an allowed network."""
+    address = _unwrap_ipv4(address)
     if getattr(address, "scope_id", None):
         return "link-local"
     if any(address in network for network in allowed):
@@ -92,8 +89,8 @@ def why_not(address: Address, allowed: tuple[Network, ...] = ()) -> str | None:
     return None if address.version == 4 or address in _GLOBAL_UNICAST else "reserved"
 
 
-def _inner(address: Address) -> Address:
-    """Give the IPv4 address that an IPv6 one merely wraps and the network would unwrap."""
+def _unwrap_ipv4(address: Address) -> Address:
+    """Return the IPv4 address inside an IPv4-mapped or NAT64 address, and any other address unchanged."""
     if isinstance(address, ipaddress.IPv6Address):
         if address.ipv4_mapped is not None:
             return address.ipv4_mapped
@@ -103,64 +100,52 @@ def _inner(address: Address) -> Address:
 
 
 class SystemResolver:
-    """Look names up as the system does, each in a thread of its own, so that a slow name holds no other back.
+    """Runs each ``getaddrinfo`` in its own daemon thread, so that a slow lookup blocks neither others nor exit.
 
-    One name is looked up once at a time however many wait for it. The threads are daemons: none outlives the process.
+    Concurrent requests for the same name share one lookup.
     """
 
     def __init__(self) -> None:
-        self._under_way: dict[tuple[str, int], asyncio.Future[list[Address]]] = {}
+        self._pending: dict[tuple[str, int], asyncio.Future[list[Address]]] = {}
 
     async def __call__(self, host: str, port: int) -> list[Address]:
-        """Give the addresses of a name in the system's order of preference; raise `NotFound`."""
-        under_way = self._under_way.get((host, port))
-        if under_way is None:
-            if len(self._under_way) >= MOST_LOOK_UPS:
-                raise NotFound("too many names are being looked up")
-            under_way = self._start(host, port)
-        # Shielded, since the others who wait for this name must not lose it when one of them gives up.
-        return await asyncio.shield(under_way)
+        """Return the host's addresses in the system's order of preference, or raise `ResolutionError`."""
+        lookup = self._pending.get((host, port))
+        if lookup is None:
+            if len(self._pending) >= MAX_PENDING_LOOKUPS:
+                raise ResolutionError("too many names are being looked up")
+            lookup = self._start(host, port)
+        # Cancelling one caller must not cancel the shared lookup.
+        addresses = await asyncio.shield(lookup)
+        if not addresses:
+            raise ResolutionError("the name does not resolve")
+        return addresses
 
     def _start(self, host: str, port: int) -> asyncio.Future[list[Address]]:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[list[Address]] = loop.create_future()
-        self._under_way[host, port] = future
-        future.add_done_callback(lambda _: self._under_way.pop((host, port), None))
+        self._pending[host, port] = future
+        future.add_done_callback(lambda _: self._pending.pop((host, port), None))
 
         def look_up() -> None:
-            found, error = _look_up(host, port)
-            with suppress(RuntimeError):  # the loop has ended, and with it whoever waited
-                loop.call_soon_threadsafe(_settle, future, found, error)
+            addresses = []
+            with suppress(OSError, ValueError):
+                records = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+                addresses = [ipaddress.ip_address(sockaddr[0]) for *_, sockaddr in records]
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(future.set_result, addresses)
 
-        threading.Thread(target=look_up, name="look-up", daemon=True).start()
+        threading.Thread(target=look_up, name="shampoo-dns", daemon=True).start()
         return future
 
 
-def _look_up(host: str, port: int) -> tuple[list[Address], Exception | None]:
-    try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        return [ipaddress.ip_address(place[0]) for *_, place in found], None
-    except (OSError, UnicodeError, ValueError):
-        return [], NotFound("the name does not resolve")
-
-
-def _settle(future: asyncio.Future[list[Address]], found: list[Address], error: Exception | None) -> None:
-    if future.cancelled():
-        return
-    if error is None:
-        future.set_result(found)
-    else:
-        future.set_exception(error)
-        future.exception()  # it may be that nobody waits any more
-
-
 class Connector(httpcore2.AsyncNetworkBackend):
-    """Connect to judged addresses only; ``allowed`` names networks beyond the public ones."""
+    """A network backend restricted to public addresses and the ``allowed`` networks."""
 
     def __init__(self, allowed: tuple[Network, ...] = (), resolve: Resolver | None = None) -> None:
         self._allowed = allowed
         self._resolve = resolve or SystemResolver()
-        self._plain = httpcore2.AnyIOBackend()
+        self._backend = httpcore2.AnyIOBackend()
 
     async def connect_tcp(
         self,
@@ -170,32 +155,35 @@ class Connector(httpcore2.AsyncNetworkBackend):
         local_address: str | None = None,
         socket_options: Iterable[Any] | None = None,
     ) -> httpcore2.AsyncNetworkStream:
-        """Look a host up, judge its addresses, and connect to the first permitted one that answers.
+        """Resolve the host and connect to the first permitted address that accepts, all within ``timeout`` seconds.
 
-        ``timeout`` is in seconds and covers all of it. Raises `Refused`, `NotFound`, or httpcore2's `ConnectError`
-        and `ConnectTimeout`.
+        Raises:
+            BlockedAddress: None of the host's addresses is permitted.
+            ResolutionError: The lookup failed or timed out.
+            httpcore2.ConnectError: The last address rejected the connection.
+            httpcore2.ConnectTimeout: The last address did not respond.
         """
         loop = asyncio.get_running_loop()
-        until = loop.time() + (timeout or 60.0)
+        deadline = loop.time() + (timeout or 60.0)
         try:
-            async with asyncio.timeout_at(until):
-                addresses = self._permitted(await self._resolve(host, port))
+            async with asyncio.timeout_at(deadline):
+                addresses = self._filter_permitted(await self._resolve(host, port))
         except TimeoutError:
-            raise NotFound("the name is not resolved in time") from None
+            raise ResolutionError("DNS lookup timed out") from None
         for n, address in enumerate(addresses):
-            # One address that stays silent must leave time for those after it.
-            share = max(0.0, until - loop.time()) / (len(addresses) - n)
+            # Split the remaining time so that an unresponsive address cannot use all of it.
+            share = max(0.0, deadline - loop.time()) / (len(addresses) - n)
             try:
-                return await self._plain.connect_tcp(str(address), port, share, local_address, socket_options)
+                return await self._backend.connect_tcp(str(address), port, share, local_address, socket_options)
             except (httpcore2.ConnectError, httpcore2.ConnectTimeout):
                 if n == len(addresses) - 1:
                     raise
-        raise NotFound("the name stands for no address")
+        raise ResolutionError("the name has no addresses")
 
-    def _permitted(self, found: list[Address]) -> list[Address]:
-        judged = {address: why_not(address, self._allowed) for address in found}
-        permitted = [address for address, rule in judged.items() if rule is None]
-        if judged and not permitted:
-            rules = ", ".join(sorted({rule for rule in judged.values() if rule}))
-            raise Refused(f"the address is not public ({rules})")
-        return permitted[:MOST_ADDRESSES]
+    def _filter_permitted(self, addresses: list[Address]) -> list[Address]:
+        reasons = {address: blocked_reason(address, self._allowed) for address in addresses}
+        permitted = [address for address, rule in reasons.items() if rule is None]
+        if reasons and not permitted:
+            rules = ", ".join(sorted({rule for rule in reasons.values() if rule}))
+            raise BlockedAddress(f"the address is not public ({rules})")
+        return permitted[:MAX_ADDRESSES]

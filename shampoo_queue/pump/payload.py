@@ -1,7 +1,7 @@
-"""Read one delivery out of a job's payload, and refuse what cannot be delivered before anything is connected.
+"""Parse and validate a delivery job's payload.
 
-A payload is a JSON object with ``uri`` and, if wanted, ``method``, ``headers`` and ``body``. Other members are the
-sender's own: without ``body`` the payload's text itself is what the receiver gets, byte for byte.
+A payload is a JSON object with ``uri`` and optional ``method``, ``headers`` and ``body``. Other keys are ignored.
+Without ``body``, the payload itself is sent byte for byte.
 """
 
 from __future__ import annotations
@@ -9,20 +9,19 @@ from __future__ import annotations
 import ipaddress
 import json
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
 METHODS = ("DELETE", "GET", "PATCH", "POST", "PUT")
-PORTS = {"http": 80, "https": 443}
-MOST_HEADERS = 64
+DEFAULT_PORTS = {"http": 80, "https": 443}
+MAX_HEADERS = 64
 
 _URI = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#]*)(/?[^?#]*)(\?[^#]*)?(#.*)?")
 _AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::([0-9]*))?")
 _HOST = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
-_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
-_VALUE = re.compile(r"([!-~]([ -~]*[!-~])?)?")
-# What frames the message belongs to the connection, and what names the delivery to the pump.
+_HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
+_HEADER_VALUE = re.compile(r"([!-~]([ -~]*[!-~])?)?")
+# Headers that control HTTP framing, or that the pump sets itself.
 _RESERVED = re.compile(
     "host|content-length|transfer-encoding|connection|keep-alive|te|trailer|upgrade|expect"
     "|proxy-.*|webhook-.*|shampoo-.*",
@@ -31,31 +30,30 @@ _RESERVED = re.compile(
 
 
 class BadPayload(Exception):
-    """A payload that can never be delivered; the message says why and quotes nothing of it."""
+    """The payload can never be delivered. The message contains none of its values."""
 
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """Where a delivery goes to: one server, as far as a client can tell."""
+    """The scheme, host and port of a destination."""
 
     scheme: str
     host: str
     port: int
 
     def __str__(self) -> str:
-        """Spell the origin as a URL does."""
         return f"{self.scheme}://{self.authority}"
 
     @property
     def authority(self) -> str:
-        """The host as the ``Host`` header names it, with the port unless it is the scheme's own."""
+        """The ``Host`` header value, without the port if it is the default."""
         host = f"[{self.host}]" if ":" in self.host else self.host
-        return host if self.port == PORTS[self.scheme] else f"{host}:{self.port}"
+        return host if self.port == DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """One request to be made. ``target`` is the path with the query; ``repr`` shows no more than where it goes."""
+    """A validated request. ``target`` is the path and query. ``repr`` shows only the origin, to protect secrets."""
 
     origin: Origin
     target: str
@@ -68,87 +66,89 @@ class Delivery:
 
 
 def parse(payload: str) -> Delivery:
-    """Read a payload; raise `BadPayload`."""
-    facts = json_object(payload)
-    origin, target = _uri(facts.get("uri"))
-    method = facts.get("method", "POST")
+    """Return the request that a payload describes, or raise `BadPayload`."""
+    fields = parse_json_object(payload)
+    origin, target = _parse_uri(fields.get("uri"))
+    method = fields.get("method", "POST")
     if method not in METHODS:
         raise BadPayload(f"method must be one of {', '.join(METHODS)}")
-    body = facts.get("body", payload)
+    body = fields.get("body", payload)
     if not isinstance(body, str):
         raise BadPayload("body must be a string")
-    kind = "application/json" if "body" not in facts else "text/plain; charset=utf-8" if body else ""
-    return Delivery(origin, target, method, _headers(facts.get("headers", {}), kind), _encoded(body))
+    content_type = "application/json" if "body" not in fields else "text/plain; charset=utf-8" if body else ""
+    return Delivery(origin, target, method, _parse_headers(fields.get("headers", {}), content_type), _encode_body(body))
 
 
-def json_object(text: str) -> dict[str, Any]:
-    """Read a JSON object, strictly but for its numbers, which all become 0; raise `BadPayload`."""
+def parse_json_object(text: str) -> dict[str, Any]:
+    """Parse a JSON object strictly, replacing every number with 0. Raises `BadPayload`."""
     try:
-        # Numbers are not looked at, and a long one must not cost time or fail.
-        found = json.loads(
-            text, object_pairs_hook=_unique, parse_constant=_no_constant, parse_int=_number, parse_float=_number
+        # No caller uses numbers, and converting a huge one is slow or fails.
+        document = json.loads(
+            text,
+            object_pairs_hook=_reject_duplicates,
+            parse_constant=_reject_constant,
+            parse_int=_skip_number,
+            parse_float=_skip_number,
         )
     except (json.JSONDecodeError, RecursionError):
         raise BadPayload("not a JSON document") from None
-    if not isinstance(found, dict):
+    if not isinstance(document, dict):
         raise BadPayload("not a JSON object")
-    return found
+    return document
 
 
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
-        raise BadPayload("a name is given twice in one object")
-    return found
+def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    document = dict(pairs)
+    if len(document) != len(pairs):
+        raise BadPayload("duplicate key in a JSON object")
+    return document
 
 
-def _no_constant(_: str) -> NoReturn:
+def _reject_constant(_: str) -> NoReturn:
     raise BadPayload("NaN and Infinity are not JSON")
 
 
-def _number(_: str) -> int:
+def _skip_number(_: str) -> int:
     return 0
 
 
-def _encoded(body: str) -> bytes:
+def _encode_body(body: str) -> bytes:
     try:
         return body.encode()
     except UnicodeEncodeError:
-        raise BadPayload("body holds half of a surrogate pair, which no byte can stand for") from None
+        raise BadPayload("body contains a lone surrogate and cannot be encoded as UTF-8") from None
 
 
-def _uri(uri: Any) -> tuple[Origin, str]:
+def _parse_uri(uri: Any) -> tuple[Origin, str]:
     if not isinstance(uri, str):
         raise BadPayload("uri is missing" if uri is None else "uri must be a string")
     if not re.fullmatch("[!-~]*", uri) or "\\" in uri:
-        raise BadPayload(
-            "uri may hold visible ASCII without backslashes only: write other names as xn--, others as %XX"
-        )
+        raise BadPayload("uri must be visible ASCII without backslashes: use punycode and percent-encoding")
     parts = _URI.fullmatch(uri)
     scheme = parts[1].lower() if parts else ""
-    if parts is None or scheme not in PORTS:
+    if parts is None or scheme not in DEFAULT_PORTS:
         raise BadPayload("uri must begin with http:// or https://")
     if "@" in parts[2]:
-        raise BadPayload("uri may not hold credentials: send them in a header")
+        raise BadPayload("uri must not contain credentials: send them in a header")
     path, query = parts[3], parts[4] or ""
-    return _origin(scheme, parts[2]), (path or "/") + query
+    return _parse_origin(scheme, parts[2]), (path or "/") + query
 
 
-def _origin(scheme: str, authority: str) -> Origin:
+def _parse_origin(scheme: str, authority: str) -> Origin:
     parts = _AUTHORITY.fullmatch(authority)
     if parts is None:
         raise BadPayload("uri has no valid host")
-    # The dot at the end of an absolute name is no part of the name that a certificate or a server knows.
-    host = _ipv6(parts[1]) if parts[1].startswith("[") else parts[1].removesuffix(".").lower()
+    # Certificates and virtual hosts omit the trailing dot of a fully qualified name.
+    host = _parse_ipv6(parts[1]) if parts[1].startswith("[") else parts[1].removesuffix(".").lower()
     if ":" not in host and (len(host) > 253 or not _HOST.fullmatch(host)):
         raise BadPayload("uri has no valid host")
-    port = int((parts[2] or "")[:6] or PORTS[scheme])
+    port = int((parts[2] or "")[:6] or DEFAULT_PORTS[scheme])
     if not 0 < port < 65536:
         raise BadPayload("uri has no valid port")
     return Origin(scheme, host, port)
 
 
-def _ipv6(bracketed: str) -> str:
+def _parse_ipv6(bracketed: str) -> str:
     text = bracketed.strip("[]").lower()
     try:
         ipaddress.IPv6Address(text)
@@ -157,31 +157,27 @@ def _ipv6(bracketed: str) -> str:
     return text
 
 
-def _headers(given: Any, kind: str) -> tuple[tuple[str, str], ...]:
-    if not isinstance(given, dict):
+def _parse_headers(headers: Any, content_type: str) -> tuple[tuple[str, str], ...]:
+    if not isinstance(headers, dict):
         raise BadPayload("headers must be an object of strings")
-    if len(given) > MOST_HEADERS:
-        raise BadPayload(f"headers may hold at most {MOST_HEADERS}")
-    for name, value in given.items():
+    if len(headers) > MAX_HEADERS:
+        raise BadPayload(f"too many headers: the limit is {MAX_HEADERS}")
+    for name, value in headers.items():
         _check_header(name, value)
-    names = _lowered(given)
-    if len(names) < len(given):
-        raise BadPayload("a header is given twice")
-    defaults = {"Content-Type": kind} if kind and "content-type" not in names else {}
-    return (*given.items(), *defaults.items())
+    names = {name.lower() for name in headers}
+    if len(names) < len(headers):
+        raise BadPayload("duplicate header name")
+    defaults = {"Content-Type": content_type} if content_type and "content-type" not in names else {}
+    return (*headers.items(), *defaults.items())
 
 
 def _check_header(name: str, value: Any) -> None:
-    if not _NAME.fullmatch(name):
-        raise BadPayload("a header's name is no HTTP token")
-    # Receivers behind CGI or WSGI take both spellings for one header.
+    if not _HEADER_NAME.fullmatch(name):
+        raise BadPayload("invalid header name")
+    # CGI and WSGI servers treat underscores and hyphens alike.
     if _RESERVED.fullmatch(name.replace("_", "-")):
         raise BadPayload(f"the header {name} may not be set")
     if not isinstance(value, str):
         raise BadPayload(f"the header {name} must be a string")
-    if not _VALUE.fullmatch(value):
-        raise BadPayload(f"the header {name} may hold visible ASCII only, with spaces between")
-
-
-def _lowered(names: Iterable[str]) -> set[str]:
-    return {name.lower() for name in names}
+    if not _HEADER_VALUE.fullmatch(value):
+        raise BadPayload(f"the header {name} must be printable ASCII without leading or trailing spaces")

@@ -56,7 +56,7 @@ def main(url: str, profile: str, holder: str, where: str) -> None:
         concurrency=8,
         lease_seconds=LEASE_SECONDS,
         limits=Limits(),
-        host_policy=replace(HostPolicy(), first_pause_seconds=0.1, most_pause_seconds=0.2),
+        host_policy=replace(HostPolicy(), first_pause_seconds=0.1, max_pause_seconds=0.2),
         backoff_seconds=(0.01,),
     )
     pump._connector = Stopping(where)

@@ -16,7 +16,7 @@ from tests.pump.core import EASY, LOOPBACK
 from tests.support.queue import Queue
 
 # As patient with hosts as usual, but quick in all that a test would wait for.
-QUICK_PATIENCE = replace(HostPolicy(), first_pause_seconds=0.1, most_pause_seconds=0.4)
+QUICK_PATIENCE = replace(HostPolicy(), first_pause_seconds=0.1, max_pause_seconds=0.4)
 QUICK_BACKOFF = (0.01, 0.01, 0.01, 0.01)
 
 
@@ -61,9 +61,9 @@ class Sender:
         queue.principal("w", "p")
         self.client: Client = queue.principal("c", "p", conductor=True)
 
-    def create(self, uri: str, **facts: Any) -> str:
+    def create(self, uri: str, **fields: Any) -> str:
         """Create a delivery and give its id."""
-        return self.create_raw(json.dumps({"uri": uri, **facts}))
+        return self.create_raw(json.dumps({"uri": uri, **fields}))
 
     def create_raw(self, payload: str) -> str:
         return self.client.job_create(kind="delivery", project="p", payload=payload).job_id

@@ -209,13 +209,13 @@ def raw(*pieces: bytes, pause: float = 0.0) -> Behaviour:
     return _behaviour(steps)
 
 
-def endless(head: bytes, piece: bytes, pause: float = 0.0, most_bytes: float = float("inf")) -> Behaviour:
+def endless(head: bytes, piece: bytes, pause: float = 0.0, max_bytes: float = float("inf")) -> Behaviour:
     """Send a head, then a piece over and over until the other side goes away."""
 
     async def steps(writer: asyncio.StreamWriter) -> None:
         await say(writer, head)
         sent = 0
-        while sent < most_bytes:
+        while sent < max_bytes:
             await say(writer, piece)
             sent += len(piece)
             await asyncio.sleep(pause)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from shampoo_queue.pump.deliver import Verdict, judge, retry_after
+from shampoo_queue.pump.deliver import DeliveryResult, classify_response, parse_retry_after
 from tests.pump.core import EASY, QUICK, send
 from tests.pump.sink import Behaviour, Sink, after, endless, nobody, raw, silence, status
 from tests.support.servers import quickly
@@ -54,12 +54,12 @@ GIB = 1 << 30
     ],
 )
 def test_the_status_decides(code: int, outcome: str) -> None:
-    verdict = judge(code, [])
-    assert (verdict.outcome, verdict.text) == (outcome, f"http:{code}")
+    result = classify_response(code, [])
+    assert (result.outcome, result.text) == (outcome, f"http:{code}")
 
 
 def test_only_a_fault_of_the_server_counts_against_its_host() -> None:
-    assert [judge(code, []).alive for code in (200, 301, 404, 429, 500, 503)] == [True] * 6
+    assert [classify_response(code, []).responded for code in (200, 301, 404, 429, 500, 503)] == [True] * 6
 
 
 @pytest.mark.parametrize(
@@ -83,33 +83,33 @@ def test_only_a_fault_of_the_server_counts_against_its_host() -> None:
     ],
 )
 def test_retry_after_is_a_floor_with_a_cap_and_nonsense_is_none(value: str, seconds: float) -> None:
-    assert retry_after([(b"Date", b"x"), (b"Retry-After", value.encode())]) == seconds
+    assert parse_retry_after([(b"Date", b"x"), (b"Retry-After", value.encode())]) == seconds
 
 
 def test_retry_after_may_be_a_date() -> None:
-    assert 800 < retry_after([(b"retry-after", formatdate(time.time() + 900, usegmt=True).encode())]) <= 900
+    assert 800 < parse_retry_after([(b"retry-after", formatdate(time.time() + 900, usegmt=True).encode())]) <= 900
 
 
 def test_no_retry_after_is_no_floor() -> None:
-    assert retry_after([]) == 0
+    assert parse_retry_after([]) == 0
 
 
 NEVER_IN_TIME: dict[str, tuple[Behaviour, str]] = {
-    "silence": (silence, "timeout: silent for 0.4 s"),
-    "dribble": (endless(OK, b"a", 0.1), "timeout: no answer within 1 s"),
-    "slow 1xx": (endless(b"", b"HTTP/1.1 102 Processing\r\n\r\n", 0.1), "timeout: no answer within 1 s"),
+    "silence": (silence, "timeout: idle for 0.4 s"),
+    "dribble": (endless(OK, b"a", 0.1), "timeout: no response within 1 s"),
+    "slow 1xx": (endless(b"", b"HTTP/1.1 102 Processing\r\n\r\n", 0.1), "timeout: no response within 1 s"),
     "1xx flood": (
         endless(b"", b"HTTP/1.1 100 Continue\r\n\r\n" * 99),
-        "network: no answer within 262144 bytes",
+        "network: no response within 262144 bytes",
     ),
-    "endless head": (endless(OK + b"A: ", b"a" * 65_536), "network: the answer is not HTTP, or ended early"),
-    "no answer": (raw(b""), "network: the answer is not HTTP, or ended early"),
-    "half a head": (raw(OK), "network: the answer is not HTTP, or ended early"),
-    "another protocol": (raw(b"220 mail ESMTP\r\n"), "network: the answer is not HTTP, or ended early"),
-    "binary": (raw(bytes(range(256)) * 100), "network: the answer is not HTTP, or ended early"),
+    "endless head": (endless(OK + b"A: ", b"a" * 65_536), "network: invalid or incomplete HTTP response"),
+    "no answer": (raw(b""), "network: invalid or incomplete HTTP response"),
+    "half a head": (raw(OK), "network: invalid or incomplete HTTP response"),
+    "another protocol": (raw(b"220 mail ESMTP\r\n"), "network: invalid or incomplete HTTP response"),
+    "binary": (raw(bytes(range(256)) * 100), "network: invalid or incomplete HTTP response"),
     "unasked upgrade": (
         raw(b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"),
-        "network: the answer is not HTTP, or ended early",
+        "network: invalid or incomplete HTTP response",
     ),
 }
 
@@ -121,9 +121,9 @@ def test_a_receiver_that_never_answers_is_given_up_and_tried_again(name: str) ->
         sink.on("/", behaviour)
         # Only what the verdict is about comes soon.
         silent, late = "silent" in reason, "timeout" in reason
-        limits = QUICK if silent else replace(QUICK if late else EASY, silence_seconds=30.0, connect_seconds=30.0)
-        verdict = quickly(lambda: send(sink.uri(), limits=limits), QUICK.total_seconds + 1)
-        assert verdict == Verdict("retry", reason, alive=False)
+        limits = QUICK if silent else replace(QUICK if late else EASY, idle_seconds=30.0, connect_seconds=30.0)
+        result = quickly(lambda: send(sink.uri(), limits=limits), QUICK.total_seconds + 1)
+        assert result == DeliveryResult("retry", reason, responded=False)
 
 
 def _bomb() -> bytes:
@@ -137,7 +137,7 @@ ANSWERED: dict[str, Behaviour] = {
     "slow accept": after(0.3, 200),
     "dribbled body": endless(CHUNKED, b"1\r\na\r\n", 0.05),
     "endless body": endless(CHUNKED, CHUNK),
-    "a gigabyte": endless(OK + b"Content-Length: %d\r\n\r\n" % GIB, bytes(65_536), most_bytes=GIB),
+    "a gigabyte": endless(OK + b"Content-Length: %d\r\n\r\n" % GIB, bytes(65_536), max_bytes=GIB),
     "gzip bomb": raw(OK + b"Content-Encoding: gzip\r\nContent-Length: %d\r\n\r\n" % len(BOMB) + BOMB),
     "silent body": endless(OK + b"Content-Length: 5\r\n\r\n", b"", 60),
     "cut body": raw(OK + b"Content-Length: 500\r\n\r\nhello"),
@@ -151,7 +151,7 @@ ANSWERED: dict[str, Behaviour] = {
 def test_an_answer_counts_however_its_body_goes_on(name: str) -> None:
     with Sink() as sink:
         began = time.monotonic()
-        assert send(sink.on("/", ANSWERED[name])) == Verdict("completed", "http:200", alive=True)
+        assert send(sink.on("/", ANSWERED[name])) == DeliveryResult("completed", "http:200", responded=True)
         assert time.monotonic() - began < 20  # what it would take to wait for a body that does not come
         # What the kernel takes in between is not bounded by us, but far from a gigabyte.
         assert sink.sent["/"] < 32 << 20
@@ -175,13 +175,13 @@ def test_bombs_and_endless_bodies_take_no_memory() -> None:
 def test_no_redirect_is_followed(code: int) -> None:
     with Sink() as sink:
         uri = sink.on("/", status(code, [f"Location: {sink.uri('/secret')}"]))
-        assert send(uri) == Verdict("failed", f"http:{code}", alive=True)
+        assert send(uri) == DeliveryResult("failed", f"http:{code}", responded=True)
         assert sink.connections == 1
 
 
 def test_nobody_listening_is_tried_again() -> None:
     with nobody() as uri:
-        assert send(uri) == Verdict("retry", "network: no connection", alive=False)
+        assert send(uri) == DeliveryResult("retry", "network: connection failed", responded=False)
 
 
 def test_the_request_has_what_it_must_have_and_nothing_else() -> None:
@@ -205,8 +205,8 @@ def test_every_method_carries_the_body(method: str) -> None:
 
 def test_nothing_is_sent_once_the_lease_is_over() -> None:
     with Sink() as sink:
-        assert send(sink.uri(), may_send=lambda: False) == Verdict(
-            "retry", "lease: it was over before the delivery was sent"
+        assert send(sink.uri(), may_send=lambda: False) == DeliveryResult(
+            "retry", "lease: expired before the delivery was sent"
         )
         assert not sink.requests
 
@@ -214,15 +214,15 @@ def test_nothing_is_sent_once_the_lease_is_over() -> None:
 def test_a_lease_that_ends_between_head_and_body_ends_the_sending() -> None:
     answers = iter([True, True, False])
     with Sink() as sink:
-        verdict = send(sink.uri(), body="x" * 200_000, may_send=lambda: next(answers))
-        assert verdict.text.startswith("lease: ")
+        result = send(sink.uri(), body="x" * 200_000, may_send=lambda: next(answers))
+        assert result.text.startswith("lease: ")
         assert not sink.requests
 
 
 def test_an_answer_before_the_body_is_read_still_counts() -> None:
     with Sink() as sink:
         sink.impatient.add("/")
-        assert send(sink.on("/", 413), body="x" * 900_000) == Verdict("failed", "http:413", alive=True)
+        assert send(sink.on("/", 413), body="x" * 900_000) == DeliveryResult("failed", "http:413", responded=True)
 
 
 @pytest.fixture(scope="module")
@@ -247,19 +247,19 @@ def test_tls_verifies_the_name_of_the_uri_though_an_address_was_connected(certif
         assert send(f"https://localhost:{sink.port}/", tls=trusting).text == "http:200"
         assert send(f"https://LOCALHOST.:{sink.port}/", tls=trusting).text == "http:200"
         wrong_name = send(f"https://127.0.0.1:{sink.port}/", tls=trusting)
-        assert wrong_name == Verdict("retry", "network: the certificate is not trusted", alive=False)
+        assert wrong_name == DeliveryResult("retry", "network: the certificate is not trusted", responded=False)
         assert len(sink.requests) == 2
 
 
 def test_an_untrusted_certificate_is_never_overlooked(certificate: Path) -> None:
     with Sink(_server(certificate)) as sink:
-        verdict = send(f"https://localhost:{sink.port}/")
-        assert verdict == Verdict("retry", "network: the certificate is not trusted", alive=False)
+        result = send(f"https://localhost:{sink.port}/")
+        assert result == DeliveryResult("retry", "network: the certificate is not trusted", responded=False)
         assert not sink.requests
 
 
 def test_a_tls_handshake_that_hangs_or_is_none_is_given_up() -> None:
     with Sink() as sink:
         # The sink waits for the end of a head that never comes.
-        verdict = send(f"https://127.0.0.1:{sink.port}/", limits=QUICK)
-        assert (verdict.outcome, verdict.text) == ("retry", "timeout: no connection within 0.5 s")
+        result = send(f"https://127.0.0.1:{sink.port}/", limits=QUICK)
+        assert (result.outcome, result.text) == ("retry", "timeout: no connection within 0.5 s")

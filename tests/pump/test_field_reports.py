@@ -26,7 +26,7 @@ pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 
 SECRET = "whsec_" + base64.b64encode(b"a secret of some length!").decode()
 OK = b"HTTP/1.1 200 OK\r\n"
-BROKEN = "network: the answer is not HTTP, or ended early"
+BROKEN = "network: invalid or incomplete HTTP response"
 
 
 # 52: slow or endless responses; wrong retry decision ----------------------------------------------------------
@@ -47,13 +47,13 @@ def test_one_hung_endpoint_does_not_block_the_deliveries_behind_it(queue: Queue,
         began = time.monotonic()
         with pumping(queue, pump(limits=Limits(), concurrency=8)):
             assert sender.ended(behind).state == "completed"
-        assert time.monotonic() - began < Limits().silence_seconds  # before the first of them is given up
+        assert time.monotonic() - began < Limits().idle_seconds  # before the first of them is given up
         assert slow.most_at_once <= 4
 
 
 def test_a_hung_host_with_more_jobs_than_can_be_kept_does_not_block_either_and_is_not_hammered(queue: Queue) -> None:
     # What is given back comes again after the longest pause.
-    host_policy = replace(QUICK_PATIENCE, quiet_seconds=0.5, most_waiting=10, most_pause_seconds=60.0)
+    host_policy = replace(QUICK_PATIENCE, unresponsive_seconds=0.5, max_waiting=10, max_pause_seconds=60.0)
     with Sink() as slow, Sink() as healthy:
         sender = Sender(queue)
         hung = [sender.create(slow.on("/", silence)) for _ in range(60)]
@@ -71,7 +71,7 @@ def test_a_delivery_never_outlives_its_lease(queue: Queue) -> None:
         job_id = sender.create(sink.on("/", endless(OK, b"a", 0.05), 200))
         with pumping(queue, pump(limits=Limits(), lease_seconds=5)):
             assert sender.ended(job_id).attempts == 2
-        assert sender.reasons(job_id) == ["timeout: no answer within 4 s"]
+        assert sender.reasons(job_id) == ["timeout: no response within 4 s"]
         assert "job.reclaimed" not in queue.events(job_id)
 
 
@@ -115,7 +115,7 @@ class PatientLater(Connector):
         return await super().connect_tcp(*args, **kwargs)
 
 
-@pytest.mark.parametrize("how, reason", [(silence, "timeout: silent for 1 s"), (raw(), BROKEN)], ids=["silent", "cut"])
+@pytest.mark.parametrize("how, reason", [(silence, "timeout: idle for 1 s"), (raw(), BROKEN)], ids=["silent", "cut"])
 def test_a_delivery_whose_outcome_is_unknown_is_tried_again_once_under_the_same_id(
     queue: Queue, how: Behaviour, reason: str
 ) -> None:
@@ -125,7 +125,7 @@ def test_a_delivery_whose_outcome_is_unknown_is_tried_again_once_under_the_same_
     with Sink() as sink:
         sender = Sender(queue)
         job_id = sender.create(sink.on("/", first_unknown))
-        hasty = pump(limits=replace(EASY, silence_seconds=1.0 if how is silence else EASY.silence_seconds))
+        hasty = pump(limits=replace(EASY, idle_seconds=1.0 if how is silence else EASY.idle_seconds))
         hasty._connector = PatientLater(hasty)
         with pumping(queue, hasty):
             assert sender.ended(job_id).state == "completed"

@@ -52,6 +52,6 @@ def test_nothing_is_sent_when_the_queue_says_that_the_job_is_not_ours() -> None:
 @pytest.mark.parametrize("link", [Link(lost=True), Link(seconds=0.9)], ids=["told", "by the clock alone"])
 def test_nothing_is_sent_when_the_lease_is_over_before_the_first_byte(link: Link) -> None:
     with Sink() as sink:
-        with pytest.raises(Release, match="lease: it was over before the delivery was sent"):
+        with pytest.raises(Release, match="lease: expired before the delivery was sent"):
             handled(sink, link, lease_seconds=1)
         assert not sink.requests

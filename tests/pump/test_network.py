@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.pump.deliver import Verdict
-from shampoo_queue.pump.network import Address, NotFound, SystemResolver, parse_networks, why_not
+from shampoo_queue.pump.deliver import DeliveryResult
+from shampoo_queue.pump.network import Address, ResolutionError, SystemResolver, blocked_reason, parse_networks
 from tests.pump.core import QUICK, send
 from tests.pump.sink import Sink
 from tests.support.servers import wait_until
@@ -117,27 +117,27 @@ SPELLINGS_OF_LOOPBACK = [
 
 @pytest.mark.parametrize("text", INNER)
 def test_an_inner_address_is_not_public(text: str) -> None:
-    assert why_not(ipaddress.ip_address(text))
+    assert blocked_reason(ipaddress.ip_address(text))
 
 
 @pytest.mark.parametrize("text", PUBLIC)
 def test_a_public_address_is(text: str) -> None:
-    assert why_not(ipaddress.ip_address(text)) is None
+    assert blocked_reason(ipaddress.ip_address(text)) is None
 
 
 @settings(deadline=None)
 @given(st.ip_addresses())
 def test_what_python_calls_inner_is_inner_here_too(address: Address) -> None:
     wraps = isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None
-    assert address.is_global or wraps or why_not(address)
+    assert address.is_global or wraps or blocked_reason(address)
 
 
 def test_an_allowed_network_opens_what_is_inside_it_and_nothing_else() -> None:
     allowed = parse_networks(["10.1.0.0/16", " fd00::/8 "])
     inside = ["10.1.2.3", "::ffff:10.1.2.3", "64:ff9b::10.1.2.3", "fd12::1"]
     outside = ["10.2.0.1", "::ffff:10.2.0.1", "127.0.0.1", "fe80::1", "fd12::1%eth0"]
-    assert [why_not(ipaddress.ip_address(text), allowed) for text in inside] == [None] * 4
-    assert all(why_not(ipaddress.ip_address(text), allowed) for text in outside)
+    assert [blocked_reason(ipaddress.ip_address(text), allowed) for text in inside] == [None] * 4
+    assert all(blocked_reason(ipaddress.ip_address(text), allowed) for text in outside)
 
 
 @pytest.mark.parametrize("text", ["", "10.0.0.1/8", "10.0.0.0/33", "example.com", "::/129"])
@@ -149,18 +149,18 @@ def test_what_is_no_network_is_a_configuration_error(text: str) -> None:
 @pytest.mark.parametrize("host", SPELLINGS_OF_LOOPBACK)
 def test_no_spelling_of_an_inner_address_is_connected(host: str) -> None:
     with Sink() as sink:
-        verdict = send(f"http://{host}:{sink.port}/", allowed=())
+        result = send(f"http://{host}:{sink.port}/", allowed=())
         with socket.create_connection(("127.0.0.1", sink.port)):  # one of ours, behind which no other can be unseen
             wait_until(lambda: sink.connections > 0, "the sink has seen it")
         assert sink.connections == 1
     # Where this system cannot read the spelling at all, there is nothing to connect to either.
-    assert verdict.text in ("network: the name does not resolve",) or verdict.text.startswith("refused: ")
-    assert host not in verdict.text
+    assert result.text in ("network: the name does not resolve",) or result.text.startswith("blocked: ")
+    assert host not in result.text
 
 
 def test_a_refusal_is_final_names_the_rule_and_not_the_address() -> None:
-    verdict = send("http://localhost/", allowed=())
-    assert verdict == Verdict("failed", "refused: the address is not public (loopback)")
+    result = send("http://localhost/", allowed=())
+    assert result == DeliveryResult("failed", "blocked: the address is not public (loopback)")
 
 
 def test_allowed_spellings_reach_the_sink() -> None:
@@ -210,7 +210,7 @@ def test_of_several_addresses_only_the_permitted_are_connected() -> None:
                 forbidden.accept()
     none = Answers(["10.0.0.1", "169.254.169.254", "::1"])
     assert send("http://none.example/", resolve=none).text == (
-        "refused: the address is not public (link-local, loopback, private)"
+        "blocked: the address is not public (link-local, loopback, private)"
     )
 
 
@@ -221,8 +221,8 @@ def test_an_address_that_does_not_answer_leaves_time_for_the_next() -> None:
 
 
 def test_a_name_that_does_not_resolve_is_tried_again() -> None:
-    verdict = send("http://no-such-name.invalid/")
-    assert (verdict.outcome, verdict.text, verdict.alive) == ("retry", "network: the name does not resolve", False)
+    result = send("http://no-such-name.invalid/")
+    assert (result.outcome, result.text, result.responded) == ("retry", "network: the name does not resolve", False)
 
 
 def test_a_name_server_that_is_silent_ends_with_the_time_to_connect() -> None:
@@ -230,8 +230,8 @@ def test_a_name_server_that_is_silent_ends_with_the_time_to_connect() -> None:
         await asyncio.sleep(60)
         return []
 
-    verdict = send("http://example.com/", resolve=silent, limits=QUICK)
-    assert (verdict.outcome, verdict.text) == ("retry", "network: the name is not resolved in time")
+    result = send("http://example.com/", resolve=silent, limits=QUICK)
+    assert (result.outcome, result.text) == ("retry", "network: DNS lookup timed out")
 
 
 def test_one_name_is_looked_up_once_however_many_wait_and_outlives_who_gives_up() -> None:
@@ -244,7 +244,7 @@ def test_one_name_is_looked_up_once_however_many_wait_and_outlives_who_gives_up(
         waiting.pop().cancel()
         found = await asyncio.gather(*waiting)
         assert all(ipaddress.ip_address("127.0.0.1") in addresses for addresses in found)
-        with pytest.raises(NotFound):
+        with pytest.raises(ResolutionError):
             await resolve("no-such-name.invalid", 80)
 
     asyncio.run(main())

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from shampoo_queue.pump.payload import BadPayload, Origin, parse
 
 
-def said(**facts: Any) -> str:
-    return json.dumps({"uri": "http://example.com/hook", **facts})
+def said(**fields: Any) -> str:
+    return json.dumps({"uri": "http://example.com/hook", **fields})
 
 
 def error(payload: str) -> str:
@@ -68,20 +68,20 @@ def test_a_uri_is_taken_apart_as_it_is_written(uri: str, origin: Origin, target:
         ("[" * 100_000, "not a JSON document"),
         ("[]", "not a JSON object"),
         ("{}", "uri is missing"),
-        ('{"uri": "http://example.com", "uri": "http://example.org"}', "a name is given twice in one object"),
+        ('{"uri": "http://example.com", "uri": "http://example.org"}', "duplicate key in a JSON object"),
         ('{"uri": "http://example.com", "n": NaN}', "NaN and Infinity are not JSON"),
         (said(uri=5), "uri must be a string"),
         (said(uri=None), "uri is missing"),
         (said(body=5), "body must be a string"),
         (said(body=None), "body must be a string"),
-        (said(body="\ud800"), "body holds half of a surrogate pair, which no byte can stand for"),
+        (said(body="\ud800"), "body contains a lone surrogate and cannot be encoded as UTF-8"),
         (said(method="post"), "method must be one of DELETE, GET, PATCH, POST, PUT"),
         (said(method="POST / HTTP/1.1\r\nX: y"), "method must be one of DELETE, GET, PATCH, POST, PUT"),
         (said(method=["POST"]), "method must be one of DELETE, GET, PATCH, POST, PUT"),
         (said(headers=[]), "headers must be an object of strings"),
-        (said(headers={str(n): "" for n in range(65)}), "headers may hold at most 64"),
+        (said(headers={str(n): "" for n in range(65)}), "too many headers: the limit is 64"),
         (said(headers={"A": 1}), "the header A must be a string"),
-        (said(headers={"A": "1", "a": "2"}), "a header is given twice"),
+        (said(headers={"A": "1", "a": "2"}), "duplicate header name"),
     ],
 )
 def test_a_payload_that_cannot_be_delivered_says_why(payload: str, why: str) -> None:
@@ -148,7 +148,7 @@ def test_a_uri_that_is_no_plain_http_address_is_refused(uri: str) -> None:
 
 def test_a_refused_uri_with_credentials_is_not_repeated() -> None:
     assert error(said(uri="http://user:hunter2@example.com/")) == (
-        "uri may not hold credentials: send them in a header"
+        "uri must not contain credentials: send them in a header"
     )
 
 
@@ -180,12 +180,12 @@ def test_headers_that_frame_or_name_the_delivery_may_not_be_set(name: str) -> No
 
 @pytest.mark.parametrize("name", ["", "a b", "a:b", "a\r\nb", "ä", "a\x00", "a" * 257, "(a)"])
 def test_a_header_name_that_is_no_token_is_refused(name: str) -> None:
-    assert error(said(headers={name: "x"})) == "a header's name is no HTTP token"
+    assert error(said(headers={name: "x"})) == "invalid header name"
 
 
 @pytest.mark.parametrize("value", ["a\r\nB: c", "a\nb", "a\rb", "\x00", "\x7f", "ä", " a", "a ", "a\tb", "\ud800"])
 def test_a_header_value_that_could_end_the_header_is_refused(value: str) -> None:
-    assert "may hold visible ASCII only" in error(said(headers={"X-A": value}))
+    assert "must be printable ASCII" in error(said(headers={"X-A": value}))
 
 
 @settings(deadline=None)

@@ -74,8 +74,8 @@ def test_without_leave_this_machine_is_not_reached_and_without_secrets_that_is_s
         job_id = sender.create(sink.uri())
         ended = Cli(queue).process("pump", "--as", "w", "--burst")
         assert ended.status == 0
-        assert ended.err.count("deliveries carry no signature") == 1
-        assert sender.client.job(job_id).reason == "refused: the address is not public (loopback)"
+        assert ended.err.count("deliveries are unsigned") == 1
+        assert sender.client.job(job_id).reason == "blocked: the address is not public (loopback)"
         assert not sink.connections
 
 
@@ -85,7 +85,7 @@ def test_without_leave_this_machine_is_not_reached_and_without_secrets_that_is_s
         (["--allow-network", "10.0.0.1/8"], "configuration: not a network in CIDR form: 10.0.0.1/8 has host bits set"),
         (["--secrets", "/nowhere"], "configuration: the secrets file cannot be read: No such file or directory"),
         (["--secrets", "FILE"], "configuration: a secret of project 'p' is not base64, with or without whsec_ before"),
-        (["--secrets", "TWICE"], "configuration: the secrets file is wrong: a name is given twice in one object"),
+        (["--secrets", "TWICE"], "configuration: invalid secrets file: duplicate key in a JSON object"),
         (["--lease", "0"], "Usage: "),
         (["--concurrency", "0"], "Usage: "),
         (["--kind", ""], "configuration: handler of ''"),
@@ -116,7 +116,7 @@ def test_a_file_without_a_secret_for_a_project_sends_none_of_its_jobs(queue: Que
         arguments = ["pump", "--as", "w", "--allow-network", "127.0.0.0/8", "--burst", "--secrets"]
         ended = Cli(queue).process(*arguments, secrets_file(tmp_path, "{}"))
         assert ended.status == 0
-        assert "carry no signature" not in ended.err
+        assert "are unsigned" not in ended.err
         assert sender.client.job(job_id).reason == "signing: no secret is configured for the project of this job"
         assert not sink.connections
 

@@ -29,7 +29,7 @@ def test_two_pumps_side_by_side_make_each_delivery_once(queue: Queue) -> None:
     with Sink() as sink:
         sender = Sender(queue)
         sink.on("/", after(0.01, 200))
-        host_policy = replace(QUICK_PATIENCE, most_waiting=4)
+        host_policy = replace(QUICK_PATIENCE, max_waiting=4)
         with pumping(queue, pump(host_policy=host_policy, concurrency=4), pump(host_policy=host_policy, concurrency=4)):
             jobs = [sender.create(sink.uri()) for _ in range(200)]
             assert {sender.ended(job_id).state for job_id in jobs} == {"completed"}
@@ -61,7 +61,7 @@ def test_a_queue_that_is_away_costs_no_job_its_last_attempt(queue: Queue, monkey
 
 
 def _lane_keys(queue: Queue) -> dict[str, Any]:
-    return {key: facts for key, facts in queue.contents().items() if key.split(":")[2].startswith(("lane", "quorum"))}
+    return {key: fields for key, fields in queue.contents().items() if key.split(":")[2].startswith(("lane", "quorum"))}
 
 
 def test_the_pump_touches_no_lane_and_runs_no_script_but_those_of_a_workers_jobs(queue: Queue) -> None:
@@ -87,7 +87,7 @@ def test_the_pump_touches_no_lane_and_runs_no_script_but_those_of_a_workers_jobs
 
 def _open_jobs(queue: Queue) -> int:
     # Read from the raw keys, since a move of ours would be taken for the pump's.
-    states = [facts[1]["state"] for key, facts in queue.contents().items() if key.split(":")[2] == "job"]
+    states = [fields[1]["state"] for key, fields in queue.contents().items() if key.split(":")[2] == "job"]
     return sum(state not in ("completed", "failed") for state in states)
 
 
@@ -110,7 +110,9 @@ def test_a_stop_gives_back_at_once_what_waits_for_its_host_and_lets_the_rest_end
             wait_until(lambda: one.worker.stats().state == "stopped", "the pump has stopped")
         states = Counter(sender.client.job(job_id).state for job_id in jobs)
         assert states == {"completed": 2, "queued": 4}
-        assert Counter(reason for job_id in jobs for reason in sender.reasons(job_id)) == {"drained: the pump stops": 4}
+        assert Counter(reason for job_id in jobs for reason in sender.reasons(job_id)) == {
+            "drained: the pump is stopping": 4
+        }
 
 
 def test_a_host_that_comes_back_gets_its_jobs_without_having_burnt_their_attempts(queue: Queue) -> None:
@@ -142,10 +144,10 @@ def test_neither_payloads_nor_receivers_words_reach_the_log_or_the_history(
     caplog.set_level(logging.DEBUG)
     with Sink() as sink:
         sender = Sender(queue)
-        facts: dict[str, Any] = {"headers": {"Authorization": "Bearer MARKER"}, "body": "MARKER"}
+        fields: dict[str, Any] = {"headers": {"Authorization": "Bearer MARKER"}, "body": "MARKER"}
         jobs = [
-            sender.create(sink.on("/MARKER?MARKER", 500, 400), **facts),
-            sender.create("http://MARKER:MARKER@example.com/", **facts),
+            sender.create(sink.on("/MARKER?MARKER", 500, 400), **fields),
+            sender.create("http://MARKER:MARKER@example.com/", **fields),
             sender.create(sink.uri(), headers={"Host": "MARKER"}),
             sender.create_raw('{"uri": MARKER'),
         ]

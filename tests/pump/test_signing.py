@@ -15,7 +15,7 @@ from standardwebhooks import Webhook, WebhookVerificationError
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump import signing
-from shampoo_queue.pump.signing import NoSecret, Signer
+from shampoo_queue.pump.signing import MissingSecret, Signer
 
 OLD = "whsec_" + base64.b64encode(b"old-" * 8).decode()
 NEW = base64.b64encode(b"new-" * 8).decode().rstrip("=")
@@ -57,20 +57,20 @@ def test_a_star_stands_for_every_project_not_named_and_null_for_no_signature() -
 
 
 def test_a_project_without_a_secret_is_not_sent_unsigned_by_oversight() -> None:
-    with pytest.raises(NoSecret):
+    with pytest.raises(MissingSecret):
         signed(Signer({"q": OLD}))
 
 
 def test_an_empty_object_has_a_secret_for_nobody() -> None:
     signer = Signer({})
-    assert not signer.signs_nothing
-    with pytest.raises(NoSecret):
+    assert not signer.disabled
+    with pytest.raises(MissingSecret):
         signed(signer)
 
 
 def test_without_any_secret_nothing_is_signed_but_everything_is_named() -> None:
     signer = Signer.none()
-    assert signer.signs_nothing and not signer.asks_for_project
+    assert signer.disabled and not signer.needs_project
     assert set(signed(signer)) == {"Webhook-Id", "Webhook-Timestamp"}
 
 
@@ -133,7 +133,7 @@ def test_a_file_that_is_missing_is_refused(tmp_path: Path) -> None:
 @pytest.fixture
 def watched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A secrets file at which every use looks."""
-    monkeypatch.setattr(signing, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(signing, "RELOAD_SECONDS", 0)
     return written(tmp_path / "secrets.json", json.dumps({"p": OLD}))
 
 
@@ -150,7 +150,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
 @pytest.mark.parametrize("replaced", [False, True])
 def test_a_file_that_changes_is_read_again(watched: Path, caplog: pytest.LogCaptureFixture, replaced: bool) -> None:
     signer = Signer.read(str(watched))
-    assert signer.asks_for_project
+    assert signer.needs_project
     assert accepts(OLD, signed(signer))
     text = json.dumps({"p": "whsec_" + NEW + "="})  # as long as before
     if replaced:
@@ -159,7 +159,7 @@ def test_a_file_that_changes_is_read_again(watched: Path, caplog: pytest.LogCapt
         written(watched, text)
     assert accepts(NEW, signed(signer)) and not accepts(OLD, signed(signer))
     written(watched, "{}")
-    with pytest.raises(NoSecret):
+    with pytest.raises(MissingSecret):
         signed(signer)
     assert not warnings(caplog)
 
@@ -173,7 +173,7 @@ def test_a_file_that_is_wrong_after_a_change_keeps_the_former_secrets_and_is_sai
         written(watched, text + " " * change)
         assert all(accepts(OLD, signed(signer)) for _ in range(3))
         assert len(warnings(caplog)) == change
-    assert "former secrets stay in use" in caplog.text and "MARKER" not in caplog.text
+    assert "keeping the previous secrets" in caplog.text and "MARKER" not in caplog.text
     written(watched, json.dumps({"p": NEW}))
     assert accepts(NEW, signed(signer))
 
@@ -214,15 +214,15 @@ def test_a_file_that_cannot_be_opened_for_a_moment_is_tried_again(
 def test_a_file_is_not_looked_at_for_every_delivery(watched: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     signer = Signer.read(str(watched))
     assert accepts(OLD, signed(signer))
-    monkeypatch.setattr(signing, "LOOK_SECONDS", 3600)
+    monkeypatch.setattr(signing, "RELOAD_SECONDS", 3600)
     written(watched, json.dumps({"p": NEW}))
     assert accepts(OLD, signed(signer))
-    monkeypatch.setattr(signing, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(signing, "RELOAD_SECONDS", 0)
     assert accepts(NEW, signed(signer))
 
 
 def test_secrets_from_a_pipe_are_read_once(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(signing, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(signing, "RELOAD_SECONDS", 0)
     reading, writing = os.pipe()
     try:
         os.write(writing, json.dumps({"p": OLD}).encode())

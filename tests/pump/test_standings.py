@@ -48,7 +48,7 @@ def test_every_delivery_ends_as_its_receiver_deserves_and_the_logs_agree(queue: 
     with Sink() as sink:
         sender = Sender(queue)
         jobs = {path: sender.create(sink.on(path, *turns)) for path, (turns, _, _) in BEHAVIOURS.items()}
-        with pumping(queue, pump(limits=replace(QUICK, total_seconds=3.0, silence_seconds=2.0))):
+        with pumping(queue, pump(limits=replace(QUICK, total_seconds=3.0, idle_seconds=2.0))):
             ends = {path: sender.ended(job_id) for path, job_id in jobs.items()}
         for path, (_, text, attempts) in BEHAVIOURS.items():
             end, received = ends[path], sink.got(path)
@@ -65,9 +65,9 @@ def test_every_delivery_ends_as_its_receiver_deserves_and_the_logs_agree(queue: 
     "payload, reason",
     [
         ("", "payload: not a JSON document"),
-        ('{"uri": "http://u:p@127.0.0.1/"}', "payload: uri may not hold credentials: send them in a header"),
-        ('{"uri": "http://169.254.169.254/"}', "refused: the address is not public (link-local)"),
-        ('{"uri": "http://[::ffff:10.0.0.1]/"}', "refused: the address is not public (private)"),
+        ('{"uri": "http://u:p@127.0.0.1/"}', "payload: uri must not contain credentials: send them in a header"),
+        ('{"uri": "http://169.254.169.254/"}', "blocked: the address is not public (link-local)"),
+        ('{"uri": "http://[::ffff:10.0.0.1]/"}', "blocked: the address is not public (private)"),
     ],
 )
 def test_what_can_never_be_delivered_fails_at_once(queue: Queue, payload: str, reason: str) -> None:
@@ -81,4 +81,4 @@ def test_nobody_listening_is_tried_five_times(queue: Queue) -> None:
     sender = Sender(queue)
     with nobody() as uri, pumping(queue, pump()):
         end = sender.ended(sender.create(uri))
-    assert (end.state, end.reason, end.attempts) == ("failed", "no attempt left: network: no connection", 5)
+    assert (end.state, end.reason, end.attempts) == ("failed", "no attempt left: network: connection failed", 5)

@@ -76,7 +76,7 @@ def terminals(shampoo: Shampoo) -> Terminals:
 def commands(example: str) -> tuple[str, str]:
     """The command of each terminal under an example's heading."""
     section = README.read_text("utf-8").split(f"## [{example}]", 1)[1].split("\n## ", 1)[0]
-    (found,) = re.findall(r"```sh\n# one terminal\n(.*)\n# the other\n(.*)\n```", section)
+    (found,) = re.findall(r"```sh\n# terminal 1\n(.*)\n# terminal 2\n(.*)\n```", section)
     first, second = found
     return first, second
 
@@ -151,7 +151,7 @@ def test_count_primes_sums_up_what_its_processes_found(shampoo: Shampoo, termina
     expected = primes(500_000)
     assert (code, lines) == (0, [f"{len(expected):,} primes below 500,000, counted in 10 jobs"])
     found = [int(job.result_ref) for job in stored(shampoo)]
-    assert found == [sum(n // count_primes.PIECE == piece for n in expected) for piece in range(10)]
+    assert found == [sum(n // count_primes.CHUNK_SIZE == piece for n in expected) for piece in range(10)]
 
 
 def test_an_agent_and_its_conductor_bring_a_lane_to_its_merge(shampoo: Shampoo, terminals: Terminals) -> None:
@@ -160,7 +160,7 @@ def test_an_agent_and_its_conductor_bring_a_lane_to_its_merge(shampoo: Shampoo, 
         assert conductor.stdout
         first = conductor.stdout.readline()
         assert re.fullmatch(r"lane \S+ has 2 jobs\n", first), first
-        assert terminals.run(work) == (0, ["took 2 jobs"])
+        assert terminals.run(work) == (0, ["processed 2 jobs"])
         output, _ = conductor.communicate(timeout=60)
         assert conductor.returncode == 0, output
     summaries = [
@@ -236,7 +236,7 @@ def test_an_agent_that_thinks_longer_than_its_lease_takes_the_refusal_and_goes_o
         return "done"
 
     assert agent.work(queue.shampoo.client("worker-1"), slow) == 3
-    assert capsys.readouterr().err == f"thought too long about job {first}: lease expired\n"
+    assert capsys.readouterr().err == f"lost job {first}: lease expired\n"
     states = [queue.shampoo.client("worker-1").job(job_id) for job_id in (first, second)]
     assert [(job.state, job.attempts) for job in states] == [("completed", 2), ("completed", 1)]
 
@@ -248,7 +248,7 @@ def test_a_document_without_words_fails_its_job_and_the_lane_is_not_merged(
     with terminals.open(f"python -m examples.agent conduct LICENSE {tmp_path}/empty") as conductor:
         assert conductor.stdout
         lane_id = conductor.stdout.readline().split()[1]
-        assert terminals.run("python -m examples.agent work") == (0, ["took 2 jobs"])
+        assert terminals.run("python -m examples.agent work") == (0, ["processed 2 jobs"])
         output, _ = conductor.communicate(timeout=60)
         assert conductor.returncode == 1, output
     assert output.splitlines()[-1] == "the lane is conflicted"
