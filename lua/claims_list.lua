@@ -1,7 +1,7 @@
 #!lua flags=no-writes
 -- List covered claims, live or expired, those first whose lease ends first.
--- Request: 'operator' or ''; status: claimed, expired or '' for both; kind ('' for all), how many; to go on: until
---          which lease end an earlier look has told all; owner, holder or project and its name, for these alone
+-- Request: 'operator' or ''; status: claimed, expired or '' for both; kind ('' for all), how many ('' for all); to go on:
+--          until which lease end an earlier look has told all; owner, holder or project and its name, for these alone
 -- Reply:   server time, 'more' when there may be more, a list of jobs, each as shown; until which lease end this tells
 --          all, '' when to the end
 -- Refuses: UNAUTHENTICATED

@@ -1,8 +1,8 @@
 #!lua flags=no-writes
 -- Tell by one word whether the caller could claim a covered job now, and if not, why not.
--- Request: 'operator' or ''; job_id; 'more' for what only an operator is told
+-- Request: 'operator' or ''; job_id
 -- Reply:   server time, the word, until when that holds ('' when no time changes it), since when it is claimable, how
---          many jobs stand before it, the kind's limit, attempts, kind; with 'more' also: project, owner, holder, one
+--          many jobs stand before it, the kind's limit, attempts, kind, project, owner, holder, one
 --          principal who may claim it ('' when none was found), 'partial' when not all principals were looked at, and
 --          a list of the words that hold it back besides
 -- Refuses: UNAUTHENTICATED, JOB_NOT_FOUND
@@ -11,7 +11,7 @@
 -- Cost:    O(log N + P): N jobs of the same project and kind, P principals looked at, for an operator: at most 1,000
 -- Again:   how it is then
 -- Pieces:  clock, call, profile, token, caller, ready, job, sound, sight
-local job_id, more = ARGV[8], ARGV[7] == 'operator' and ARGV[9] == 'more'
+local job_id = ARGV[8]
 local operator = ARGV[7] == 'operator' and not presented
 
 -- check
@@ -83,18 +83,13 @@ local function holds()
   if not operator and is_drained('holder:' .. holder) then add('holder_drained') end
   if is_drained('project:' .. job.project) then add('project_drained') end
   if limit == '0' then add('kind_paused') end
-  if more then add(nobody()) end
+  if operator then add(nobody()) end
   return words
 end
 
 local function because(word, until_)
-  local reply = { whole(now), word, until_ and whole(until_) or '', since, before, limit, whole(job.attempts),
-    job.kind }
-  if not more then return reply end
-  local of = redis.call('HGET', key_job(job_id), 'holder') or ''
-  local told = { job.project, job.owner, of, claimer, partial, besides }
-  for n = 1, #told do reply[#reply + 1] = told[n] end
-  return reply
+  return { whole(now), word, until_ and whole(until_) or '', since, before, limit, whole(job.attempts), job.kind,
+    job.project, job.owner, redis.call('HGET', key_job(job_id), 'holder') or '', claimer, partial, besides }
 end
 
 if job.terminal then return because('terminal') end
@@ -116,5 +111,5 @@ before = whole(redis.call('ZRANK', key_ready(job.project, job.kind), member))
 if besides[1] then return because(table.remove(besides, 1)) end
 local full, until_ = is_full()
 if full then return because('kind_full', until_) end
-if not more and star and behind_others() then return because('behind_other_projects') end
+if not operator and star and behind_others() then return because('behind_other_projects') end
 return because('claimable')

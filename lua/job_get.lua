@@ -1,18 +1,19 @@
 #!lua flags=no-writes
--- Tell how one job stands, to a caller who covers its project.
--- Request: job_id
--- Reply:   kind, project, lane_id, state, attempts, result_ref, reason, created_at, changed_at, due_at ('' where unset)
+-- Show one covered job with the beginning of its payload.
+-- Request: 'operator' or ''; job_id, how many bytes of the payload
+-- Reply:   server time, the job as shown, the beginning of its payload, the length of the whole
 -- Refuses: UNAUTHENTICATED, JOB_NOT_FOUND
--- Touches: token, principal, job
--- Cost:    O(1)
--- Again:   how it stands then
--- Pieces:  clock, call, token, caller
-local found = redis.call('HMGET', key_job(ARGV[7]), 'kind', 'project', 'lane_id', 'state', 'attempts', 'result_ref',
-  'reason', 'created_at', 'changed_at', 'due_at')
+-- Touches: principal, job, payload, token
+-- Cost:    O(B) in the bytes of the payload that are given
+-- Again:   the job as it is then
+-- Pieces:  clock, call, token, caller, sight, shown
+local job_id, bytes = ARGV[8], tonumber(ARGV[9])
 
 -- check
-local live, _, covered = caller(found[2] or '')
-if not live then return refuse('UNAUTHENTICATED') end
-if not found[4] or not covered then return refuse('JOB_NOT_FOUND') end
-for n = 1, 10 do found[n] = found[n] or '' end
-return found
+local job = look(job_id)
+-- Grants are read for a missing job too, so response time does not reveal whether it exists.
+if not covers(job and job.project or '') or not job then return refuse('JOB_NOT_FOUND') end
+local length, payload = redis.pcall('STRLEN', key_payload(job_id)), ''
+if type(length) == 'table' then length = 0 end
+if length > 0 and bytes > 0 then payload = redis.call('GETRANGE', key_payload(job_id), 0, bytes - 1) end
+return { whole(now), row(job), payload, whole(length) }

@@ -1,7 +1,9 @@
 #!lua flags=no-writes
 -- List the lanes the caller may see, newest first.
--- Request: filters: quorum_id, 'project' when the next one filters, project, 'state' when the next one filters, state; limit
--- Reply:   a list of lanes, each the eleven facts of an entry in the contract's order
+-- Request: filters: quorum_id, 'project' when the next one filters, project, 'state' when the next one filters, state; limit;
+--          optionally 'operator' and the sequence number to list below ('' for the newest)
+-- Reply:   a list of lanes, each the eleven facts of an entry in the contract's order; for an operator, the server time
+--          and that list, with each lane's sequence number appended
 -- Refuses: UNAUTHENTICATED
 -- Touches: token, principal, joined, quorum, lane, lanes, newest
 -- Cost:    O(Q + L log Q): Q quorums the caller joined (one scope for conductors and stars), L the limit; O(5 Q + L log Q)
@@ -10,6 +12,8 @@
 -- Pieces:  clock, call, token, newest
 local has_quorum, quorum_id, has_project, project, has_state, state, limit =
   ARGV[7] == 'quorum_id', ARGV[8], ARGV[9] == 'project', ARGV[10], ARGV[11] == 'state', ARGV[12], tonumber(ARGV[13])
+local operator = ARGV[14] == 'operator' and not presented
+local below = operator and ARGV[15] ~= '' and ARGV[15]
 local FACTS = { 'quorum_id', 'project', 'state', 'review_state', 'merge_state', 'assignee', 'task_id',
   'result_commit', 'created_at', 'changed_at' }
 local FEW = 8 -- quorums whose indexes are opened without a look at `newest`
@@ -17,8 +21,8 @@ local TOGETHER = 1000 -- numbers that one command gives
 
 -- check
 local principal = redis.call('HMGET', key_principal(client_id), 'state', 'conductor', 'grant:*')
-if principal[1] ~= 'live' then return refuse('UNAUTHENTICATED') end
-local sees_all = principal[2] == '1' or principal[3]
+if not operator and principal[1] ~= 'live' then return refuse('UNAUTHENTICATED') end
+local sees_all = operator or principal[2] == '1' or principal[3]
 
 -- Give the scopes to read: of which sort they are, and their names.
 local function scopes()
@@ -89,7 +93,8 @@ end
 
 local function open(name, add)
   for n = 1, #beginnings do
-    local found = head(beginnings[n] .. name, '0')
+    local index = beginnings[n] .. name
+    local found = head(index, below and redis.call('ZCOUNT', index, below, '+inf') or '0')
     if found then add(found) end
   end
 end
@@ -126,9 +131,10 @@ while heap[1] and #lanes < limit do
     local found = redis.call('HMGET', key_lane(top[2]), unpack(FACTS))
     local lane = { top[2] }
     for n = 1, #FACTS do lane[n + 1] = found[n] or '' end
+    if operator then lane[#lane + 1] = whole(top[1]) end
     if found[1] then lanes[#lanes + 1] = lane end
     local following = head(top[3], top[4] + 1)
     if following then put(following) end
   end
 end
-return lanes
+return operator and { whole(now), lanes } or lanes

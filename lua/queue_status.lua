@@ -1,11 +1,11 @@
 #!lua flags=no-writes
 -- Count the covered jobs that have no outcome yet, by kind.
--- Request: 'operator' or ''
+-- Request: 'operator' or ''; cursor ('' to start)
 -- Reply:   server time, 'partial' when a bound below was reached, how many are damaged ('' unless all is covered); a
---          list of kinds, each: kind, queued, claimed, delayed, expired, exhausted, since when the earliest is
---          claimable ('' when none is), the kind's limit ('' when it has none)
+--          list of kinds, each: kind, due, later, when the oldest became due, live leases, expired leases, live leases on
+--          a last attempt, exhausted, limit, paused (0 where unset); the next cursor ('' at the end)
 -- Refuses: UNAUTHENTICATED
--- Touches: principal, job, ready, kinds, projects, exhausted, damaged, running, limits, token
+-- Touches: principal, job, ready, kinds, projects, exhausted, damaged, running, kind, token
 -- Cost:    O(P log N): P pairs of project and kind and as many exhausted jobs, at most 1,000 of each; whoever does not
 --          cover all walks at most 2,000 entries more
 -- Again:   the counts as they are then
@@ -14,7 +14,7 @@ local NOW, AFTER = whole(now), '(' .. whole(now)
 local partial, of = false, {}
 
 local function counts(kind)
-  of[kind] = of[kind] or { kind = kind, due = 0, later = 0, live = 0, expired = 0, spent_live = 0, spent_expired = 0,
+  of[kind] = of[kind] or { kind = kind, due = 0, later = 0, live = 0, expired = 0, final_live = 0, final_expired = 0,
     exhausted = 0 }
   return of[kind]
 end
@@ -45,14 +45,14 @@ end
 
 -- Jobs with no attempt left: those whose last lease is live are claimed, the others exhausted.
 local function count_exhausted()
-  local spent, more = find_exhausted()
-  for _, one in ipairs(spent) do
+  local jobs, more = find_exhausted()
+  for _, one in ipairs(jobs) do
     local job = redis.pcall('HMGET', key_job(one[1]), 'kind', 'project', 'state')
     if job[1] and covers(job[2] or '') then
       local row, claimed, live = counts(job[1]), job[3] == 'claimed', one[2] > now
-      local what = claimed and live and 'spent_live' or 'exhausted'
+      local what = claimed and live and 'final_live' or 'exhausted'
       row[what] = row[what] + 1
-      if claimed and not live then row.spent_expired = row.spent_expired + 1 end
+      if claimed and not live then row.final_expired = row.final_expired + 1 end
     end
   end
   partial = partial or more
@@ -61,7 +61,7 @@ end
 local function count(number) return whole(math.max(0, number)) end
 
 -- check
-find_pairs()
+local cursor = find_pairs(ARGV[8])
 for _, pair in ipairs(pairs_) do count_pair(pair[1], pair[2]) end
 if not star then
   walk_pairs(AFTER, '+inf', 'live')
@@ -69,15 +69,15 @@ if not star then
 end
 count_exhausted()
 partial = partial or more_pairs
-local limits, limit_of = redis.call('HGETALL', key_limits()), {}
-for n = 1, #limits, 2 do limit_of[limits[n]] = limits[n + 1] end
 local rows = {}
 for kind, row in pairs(of) do
   if star then
-    row.live = redis.call('ZCOUNT', key_running(kind), AFTER, '+inf') - row.spent_live
-    row.expired = redis.call('ZCOUNT', key_running(kind), '-inf', NOW) - row.spent_expired
+    row.live = redis.call('ZCOUNT', key_running(kind), AFTER, '+inf') - row.final_live
+    row.expired = redis.call('ZCOUNT', key_running(kind), '-inf', NOW) - row.final_expired
   end
-  rows[#rows + 1] = { kind, count(row.due - row.expired), count(row.live + row.spent_live), count(row.later - row.live),
-    count(row.expired), count(row.exhausted), row.since and whole(row.since) or '', limit_of[kind] or '' }
+  local controls = redis.call('HMGET', key_kind(kind), 'limit', 'paused')
+  rows[#rows + 1] = { kind, row.due, row.later, count(row.since or 0), count(row.live), count(row.expired), row.final_live,
+    row.exhausted, tonumber(controls[1]) or 0, controls[2] and 1 or 0 }
 end
-return { NOW, partial and 'partial' or '', star and whole(redis.call('ZCARD', key_damaged())) or '', rows }
+return { NOW, partial and 'partial' or '', star and whole(redis.call('ZCARD', key_damaged())) or '', rows,
+  cursor or '' }

@@ -10,10 +10,9 @@ from scripts.reference.tables import code, listed, table
 from shampoo_queue import contract
 from shampoo_queue.admin import reckoning
 from shampoo_queue.contract import errors
-from shampoo_queue.operations import seen
+from shampoo_queue.operations.explain import CLAIM_REASONS, JOB_REASONS
 from shampoo_queue.operations.extensions import EXTENSIONS
-from shampoo_queue.operations.see import JOB_REASONS
-from shampoo_queue.operations.settings import NONE, OF_PROJECT, SETTINGS, Setting
+from shampoo_queue.operations.settings import NONE, PROJECT_SETTINGS, SETTINGS, Setting
 from shampoo_queue.storage import keys
 
 
@@ -92,7 +91,7 @@ def limits() -> str:
 def settings() -> str:
     """Render the settings of a profile and of a project."""
     rows = (
-        (f"`{one.name}`", one.meaning, _value(one), one.unit, f"{one.least:,} to {one.most:,}", _whose(one))
+        (f"`{one.name}`", one.description, _value(one), one.unit, f"{one.minimum:,} to {one.maximum:,}", _whose(one))
         for one in SETTINGS.values()
     )
     return (
@@ -108,7 +107,7 @@ def _value(setting: Setting) -> str:
 
 
 def _whose(setting: Setting) -> str:
-    return "profile, project" if setting.name in OF_PROJECT else "profile"
+    return "profile, project" if setting.name in PROJECT_SETTINGS else "profile"
 
 
 def events() -> str:
@@ -146,7 +145,7 @@ def reasons() -> str:
     parts = ["# Reasons and findings\n\nClosed sets of words for programs, each with its sentence for people.\n"]
     for title, about, words in (
         ("Why a job is not claimed", "`reason` of `shampoo explain JOB_ID`.", JOB_REASONS),
-        ("Why a claim is empty", "`reason` of `shampoo explain --claim CLIENT`.", seen.CLAIM_REASONS),
+        ("Why a claim is empty", "`reason` of `shampoo explain --claim CLIENT`.", CLAIM_REASONS),
         ("What verify finds", "`code` of each difference of `shampoo verify`.", reckoning.CODES),
     ):
         rows = ((f"`{word}`", sentence) for word, sentence in words.items())

@@ -40,7 +40,7 @@ def settings_table() -> str:
     rows = ["| setting | meaning | unit | default |", "|---|---|---|---|"]
     for setting in SETTINGS.values():
         default = NONE if setting.default is None else f"{setting.default:,}"
-        rows.append(f"| `{setting.name}` | {setting.meaning} | {setting.unit} | {default} |")
+        rows.append(f"| `{setting.name}` | {setting.description} | {setting.unit} | {default} |")
     return "\n".join(rows)
 
 

@@ -13,9 +13,9 @@ from typing import Any
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.history import read_event
-from shampoo_queue.operations.operating import Operating
+from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.replay import StoredEvent, read_entry
-from shampoo_queue.operations.retention import WalkedJob, walk_jobs
+from shampoo_queue.operations.retention import ScannedJob, scan_jobs
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Command, Operation
@@ -39,8 +39,12 @@ class ExportPage:
     more: bool
 
 
-class ExportOperations(Operating):
+class ExportOperations:
     """Read everything, in short runs and constant memory."""
+
+    def __init__(self, operator: Operator, profile: str) -> None:
+        self._operator = operator
+        self._profile = profile
 
     def export_page(self, cursor: str) -> Operation[ExportPage]:
         """Read the page after a cursor, ``jobs:0`` or ``history:0`` at the beginning. Raises `InvalidArgument`.
@@ -49,8 +53,8 @@ class ExportOperations(Operating):
         """
         part, after = parse_cursor(cursor)
         if part == "jobs":
-            _, upto, more, jobs = yield from walk_jobs(self._operator.operator, "", after, whole=True)
-            return ExportPage(tuple(map(job_line, jobs)), f"jobs:{upto}", more)
+            scan = yield from scan_jobs(self._operator, after, full=True)
+            return ExportPage(tuple(map(job_line, scan.jobs)), f"jobs:{scan.upto}", scan.more)
         key = keys.build_key(self._profile, "history")
         entries = yield Command(("XRANGE", key, f"({after}-0", "+", "COUNT", str(EVENTS_TOGETHER)))
         lines = tuple(event_line(read_entry(entry)) for entry in entries)
@@ -70,10 +74,10 @@ def parse_cursor(cursor: Any) -> tuple[str, int]:
     return found[1], int(found[2])
 
 
-def job_line(job: WalkedJob) -> Line:
+def job_line(job: ScannedJob) -> Line:
     """Tell one job with all its facts and its payload."""
     line: Line = {"cursor": f"jobs:{job.event}", "job_id": job.job_id}
-    for name, fact in job.facts.items():
+    for name, fact in job.fields.items():
         if name in _INSTANTS:
             line[name] = decode_timestamp(fact) or fact
         else:

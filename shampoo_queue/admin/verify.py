@@ -22,7 +22,7 @@ from shampoo_queue.admin.reckoning import (
     parse_checkpoint,
 )
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.operating import Operating
+from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.replay import (
     FAMILIES,
     LANE_LINKS,
@@ -79,8 +79,12 @@ class Verified:
     _known: dict[Key, Fields] = field(repr=False, compare=False)
 
 
-class VerifyOperations(Operating):
+class VerifyOperations:
     """Hold the stored states against the history."""
+
+    def __init__(self, operator: Operator, profile: str) -> None:
+        self._operator = operator
+        self._profile = profile
 
     def history_head(self) -> Operation[tuple[int, str]]:
         """Give the newest event's number and the head there, to be kept outside, and expected by `verify_page` one day.

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from rich.text import Text
 
     from shampoo_queue.cli.fitting import Cell
-    from shampoo_queue.operations.seen import Holders, Status
+    from shampoo_queue.operations.queries import Holders
+    from shampoo_queue.operations.stats import Status
 
 COLOURS = {
     "queued": "cyan",
@@ -35,7 +36,7 @@ _SIZES = ("B", "KiB", "MiB", "GiB", "TiB")
 
 def status(found: Status, *, rows: int = ROWS) -> list[RenderableType]:
     """Draw a status, with at most so many kinds and projects."""
-    drawn: list[RenderableType] = [_head(found), *_held(found.held), _counts(found), _pace(found.throughput)]
+    drawn: list[RenderableType] = [_head(found), *_held(found.controls), _counts(found), _pace(found.throughput)]
     if found.kinds:
         drawn.append(_kinds(found, rows))
     if found.projects:

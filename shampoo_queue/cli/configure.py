@@ -12,7 +12,8 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.settings import Command, current, whole
 from shampoo_queue.cli.terminal import for_people, printed
 from shampoo_queue.client import Ops
-from shampoo_queue.operations.settings import NONE, Value, check
+from shampoo_queue.operations.settings import NONE, get_setting
+from shampoo_queue.operations.settings import SettingValue as Value
 
 
 @click.command(cls=Command)
@@ -45,7 +46,9 @@ def _read(changes: tuple[str, ...], of_project: bool) -> Mapping[str, str]:
             raise click.UsageError("a change is written NAME=VALUE; see 'shampoo settings' for the names")
         if name in wanted:
             raise click.UsageError(f"{streams.visible(name)} is given twice")
-        check(name, *([_value(value)] if value else []), of_project=of_project)
+        setting = get_setting(name, for_project=of_project)
+        if value:
+            setting.encode(_value(value))
         wanted[name] = value
     return wanted
 
@@ -81,7 +84,7 @@ def _table(found: Mapping[str, Value]) -> str:
         (
             Text(value.name, style="bold" if value.is_set else ""),
             Text(_count(value.value), style="yellow" if value.is_set else ""),
-            *(value.unit, "" if not value.is_set else _count(value.default), value.meaning),
+            *(value.unit, "" if not value.is_set else _count(value.default), value.description),
         )
         for value in found.values()
     ]

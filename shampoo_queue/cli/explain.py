@@ -14,7 +14,7 @@ from shampoo_queue.cli.terminal import for_people, printed
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from shampoo_queue.operations.seen import ClaimExplained, Explained
+    from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation
 
 
 @click.command(cls=Command)
@@ -32,7 +32,7 @@ def explain(job_id: str | None, client_id: str | None, kind: str | None, holder:
     if job_id is not None and (kind is not None or holder is not None):
         raise click.UsageError("--kind and --holder belong to --claim.")
     with current().look() as queue:
-        found: Explained | ClaimExplained = (
+        found: JobExplanation | ClaimExplanation = (
             queue.ops.explain_claim(client_id, kind, holder)
             if client_id is not None
             else queue.ops.explain(str(job_id))
@@ -43,22 +43,22 @@ def explain(job_id: str | None, client_id: str | None, kind: str | None, holder:
         streams.document(asdict(found))
 
 
-def _drawn(found: Explained | ClaimExplained) -> str:
+def _drawn(found: JobExplanation | ClaimExplanation) -> str:
     from rich.console import Group
     from rich.text import Text
 
     from shampoo_queue.cli.board import between
-    from shampoo_queue.operations.seen import ClaimExplained
+    from shampoo_queue.operations.explain import ClaimExplanation
 
     colour = "green" if found.claimable else "yellow"
     about = f"{'until'} {found.until}, {between(found.now, found.until)}" if found.until else ""
     head = Text.assemble(("claimable" if found.claimable else f"not claimable: {found.reason}", f"bold {colour}"))
     parts = [head, Text(found.message), *([Text(about, style="bold")] if about else [])]
-    details = _claim(found) if isinstance(found, ClaimExplained) else _job(found)
+    details = _claim(found) if isinstance(found, ClaimExplanation) else _job(found)
     return printed(Group(*parts, "", *details))
 
 
-def _job(found: Explained) -> list[RenderableType]:
+def _job(found: JobExplanation) -> list[RenderableType]:
     from rich.text import Text
 
     from shampoo_queue.cli.board import named, shown
@@ -69,18 +69,18 @@ def _job(found: Explained) -> list[RenderableType]:
     if found.reason == "leased":
         lines.append(f"held by {shown(found.owner)}" + (f" ({shown(found.holder)})" if found.holder else ""))
     if found.since:
-        lines.append(f"claimable since {found.since}, {found.before:,} of its kind and project before it")
+        lines.append(f"claimable since {found.since}, {found.jobs_ahead:,} of its kind and project before it")
     if found.claimable_by:
         lines.append(f"{shown(found.claimable_by)} may claim it")
     if found.partial:
         lines.append("only the 1,000 principals registered first were looked at")
     parts: list[RenderableType] = [Text(line) for line in lines]
-    if found.besides:
-        parts.append(Text(f"besides: {', '.join(found.besides)}", style="yellow"))
+    if found.other_reasons:
+        parts.append(Text(f"besides: {', '.join(found.other_reasons)}", style="yellow"))
     return parts
 
 
-def _claim(found: ClaimExplained) -> list[RenderableType]:
+def _claim(found: ClaimExplanation) -> list[RenderableType]:
     from rich.text import Text
 
     from shampoo_queue.cli.board import ROWS, named, shown

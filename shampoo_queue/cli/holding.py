@@ -116,8 +116,9 @@ def drain(
         handed = _hand_back(queue.ops, what, name) if hand_back else 0
         if waits:
             _wait(queue.ops, what, name)
-        held, more = queue.ops.held_by(what, name)
-        live, _ = queue.ops.leases_of(what, name)
+        found = queue.ops.held_by(what, name)
+        held, more = found.claims, found.more
+        live = [job["lease_until"] for job in held if job["status"] == "claimed"]
         told = {what: name, "drained": True, "changed": changed, "handed_back": handed}
         expired = max(0, len(held) - len(live))
         answer({**told, "still_held": len(live), "expired": expired, "partial": more}, moved=True)
@@ -133,7 +134,7 @@ def _hand_back(ops: Ops, what: str, name: str) -> int:
     """Hand back all that is held; what is claimed meanwhile, too, so look until nothing is left."""
     handed = 0
     while True:
-        held, _ = ops.held_by(what, name)
+        held = [(job["job_id"], job["fence"]) for job in ops.held_by(what, name).claims]
         given = sum(ops.hand_back(job_id, fence, f"{what} drained") for job_id, fence in held)
         handed += given
         if not given:
@@ -146,7 +147,8 @@ def _wait(ops: Ops, what: str, name: str) -> None:
     before = None
     while True:
         began = now()
-        ends, more = ops.leases_of(what, name)
+        found = ops.held_by(what, name)
+        ends, more = [job["lease_until"] for job in found.claims if job["status"] == "claimed"], found.more
         if not ends:
             return
         if (told := (len(ends), ends[-1:])) != before:

@@ -16,7 +16,8 @@ from shampoo_queue.contract.errors import JobNotFound
 
 if TYPE_CHECKING:
     from shampoo_queue.client import Shampoo
-    from shampoo_queue.operations.seen import Bulk, Page
+    from shampoo_queue.operations.controls import BulkResult
+    from shampoo_queue.operations.queries import Page
 
 COLUMNS = ("job_id", "status", "kind", "project", "attempts", "owner", "changed_at")
 OPEN = frozenset({"queued", "delayed", "claimed", "expired", "exhausted", "damaged"})
@@ -80,8 +81,6 @@ def job_show(job_id: str, payload: bool, with_history: bool) -> None:
         stored = queue.ops.job(job_id)
         if stored is None:
             raise JobNotFound
-        now, state = queue.ops.look(job_id)["status"], stored.pop("state", "")
-        stored = {"job_id": job_id, "status": now, "state": state, **stored}
         if payload:
             stored["payload"] = queue.ops.payload(job_id)
         pages.entity(queue, job_id, stored, with_history)
@@ -154,7 +153,7 @@ def _until_none_is_left(walk: Callable[[], Iterator[Page]]) -> Iterator[Page]:
 
 
 def _in_bulk(
-    found: Iterator[Page], move: Callable[[list[str]], Bulk], what: str, statuses: frozenset[str] = OPEN
+    found: Iterator[Page], move: Callable[[list[str]], BulkResult], what: str, statuses: frozenset[str] = OPEN
 ) -> int | None:
     """Move the jobs that stand so, page by page. Those refused have moved on by themselves; they are counted by
     code."""
@@ -165,8 +164,8 @@ def _in_bulk(
                 events = [entry["event"] for entry in page.entries]
                 newest = newest or max([*events, int(page.cursor or 0)], default=0)
                 done = move([entry["job_id"] for entry in page.entries if entry["status"] in statuses])
-                moved += len(done.moved)
-                refused.update(code for _, code in done.refused)
+                moved += len(done.succeeded)
+                refused.update(code for _, code in done.rejected)
                 show("events looked through", newest - int(page.cursor or 0), newest)
         ended = True
     finally:

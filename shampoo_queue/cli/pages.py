@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 
     from shampoo_queue.client import Shampoo
     from shampoo_queue.operations.history import Event
-    from shampoo_queue.operations.seen import Page, Shown
+    from shampoo_queue.operations.queries import Page
+
+    Shown = dict[str, object]
 
 PAGE = 100
 USUAL = 50

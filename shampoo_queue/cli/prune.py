@@ -20,10 +20,11 @@ from shampoo_queue.cli.settings import Command, current
 from shampoo_queue.cli.terminal import answer
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.operations.retention import Retention
 
 if TYPE_CHECKING:
     from shampoo_queue.client import Shampoo
-    from shampoo_queue.operations.retention import EventsPage, JobsPage
+    from shampoo_queue.operations.retention import EventBatch, JobBatch
 
 DONE, FOUND = 0, 1
 LEASE_SECONDS = 60.0
@@ -70,13 +71,13 @@ def prune(only: str | None, archive: str | None, dry_run: bool) -> int:
 
 def _look(queue: Shampoo, only: str | None, tally: Tally, show: Show) -> list[str]:
     """Count what would go; say why jobs or events could not, if so."""
-    state, jobs, events = queue.ops.keeping(), None, None
+    state, jobs, events = queue.execute(Retention(queue.operator, queue.profile).usage()), None, None
     while only != "history" and (jobs is None or jobs.more):
-        jobs = queue.ops.jobs_to_prune(jobs)
+        jobs = queue.execute(Retention(queue.operator, queue.profile).jobs_to_prune(jobs))
         _count_jobs(tally, len(jobs.jobs), sum(job.bytes for job in jobs.jobs))
-        show("jobs", tally.jobs, state.ended)
+        show("jobs", tally.jobs, state.finished_jobs)
     while only != "jobs" and (events is None or events.more):
-        events = queue.ops.events_to_trim(events)
+        events = queue.execute(Retention(queue.operator, queue.profile).events_to_trim(events))
         _count_events(tally, events)
         show("events", tally.events, state.seq - state.checkpoint)
     return _broken(jobs, events)
@@ -84,24 +85,28 @@ def _look(queue: Shampoo, only: str | None, tally: Tally, show: Show) -> list[st
 
 def _prune(queue: Shampoo, only: str | None, keep: Archive, tally: Tally, show: Show) -> list[str]:
     """Delete what is due, batch by batch; say why jobs or events could not be, if so."""
-    jobs: JobsPage | None = None
-    events: EventsPage | None = None
-    state = queue.ops.keeping()
+    jobs: JobBatch | None = None
+    events: EventBatch | None = None
+    state = queue.execute(Retention(queue.operator, queue.profile).usage())
     with _lease(queue, tally) as hold:
         more = only != "history"
         while more:
-            jobs = queue.ops.jobs_to_prune(whole=keep is not _nowhere)
+            jobs = queue.execute(Retention(queue.operator, queue.profile).jobs_to_prune(full=keep is not _nowhere))
             keep(map(job_line, jobs.jobs))
-            gone = queue.ops.prune_jobs(jobs) if jobs.upto > jobs.after else None
+            gone = (
+                queue.execute(Retention(queue.operator, queue.profile).prune_jobs(jobs))
+                if jobs.upto > jobs.after
+                else None
+            )
             _count_jobs(tally, gone.jobs if gone else 0, gone.bytes if gone else 0)
-            show("jobs", tally.jobs, state.ended)
+            show("jobs", tally.jobs, state.finished_jobs)
             more = jobs.more
             hold()
         more = only != "jobs"
         while more:
-            events = queue.ops.events_to_trim()
+            events = queue.execute(Retention(queue.operator, queue.profile).events_to_trim())
             keep(map(event_line, events.events))
-            if queue.ops.trim_history(events):
+            if queue.execute(Retention(queue.operator, queue.profile).trim_history(events)):
                 _count_events(tally, events)
             show("events", tally.events, state.seq - state.checkpoint)
             more = events.more
@@ -109,10 +114,10 @@ def _prune(queue: Shampoo, only: str | None, keep: Archive, tally: Tally, show: 
     return _broken(jobs, events)
 
 
-def _broken(jobs: JobsPage | None, events: EventsPage | None) -> list[str]:
+def _broken(jobs: JobBatch | None, events: EventBatch | None) -> list[str]:
     found = {
-        "jobs are not pruned": jobs.broken if jobs else "",
-        "history is not trimmed": events.broken if events else "",
+        "jobs are not pruned": jobs.error if jobs else "",
+        "history is not trimmed": events.error if events else "",
     }
     return [f"{what}: {why}" for what, why in found.items() if why]
 
@@ -121,7 +126,7 @@ def _count_jobs(tally: Tally, jobs: int, size: int) -> None:
     tally.jobs, tally.job_bytes = tally.jobs + jobs, tally.job_bytes + size
 
 
-def _count_events(tally: Tally, page: EventsPage) -> None:
+def _count_events(tally: Tally, page: EventBatch) -> None:
     tally.events, tally.event_bytes = tally.events + len(page.events), tally.event_bytes + page.bytes
 
 
@@ -135,7 +140,7 @@ def _lease(queue: Shampoo, tally: Tally) -> Iterator[Callable[[], None]]:
     Gives what keeps it held. Raises `Unavailable` when somebody else keeps it.
     """
     name, until, renewed = uuid.uuid4().hex, now() + WAIT_SECONDS, now()
-    while not queue.ops.take_maintenance(name, LEASE_SECONDS):
+    while not queue.execute(Retention(queue.operator, queue.profile).acquire_lock(name, LEASE_SECONDS)):
         if now() > until:
             raise Unavailable("somebody else prunes this profile at the moment")
         time.sleep(0.2)
@@ -143,14 +148,14 @@ def _lease(queue: Shampoo, tally: Tally) -> Iterator[Callable[[], None]]:
     def hold() -> None:
         nonlocal renewed
         if now() - renewed > LEASE_SECONDS / 4:
-            if not queue.ops.take_maintenance(name, LEASE_SECONDS):
+            if not queue.execute(Retention(queue.operator, queue.profile).acquire_lock(name, LEASE_SECONDS)):
                 raise Unavailable("somebody else has begun to prune this profile")
             renewed = now()
 
     try:
         yield hold
     finally:
-        queue.ops.end_maintenance(name, tally.jobs, tally.events)
+        queue.execute(Retention(queue.operator, queue.profile).release_lock(name, tally.jobs, tally.events))
 
 
 # The archive ------------------------------------------------------------------------------------------------------

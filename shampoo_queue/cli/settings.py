@@ -92,7 +92,7 @@ class Settings:
         A mistyped profile is an empty one, and would else look like a queue in good health.
         """
         with self.open() as queue:
-            if not queue.ops.has_begun():
+            if not queue.ops.profile_exists():
                 streams.note(f"profile {queue.profile} has no event so far")
             yield queue
 

@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from shampoo_queue.client import Shampoo
-    from shampoo_queue.operations.seen import Holders, Status
+    from shampoo_queue.operations.queries import Holders
+    from shampoo_queue.operations.stats import Status
 
 SHORTEST = 0.2  # seconds between two looks of `top`
 
@@ -53,7 +54,7 @@ def _document(found: Status) -> dict[str, Any]:
 def who() -> None:
     """Tell who holds claims, and when the first lease of each ends."""
     with current().look() as queue:
-        found = queue.ops.who()
+        found = queue.ops.holders()
     if for_people():
         from rich.console import Group
 
@@ -86,7 +87,7 @@ def _looks(queue: Shampoo, pause: float, looks: int | None) -> Iterator[tuple[St
     """Look again and again, as long as somebody reads."""
     while True:
         begun = time.monotonic()
-        yield queue.ops.status(thorough=False), queue.ops.who()
+        yield queue.ops.status(thorough=False), queue.ops.holders()
         looks = None if looks is None else looks - 1
         if looks == 0 or streams.reader_gone(max(0.0, begun + pause - time.monotonic())):
             return

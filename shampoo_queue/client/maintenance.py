@@ -1,7 +1,6 @@
-"""Prune beside other work: one process of all, now and then, and in so small parts that a live queue does not feel it.
+"""Background retention for long-running processes such as workers and servers.
 
-A pass holds a lease of the profile, so that only one process prunes at a time; a lease expires by itself. What goes
-wrong is logged once, and never ends what the maintenance runs beside.
+A lock with a timeout lets one process at a time prune a profile. Failures are logged and never stop the host process.
 """
 
 from __future__ import annotations
@@ -18,142 +17,136 @@ from typing import TYPE_CHECKING
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import NotDurable, ShampooError
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.retention import PruneOperations
+from shampoo_queue.operations.retention import Batch, Retention
 from shampoo_queue.storage.commands import Operation, OperationCancelled, Sleep
 from shampoo_queue.transport.durability import defer_not_durable
 
 if TYPE_CHECKING:
     from shampoo_queue.client import AsyncShampoo, Shampoo
 
-OPERATOR = "maintenance"
-EVERY_SECONDS = 60.0
-LEASE_SECONDS = 60.0
-PASS_SECONDS = 20.0  # after which a pass ends, and the next one goes on
-SHARE = 0.5  # of its time, at most, a pass waits for the server; the rest it leaves to others
-LEAST_PAUSE_SECONDS = 0.005
-LEAVE_SECONDS = 1.0
+INTERVAL_SECONDS = 60.0
+LOCK_SECONDS = 60.0
+MAX_PASS_SECONDS = 20.0
+MIN_PAUSE_SECONDS = 0.005
+SHUTDOWN_SECONDS = 1.0
 
-log = logging.getLogger("shampoo_queue.client.maintenance")
-
-
-def _never() -> bool:
-    return False
+log = logging.getLogger(__name__)
 
 
 class Maintenance:
-    """The maintenance of one profile by this process."""
+    """Runs retention passes over one profile."""
 
     def __init__(self, profile: str) -> None:
         self._profile = profile
-        self._name = uuid.uuid4().hex
-        self._operations = PruneOperations(Operator(OPERATOR), profile)
-        self._jobs, self._events = 0, 0  # that are gone, and of which no event tells so far
-        self._said = ""
+        self._lock_name = uuid.uuid4().hex
+        self._retention = Retention(Operator("maintenance"), profile)
+        # Deletions not yet recorded in the history. After a failed pass, the next one records them.
+        self._jobs = 0
+        self._events = 0
+        self._last_problem = ""
 
-    def once(self, stopped: Callable[[], bool] = _never) -> Operation[None]:
-        """Make one pass, unless somebody else is at it; ``stopped`` ends it early."""
-        with suppress(NotDurable):  # what is gone is gone, and would go again
-            yield from defer_not_durable(self._pass(stopped))
+    def once(self, should_stop: Callable[[], bool] = lambda: False) -> Operation[None]:
+        """Run one pass, unless another process holds the lock. ``should_stop`` is checked between batches."""
+        with suppress(NotDurable):  # If a deletion is rolled back, a later pass repeats it.
+            yield from defer_not_durable(self._run_locked(should_stop))
 
-    def _pass(self, stopped: Callable[[], bool]) -> Operation[None]:
-        if not (yield from self._operations.take_maintenance(self._name, LEASE_SECONDS)):
+    def log_failure(self, error: Exception) -> None:
+        """Log why a pass failed, unless the previous pass failed the same way."""
+        problem = type(error).__name__
+        self._warn_once(problem, str(error) if isinstance(error, ShampooError) else problem)
+
+    def _run_locked(self, should_stop: Callable[[], bool]) -> Operation[None]:
+        if not (yield from self._retention.acquire_lock(self._lock_name, LOCK_SECONDS)):
             return
         try:
-            yield from self._prune(stopped, now() + PASS_SECONDS)
+            yield from self._run_batches(should_stop)
         except OperationCancelled:
-            yield from self._end()
+            yield from self._release_lock()
             raise
-        yield from self._end()
+        yield from self._release_lock()
 
-    def failed(self, error: Exception) -> None:
-        """Log what ended a pass, once for as long as it is of the same kind."""
-        kind = type(error).__name__
-        self._say(kind, str(error) if isinstance(error, ShampooError) else kind)
+    def _release_lock(self) -> Operation[None]:
+        yield from self._retention.release_lock(self._lock_name, self._jobs, self._events)
+        self._jobs = self._events = 0
 
-    def _end(self) -> Operation[None]:
-        yield from self._operations.end_maintenance(self._name, self._jobs, self._events)
-        self._jobs, self._events = 0, 0
+    def _run_batches(self, should_stop: Callable[[], bool]) -> Operation[None]:
+        deadline = now() + MAX_PASS_SECONDS
+        error = ""
+        for delete_batch in (self._prune_jobs, self._trim_events):
+            while not should_stop() and now() < deadline:
+                started_at = now()
+                batch = yield from delete_batch()
+                error = error or batch.error
+                # Pause as long as the batch took, leaving at least half of the server's time to other clients.
+                yield Sleep(max(MIN_PAUSE_SECONDS, now() - started_at))
+                if not batch.more:
+                    break
+        self._warn_once("corrupt" if error else "", error)
 
-    def _prune(self, stopped: Callable[[], bool], until: float) -> Operation[None]:
-        broken = ""
-        for batch in (self._jobs_batch, self._events_batch):
-            more = True
-            while more and not stopped() and now() < until:
-                begun = now()
-                more, why = yield from batch()
-                broken = broken or why
-                yield Sleep(max(LEAST_PAUSE_SECONDS, (now() - begun) * (1 - SHARE) / SHARE))
-        self._say("broken" if broken else "", broken)
+    def _prune_jobs(self) -> Operation[Batch]:
+        batch = yield from self._retention.jobs_to_prune()
+        if batch.upto > batch.after:
+            pruned = yield from self._retention.prune_jobs(batch)
+            self._jobs += pruned.jobs if pruned else 0
+        return batch
 
-    def _jobs_batch(self) -> Operation[tuple[bool, str]]:
-        page = yield from self._operations.jobs_to_prune()
-        if page.upto > page.after:
-            gone = yield from self._operations.prune_jobs(page)
-            self._jobs += gone.jobs if gone else 0
-        return page.more, page.broken
+    def _trim_events(self) -> Operation[Batch]:
+        batch = yield from self._retention.events_to_trim()
+        if (yield from self._retention.trim_history(batch)):
+            self._events += len(batch.events)
+        return batch
 
-    def _events_batch(self) -> Operation[tuple[bool, str]]:
-        page = yield from self._operations.events_to_trim()
-        if (yield from self._operations.trim_history(page)):
-            self._events += len(page.events)
-        return page.more, page.broken
-
-    def _say(self, kind: str, what: str) -> None:
-        if kind and kind != self._said:
-            log.warning("profile %s is not pruned: %s", self._profile, what)
-        self._said = kind
+    def _warn_once(self, problem: str, message: str) -> None:
+        if problem and problem != self._last_problem:
+            log.warning("cannot prune profile %s: %s", self._profile, message)
+        self._last_problem = problem
 
 
-# Beside asyncio ---------------------------------------------------------------------------------------------------
-
-
-async def run_maintenance(profiles: Callable[[], Awaitable[Mapping[str, AsyncShampoo]]]) -> None:
-    """Keep up every profile that there is, until cancelled."""
-    kept: dict[str, Maintenance] = {}
-    said = ""
+async def run_maintenance(list_profiles: Callable[[], Awaitable[Mapping[str, AsyncShampoo]]]) -> None:
+    """Periodically prune every profile that ``list_profiles`` returns, until cancelled."""
+    by_profile: dict[str, Maintenance] = {}
+    last_error: type[Exception] | None = None
     while True:
-        await asyncio.sleep(_soon())
+        await asyncio.sleep(_next_delay())
         try:
-            found = await profiles()
-            said = ""
+            profiles = await list_profiles()
         except Exception as error:
-            if said != (said := type(error).__name__):
-                log.warning("no profile is pruned: %s", error)
+            if type(error) is not last_error:
+                log.warning("cannot list the profiles to prune: %s", error)
+            last_error = type(error)
             continue
-        for profile, queue in found.items():
-            maintenance = kept.setdefault(profile, Maintenance(profile))
+        last_error = None
+        for profile, shampoo in profiles.items():
+            maintenance = by_profile.setdefault(profile, Maintenance(profile))
             try:
-                await queue.execute(maintenance.once())
-            except Exception as error:  # whatever it is, the doors go on
-                maintenance.failed(error)
-
-
-# Beside blocking code ----------------------------------------------------------------------------------------------
+                await shampoo.execute(maintenance.once())
+            except Exception as error:
+                maintenance.log_failure(error)
 
 
 @contextmanager
 def maintenance_thread(shampoo: Shampoo) -> Iterator[None]:
-    """Keep up a profile from a thread of its own while something else runs."""
+    """Periodically prune a profile in a background thread for the duration of a ``with`` block."""
     stop = threading.Event()
-    thread = threading.Thread(target=_tend_one, args=(shampoo, stop), name="maintenance", daemon=True)
+    thread = threading.Thread(target=_run_until_stopped, args=(shampoo, stop), name="maintenance", daemon=True)
     thread.start()
     try:
         yield
     finally:
         stop.set()
-        thread.join(LEAVE_SECONDS)  # what waits for a server that is away is not waited for
+        thread.join(SHUTDOWN_SECONDS)  # An unreachable server must not delay shutdown.
 
 
-def _tend_one(shampoo: Shampoo, stop: threading.Event) -> None:
+def _run_until_stopped(shampoo: Shampoo, stop: threading.Event) -> None:
     maintenance = Maintenance(shampoo.profile)
-    while not stop.wait(_soon()):
+    while not stop.wait(_next_delay()):
         try:
             shampoo.execute(maintenance.once(stop.is_set))
-        except Exception as error:  # whatever it is, the work goes on
+        except Exception as error:
             if not stop.is_set():
-                maintenance.failed(error)
+                maintenance.log_failure(error)
 
 
-def _soon() -> float:
-    """Give the seconds to the next pass, with jitter, so that processes that began together do not all ask together."""
-    return EVERY_SECONDS * random.uniform(0.5, 1.0)
+def _next_delay() -> float:
+    """Return the seconds until the next pass, with jitter to spread out processes that started together."""
+    return INTERVAL_SECONDS * random.uniform(0.5, 1.0)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
+from shampoo_queue import contract
 from shampoo_queue.admin.doctor import DoctorOperations
 from shampoo_queue.admin.export import ExportOperations
 from shampoo_queue.admin.verify import VerifyOperations
@@ -25,18 +26,16 @@ from shampoo_queue.contract import (
     LaneSetStateResult,
 )
 from shampoo_queue.contract.errors import ToolError, Unavailable
-from shampoo_queue.operations import batches
+from shampoo_queue.operations import batches, queries, stats
 from shampoo_queue.operations.batches import JobOutcome
-from shampoo_queue.operations.bulk import BulkOperations
 from shampoo_queue.operations.claims import ClaimOperations, delayed, recover_claim, wait_and_claim
-from shampoo_queue.operations.controls import HoldingOperations
-from shampoo_queue.operations.history import Event, HistoryOperations
-from shampoo_queue.operations.job_controls import JobOperations
+from shampoo_queue.operations.controls import Controls
+from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, explain_claim, explain_job
+from shampoo_queue.operations.history import Event, event_before, events_after
 from shampoo_queue.operations.registry import RegistryOperations
-from shampoo_queue.operations.retention import PruneOperations
-from shampoo_queue.operations.see import SeeOperations
-from shampoo_queue.operations.settings import SettingsOperations
+from shampoo_queue.operations.settings import Settings
 from shampoo_queue.operations.tools import Caller, ToolResult
+from shampoo_queue.transport import scripts
 
 
 class Shampoo(SyncConnection):
@@ -69,7 +68,7 @@ class Shampoo(SyncConnection):
             after: The `id` of the last event already read.
             limit: The page size, at most 1,000.
         """
-        return self.execute(HistoryOperations(self.operator).history(entity_id, after, limit))
+        return self.execute(events_after(self.operator, entity_id, after, limit))
 
 
 class Client:
@@ -555,59 +554,128 @@ class Registry(Namespace[SyncExecute]):
 class Ops(Namespace[SyncExecute]):
     """Queries and controls for operators. They cover the whole profile, regardless of grants."""
 
-    requeue = bind_sync(JobOperations, JobOperations.requeue)
-    cancel = bind_sync(JobOperations, JobOperations.cancel)
-    expire = bind_sync(JobOperations, JobOperations.expire)
-    job = bind_sync(JobOperations, JobOperations.job)
-    lane = bind_sync(JobOperations, JobOperations.lane)
-    payload = bind_sync(JobOperations, JobOperations.payload)
+    requeue = bind_sync(Controls, Controls.requeue)
+    cancel = bind_sync(Controls, Controls.cancel)
+    expire = bind_sync(Controls, Controls.expire)
 
-    requeue_many = bind_sync(BulkOperations, BulkOperations.requeue_many)
-    cancel_many = bind_sync(BulkOperations, BulkOperations.cancel_many)
+    requeue_many = bind_sync(Controls, Controls.requeue_many)
+    cancel_many = bind_sync(Controls, Controls.cancel_many)
 
-    limit_kind = bind_sync(HoldingOperations, HoldingOperations.limit_kind)
-    kind_limits = bind_sync(HoldingOperations, HoldingOperations.kind_limits)
-    pause_kind = bind_sync(HoldingOperations, HoldingOperations.pause_kind)
-    resume_kind = bind_sync(HoldingOperations, HoldingOperations.resume_kind)
-    pause_profile = bind_sync(HoldingOperations, HoldingOperations.pause_profile)
-    resume_profile = bind_sync(HoldingOperations, HoldingOperations.resume_profile)
-    drain = bind_sync(HoldingOperations, HoldingOperations.drain)
-    resume = bind_sync(HoldingOperations, HoldingOperations.resume)
-    drained = bind_sync(HoldingOperations, HoldingOperations.drained)
-    paused_kinds = bind_sync(HoldingOperations, HoldingOperations.paused_kinds)
-    held_by = bind_sync(HoldingOperations, HoldingOperations.held_by)
-    leases_of = bind_sync(HoldingOperations, HoldingOperations.leases_of)
-    hand_back = bind_sync(HoldingOperations, HoldingOperations.hand_back)
+    limit_kind = bind_sync(Controls, Controls.limit_kind)
+    kind_limits = bind_sync(Controls, Controls.kind_limits)
+    pause_kind = bind_sync(Controls, Controls.pause_kind)
+    resume_kind = bind_sync(Controls, Controls.resume_kind)
+    pause_profile = bind_sync(Controls, Controls.pause_profile)
+    resume_profile = bind_sync(Controls, Controls.resume_profile)
+    drain = bind_sync(Controls, Controls.drain)
+    resume = bind_sync(Controls, Controls.resume)
+    drained = bind_sync(Controls, Controls.drained)
+    paused_kinds = bind_sync(Controls, Controls.paused_kinds)
+    held_by = bind_sync(Controls, Controls.held_by)
+    hand_back = bind_sync(Controls, Controls.hand_back)
 
-    settings = bind_sync(SettingsOperations, SettingsOperations.settings)
-    change_setting = bind_sync(SettingsOperations, SettingsOperations.change_setting)
-    reset_setting = bind_sync(SettingsOperations, SettingsOperations.reset_setting)
-    project_settings = bind_sync(SettingsOperations, SettingsOperations.project_settings)
-    change_project_setting = bind_sync(SettingsOperations, SettingsOperations.change_project_setting)
-    reset_project_setting = bind_sync(SettingsOperations, SettingsOperations.reset_project_setting)
-
-    jobs = bind_sync(SeeOperations, SeeOperations.jobs)
-    look = bind_sync(SeeOperations, SeeOperations.look)
-    explain = bind_sync(SeeOperations, SeeOperations.explain)
-    explain_claim = bind_sync(SeeOperations, SeeOperations.explain_claim)
-    who = bind_sync(SeeOperations, SeeOperations.who)
-    lanes = bind_sync(SeeOperations, SeeOperations.lanes)
-    event_before = bind_sync(SeeOperations, SeeOperations.event_before)
-    has_begun = bind_sync(SeeOperations, SeeOperations.has_begun)
-    status = bind_sync(SeeOperations, SeeOperations.status)
+    settings = bind_sync(Settings, Settings.settings)
+    change_setting = bind_sync(Settings, Settings.change_setting)
+    reset_setting = bind_sync(Settings, Settings.reset_setting)
+    project_settings = bind_sync(Settings, Settings.project_settings)
+    change_project_setting = bind_sync(Settings, Settings.change_project_setting)
+    reset_project_setting = bind_sync(Settings, Settings.reset_project_setting)
 
     history_head = bind_sync(VerifyOperations, VerifyOperations.history_head)
     verify_page = bind_sync(VerifyOperations, VerifyOperations.verify_page)
 
     doctor_page = bind_sync(DoctorOperations, DoctorOperations.doctor_page)
 
-    keeping = bind_sync(PruneOperations, PruneOperations.keeping)
-    jobs_to_prune = bind_sync(PruneOperations, PruneOperations.jobs_to_prune)
-    prune_jobs = bind_sync(PruneOperations, PruneOperations.prune_jobs)
-    events_to_trim = bind_sync(PruneOperations, PruneOperations.events_to_trim)
-    trim_history = bind_sync(PruneOperations, PruneOperations.trim_history)
-    take_maintenance = bind_sync(PruneOperations, PruneOperations.take_maintenance)
-    end_maintenance = bind_sync(PruneOperations, PruneOperations.end_maintenance)
-
     export_page = bind_sync(ExportOperations, ExportOperations.export_page)
     export_end = bind_sync(ExportOperations, ExportOperations.export_end)
+
+    def job(self, job_id: str) -> queries.JobRecord | None:
+        """Return a job without its payload, or `None` if it does not exist."""
+        detail = self.execute(queries.or_none(queries.get_job(self.operator, job_id)))
+        return detail.job if detail else None
+
+    def payload(self, job_id: str) -> str:
+        """Return a job's payload, or an empty string if the job has none or does not exist."""
+        query = queries.get_job(self.operator, job_id, payload_bytes=contract.limit("payload"))
+        detail = self.execute(queries.or_none(query))
+        return detail.payload if detail else ""
+
+    def lane(self, lane_id: str) -> queries.LaneRecord | None:
+        """Return a lane, or `None` if it does not exist."""
+        detail = self.execute(queries.or_none(queries.get_lane(self.operator, lane_id)))
+        return detail.lane if detail else None
+
+    def jobs(
+        self,
+        *,
+        status: str | None = None,
+        kind: str | None = None,
+        project: str | None = None,
+        lane_id: str | None = None,
+        owner: str | None = None,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> queries.Page[queries.JobRecord]:
+        """Return one page of jobs, most recently changed first.
+
+        Args:
+            status: `queued`, `delayed`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or `damaged`.
+            kind: Only jobs of this kind.
+            project: Only jobs of this project; `""` selects untagged jobs.
+            lane_id: Only jobs of this lane, ordered by creation instead.
+            owner: Only jobs that this principal owns or finished.
+            limit: The page size, at most 100.
+            cursor: The previous page's cursor. Continue until it is empty, even after a short page.
+        """
+        filters = {"status": status, "kind": kind, "project": project, "lane_id": lane_id, "owner": owner}
+        return self.execute(queries.list_jobs(self.operator, limit=limit, cursor=cursor, **filters))
+
+    def lanes(
+        self,
+        *,
+        state: str | None = None,
+        project: str | None = None,
+        quorum_id: str | None = None,
+        assignee: str | None = None,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> queries.Page[queries.LaneSummary]:
+        """Return one page of lanes, newest first. Filters and paging work as in `jobs`."""
+        filters = {"state": state, "project": project, "quorum_id": quorum_id, "assignee": assignee}
+        return self.execute(queries.list_lanes(self.operator, limit=limit, cursor=cursor, **filters))
+
+    def holders(self) -> queries.Holders:
+        """Return the processes that hold claims, based on about the first 2,000 claims."""
+        return self.execute(queries.list_holders(self.operator))
+
+    def explain(self, job_id: str) -> JobExplanation:
+        """Explain whether a job can be claimed now and, if not, why.
+
+        Raises:
+            JobNotFound: The job does not exist.
+        """
+        return self.execute(explain_job(self.operator, job_id))
+
+    def explain_claim(self, client_id: str, kind: str | None = None, holder: str | None = None) -> ClaimExplanation:
+        """Explain what a principal's claim would return now, optionally for one kind or as one holder."""
+        return self.execute(explain_claim(self.profile, client_id, kind, holder))
+
+    def event_before(self, since: str) -> str:
+        """Return the event ID to pass to `history(after=...)` to read from a point in time.
+
+        Args:
+            since: A duration such as `15m` or `7d`, an ISO 8601 timestamp (UTC by default), or `0` for the start.
+        """
+        return self.execute(event_before(self.operator, since))
+
+    def profile_exists(self) -> bool:
+        """Return whether the profile has ever recorded an event."""
+        return self.execute(stats.profile_exists(self.profile))
+
+    def status(self, *, thorough: bool = True) -> stats.Status:
+        """Return job counts, throughput, active controls and server health.
+
+        Args:
+            thorough: Count up to 20,000 combinations of project and kind instead of 1,000.
+        """
+        return self.execute(stats.read_status(self.operator, self.profile, scripts.digest(), thorough=thorough))

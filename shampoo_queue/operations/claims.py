@@ -9,7 +9,7 @@ import math
 import random
 import secrets
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
@@ -27,8 +27,9 @@ from shampoo_queue.contract import (
 )
 from shampoo_queue.contract.errors import Internal, InvalidArgument, NotDurable, ShampooError, ToolError
 from shampoo_queue.operations.batches import BatchOperations
+from shampoo_queue.operations.queries import get_job
 from shampoo_queue.operations.tools import INVALID_ID, _id, fence_of, is_unicode, milliseconds, short_reason
-from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp, format_timestamp
+from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep
 
 T = TypeVar("T")
@@ -235,25 +236,10 @@ class ClaimOperations(BatchOperations):
 
     def job(self, job_id: str) -> Operation[JobInfo]:
         """Tell how a job stands. Raises `JobNotFound` also when the caller does not cover its project."""
-        found = [decode_text(part) for part in (yield from self._caller.run_script("job_get", _known_id(job_id)))]
-        kind, project, lane_id, state, attempts, result_ref, reason, created_at, changed_at, due_at = found
-        if state not in JOB_STATES:
-            raise Internal("the job was edited beyond use")
-        return JobInfo.model_validate(
-            {
-                "job_id": job_id,
-                "kind": kind,
-                "project": project,
-                "lane_id": lane_id,
-                "state": state,
-                "attempts": decode_int(attempts),
-                "result_ref": result_ref,
-                "reason": reason,
-                "created_at": decode_timestamp(created_at),
-                "changed_at": decode_timestamp(changed_at),
-                "due_at": decode_timestamp(due_at),
-            }
-        )
+        job: Mapping[str, Any] = (yield from get_job(self._caller, job_id)).job
+        if job["state"] not in JOB_STATES:
+            raise Internal("the job's record is corrupt")
+        return JobInfo.model_validate({name: job[name] for name in JobInfo.model_fields if name in job})
 
     def wait(self, job_id: str, *, timeout: float | None = None) -> Operation[JobInfo]:
         """Wait until a job has ended, looking at least once a second, and tell how.

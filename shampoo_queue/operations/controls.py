@@ -1,152 +1,246 @@
-"""Hold work back: limit a kind, pause a kind or the whole profile, drain a principal, a holder or a project.
-
-What is paused or drained is claimed no more; everything else goes on. Every change is an event and holds from the next
-call on.
-"""
+"""Operator controls: requeue and cancel jobs, limit and pause kinds, pause the profile, and drain."""
 
 from __future__ import annotations
 
 import re
-from typing import Any
+from collections.abc import Iterable
+from dataclasses import dataclass
 
-from shampoo_queue.contract import KIND, limit
-from shampoo_queue.contract.errors import InvalidArgument, JobNotClaimed, JobNotFound, LeaseExpired
-from shampoo_queue.operations.operating import Operating
-from shampoo_queue.operations.registry import _name
-from shampoo_queue.operations.tools import is_unicode
-from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Command, Operation, ScriptCall
+from shampoo_queue import contract
+from shampoo_queue.contract.errors import (
+    CallError,
+    InvalidArgument,
+    JobNotClaimed,
+    JobNotFound,
+    LeaseExpired,
+    Unavailable,
+)
+from shampoo_queue.operations.claims import gather
+from shampoo_queue.operations.queries import ClaimList, scan_claims
+from shampoo_queue.operations.registry import Operator, _name
+from shampoo_queue.operations.tools import _id, is_unicode
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
+from shampoo_queue.storage.commands import Command, Operation
+from shampoo_queue.storage.keys import build_key
 
 DRAINABLE = ("principal", "holder", "project")
-_MOST_RUNNING = 1_000_000
-# Where the facts stand in a row of claims: job_id, finer status, then kind, project, lane_id, state, owner, …
-_JOB_ID, _FENCE, _LEASE_UNTIL = 0, 9, 10
-_FACTS = {"project": "project", "principal": "owner", "holder": "holder"}  # of a job, which name what is drained
-_SHOWN = 1_000_000  # claims of one look: all, as a look ends by itself after some thousand
+
+_MAX_CONCURRENCY = 1_000_000
+_MAX_BULK_SIZE = 1_000
+_SWEEP_BATCH_SIZE = 500
+_PAUSED = "0"  # A paused kind is stored as a concurrency limit of zero.
 
 
-class HoldingOperations(Operating):
-    """Limit, pause and resume, drain and hand back."""
+@dataclass(frozen=True, slots=True)
+class BulkResult:
+    """The IDs of the jobs a bulk operation changed, and ``(job_id, error_code)`` for those it rejected."""
 
-    def limit_kind(self, kind: str, most: int | None) -> Operation[bool]:
-        """Let at most ``most`` jobs of a kind run at a time over the whole profile; None lifts the limit.
+    succeeded: tuple[str, ...]
+    rejected: tuple[tuple[str, str], ...]
 
-        A claim skips a kind that has reached its limit; what runs already goes on. Gives whether that changed anything.
-        Raises `InvalidArgument`, `LimitReached` when 50 kinds have a limit, or `Unavailable`.
+
+@dataclass(frozen=True, slots=True)
+class SweepResult:
+    """The result of checking every job against the indexes.
+
+    Attributes:
+        expired: Jobs that are claimable again because their lease expired.
+        exhausted: Jobs with no attempts left.
+        reindexed: Jobs whose index entries were restored.
+        damaged: The IDs of jobs with corrupt records.
+    """
+
+    expired: int
+    exhausted: int
+    reindexed: int
+    damaged: tuple[str, ...]
+
+
+class Controls:
+    """One operator's controls for a profile. Methods that return a bool report whether anything changed."""
+
+    def __init__(self, operator: Operator, profile: str) -> None:
+        self._operator = operator
+        self._profile = profile
+
+    # Jobs
+
+    def requeue(self, job_id: str, *, fence: int | None = None) -> Operation[None]:
+        """Queue an exhausted or failed job with its attempts reset. With ``fence``, only if not claimed since.
+
+        Raises:
+            JobNotFound: The job does not exist.
+            JobNotRequeueable: The job is neither exhausted nor failed.
+            LeaseExpired: The job was claimed again after ``fence``.
         """
-        if most is not None and (isinstance(most, bool) or not isinstance(most, int) or not 1 <= most <= _MOST_RUNNING):
-            raise InvalidArgument(f"a limit must be a whole number from 1 to {_MOST_RUNNING:,}")
-        reply = yield from self._operator.run_script("kind_limit", _kind(kind), "" if most is None else str(most))
-        return bool(reply)
+        yield from self._operator.run_script("job_requeue", _id(job_id), fence=fence)
 
-    def kind_limits(self) -> Operation[dict[str, int]]:
-        """Give the kinds that have a limit of running jobs, by name; those that are paused left out."""
-        reply = yield Command(("HGETALL", keys.build_key(self._profile, "limits")))
-        return {kind: decode_int(most) for kind, most in sorted(decode_hash(reply).items()) if most != "0"}
+    def cancel(self, job_id: str, reason: str) -> Operation[None]:
+        """Mark an unfinished job as failed, with a reason of 1 to 512 characters.
 
-    def pause_kind(self, kind: str) -> Operation[bool]:
-        """Let no job of a kind be claimed; give whether that changed anything.
-
-        What runs goes on, and creations are taken. A limit of the kind holds again when it is resumed. Raises
-        `LimitReached` when 50 kinds are paused or have a limit.
+        Raises:
+            JobNotFound: The job does not exist.
+            JobAlreadyTerminal: The job has already finished.
         """
-        return bool((yield from self._operator.run_script("kind_pause", _kind(kind), "paused")))
+        yield from self._operator.run_script("job_cancel", _id(job_id), _check_reason(reason, min_length=1))
 
-    def resume_kind(self, kind: str) -> Operation[bool]:
-        """Let a paused kind be claimed again; give whether that changed anything."""
-        return bool((yield from self._operator.run_script("kind_pause", _kind(kind), "")))
+    def requeue_many(self, job_ids: Iterable[str]) -> Operation[BulkResult]:
+        """Requeue up to 1,000 jobs, each independently of the others.
 
-    def pause_profile(self, reason: str = "") -> Operation[bool]:
-        """Refuse every write of the profile as `Unavailable`, for moving it; give whether that changed anything.
-
-        Leases go on running out. Calls ride a short pause out, as they do an outage.
+        Raises:
+            Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
         """
-        return bool((yield from self._operator.run_script("profile_pause", "paused", _reason(reason))))
+        return _run_bulk([(job_id, self.requeue(job_id)) for job_id in job_ids])
 
-    def resume_profile(self) -> Operation[bool]:
-        """Let a paused profile take writes again; give whether that changed anything."""
-        return bool((yield from self._operator.run_script("profile_pause", "", "")))
+    def cancel_many(self, job_ids: Iterable[str], reason: str) -> Operation[BulkResult]:
+        """Cancel up to 1,000 jobs, each independently of the others.
 
-    def drain(self, what: str, name: str) -> Operation[bool]:
-        """Let a ``principal``, a ``holder`` or a ``project`` claim nothing new; give whether that changed anything.
-
-        What it holds it may complete, renew and release. Raises `UnknownPrincipal`, or `LimitReached` when 100 names
-        are drained.
+        Raises:
+            Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
         """
-        return bool((yield from self._operator.run_script("drain_set", *_drainable(what, name), "drained")))
-
-    def resume(self, what: str, name: str) -> Operation[bool]:
-        """Let what was drained claim again; give whether that changed anything."""
-        return bool((yield from self._operator.run_script("drain_set", *_drainable(what, name), "")))
-
-    def drained(self) -> Operation[list[tuple[str, str]]]:
-        """Give what is drained: pairs of ``principal``, ``holder`` or ``project`` and its name."""
-        reply = yield Command(("HKEYS", keys.build_key(self._profile, "drained")))
-        names = (decode_text(name).partition(":") for name in reply)
-        return sorted((what, name) for what, _, name in names)
-
-    def paused_kinds(self) -> Operation[list[str]]:
-        """Give the kinds that are paused."""
-        reply = yield Command(("HGETALL", keys.build_key(self._profile, "limits")))
-        return sorted(kind for kind, most in decode_hash(reply).items() if most == "0")
-
-    def held_by(self, what: str, name: str) -> Operation[tuple[list[tuple[str, int]], bool]]:
-        """Give jobs that a principal, a holder or a project holds, each with its fence; and whether there may be more.
-
-        Those whose lease is over are among them. There may be more where over 100 kinds have jobs.
-        """
-        rows, more = yield from self._claims_of(what, name, "")
-        return [(row[_JOB_ID], decode_int(row[_FENCE])) for row in rows], more
-
-    def leases_of(self, what: str, name: str) -> Operation[tuple[list[str], bool]]:
-        """Give when each live lease of a principal, a holder or a project ends; and whether there may be more.
-
-        What holds no live lease runs nothing, as far as the queue knows. There may be more where over 100 kinds have
-        jobs.
-        """
-        rows, more = yield from self._claims_of(what, name, "claimed")
-        return sorted(decode_timestamp(row[_LEASE_UNTIL]) for row in rows), more
-
-    def _claims_of(self, what: str, name: str, status: str) -> Operation[tuple[list[list[str]], bool]]:
-        checked = _drainable(what, name)[1]
-        rows: dict[str, list[str]] = {}
-        told = ""
-        while True:
-            asked = ("operator", status, "", str(_SHOWN), told, _FACTS[what], checked)
-            reply = yield ScriptCall("claims_list", (self._operator.operator, "", "", "", "", "", *asked))
-            for row in reply[2]:  # one that was renewed meanwhile comes again
-                facts = [decode_text(fact) for fact in row]
-                rows[facts[_JOB_ID]] = facts
-            told = decode_text(reply[3])
-            if not told:
-                return list(rows.values()), bool(reply[1])
+        _check_reason(reason, min_length=1)
+        return _run_bulk([(job_id, self.cancel(job_id, reason)) for job_id in job_ids])
 
     def hand_back(self, job_id: str, fence: int, reason: str = "") -> Operation[bool]:
-        """Give a job back to the queue while the claim with this fence is the current one; give whether it was.
-
-        Its attempts are kept. Whoever held it hears `LeaseExpired` or `JobNotClaimed` from its next call on.
-        """
+        """Release a job on its owner's behalf, if ``fence`` still identifies the current claim."""
         try:
-            yield from self._operator.run_script("job_hand_back", job_id, _reason(reason), fence=fence)
+            yield from self._operator.run_script("job_hand_back", _id(job_id), _check_reason(reason), fence=fence)
         except (JobNotClaimed, LeaseExpired, JobNotFound):
             return False
         return True
 
+    def expire(self) -> Operation[SweepResult]:
+        """Scan every job, counting expired leases and restoring missing index entries."""
+        expired = exhausted = reindexed = 0
+        damaged: set[str] = set()
+        prefix = build_key(self._profile, "job", "")
+        pattern = re.sub(r"[*?\[\]^\\]", r"\\\g<0>", prefix) + "*"
+        cursor = "0"
+        while True:
+            position, keys = yield Command(("SCAN", cursor, "MATCH", pattern, "COUNT", str(_SWEEP_BATCH_SIZE)))
+            job_ids = [decode_text(key).removeprefix(prefix) for key in keys]
+            for start in range(0, len(job_ids), _SWEEP_BATCH_SIZE):  # COUNT is only a hint.
+                reply = yield from self._operator.run_script("job_expire", *job_ids[start : start + _SWEEP_BATCH_SIZE])
+                batch_expired, batch_exhausted, batch_reindexed, damaged_ids = reply
+                expired += batch_expired
+                exhausted += batch_exhausted
+                reindexed += batch_reindexed
+                damaged.update(decode_text(damaged_ids).split())
+            cursor = decode_text(position)
+            if cursor == "0":
+                return SweepResult(expired, exhausted, reindexed, tuple(sorted(damaged)))
 
-def _kind(kind: Any) -> str:
-    if not isinstance(kind, str) or not re.fullmatch(KIND, kind) or not is_unicode(kind):
-        raise InvalidArgument(f"kind must be 1 to {limit('kind')} characters, no control characters")
+    # Limits and pauses
+
+    def limit_kind(self, kind: str, limit: int | None) -> Operation[bool]:
+        """Limit how many jobs of a kind run at once across the profile. None removes the limit.
+
+        Raises:
+            LimitReached: 50 kinds are already limited or paused.
+        """
+        if limit is not None and (type(limit) is not int or not 1 <= limit <= _MAX_CONCURRENCY):
+            raise InvalidArgument(f"limit must be an integer from 1 to {_MAX_CONCURRENCY:,}")
+        return self._change("kind_limit", _check_kind(kind), str(limit or ""))
+
+    def kind_limits(self) -> Operation[dict[str, int]]:
+        """Return the concurrency limits of the kinds that are not paused."""
+        return {kind: decode_int(limit) for kind, limit in (yield from self._read_limits()) if limit != _PAUSED}
+
+    def pause_kind(self, kind: str) -> Operation[bool]:
+        """Stop new claims of a kind.
+
+        Raises:
+            LimitReached: 50 kinds are already limited or paused.
+        """
+        return self._change("kind_pause", _check_kind(kind), "paused")
+
+    def resume_kind(self, kind: str) -> Operation[bool]:
+        """Allow claims of a paused kind again, under its previous limit."""
+        return self._change("kind_pause", _check_kind(kind), "")
+
+    def paused_kinds(self) -> Operation[list[str]]:
+        """Return the paused kinds, sorted."""
+        return [kind for kind, limit in (yield from self._read_limits()) if limit == _PAUSED]
+
+    def pause_profile(self, reason: str = "") -> Operation[bool]:
+        """Reject every write to the profile as `Unavailable`. Leases keep expiring."""
+        return self._change("profile_pause", "paused", _check_reason(reason))
+
+    def resume_profile(self) -> Operation[bool]:
+        """Accept writes again."""
+        return self._change("profile_pause", "", "")
+
+    # Draining
+
+    def drain(self, target: str, name: str) -> Operation[bool]:
+        """Stop new claims for a ``principal``, ``holder`` or ``project``. Existing claims can still finish.
+
+        Raises:
+            UnknownPrincipal: The principal does not exist.
+            LimitReached: 100 names are already drained.
+        """
+        return self._change("drain_set", target, _check_target(target, name), "drained")
+
+    def resume(self, target: str, name: str) -> Operation[bool]:
+        """Allow claims for a drained principal, holder or project again."""
+        return self._change("drain_set", target, _check_target(target, name), "")
+
+    def drained(self) -> Operation[list[tuple[str, str]]]:
+        """Return the sorted ``(target, name)`` pairs that are drained."""
+        fields = yield Command(("HKEYS", build_key(self._profile, "drained")))
+        parts = (decode_text(field).partition(":") for field in fields)
+        return sorted((target, name) for target, _, name in parts)
+
+    def held_by(self, target: str, name: str) -> Operation[ClaimList]:
+        """Return the claims of a principal, holder or project, including those whose lease has expired."""
+        return scan_claims(self._operator, "owner" if target == "principal" else target, _check_target(target, name))
+
+    def _change(self, script: str, *arguments: str) -> Operation[bool]:
+        return bool((yield from self._operator.run_script(script, *arguments)))
+
+    def _read_limits(self) -> Operation[list[tuple[str, str]]]:
+        reply = yield Command(("HGETALL", build_key(self._profile, "limits")))
+        return sorted(decode_hash(reply).items())
+
+
+def _run_bulk(calls: list[tuple[str, Operation[None]]]) -> Operation[BulkResult]:
+    """Pipeline one operation per job. An outage is raised, and changes made before it are kept."""
+    if len(calls) > _MAX_BULK_SIZE:
+        raise InvalidArgument(f"a bulk operation takes at most {_MAX_BULK_SIZE:,} jobs")
+    errors = yield from gather(_capture_error(operation) for _, operation in calls)
+    succeeded, rejected = [], []
+    for (job_id, _), error in zip(calls, errors, strict=True):
+        if isinstance(error, Unavailable):
+            raise error
+        if error is None:
+            succeeded.append(job_id)
+        else:
+            rejected.append((job_id, error.code))
+    return BulkResult(tuple(succeeded), tuple(rejected))
+
+
+def _capture_error(operation: Operation[None]) -> Operation[CallError | None]:
+    try:
+        yield from operation
+    except CallError as error:
+        return error
+    return None
+
+
+def _check_kind(kind: object) -> str:
+    if not isinstance(kind, str) or not re.fullmatch(contract.KIND, kind) or not is_unicode(kind):
+        raise InvalidArgument(f"kind must be 1 to {contract.limit('kind')} characters, with no control characters")
     return kind
 
 
-def _reason(reason: Any) -> str:
-    if not isinstance(reason, str) or len(reason) > limit("reason") or not is_unicode(reason):
-        raise InvalidArgument(f"reason must be text of at most {limit('reason')} characters")
+def _check_reason(reason: object, *, min_length: int = 0) -> str:
+    max_length = contract.limit("reason")
+    if not isinstance(reason, str) or not min_length <= len(reason) <= max_length or not is_unicode(reason):
+        raise InvalidArgument(f"reason must be a string of {min_length} to {max_length} characters")
     return reason
 
 
-def _drainable(what: Any, name: Any) -> tuple[str, str]:
-    if what not in DRAINABLE:
-        raise InvalidArgument(f"what is drained is one of {', '.join(DRAINABLE)}")
-    return what, _name(what, name, empty=what == "project")
+def _check_target(target: str, name: str) -> str:
+    if target not in DRAINABLE:
+        raise InvalidArgument(f"target must be one of {', '.join(DRAINABLE)}")
+    return _name(target, name, empty=target == "project")

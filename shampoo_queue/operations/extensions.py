@@ -7,6 +7,7 @@ Each is a `contract.Tool` like the nine, and is refused and scoped as they are; 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import asdict
 from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -30,8 +31,8 @@ from shampoo_queue.contract import (
     validate_arguments,
 )
 from shampoo_queue.contract.errors import InvalidArgument, UnknownTool
+from shampoo_queue.operations import explain, history, queries, stats
 from shampoo_queue.operations.claims import ClaimOperations
-from shampoo_queue.operations.queries import SightOperations
 from shampoo_queue.operations.tools import Caller, ToolResult, _id
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
@@ -162,6 +163,7 @@ class Counts(_Entry):
 class KindCounts(Counts):
     kind: str
     limit: int | None
+    paused: bool
 
 
 class JobListResult(Result):
@@ -191,7 +193,7 @@ class JobExplainResult(Result):
     message: str
     until: str
     since: str
-    before: int
+    jobs_ahead: int
     kind: str
     kind_limit: int | None
     attempts: int
@@ -336,7 +338,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         events=(),
         example={},
         example_result={
-            "kinds": [{"kind": "delivery", **_COUNTS, "limit": None}],
+            "kinds": [{"kind": "delivery", **_COUNTS, "limit": None, "paused": False}],
             "total": _COUNTS,
             "partial": False,
             "damaged": None,
@@ -361,7 +363,7 @@ EXTENSIONS: tuple[Tool, ...] = (
             "message": "It is not due yet.",
             "until": _AT,
             "since": "",
-            "before": 0,
+            "jobs_ahead": 0,
             "kind": "delivery",
             "kind_limit": None,
             "attempts": 1,
@@ -395,13 +397,33 @@ def _paged(given: Given) -> Given:
     return {"limit": limit("list_default"), **given}
 
 
+def _list(caller: Caller, given: Given, fence: int | None) -> Operation[Mapping[str, Any]]:
+    page = yield from queries.list_jobs(caller, **_paged(given))
+    return {"jobs": list(page.entries), "cursor": page.cursor, "now": page.now}
+
+
+def _history(caller: Caller, given: Given, fence: int | None) -> Operation[Mapping[str, Any]]:
+    page = yield from history.job_history(caller, **_paged(given))
+    return {"events": list(page.events), "cursor": page.cursor, "now": page.now}
+
+
+def _status(caller: Caller, given: Given, fence: int | None) -> Operation[Mapping[str, Any]]:
+    counts = yield from stats.count_jobs(caller)
+    return {**asdict(counts), "kinds": list(counts.kinds)}
+
+
+def _explain(caller: Caller, given: Given, fence: int | None) -> Operation[Mapping[str, Any]]:
+    fields = asdict((yield from explain.explain_job(caller, **given)))
+    return {name: value for name, value in fields.items() if name in JobExplainResult.model_fields}
+
+
 _RUN: dict[str, Callable[[Caller, Given, int | None], Operation[Mapping[str, Any]]]] = {
     "job_renew": _renew,
     "job_get": _get,
-    "job_list": lambda caller, given, fence: SightOperations(caller).job_list(**_paged(given)),
-    "job_history": lambda caller, given, fence: SightOperations(caller).job_history(**_paged(given)),
-    "queue_status": lambda caller, given, fence: SightOperations(caller).queue_status(),
-    "job_explain": lambda caller, given, fence: SightOperations(caller).job_explain(**given),
+    "job_list": _list,
+    "job_history": _history,
+    "queue_status": _status,
+    "job_explain": _explain,
 }
 
 

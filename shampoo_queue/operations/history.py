@@ -1,98 +1,180 @@
-"""Read the history: the whole feed, or one entity's events.
+"""Queries for the event history.
 
-There is one feed a profile, oldest first. Each event names the entity's previous one and the entity keeps its last,
-so one entity's history is read by walking that chain, without a second copy of any event.
+Each profile has one event stream. An entity (a job, lane, principal and so on) stores the ID of its latest event, and
+each event stores the ID of that entity's previous one, so per-entity history needs no second copy.
 """
 
 from __future__ import annotations
 
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 
-from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, limit
+from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations import queries
+from shampoo_queue.operations.queries import Scope, clamp, encode_cursor, encode_filter, parse_time, run_query
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.tools import is_unicode
-from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Operation, ScriptCall
+from shampoo_queue.operations.tools import _id, is_unicode
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
+from shampoo_queue.storage.commands import Operation
 
-_ALWAYS = ("event", "entity_id", "actor", "at")
-_NUMBERS = ("attempts", "fence")
+_MAX_PAGE_SIZE = contract.limit("history_page")
+_REQUIRED_FIELDS = ("event", "entity_id", "actor", "at")
+_INTEGER_FIELDS = ("attempts", "fence")
+_INTERNAL_FIELDS = ("prev", "link")
+_DURATION = re.compile(r"(?P<amount>[0-9]{1,9}(?:\.[0-9]{1,3})?)(?P<unit>ms|s|m|h|d|w)")
+_UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 
 
 class Event(dict[str, Any]):
-    """One accepted move. Facts read as ``event["name"]`` or ``event.name`` (``from`` as ``from_``).
+    """One recorded change. Read fields as ``event["name"]`` or ``event.name`` (``from`` is ``event.from_``).
 
-    ``id`` is the event's number in the profile, and the cursor for what comes after it. Facts that an event does
-    not have are left out of the dict and read as None as attributes.
+    ``id`` is the event's sequence number in the profile. Fields that do not apply are missing from the dict and are
+    None as attributes.
     """
 
     def __getattr__(self, name: str) -> Any:
         name = name.removesuffix("_")
-        if name in EVENT_FIELDS or name == "id":
+        if name in contract.EVENT_FIELDS or name == "id":
             return self.get(name)
         raise AttributeError(name)
 
 
+@dataclass(frozen=True, slots=True)
+class EventPage:
+    """One page of events. While ``more`` is true, pass ``cursor`` to read the next page."""
+
+    events: tuple[Event, ...]
+    cursor: str
+    more: bool
+    now: str
+
+
 def read_event(entry: Any) -> Event:
-    """Read one entry of the stream; empty facts are left out unless an event of this name always has them."""
+    """Parse a raw stream entry, dropping empty fields that are optional for its event type."""
     entry_id, fields = entry
-    flat = [decode_text(field) for field in fields]
-    stored = dict(zip(flat[::2], flat[1::2], strict=True))
-    always = (*_ALWAYS, *FIELDS_BY_EVENT.get(stored.get("event", ""), ()))
+    stored = decode_hash(fields)
+    required = (*_REQUIRED_FIELDS, *contract.FIELDS_BY_EVENT.get(stored.get("event", ""), ()))
     event = Event(id=decode_int(decode_text(entry_id).partition("-")[0]))
-    for name in EVENT_FIELDS:
+    for name in contract.EVENT_FIELDS:
         value = stored.get(name, "")
-        if name not in ("prev", "link") and (value or name in always):
-            event[name] = decode_int(value) if name in _NUMBERS else value
+        if name not in _INTERNAL_FIELDS and (value or name in required):
+            event[name] = decode_int(value) if name in _INTEGER_FIELDS else value
     event["at"] = decode_timestamp(event["at"])
     return event
 
 
-class HistoryOperations:
-    """Read the feed, or one entity's events."""
+def list_events(
+    scope: Scope,
+    *,
+    newest_first: bool = True,
+    cursor: str | None = None,
+    limit: int = 100,
+    event: str | None = None,
+    project: str | None = None,
+    actor: str | None = None,
+) -> Operation[EventPage]:
+    """Return one page of the profile's events. Registry events need a scope that covers all projects.
 
-    def __init__(self, operator: Operator) -> None:
-        self._caller = (operator.operator, "", "", "", "", "")
+    ``event`` matches the start of the event name, such as ``job.``. ``limit`` is clamped to 1..1,000. When reading
+    oldest first, the last cursor can be used again later to get new events.
+    """
+    direction = "back" if newest_first else ""
+    filters = encode_filter("event", event), *queries.encode_project_filter(project), encode_filter("actor", actor)
+    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
+    deadline = clock.now() + queries.PAGE_SECONDS
+    events: list[Event] = []
+    while True:
+        count = str(limit - len(events))
+        now, position, more, entries = yield from run_query(scope, "event_list", direction, cursor, count, *filters)
+        events += map(read_event, entries)
+        cursor = decode_text(position)
+        if not more or len(events) == limit or clock.now() >= deadline:
+            return EventPage(tuple(events), cursor, bool(more), parse_time(now))
 
-    def history(
-        self, entity_id: str | None = None, after: int | str | None = None, limit: int = 100
-    ) -> Operation[list[Event]]:
-        """Read events, oldest first: of the whole profile, or of the entity named.
 
-        ``after`` is the ``id`` of the last event already read; ``limit`` is at most 1,000. Raises
-        `InvalidArgument` or `Unavailable`.
-        """
-        cursor, most = _cursor(after), _page(limit)
+def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[EventPage]:
+    """Return one page of a job's events, newest first. ``limit`` is clamped to 1..1,000.
+
+    Raises:
+        JobNotFound: The job is missing or outside the scope.
+    """
+    return _follow_chain(scope, "job", _id(job_id), encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE))
+
+
+def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[EventPage]:
+    """Return one page of a lane's events, newest first. ``limit`` is clamped to 1..1,000.
+
+    Raises:
+        UnknownLane: The lane is missing or outside the scope.
+    """
+    return _follow_chain(scope, "lane", _id(lane_id), encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE))
+
+
+def _follow_chain(
+    scope: Scope, entity_type: str, entity_id: str, cursor: str, limit: int, after: str = ""
+) -> Operation[EventPage]:
+    """Follow an entity's events backwards. An empty ``entity_type`` matches any type, for operators only."""
+    events: list[Event] = []
+    while True:
+        count = str(limit - len(events))
+        now, position, entries = yield from run_query(
+            scope, "event_chain", entity_type, entity_id, cursor, count, after
+        )
+        events += map(read_event, entries)
+        cursor = decode_text(position)
+        if not cursor or len(events) == limit:
+            return EventPage(tuple(events), cursor, bool(cursor), parse_time(now))
+
+
+def events_after(
+    operator: Operator, entity_id: str | None = None, after: int | str | None = None, limit: int = 100
+) -> Operation[list[Event]]:
+    """Return the events that follow the event ID ``after``, oldest first, for the profile or one entity.
+
+    ``limit`` is clamped to 1..1,000. A shorter list means there are no more events.
+    """
+    if after is not None and not re.fullmatch(r"[0-9]{1,18}", str(after)):
+        raise InvalidArgument("after must be an event ID")
+    if entity_id is not None and not (isinstance(entity_id, str) and entity_id and is_unicode(entity_id)):
+        raise InvalidArgument("entity_id must be a non-empty string")
+    limit, start = clamp("limit", limit, _MAX_PAGE_SIZE), str(after or "")
+    events: list[Event] = []
+    cursor, more = "", True
+    while more:
         if entity_id is None:
-            page = yield ScriptCall("history_read", (*self._caller, "", cursor, str(most), ""))
-            return [read_event(entry) for entry in page]
-        if not isinstance(entity_id, str) or not entity_id or not is_unicode(entity_id):
-            raise InvalidArgument("entity_id must be a text")
-        return (yield from self._chain(entity_id, cursor, most))
-
-    def _chain(self, entity_id: str, cursor: str, most: int) -> Operation[list[Event]]:
-        """Walk from the newest event back to the cursor, and give the oldest of what was passed."""
-        found: list[Event] = []
-        heads: list[str] = []
-        while True:
-            walk = ("1", *heads) if heads else ("",)
-            entries, left = yield ScriptCall("history_read", (*self._caller, entity_id, cursor, "1000", *walk))
-            found += [read_event(entry) for entry in entries]
-            heads = [decode_text(head) for head in left]
-            if not heads:
-                found.sort(key=lambda event: int(event["id"]))
-                return found[:most]
+            page = yield from list_events(operator, newest_first=False, cursor=cursor or start, limit=limit)
+            more = page.more and len(events) + len(page.events) < limit
+        else:  # Chains only lead backwards, so the oldest events come last.
+            page = yield from _follow_chain(operator, "", entity_id, cursor, _MAX_PAGE_SIZE, start)
+            more = page.more
+        events += page.events
+        cursor = page.cursor
+    return sorted(events, key=lambda event: event["id"])[:limit]
 
 
-def _cursor(after: Any) -> str:
-    if after is None:
-        return ""
-    if isinstance(after, bool) or not str(after).isascii() or not str(after).isdigit() or len(str(after)) > 18:
-        raise InvalidArgument("after must be the id of an event")
-    return str(after)
+def event_before(operator: Operator, since: str) -> Operation[str]:
+    """Return the ID of the last event before a point in time, or "0" if there is none.
+
+    ``since`` is a duration before the server's current time (``90s``, ``15m``, ``2h``, ``7d``), an ISO 8601 timestamp
+    (UTC by default), or ``0`` for the start of the history.
+    """
+    _, event_id = yield queries.read_call(operator.operator, "event_before", *_encode_since(since))
+    return decode_text(event_id)
 
 
-def _page(size: Any) -> int:
-    if isinstance(size, bool) or not isinstance(size, int):
-        raise InvalidArgument("limit must be a whole number")
-    return max(1, min(size, limit("history_page")))
+def _encode_since(since: object) -> tuple[str, str]:
+    """Return ``ago`` or ``at``, and a value in milliseconds."""
+    if since == "0":
+        return "at", "0"
+    if isinstance(since, str):
+        if duration := _DURATION.fullmatch(since):
+            return "ago", str(round(float(duration["amount"]) * _UNIT_SECONDS[duration["unit"]] * 1000))
+        with suppress(ValueError, OverflowError):
+            parsed = datetime.fromisoformat(since)
+            seconds = parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp()
+            return "at", str(max(0, round(seconds * 1000)))
+    raise InvalidArgument("since must be a duration such as 90s, 2h or 7d, or a timestamp such as 2027-01-31T09:00Z")

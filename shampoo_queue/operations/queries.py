@@ -1,352 +1,410 @@
-"""Look at a profile in a caller's name: jobs, claims, lanes, counts, rates, the feed. Nothing here writes.
+"""Read-only queries for jobs, claims and lanes.
 
-A caller sees what its grants cover and nothing beside it: what is hidden reads as what is missing, leaves no gap in a
-page and counts nowhere. In an operator's name everything is seen. Every look is bounded, whatever the queue's size.
+Each query takes a scope. A principal sees only what its grants cover: a hidden entry looks like a missing one and
+leaves no gap in a page. An operator sees everything. Any query can raise `Unauthenticated`, `Unavailable` or
+`InvalidArgument`.
 
-A cursor is the number of an event, and events of all projects are numbered in one row. It therefore tells how many
-events the profile has had, and nothing else of what is hidden.
+Timestamps are ISO 8601 in UTC, ``now`` is the server's time, and unset text fields are empty strings. A cursor is an
+event ID, so it reveals how many events the profile has had, but nothing else about hidden entries.
 """
 
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, Generic, TypedDict, TypeVar, cast
 
-from shampoo_queue import clock
-from shampoo_queue.contract import LaneEntry, limit, safe_name
-from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.history import Event, read_event
-from shampoo_queue.operations.rates import KEPT, Kept, last_minutes
+from shampoo_queue import clock, contract
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.tools import _UUID, INVALID_ID, Caller, is_unicode
-from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp, format_timestamp
+from shampoo_queue.operations.tools import Caller, _id, is_unicode
+from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
+T = TypeVar("T")
+Scope = Caller | Operator
+
 STATUSES = ("queued", "delayed", "claimed", "expired", "exhausted", "completed", "failed", "damaged")
-"""How a job stands, more finely than it is stored: a job that is stored as queued may be delayed or exhausted, one
-that is stored as claimed expired or exhausted, and what was edited beyond use is damaged."""
+"""A job's status is derived from its stored state, due time, lease and attempts."""
 
-REASONS = {
-    "claimable": "It can be claimed now.",
-    "leased": "It is claimed under a live lease; when that expires it can be claimed again.",
-    "delayed": "It is not due yet.",
-    "exhausted": "It has no attempt left; an operator can requeue it.",
-    "terminal": "It has ended.",
-    "kind_full": "As many jobs of its kind run as may; when one ends, or its lease does, another can be claimed.",
-    "kind_paused": "Its kind is paused; an operator can resume it.",
-    "project_drained": "Its project is drained; an operator can resume it.",
-    "profile_paused": "The whole profile is paused; an operator can resume it.",
-    "principal_drained": "Whoever asks is drained and claims nothing new; an operator can resume it.",
-    "holder_drained": "This holder is drained and claims nothing new; an operator can resume it.",
-    "no_principal_covers": "No live principal holds a grant that covers its project; an operator can grant it.",
-    "behind_other_projects": "A star principal's claim looks at the projects longest in wait first, and this one is "
-    "behind them.",
-    "unindexed": "The indexes do not show it; an operator's `expire` puts it back.",
-    "damaged": "Its stored facts were edited beyond use, so a claim sets it aside.",
+PAGE_SECONDS = 1.0
+"""How long a filtered listing searches before it returns a short page."""
+
+_MAX_PAGE_SIZE = 100
+_MAX_HOLDER_CLAIMS = 2_000
+_MAX_HOLDER_KINDS = 10
+_DECODERS = {
+    **dict.fromkeys(("attempts", "fence", "event"), decode_int),
+    **dict.fromkeys(("lease_until", "due_at", "created_at", "changed_at"), decode_timestamp),
 }
-"""What `SightOperations.job_explain` can answer, each with its sentence."""
-
-PAYLOAD_BYTES = 65_536  # of a payload that are shown unless told otherwise
-_PAGE_SECONDS = 1.0  # after which a page is given as it is; each run of a script looks at some hundred events
-
-_COUNTS = ("queued", "claimed", "delayed", "expired", "exhausted")
-_JOB = (
-    *("job_id", "status", "kind", "project", "lane_id", "state", "owner", "holder", "attempts", "fence"),
-    *("lease_until", "due_at", "created_at", "changed_at", "result_ref", "reason", "event"),
-)
-_LANE = (
-    *(name for name in LaneEntry.model_fields if name != "lane_id"),
-    *("depends_on", "repo", "branch", "base_ref", "worktree"),
-)
-_INSTANTS = frozenset({"lease_until", "due_at", "created_at", "changed_at"})
-_NUMBERS = frozenset({"attempts", "fence", "event"})
-
-Shown = dict[str, Any]
 
 
-class SightOperations:
-    """The looks of one caller, or of an operator, who sees everything.
+# The fields of the next three types are declared in the order the scripts return them.
 
-    All give plain dicts: instants are ISO-8601 UTC, what is unset is an empty text, ``now`` is the server's time. All
-    raise `Unauthenticated`, `Unavailable`, and `InvalidArgument` for an argument of a wrong form.
+
+class JobRecord(TypedDict):
+    """A job without its payload. ``status`` is one of `STATUSES`; ``event`` is the ID of its latest event."""
+
+    job_id: str
+    status: str
+    kind: str
+    project: str
+    lane_id: str
+    state: str
+    owner: str
+    holder: str
+    attempts: int
+    fence: int
+    lease_until: str
+    due_at: str
+    created_at: str
+    changed_at: str
+    result_ref: str
+    reason: str
+    event: int
+
+
+class LaneSummary(TypedDict):
+    """The fields of a lane that listings show."""
+
+    lane_id: str
+    quorum_id: str
+    project: str
+    state: str
+    review_state: str
+    merge_state: str
+    assignee: str
+    task_id: str
+    result_commit: str
+    created_at: str
+    changed_at: str
+
+
+class LaneRecord(LaneSummary):
+    """All the fields of a lane."""
+
+    depends_on: str
+    repo: str
+    branch: str
+    base_ref: str
+    worktree: str
+
+
+class HolderSummary(TypedDict):
+    """The claims of one process: live and expired leases, up to ten kinds, and the live lease that ends first."""
+
+    client_id: str
+    holder: str
+    claimed: int
+    expired: int
+    kinds: list[str]
+    earliest_lease_until: str
+    earliest_job_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class Page(Generic[T]):
+    """One page of a listing. A page can be short or empty before the end, so continue until ``cursor`` is empty."""
+
+    entries: tuple[T, ...]
+    cursor: str
+    now: str
+
+
+@dataclass(frozen=True, slots=True)
+class JobDetail:
+    """A job and the start of its payload. ``payload_bytes`` is the size of the whole payload."""
+
+    job: JobRecord
+    payload: str
+    payload_bytes: int
+    truncated: bool
+    now: str
+
+
+@dataclass(frozen=True, slots=True)
+class LaneDetail:
+    """A lane and the time it was read."""
+
+    lane: LaneRecord
+    now: str
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimList:
+    """Claimed jobs, earliest lease expiry first. ``more`` means the list may be incomplete."""
+
+    claims: tuple[JobRecord, ...]
+    more: bool
+    now: str
+
+
+@dataclass(frozen=True, slots=True)
+class Holders:
+    """The processes that hold claims, most live leases first. ``more`` means some claims were not counted."""
+
+    holders: tuple[HolderSummary, ...]
+    more: bool
+    now: str
+
+
+def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
+    """Run a read-only script whose first argument selects principal or operator scope."""
+    if isinstance(scope, Operator):
+        return (yield read_call(scope.operator, script, "operator", *arguments))
+    return (yield from scope.run_script(script, "", *arguments))
+
+
+def read_call(actor: str, script: str, *arguments: str, holder: str = "") -> ScriptCall:
+    """Build a call to a read-only script, which needs no idempotency fields or fencing token."""
+    return ScriptCall(script, (actor, holder, "", "", "", "", *arguments))
+
+
+# Jobs
+
+
+def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[JobDetail]:
+    """Return a job with the first ``payload_bytes`` of its payload.
+
+    Raises:
+        JobNotFound: The job is missing or outside the scope.
     """
-
-    def __init__(self, caller: Caller | Operator, kept: Kept = KEPT) -> None:
-        self._caller, self._kept = caller, kept
-
-    def _look(self, script: str, *arguments: str) -> Operation[Any]:
-        if isinstance(self._caller, Operator):
-            return (yield ScriptCall(script, (self._caller.operator, "", "", "", "", "", "operator", *arguments)))
-        return (yield from self._caller.run_script(script, "", *arguments))
-
-    # Jobs ----------------------------------------------------------------------------------------------------
-
-    def job_list(
-        self,
-        *,
-        status: str | None = None,
-        kind: str | None = None,
-        project: str | None = None,
-        lane_id: str | None = None,
-        owner: str | None = None,
-        limit: int = 50,
-        cursor: str | None = None,
-    ) -> Operation[Shown]:
-        """List jobs, newest change first: ``{"jobs": [job…], "cursor": text, "now": instant}``.
-
-        ``status`` is one of `STATUSES`, the finer word that is shown.
-        ``project=""`` asks for untagged jobs. ``limit`` is clamped to 1..100. Go on with ``cursor`` until it is
-        empty: a page may be short, or even empty, before that, since one is given after about a second's search.
-
-        A job is listed once, where its last event stands. One that moves while pages are read comes to the front.
-        With a ``lane_id`` jobs are listed newest creation first, and do not change their places.
-        """
-        if status is not None and status not in STATUSES:
-            raise InvalidArgument(f"status must be {', '.join(STATUSES[:-1])} or {STATUSES[-1]}")
-        filters = (
-            *(status or "", _filter("kind", kind)),
-            *("" if project is None else "project", _filter("project", project)),
-            *(_link(lane_id), _filter("owner", owner)),
-        )
-        most, before, rows = _most("limit", limit, 100), _cursor(cursor), list[Sequence[Any]]()
-        until = clock.now() + _PAGE_SECONDS
-        while True:
-            # One more than is asked for tells whether there is a next page.
-            reply = yield from self._look("job_list", before, str(most + 1 - len(rows)), *filters)
-            now, before = decode_text(reply[0]), decode_text(reply[1])
-            rows += reply[2]
-            if not before or len(rows) > most or clock.now() >= until:
-                break
-        if len(rows) > most:
-            rows, before = rows[:most], decode_text(rows[most - 1][-1])
-        return {"jobs": list(map(_job, rows)), "cursor": before, "now": decode_timestamp(now)}
-
-    def job_look(self, job_id: str, *, payload_bytes: int = PAYLOAD_BYTES) -> Operation[Shown]:
-        """Show one job: ``{"job": job, "payload": text, "payload_bytes": length, "truncated": bool, …}``.
-
-        ``payload`` is the first ``payload_bytes`` of it, 0 to 1,048,576, and ``payload_bytes`` of the answer the
-        length of the whole. ``attempts_max`` is how many attempts a job has. Raises `JobNotFound`.
-        """
-        if isinstance(payload_bytes, bool) or not isinstance(payload_bytes, int) or payload_bytes < 0:
-            raise InvalidArgument("payload_bytes must be a whole number, 0 or more")
-        wanted = str(min(payload_bytes, limit("payload")))
-        reply = yield from self._look("job_look", _known(job_id), wanted)
-        begun, length = reply[2], decode_int(decode_text(reply[3]))
-        shown = begun if isinstance(begun, bytes) else str(begun).encode()
-        truncated = len(shown) < length
-        return {
-            "job": _job(reply[1]),
-            "payload": shown.decode("utf-8", "ignore" if truncated else "replace"),
-            "payload_bytes": length,
-            "truncated": truncated,
-            "attempts_max": limit("attempts"),
-            "now": decode_timestamp(decode_text(reply[0])),
-        }
-
-    def job_explain(self, job_id: str) -> Operation[Shown]:
-        """Tell whether this caller could claim a job now and, if not, why not.
-
-        Gives ``claimable``, ``reason`` (one of `REASONS`) with its sentence as ``message``, ``until`` when time alone
-        ends that, ``since`` when the job is claimable, ``before`` how many of the same project and kind stand before
-        it, ``kind_limit`` (None without), ``attempts`` and ``attempts_max``. Raises `JobNotFound`.
-        """
-        reply = yield from self._look("job_explain", _known(job_id))
-        now, reason, until, since, before, most, attempts, kind = map(decode_text, reply)
-        return {
-            "job_id": job_id,
-            "claimable": reason == "claimable",
-            "reason": reason,
-            "message": REASONS[reason],
-            "until": decode_timestamp(until),
-            "since": decode_timestamp(since),
-            "before": decode_int(before),
-            "kind": kind,
-            "kind_limit": decode_int(most) if most else None,
-            "attempts": decode_int(attempts),
-            "attempts_max": limit("attempts"),
-            "now": decode_timestamp(now),
-        }
-
-    def claims_list(self, *, status: str | None = None, kind: str | None = None, limit: int = 100) -> Operation[Shown]:
-        """List claims, those first whose lease ends first: ``{"claims": [job…], "more": bool, "now": instant}``.
-
-        ``status`` is ``claimed`` for live leases, ``expired`` for those whose lease is over, None for both. ``limit``
-        is clamped to 1..100; ``more`` tells that there may be others behind them.
-        """
-        if status not in (None, "claimed", "expired"):
-            raise InvalidArgument("status must be claimed or expired")
-        most = str(_most("limit", limit, 100))
-        reply = yield from self._look("claims_list", status or "", _filter("kind", kind), most)
-        return {
-            "claims": [_job(row) for row in reply[2]],
-            "more": bool(reply[1]),
-            "now": decode_timestamp(decode_text(reply[0])),
-        }
-
-    # The whole queue -----------------------------------------------------------------------------------------
-
-    def queue_status(self) -> Operation[Shown]:
-        """Count the jobs without an outcome: ``{"kinds": [counts…], "total": counts, "partial": bool, …}``.
-
-        Counts are disjoint: ``queued`` jobs are due, ``delayed`` ones not yet, ``claimed`` ones under a live lease,
-        ``expired`` ones claimable again, ``exhausted`` ones have no attempt left. ``oldest_since`` is when the earliest
-        claimable job became so, ``oldest_seconds`` how long ago. A kind also has ``kind`` and ``limit`` (None without);
-        the largest come first. ``partial`` tells that a bound was reached: some jobs are not counted, or claimed ones
-        as queued or delayed. ``damaged`` is how many jobs were set aside, None unless the caller covers all projects.
-        """
-        reply = yield from self._look("queue_status")
-        now, damaged = int(reply[0]), decode_text(reply[2])
-        kinds = [_counts(row, now) for row in reply[3]]
-        kinds.sort(key=lambda row: (-sum(row[name] for name in _COUNTS), row["kind"]))
-        total: Shown = {name: sum(row[name] for row in kinds) for name in _COUNTS}
-        total["oldest_since"] = min((row["oldest_since"] for row in kinds if row["oldest_since"]), default="")
-        total["oldest_seconds"] = max((row["oldest_seconds"] for row in kinds), default=0.0)
-        return {
-            "kinds": kinds,
-            "total": total,
-            "partial": bool(reply[1]),
-            "damaged": decode_int(damaged) if damaged else None,
-            "now": format_timestamp(now),
-        }
-
-    def queue_rates(self, *, minutes: int = 60) -> Operation[Shown]:
-        """Tell what happened in the last minutes, 1 to 60.
-
-        Gives ``{"minutes": [minute…], "available": bool, "now": instant}``. A minute has ``at`` (its beginning),
-        ``events`` (exact), ``sampled`` (how many of them were read) and, reckoned from those, ``created``, ``claimed``,
-        ``completed``, ``failed`` and the means ``wait_ms``, from creation or release to claim, and ``run_ms``, from
-        claim to end, None where nothing tells. They are exact where ``sampled`` equals ``events``: always with up to
-        1,000 events, and with more once looks found the time to read them all; until then 1,000 are read, in blocks
-        that spread over the minute. The last minute is the present, unfinished one.
-
-        Only for who covers all projects, since events are numbered across them; for others ``available`` is false and
-        there are no minutes.
-        """
-        return (yield from last_minutes(self._look, _most("minutes", minutes, 60), self._kept))
-
-    # History -------------------------------------------------------------------------------------------------
-
-    def feed_read(
-        self,
-        *,
-        back: bool = True,
-        cursor: str | None = None,
-        limit: int = 100,
-        event: str | None = None,
-        project: str | None = None,
-        actor: str | None = None,
-    ) -> Operation[Shown]:
-        """Read the feed, newest first or (``back=False``) oldest first.
-
-        Gives ``{"events": [event…], "cursor": text, "more": bool, "now": instant}``. ``event`` is how an event's name
-        begins, for instance ``job.``. Events of the registry are seen by who covers all projects. ``limit`` is clamped
-        to 1..1,000. Go on with ``cursor`` while there is ``more``; forwards, the same cursor later gives what is new.
-        """
-        direction = "back" if back else ""
-        filters = (
-            _filter("event", event),
-            "" if project is None else "project",
-            _filter("project", project),
-            _filter("actor", actor),
-        )
-        most, last, found = _most("limit", limit, 1_000), _cursor(cursor), list[Event]()
-        until = clock.now() + _PAGE_SECONDS
-        while True:
-            reply = yield from self._look("feed_read", direction, last, str(most - len(found)), *filters)
-            now, last, more = decode_text(reply[0]), decode_text(reply[1]), bool(reply[2])
-            found += map(read_event, reply[3])
-            if not more or len(found) == most or clock.now() >= until:
-                break
-        return {"events": found, "cursor": last, "more": more, "now": decode_timestamp(now)}
-
-    def job_history(self, job_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[Shown]:
-        """Read the events of one job, newest first: ``{"events": [event…], "cursor": text, "now": instant}``.
-
-        ``cursor`` is empty at the end; ``limit`` is clamped to 1..1,000. Raises `JobNotFound`.
-        """
-        return (yield from self._chain("job", job_id, cursor, limit))
-
-    def lane_history(self, lane_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[Shown]:
-        """Read the events of one lane as `job_history` does a job's. Raises `UnknownLane`."""
-        return (yield from self._chain("lane", lane_id, cursor, limit))
-
-    def _chain(self, family: str, entity_id: str, cursor: str | None, most: int) -> Operation[Shown]:
-        left, after, found = _most("limit", most, 1_000), _cursor(cursor), list[Event]()
-        while True:
-            reply = yield from self._look("chain_read", family, _known(entity_id), after, str(left - len(found)))
-            now, after = decode_text(reply[0]), decode_text(reply[1])
-            found += map(read_event, reply[2])
-            if not after or len(found) == left:
-                return {"events": found, "cursor": after, "now": decode_timestamp(now)}
-
-    # Lanes ---------------------------------------------------------------------------------------------------
-
-    def lane_look(self, lane_id: str) -> Operation[Shown]:
-        """Show one lane with all its facts: ``{"lane": lane, "now": instant}``. Raises `UnknownLane`."""
-        now, facts = yield from self._look("lane_look", _known(lane_id))
-        return {"lane": {"lane_id": lane_id, **_named(_LANE, facts)}, "now": decode_timestamp(decode_text(now))}
+    size = clamp("payload_bytes", payload_bytes, contract.limit("payload"), minimum=0)
+    now, row, prefix, length = yield from run_query(scope, "job_get", _id(job_id), str(size))
+    payload = prefix if isinstance(prefix, bytes) else prefix.encode()
+    truncated = len(payload) < int(length)
+    return JobDetail(
+        job=_parse_row(JobRecord, row),
+        payload=payload.decode("utf-8", "ignore" if truncated else "replace"),  # A cut can split a character.
+        payload_bytes=int(length),
+        truncated=truncated,
+        now=parse_time(now),
+    )
 
 
-# Reading replies -------------------------------------------------------------------------------------------------
+def list_jobs(
+    scope: Scope,
+    *,
+    status: str | None = None,
+    kind: str | None = None,
+    project: str | None = None,
+    lane_id: str | None = None,
+    owner: str | None = None,
+    limit: int = 100,
+    cursor: str | None = None,
+) -> Operation[Page[JobRecord]]:
+    """Return one page of jobs, most recently changed first.
+
+    A job that changes between pages moves to the front of the listing. The jobs of a lane are ordered by creation
+    instead, so they keep their positions. ``project=""`` selects untagged jobs. ``limit`` is clamped to 1..100.
+    """
+    filters = (
+        _encode_choice("status", status, STATUSES),
+        encode_filter("kind", kind),
+        *encode_project_filter(project),
+        _encode_id_filter("lane_id", lane_id),
+        encode_filter("owner", owner),
+    )
+    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
+    deadline = clock.now() + PAGE_SECONDS
+    rows: list[Sequence[Any]] = []
+    while True:
+        # One extra row shows whether there is a next page.
+        now, position, batch = yield from run_query(scope, "job_list", cursor, str(limit + 1 - len(rows)), *filters)
+        rows += batch
+        cursor = decode_text(position)
+        if not cursor or len(rows) > limit or clock.now() >= deadline:
+            break
+    if len(rows) > limit:
+        *_, position = rows[limit - 1]
+        cursor = decode_text(position)
+    return Page(tuple(_parse_row(JobRecord, row) for row in rows[:limit]), cursor, parse_time(now))
 
 
-def _named(names: Sequence[str], facts: Iterable[Any]) -> Shown:
-    shown: Shown = {}
-    for name, fact in zip(names, map(decode_text, facts), strict=False):
-        if name in _NUMBERS:
-            shown[name] = decode_int(fact)
-        else:
-            shown[name] = decode_timestamp(fact) if name in _INSTANTS else fact
-    return shown
+# Claims
 
 
-def _job(row: Iterable[Any]) -> Shown:
-    return _named(_JOB, row)
+def list_claims(
+    scope: Scope, *, status: str | None = None, kind: str | None = None, limit: int = 100
+) -> Operation[ClaimList]:
+    """Return the claims whose leases end first.
+
+    ``status`` is ``claimed`` for live leases, ``expired``, or None for both. ``limit`` is clamped to 1..100.
+    """
+    filters = _encode_choice("status", status, ("claimed", "expired")), encode_filter("kind", kind)
+    now, more, rows, _ = yield from run_query(
+        scope, "claims_list", *filters, str(clamp("limit", limit, _MAX_PAGE_SIZE))
+    )
+    return ClaimList(tuple(_parse_row(JobRecord, row) for row in rows), bool(more), parse_time(now))
 
 
-def _counts(row: Sequence[Any], now: int) -> Shown:
-    """Read what is counted of one kind."""
-    kind, *counts, since, most = map(decode_text, row)
-    return {
-        "kind": kind,
-        **dict(zip(_COUNTS, map(decode_int, counts), strict=True)),
-        "oldest_since": decode_timestamp(since),
-        "oldest_seconds": max(0, now - int(since)) / 1000 if since else 0.0,
-        "limit": decode_int(most) if most else None,
-    }
+def scan_claims(
+    operator: Operator, field: str = "", value: str = "", *, stop_after: int | None = None
+) -> Operation[ClaimList]:
+    """Return all claims, live or expired, of up to 100 kinds.
+
+    Args:
+        operator: The operator making the query.
+        field: ``owner``, ``holder`` or ``project``, to return only jobs where that field equals ``value``.
+        value: The value to match.
+        stop_after: Read no further batches once this many claims were found.
+    """
+    claims: dict[str, JobRecord] = {}  # By ID, because a lease renewed during the scan appears twice.
+    cursor = ""
+    while True:
+        now, more, rows, position = yield from run_query(operator, "claims_list", "", "", "", cursor, field, value)
+        for row in rows:
+            job = _parse_row(JobRecord, row)
+            claims[job["job_id"]] = job
+        cursor = decode_text(position)
+        if not cursor or (stop_after is not None and len(claims) >= stop_after):
+            ordered = sorted(claims.values(), key=lambda job: job["lease_until"])
+            return ClaimList(tuple(ordered), bool(more), parse_time(now))
 
 
-# Checking arguments ----------------------------------------------------------------------------------------------
+def list_holders(operator: Operator) -> Operation[Holders]:
+    """Group about the first 2,000 claims by the process that holds them."""
+    scan = yield from scan_claims(operator, stop_after=_MAX_HOLDER_CLAIMS)
+    groups: dict[tuple[str, str], list[JobRecord]] = defaultdict(list)
+    for job in scan.claims:
+        groups[job["owner"], job["holder"]].append(job)
+    holders = [_summarize_holder(client_id, holder, jobs) for (client_id, holder), jobs in groups.items()]
+    holders.sort(key=lambda row: (-row["claimed"], row["client_id"], row["holder"]))
+    return Holders(tuple(holders), scan.more, scan.now)
 
 
-def _known(entity_id: Any) -> str:
-    """Give an id, or one that names nothing for whatever was not made here."""
-    return entity_id if isinstance(entity_id, str) and _UUID.fullmatch(entity_id) else INVALID_ID
+def _summarize_holder(client_id: str, holder: str, jobs: Sequence[JobRecord]) -> HolderSummary:
+    live = [job for job in jobs if job["status"] == "claimed"]
+    return HolderSummary(
+        client_id=client_id,
+        holder=holder,
+        claimed=len(live),
+        expired=len(jobs) - len(live),
+        kinds=sorted({job["kind"] for job in jobs})[:_MAX_HOLDER_KINDS],
+        earliest_lease_until=live[0]["lease_until"] if live else "",
+        earliest_job_id=live[0]["job_id"] if live else "",
+    )
 
 
-def _link(lane_id: Any) -> str:
-    return "" if lane_id is None else _known(lane_id)
+# Lanes
 
 
-def _filter(name: str, value: Any) -> str:
-    """Check a text to look for; empty when none was given."""
+def get_lane(scope: Scope, lane_id: str) -> Operation[LaneDetail]:
+    """Return a lane.
+
+    Raises:
+        UnknownLane: The lane is missing or outside the scope.
+    """
+    now, row = yield from run_query(scope, "lane_get", _id(lane_id))
+    return LaneDetail(_parse_row(LaneRecord, (lane_id, *row)), parse_time(now))
+
+
+def list_lanes(
+    operator: Operator,
+    *,
+    state: str | None = None,
+    project: str | None = None,
+    quorum_id: str | None = None,
+    assignee: str | None = None,
+    limit: int = 100,
+    cursor: str | None = None,
+) -> Operation[Page[LaneSummary]]:
+    """Return one page of lanes, newest first. This is the ``lane_list`` tool with operator scope and a cursor.
+
+    ``project=""`` selects untagged lanes. ``limit`` is clamped to 1..100.
+    """
+    filters = (
+        "quorum_id" if quorum_id else "",
+        _encode_id_filter("quorum_id", quorum_id),
+        *encode_project_filter(project),
+        "state" if state else "",
+        _encode_choice("state", state, contract.LANE_STATES),
+    )
+    assignee = encode_filter("assignee", assignee)
+    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
+    deadline = clock.now() + PAGE_SECONDS
+    lanes: list[LaneSummary] = []
+    while True:
+        now, rows = yield read_call(operator.operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), "operator", cursor)
+        for *row, position in rows:
+            lane = _parse_row(LaneSummary, row)
+            if assignee in ("", lane["assignee"]):
+                if len(lanes) == limit:
+                    return Page(tuple(lanes), cursor, parse_time(now))
+                lanes.append(lane)
+            cursor = decode_text(position)
+        if len(rows) < _MAX_PAGE_SIZE:
+            cursor = ""
+        if not cursor or len(lanes) == limit or clock.now() >= deadline:
+            return Page(tuple(lanes), cursor, parse_time(now))
+
+
+# Arguments and replies
+
+
+def or_none(query: Operation[T]) -> Operation[T | None]:
+    """Run a query for one job or lane, returning None if it is not found."""
+    try:
+        return (yield from query)
+    except (JobNotFound, UnknownLane):
+        return None
+
+
+def parse_time(milliseconds: Any) -> str:
+    """Convert a raw reply value in epoch milliseconds to ISO 8601. An empty value stays empty."""
+    return decode_timestamp(decode_text(milliseconds))
+
+
+def _parse_row(row_type: type[T], values: Iterable[Any]) -> T:
+    fields = zip(row_type.__annotations__, map(decode_text, values), strict=False)
+    return cast(T, {name: _DECODERS.get(name, str)(value) for name, value in fields})
+
+
+def encode_filter(name: str, value: object) -> str:
+    """Validate a text filter, encoding None as an empty string."""
     if value is None:
         return ""
-    if not isinstance(value, str) or not is_unicode(value) or len(value) > limit("project"):
-        raise InvalidArgument(f"{name} must be text of at most {limit('project')} characters")
+    if value == "":  # An unset shell variable must not widen a query.
+        raise InvalidArgument(f"{name} must not be empty; omit it to match everything")
+    max_length = contract.limit("project")
+    if not isinstance(value, str) or not is_unicode(value) or len(value) > max_length:
+        raise InvalidArgument(f"{name} must be a string of at most {max_length} characters")
     return value
 
 
-def _most(name: str, value: Any, most: int) -> int:
-    if isinstance(value, bool) or not isinstance(value, int):
-        raise InvalidArgument(f"{name} must be a whole number")
-    return max(1, min(value, most))
+def encode_project_filter(project: object) -> tuple[str, str]:
+    """Encode a project filter as a flag and a value, because the empty project is a valid filter."""
+    if project is None:
+        return "", ""
+    return "project", "" if project == "" else encode_filter("project", project)
 
 
-def _cursor(cursor: Any) -> str:
+def _encode_id_filter(name: str, value: object) -> str:
+    entity_id = encode_filter(name, value)
+    return _id(entity_id) if entity_id else ""
+
+
+def _encode_choice(name: str, value: str | None, choices: Sequence[str]) -> str:
+    if value is not None and value not in choices:
+        raise InvalidArgument(f"{name} must be {', '.join(choices[:-1])} or {choices[-1]}")
+    return value or ""
+
+
+def encode_cursor(cursor: object) -> str:
+    """Validate a cursor, encoding the first page as an empty string."""
     if cursor is None or cursor == "":
         return ""
     if not isinstance(cursor, str) or not re.fullmatch(r"[0-9]{1,18}", cursor):
-        raise InvalidArgument(f"cursor {safe_name(cursor)} is none that a page gave")
+        raise InvalidArgument(
+            f"invalid cursor {contract.safe_name(cursor)}: pass the cursor returned with the previous page"
+        )
     return str(int(cursor))
+
+
+def clamp(name: str, value: object, maximum: int, *, minimum: int = 1) -> int:
+    """Validate an integer argument and clamp it to a range."""
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise InvalidArgument(f"{name} must be an integer")
+    return max(minimum, min(value, maximum))

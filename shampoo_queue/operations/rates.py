@@ -1,151 +1,161 @@
-"""Count moves by minute from the feed. Events never change, so what was read of a minute is kept and not read again."""
+"""Per-minute throughput and latency, computed from the event history.
+
+Events never change, so totals are cached and each query reads only new events. A minute with too many unread events
+is estimated from a sample until later queries have caught up.
+"""
 
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Hashable
 from dataclasses import dataclass
-from typing import Any
+from typing import NamedTuple, TypedDict
 
-from shampoo_queue.storage.codec import decode_int, decode_text, format_timestamp
+from cachetools import LRUCache
+
+from shampoo_queue.operations.queries import Scope, clamp, parse_time, run_query
+from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 
-Shown = dict[str, Any]
-Look = Callable[..., Operation[Any]]
+_MINUTE_MS = 60_000
+_BATCH_SIZE = 500
+_SAMPLE_SIZE = 2 * _BATCH_SIZE
 
-_SHORT = 1_000  # events that are all read, and as many are of a longer row when it is sampled
-_RUN = 500  # events of one run of a script
-_SPARE_RUNS = 60  # of one look, for what is not short
-_KEPT = 4_096  # minutes of all profiles, an hour of 68
+
+class MinuteRates(TypedDict):
+    """Activity in the minute that starts at ``at``.
+
+    ``events`` is exact. The other values are extrapolated from ``sampled`` events, so they are exact when the two are
+    equal. ``wait_ms`` is the mean time from creation or release to claim, and ``run_ms`` from claim to completion.
+    """
+
+    at: str
+    events: int
+    sampled: int
+    created: float
+    claimed: float
+    completed: float
+    failed: float
+    wait_ms: float | None
+    run_ms: float | None
 
 
 @dataclass(frozen=True, slots=True)
-class Tally:
-    """What was counted of a minute's events up to before a number.
+class Rates:
+    """Recent minutes, oldest first; the last is still in progress.
 
-    Events read; of these jobs created, claimed, completed, failed; waits, their milliseconds, runs, their milliseconds.
+    Event IDs span all projects, so for a narrower scope ``available`` is false and there are no minutes.
     """
 
-    upto: int
-    sums: tuple[int, ...] = (0,) * 9
-
-    def plus(self, upto: int, sums: Iterable[int]) -> Tally:
-        """Give the tally of these events too."""
-        return Tally(upto, tuple(map(sum, zip(self.sums, sums, strict=True))))
+    minutes: tuple[MinuteRates, ...]
+    available: bool
+    now: str
 
 
-class Kept:
-    """The tallies used last, of all profiles that this process looks at.
+class _Totals(NamedTuple):
+    """Sums over a range of events, in the order ``event_count`` returns them."""
 
-    A minute is known by its profile and its first event, its number and what tells it from any other: two profiles, or
-    two servers with a profile of the same name, never share one. A look is shown nothing before the server has said
-    that its caller covers all.
+    events: int = 0
+    created: int = 0
+    claimed: int = 0
+    completed: int = 0
+    failed: int = 0
+    waits: int = 0
+    wait_ms: int = 0
+    runs: int = 0
+    run_ms: int = 0
+
+    def add(self, other: _Totals) -> _Totals:
+        return _Totals(*map(sum, zip(self, other, strict=True)))
+
+
+class _ScopeNarrowed(Exception):
+    """The caller lost its wildcard grant during the query."""
+
+
+# Maps a minute to the ID of its first uncounted event and the totals so far. Shared by all profiles in the process.
+_cache: LRUCache[Hashable, tuple[int, _Totals]] = LRUCache(maxsize=4_096)
+_cache_lock = threading.Lock()
+
+
+def read_rates(scope: Scope, *, minutes: int = 60, catch_up_calls: int = 60) -> Operation[Rates]:
+    """Return the activity of the last ``minutes`` minutes, clamped to 1..60.
+
+    ``catch_up_calls`` limits the script calls used to count minutes with over 1,000 unread events exactly.
     """
-
-    def __init__(self, most: int = _KEPT) -> None:
-        self._most = most
-        self._tallies: OrderedDict[tuple[Any, ...], Tally] = OrderedDict()
-        self._changing = threading.Lock()
-
-    def get(self, *key: Any) -> Tally | None:
-        with self._changing:
-            found = self._tallies.get(key)
-            if found is not None:
-                self._tallies.move_to_end(key)
-            return found
-
-    def put(self, tally: Tally, *key: Any) -> Tally:
-        with self._changing:
-            self._tallies[key] = tally
-            self._tallies.move_to_end(key)
-            if len(self._tallies) > self._most:
-                self._tallies.popitem(last=False)
-        return tally
-
-    def __len__(self) -> int:
-        return len(self._tallies)
-
-
-KEPT = Kept()
-
-
-class NotCovered(Exception):
-    """The caller does not cover all projects, or no more."""
-
-
-class Counting:
-    """One look: counts the events of minutes, and reads no more than is good for the server."""
-
-    def __init__(self, look: Look, kept: Kept, spare: int) -> None:
-        self._look, self._kept, self._spare = look, kept, spare
-
-    def count(self, minute: tuple[Any, ...], first: int, after: int, *, finished: bool) -> Operation[Tally]:
-        """Count the events of one minute, from its first to before another.
-
-        All of them where few are new or runs are to spare, else a sample; a later look goes on reading the rest.
-        """
-        tally = self._kept.get(*minute) or Tally(first)
-        if tally.upto > after:  # the server's clock was set back
-            tally = Tally(first)
-        short = after - tally.upto <= _SHORT
-        while tally.upto < after and (short or self._spare):
-            self._spare -= not short
-            upto = min(tally.upto + _RUN, after)
-            tally = tally.plus(upto, (yield from self._read(tally.upto, upto)))
-            self._kept.put(tally, *minute)
-        if tally.upto == after:
-            return tally
-        sample = self._kept.get(*minute, after) or (yield from self._sample(first, after))
-        return self._kept.put(sample, *minute, after) if finished else sample
-
-    def _sample(self, first: int, after: int) -> Operation[Tally]:
-        sample, parts = Tally(first), _SHORT // _RUN
-        for n in range(parts):
-            begin, end = (first + (after - first) * m // parts for m in (n, n + 1))
-            sample = sample.plus(end, (yield from self._read(begin, end)))
-        return sample
-
-    def _read(self, first: int, after: int) -> Operation[list[int]]:
-        reply = yield from self._look("moves_count", str(first), str(after), str(_RUN))
-        if len(reply) == 1:
-            raise NotCovered
-        return list(map(int, reply[1:]))
-
-
-def last_minutes(look: Look, many: int, kept: Kept, *, spare: int = _SPARE_RUNS) -> Operation[Shown]:
-    """Give what `SightOperations.queue_rates` tells.
-
-    ``look`` runs a script in the caller's name. One after the other, not together: what travels together a server runs
-    without a break, and others wait. ``spare`` is how many runs are made for minutes of more than 1,000 events.
-    """
-    now, profile, after, begun = yield from look("queue_rates", str(many))
-    now = int(now)
-    present, counting, rows = now // 60_000, Counting(look, kept, spare), list[Shown]()
-    end = decode_int(decode_text(after))
+    now, profile_key, end, starts = yield from run_query(scope, "queue_rates", str(clamp("minutes", minutes, 60)))
+    counter = _EventCounter(scope, catch_up_calls)
+    rows: list[MinuteRates] = []
     try:
-        # The newest first, for these are looked at again and again.
-        for n, (first, mark) in enumerate(reversed(begun)):
-            begin, minute = int(first), present - n
-            known = (profile, minute, begin, mark)
-            tally = yield from counting.count(known, begin, end, finished=n > 0)
-            rows.append(_shown(minute, end - begin, tally))
-            end = begin
-    except NotCovered:
+        # Newest first, so the catch-up budget goes to the minutes that stay in the window longest.
+        for age, (start, fingerprint) in enumerate(reversed(starts)):
+            minute = int(now) // _MINUTE_MS - age
+            # The first event's fingerprint separates same-named profiles on different servers.
+            key = (profile_key, minute, start, fingerprint)
+            totals = yield from counter.count(key, int(start), int(end), finished=age > 0)
+            rows.append(_extrapolate(minute, int(end) - int(start), totals))
+            end = start
+    except _ScopeNarrowed:
         rows.clear()
-    return {"minutes": rows[::-1], "available": bool(rows), "now": format_timestamp(now)}
+    return Rates(tuple(reversed(rows)), bool(rows), parse_time(now))
 
 
-def _shown(minute: int, events: int, tally: Tally) -> Shown:
-    """Show one minute, reckoned from the events that were read to all of them."""
-    sampled, *moves, waits, waited, runs, ran = tally.sums
-    share = events / sampled if sampled else 0.0
-    names = ("created", "claimed", "completed", "failed")
-    return {
-        "at": format_timestamp(minute * 60_000),
-        "events": events,
-        "sampled": sampled,
-        **{name: moved * share for name, moved in zip(names, moves, strict=True)},
-        "wait_ms": waited / waits if waits else None,
-        "run_ms": ran / runs if runs else None,
-    }
+class _EventCounter:
+    """Counts events for one query. Calls are not pipelined, so other clients can run between them."""
+
+    def __init__(self, scope: Scope, catch_up_calls: int) -> None:
+        self._scope = scope
+        self._catch_up_calls = catch_up_calls
+
+    def count(self, key: Hashable, start: int, end: int, *, finished: bool) -> Operation[_Totals]:
+        """Sum the events in ``[start, end)``, or a sample of them if the budget runs out."""
+        with _cache_lock:
+            position, totals = _cache.get(key, (start, _Totals()))
+        if position > end:  # The server's clock went backwards.
+            position, totals = start, _Totals()
+        catching_up = end - position > _SAMPLE_SIZE
+        while position < end:
+            if catching_up:
+                if not self._catch_up_calls:
+                    return (yield from self._sample((key, end), start, end, cache=finished))
+                self._catch_up_calls -= 1
+            batch_end = min(position + _BATCH_SIZE, end)
+            totals = totals.add((yield from self._read(position, batch_end)))
+            position = batch_end
+            with _cache_lock:
+                _cache[key] = position, totals
+        return totals
+
+    def _sample(self, key: Hashable, start: int, end: int, *, cache: bool) -> Operation[_Totals]:
+        with _cache_lock:
+            position, totals = _cache.get(key, (start, _Totals()))
+        if position < end:
+            middle = (start + end) // 2
+            totals = yield from self._read(start, middle)
+            totals = totals.add((yield from self._read(middle, end)))
+            if cache:
+                with _cache_lock:
+                    _cache[key] = end, totals
+        return totals
+
+    def _read(self, start: int, end: int) -> Operation[_Totals]:
+        """Sum one batch of events, spread evenly over the range if it is larger than that."""
+        _, *sums = yield from run_query(self._scope, "event_count", str(start), str(end), str(_BATCH_SIZE))
+        if not sums:
+            raise _ScopeNarrowed
+        return _Totals(*map(int, sums))
+
+
+def _extrapolate(minute: int, events: int, totals: _Totals) -> MinuteRates:
+    scale = events / totals.events if totals.events else 0.0
+    return MinuteRates(
+        at=format_timestamp(minute * _MINUTE_MS),
+        events=events,
+        sampled=totals.events,
+        created=totals.created * scale,
+        claimed=totals.claimed * scale,
+        completed=totals.completed * scale,
+        failed=totals.failed * scale,
+        wait_ms=totals.wait_ms / totals.waits if totals.waits else None,
+        run_ms=totals.run_ms / totals.runs if totals.runs else None,
+    )

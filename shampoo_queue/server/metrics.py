@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -18,8 +18,8 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, REQUEST_ERRORS, ShampooError
 from shampoo_queue.operations.extensions import EXTENSIONS
-from shampoo_queue.operations.queries import SightOperations
 from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.stats import count_jobs
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.version import __version__
@@ -133,7 +133,7 @@ class Metrics:
 
 def _read(in_memory: bool) -> Operation[_Profile]:
     """Read one profile in an operator's name, and what its server, if there is one, says of itself."""
-    status = yield from SightOperations(Operator("metrics")).queue_status()
+    status = asdict((yield from count_jobs(Operator("metrics"))))
     if in_memory:
         return _Profile(status, {})
     info = yield Command(("INFO", "memory", "clients", "commandstats"))

@@ -26,7 +26,7 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.contract.tokens import SCOPES, TokenCredential
 from shampoo_queue.operations import extensions
 from shampoo_queue.operations.claims import ClaimOperations, new_waiter
-from shampoo_queue.operations.job_controls import JobOperations
+from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.registry import Operator, Principal, RegistryOperations, Token
 from shampoo_queue.operations.tools import Caller, ToolResult
 from shampoo_queue.storage.codec import decode_text
@@ -241,11 +241,11 @@ class Visitor:
         return Role(decode_text(conductor) == "1", decode_text(star) == "1")
 
     async def requeue(self, job_id: str, *, fence: int | None = None) -> None:
-        """Queue an exhausted or failed job again, as `JobOperations.requeue`. Needs the conductor role and its sight.
+        """Queue an exhausted or failed job again, as `Controls.requeue`. Needs the conductor role and its sight.
 
         ``fence`` is the one that the person saw: when the job was claimed since, it raises `LeaseExpired`.
         """
-        await self._operate(JobOperations(self._operator(), self.profile).requeue(job_id, fence=fence))
+        await self._operate(Controls(self._operator(), self.profile).requeue(job_id, fence=fence))
 
     async def revoke_token(self, token_id: str) -> bool:
         """Revoke a token of one's own; a conductor with star scope revokes any."""

@@ -135,3 +135,9 @@ def script(name: str, source: Path | None = None) -> Script:
 def names() -> list[str]:
     """List every move, by file name."""
     return sorted(path.stem for path in folder().glob("*.lua") if not path.name.startswith("_"))
+
+
+def digest() -> str:
+    """Return a short digest of all scripts, to check whether two clients run the same Lua."""
+    shas = "".join(script(name).sha for name in names())
+    return hashlib.sha1(shas.encode(), usedforsecurity=False).hexdigest()[:12]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.seen import CLAIM_REASONS
+from shampoo_queue.operations.explain import CLAIM_REASONS
 from tests.cli.conftest import cli  # noqa: F401
 from tests.operations.queries.looks import spend
 from tests.support.cli import Cli, on_terminal, plain

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.client import Ops
-from shampoo_queue.operations.seen import Bulk
+from shampoo_queue.operations.controls import BulkResult
 from tests.support.cli import Cli
 
 NOWHERE = str(uuid.UUID(int=0))
@@ -165,7 +165,7 @@ def test_the_sweep_puts_back_what_the_indexes_miss(cli: Cli) -> None:
     for index in ("ready", "kinds", "projects", "projects_of"):
         parts = {"ready": ("p", "k"), "kinds": ("p",), "projects": (), "projects_of": ("k",)}[index]
         cli.queue.command("DEL", cli.queue.key(index, *parts))
-    assert cli.done("expire") == {"expired": 0, "exhausted": 0, "put_back": 1, "damaged": []}
+    assert cli.done("expire") == {"expired": 0, "exhausted": 0, "reindexed": 1, "damaged": []}
     assert cli.done("call", "job_claim", "--as", "w")["job_id"] == job_id
 
 
@@ -251,9 +251,9 @@ def test_all_jobs_of_a_kind_are_cancelled_although_some_move_meanwhile(
     conductor.create_many([{"kind": "k", "project": "p"}] * 250)
     cancel_many = Ops.cancel_many
 
-    def while_others_work(ops: Ops, job_ids: list[str], reason: str) -> Bulk:
+    def while_others_work(ops: Ops, job_ids: list[str], reason: str) -> BulkResult:
         done = cancel_many(ops, job_ids, reason)
-        if len(done.moved) > 10 and (claim := worker.job_claim()):
+        if len(done.succeeded) > 10 and (claim := worker.job_claim()):
             worker.release(claim)
         return done
 

@@ -11,6 +11,7 @@ from shampoo_queue.operations.replay import link_of
 from tests.operations.retention.pruning import Ended, job_ids, keep, lines, profile
 from tests.support.cli import Cli
 from tests.support.queue import Queue
+from tests.support.retention import Pruner
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 
@@ -95,10 +96,10 @@ def test_while_somebody_prunes_nobody_else_does(queue: Queue, monkeypatch: pytes
     monkeypatch.setattr("shampoo_queue.cli.prune.WAIT_SECONDS", 0.5)
     jobs = Ended(queue).end(2)
     keep(queue, keep_jobs=0)
-    assert queue.shampoo.ops.take_maintenance("somebody", 60)
+    assert Pruner(queue.shampoo).acquire_lock("somebody", 60)
     assert Cli(queue).run("prune").error == "3 unavailable"
     assert job_ids(queue) == set(jobs)
-    queue.shampoo.ops.end_maintenance("somebody", 0, 0)
+    Pruner(queue.shampoo).release_lock("somebody", 0, 0)
     assert Cli(queue).run("prune").json["jobs"] == 2
 
 

@@ -240,7 +240,7 @@ def test_a_job_is_listed_and_shown_under_the_same_word(cli: Cli) -> None:
     for status, kind in {"queued": "due", "claimed": "due", "expired": "expired", "exhausted": "exhausted"}.items():
         (job,) = ops.jobs(status=status).entries
         assert (job["kind"], job["status"]) == (kind, status)
-        assert ops.look(job["job_id"])["status"] == status
+        assert ops.job(job["job_id"])["status"] == status
 
 
 def test_the_finer_word_is_shown_beside_what_is_stored(cli: Cli) -> None:

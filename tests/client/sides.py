@@ -108,7 +108,7 @@ class Side:
 
     def _expire(self) -> Any:
         found = self.queue.shampoo.ops.expire()
-        return found.expired, found.exhausted, found.put_back
+        return found.expired, found.exhausted, found.reindexed
 
     def enlist(self) -> None:
         """Let idle callers wait, those for whom nothing is there."""

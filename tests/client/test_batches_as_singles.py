@@ -134,7 +134,7 @@ def test_a_job_set_aside_takes_no_turn_from_its_project(engine: Engine) -> None:
         pair.compare()
         for side in sides:
             side.queue.command("SET", side.queue.key("payload", next(iter(side.jobs))), "x")
-            assert side.queue.shampoo.ops.expire().put_back == 1
+            assert side.queue.shampoo.ops.expire().reindexed == 1
 
 
 @THREE

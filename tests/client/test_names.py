@@ -201,7 +201,7 @@ def test_neighbouring_profiles_share_nothing(queue: Queue, clock: Clock) -> None
         with pytest.raises(errors.JobNotFound):
             other.client("c").job_release(job_id=mine)
         assert not other.client("c").job_claim()
-        assert other.ops.expire().put_back == 0
+        assert other.ops.expire().reindexed == 0
         assert [event.event for event in other.history()] == ["principal.added", "principal.granted"]
     assert client.job_claim().job_id == mine
     for name, other in zip(names[1:], others, strict=True):

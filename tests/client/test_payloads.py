@@ -99,7 +99,7 @@ def test_a_job_edited_beyond_use_is_set_aside_and_named(
     assert client.call("job_claim") == {"claimed": False}
     queue.command("DEL", key)
     queue.command("HSET", key, *(part for pair in before.items() for part in pair))
-    assert queue.shampoo.ops.expire().put_back == 1
+    assert queue.shampoo.ops.expire().reindexed == 1
     assert client.job_claim().job_id == poisoned
 
 
@@ -113,7 +113,7 @@ def test_a_job_whose_payload_is_not_what_it_was_given_does_not_run(queue: Queue,
     claim = client.call("job_claim")
     assert (claim["job_id"], claim.meta.damaged) == (sound, (altered,))
     queue.command("SET", key, "whole")
-    assert queue.shampoo.ops.expire().put_back == 1
+    assert queue.shampoo.ops.expire().reindexed == 1
     assert client.job_claim().payload == "whole"
 
 

@@ -12,6 +12,7 @@ from shampoo_queue.storage.keys import BY_NAME, KEYS
 from tests.contract.helpers import PROJECT, lane, quorum_with
 from tests.support import audit
 from tests.support.queue import Clock, Queue
+from tests.support.retention import Pruner
 
 on_two_engines = pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
 on_one_engine = pytest.mark.parametrize("engine", ["memory"], indirect=True)
@@ -84,9 +85,9 @@ def rich(queue: Queue, clock: Clock, trimmed: bool = False) -> None:
     queue.shampoo.ops.pause_kind("paused")
     if trimmed:
         queue.shampoo.ops.change_setting("keep_history", 60)
-        assert queue.shampoo.ops.trim_history(queue.shampoo.ops.events_to_trim())
+        assert Pruner(queue.shampoo).trim_history(Pruner(queue.shampoo).events_to_trim())
     # Last, for it passes.
-    queue.shampoo.ops.take_maintenance("somebody", 30)
+    Pruner(queue.shampoo).acquire_lock("somebody", 30)
     conductor.job_create(kind="k", project="idle", delay_seconds=7)
     for waiter, *kinds in (("first", "k", "x:y"), ("second", "k"), ("third", ""), ("gone", "")):
         queue.run_script("job_wait", "i", "h", "", "", "", "", waiter, "30000", *kinds)

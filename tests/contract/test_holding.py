@@ -127,12 +127,13 @@ def test_what_is_drained_can_be_handed_back_under_the_fence_that_was_seen(queue:
     other = conductor.job_claim()
     ops = queue.shampoo.ops
     ops.drain("principal", "w")
-    found, more = ops.held_by("principal", "w")
+    listed = ops.held_by("principal", "w")
+    found, more = [(job["job_id"], job["fence"]) for job in listed.claims], listed.more
     assert (sorted(found), more) == (sorted((str(claim.job_id), claim.fence) for claim in held), False)
     assert ops.hand_back(str(other.job_id), 1) is False
     assert [ops.hand_back(job_id, fence, "drained") for job_id, fence in found] == [True, True]
     assert [ops.hand_back(job_id, fence) for job_id, fence in found] == [False, False]
-    assert ops.held_by("principal", "w") == ([], False)
+    assert ops.held_by("principal", "w").claims == ()
     assert {claimed(conductor), claimed(conductor)} == {claim.job_id for claim in held}
     told = queue.shampoo.history(str(held[0].job_id))[2]
     assert (told.event, told.actor, told.reason) == ("job.released", "operator", "drained")
@@ -151,10 +152,11 @@ def test_all_that_one_holds_is_found_beside_thousands_of_others(queue: Queue, cl
             clock.advance(0.001)
         held += quiet.claim_many(3, lease_seconds=lease)
     clock.advance(11)
-    found, more = ops.held_by("principal", "quiet")
+    listed = ops.held_by("principal", "quiet")
+    found, more = [(job["job_id"], job["fence"]) for job in listed.claims], listed.more
     assert (sorted(found), more) == (sorted((str(claim.job_id), claim.fence) for claim in held), False)
-    assert len(ops.leases_of("principal", "quiet")[0]) == 3
-    assert len(ops.held_by("principal", "busy")[0]) == 2_400
+    assert sum(job["status"] == "claimed" for job in listed.claims) == 3
+    assert len(ops.held_by("principal", "busy").claims) == 2_400
 
 
 def test_a_paused_profile_takes_no_write_and_answers_every_read(queue: Queue, clock: Clock) -> None:

@@ -356,7 +356,7 @@ def test_expire_puts_a_delayed_job_back_where_it_is_due(queue: Queue, clock: Clo
     names = {"ready": (PROJECT, "k"), "kinds": (PROJECT,), "projects": (), "projects_of": ("k",)}
     queue.command("DEL", queue.key(lost, *names[lost]))
     clock.advance(30)
-    assert queue.shampoo.ops.expire().put_back == 1
+    assert queue.shampoo.ops.expire().reindexed == 1
     clock.advance(-30)
     assert queue.contents() == before
     clock.advance(59.999)

@@ -325,9 +325,9 @@ def test_expire_mends_what_counts_as_running(queue: Queue, clock: Clock, broken:
         queue.command("ZADD", key, clock.now + 10**6, queued)
     else:
         queue.command("ZADD", key, clock.now + 10**6, claim.job_id)
-    assert queue.shampoo.ops.expire().put_back == 1
+    assert queue.shampoo.ops.expire().reindexed == 1
     assert raw(queue) == sound
-    assert queue.shampoo.ops.expire().put_back == 0
+    assert queue.shampoo.ops.expire().reindexed == 0
     assert claims(conductor) == []
 
 

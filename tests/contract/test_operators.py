@@ -234,7 +234,7 @@ def test_expire_counts_what_expired_and_changes_nothing_that_is_sound(queue: Que
     conductor = busy(queue, clock)
     before = raw(queue)
     found = queue.shampoo.ops.expire()
-    assert (found.expired, found.exhausted, found.put_back, found.damaged) == (1, 2, 0, ())
+    assert (found.expired, found.exhausted, found.reindexed, found.damaged) == (1, 2, 0, ())
     assert raw(queue) == before
     assert conductor.job_claim(kind="k")
 
@@ -257,7 +257,7 @@ def test_a_job_is_exhausted_from_the_instant_its_last_lease_expires(queue: Queue
 
 def test_expire_does_nothing_where_there_is_nothing(queue: Queue) -> None:
     found = queue.shampoo.ops.expire()
-    assert (found.expired, found.exhausted, found.put_back, found.damaged) == (0, 0, 0, ())
+    assert (found.expired, found.exhausted, found.reindexed, found.damaged) == (0, 0, 0, ())
 
 
 @pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
@@ -272,9 +272,9 @@ def test_expire_puts_back_what_a_lost_key_made_invisible(queue: Queue, clock: Cl
     start = queue.key("profile").removesuffix("profile")
     lost = [key for key in queue.contents() if key.removeprefix(start).partition(":")[0] in families]
     queue.command("DEL", *lost)
-    assert queue.shampoo.ops.expire().put_back > 0
+    assert queue.shampoo.ops.expire().reindexed > 0
     assert raw(queue) == before
-    assert queue.shampoo.ops.expire().put_back == 0
+    assert queue.shampoo.ops.expire().reindexed == 0
 
 
 @pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
@@ -312,6 +312,6 @@ def test_expire_goes_through_many_jobs_in_batches(queue: Queue, clock: Clock) ->
     before = raw(queue)
     queue.command("DEL", queue.key("ready", PROJECT, "k"), queue.key("kinds", PROJECT), queue.key("projects"))
     queue.command("DEL", queue.key("projects_of", "k"))
-    assert queue.shampoo.ops.expire().put_back == 600
+    assert queue.shampoo.ops.expire().reindexed == 600
     assert raw(queue) == before
     assert conductor.job_claim().job_id == created[0]

@@ -170,7 +170,7 @@ PLANTED: list[tuple[str, Callable[[str], str], str]] = [
     ("lane_list", edit("redis.call('HGETALL'", "redis.pcall('HGETALL'"), "redis.pcall"),
     ("lane_list", edit("local heap = {}", "local heap = { math.random() }"), "beside its arguments"),
     ("history_read", edit(", 'COUNT', most", ""), "no bound"),
-    ("job_look", edit("bytes - 1", "-1"), "no bound"),
+    ("job_get", edit("bytes - 1", "-1"), "no bound"),
     ("job_list", edit(", 'COUNT', 100", ""), "no bound"),
     ("claims_list", edit("'BYSCORE', 'LIMIT', 0, share,", "'BYSCORE',"), "no bound"),
     ("queue_status", edit("'BYSCORE', 'LIMIT', 0, share", "'BYSCORE'"), "no bound"),

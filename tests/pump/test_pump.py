@@ -78,7 +78,7 @@ def test_the_pump_touches_no_lane_and_runs_no_script_but_those_of_a_workers_jobs
         with pumping(queue, pump()):
             wait_until(lambda: not _open_jobs(queue), "every job has ended")
         ran = _loaded(queue)
-        maintenance = {"maintenance_take", "maintenance_end", "job_walk", "job_prune", "history_trim"}
+        maintenance = {"maintenance_take", "maintenance_end", "job_scan", "job_prune", "history_trim"}
         assert ran - maintenance <= {"jobs_turn", "job_claim", "job_renew", "job_wait", "job_get"}
         assert {"jobs_turn", "job_renew"} <= ran
         assert _lane_keys(queue) == before

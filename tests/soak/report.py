@@ -8,7 +8,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from shampoo_queue.operations.seen import scripts_digest
+from shampoo_queue.transport.scripts import digest as scripts_digest
 from shampoo_queue.version import __version__
 
 COUNTS = ("calls", "singles", "events", "histories", "searched", "overlapping", "refusals", "unknown", "found_nothing")

@@ -14,7 +14,7 @@ from shampoo_queue.admin.doctor.holding import held, leave, new_lease
 from shampoo_queue.admin.doctor.looking import Drift
 from shampoo_queue.admin.doctor.walk import STAGES, Walk
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.operating import Operating
+from shampoo_queue.operations.registry import Operator
 from shampoo_queue.storage.commands import Operation
 
 __all__ = ["DoctorOperations", "DoctorPage", "Drift"]
@@ -33,8 +33,12 @@ class DoctorPage:
     unjudged: int = 0
 
 
-class DoctorOperations(Operating):
+class DoctorOperations:
     """Hold a profile's keys against each other and mend them; bring them to this version's schema."""
+
+    def __init__(self, operator: Operator, profile: str) -> None:
+        self._operator = operator
+        self._profile = profile
 
     def doctor_page(self, cursor: dict[str, Any] | None = None, *, repair: bool = False) -> Operation[DoctorPage]:
         """Take one bounded step of the walk over the whole profile; pass its cursor on to take the next.

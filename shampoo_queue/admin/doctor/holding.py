@@ -14,7 +14,7 @@ from shampoo_queue.admin.doctor.looking import ANOTHER_TYPE, Look, Shown, look_a
 from shampoo_queue.admin.doctor.names import key
 from shampoo_queue.contract.errors import CallError, ShampooError, ToolError, Unavailable
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.retention import PruneOperations
+from shampoo_queue.operations.retention import Retention
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation, OperationCancelled, T
 
@@ -43,7 +43,7 @@ def hold(operator: Operator, profile: str, cursor: dict[str, Any], required: boo
     if not cursor["lease"] or not (required or (yield from _runs(operator))):
         return
     try:
-        taken = yield from PruneOperations(operator, profile).take_maintenance(cursor["lease"], LEASE_SECONDS)
+        taken = yield from Retention(operator, profile).acquire_lock(cursor["lease"], LEASE_SECONDS)
     except CallError as refusal:
         if required or refusal.retryable:
             raise

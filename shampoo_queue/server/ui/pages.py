@@ -9,7 +9,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_STATES, limit
-from shampoo_queue.operations.queries import STATUSES, SightOperations
+from shampoo_queue.operations import explain, history, queries, stats
+from shampoo_queue.operations.queries import STATUSES
+from shampoo_queue.operations.rates import read_rates
 from shampoo_queue.server.ui import charts, offered
 from shampoo_queue.server.ui.door import Door
 from shampoo_queue.server.ui.health import redis_health
@@ -37,22 +39,22 @@ class Pages:
 
     async def overview(self, request: Request, session: Session) -> Response:
         """Show what the queue holds, how fast it moves, who holds what, what waits longest, and how Redis is."""
-        run, sight = session.visitor.run, SightOperations(session.visitor.caller)
-        status = await run(sight.queue_status())
-        claims = await run(sight.claims_list(limit=HELD))
-        rates = await run(sight.queue_rates())
+        run = session.visitor.run
+        status = await run(stats.count_jobs(session.visitor.caller))
+        claims = await run(queries.list_claims(session.visitor.caller, limit=HELD))
+        rates = await run(read_rates(session.visitor.caller))
         star = (await session.visitor.role()).star
         health = await run(redis_health()) if star else None
-        minutes = rates["minutes"]
+        minutes = rates.minutes
         return self._door.show(
             request,
             "overview.html",
             session,
-            now=status["now"],
+            now=status.now,
             counts=status,
-            waiting=sorted((k for k in status["kinds"] if k["oldest_since"]), key=lambda k: str(k["oldest_since"])),
+            waiting=sorted((k for k in status.kinds if k["oldest_since"]), key=lambda k: str(k["oldest_since"])),
             claims=claims,
-            available=rates["available"],
+            available=rates.available,
             throughput=charts.throughput(minutes),
             waits=charts.length(minutes, "wait_ms"),
             runs=charts.length(minutes, "run_ms"),
@@ -65,7 +67,8 @@ class Pages:
         asked = request.query_params
         given = {name: asked.get(name, "") for name in ("status", "kind", "project", "lane", "owner", "cursor")}
         untagged = asked.get("untagged") == "1"
-        looked = SightOperations(session.visitor.caller).job_list(
+        looked = queries.list_jobs(
+            session.visitor.caller,
             status=given["status"] or None,
             kind=given["kind"] or None,
             project="" if untagged else given["project"] or None,
@@ -81,35 +84,35 @@ class Pages:
             request,
             "jobs.html",
             session,
-            now=found["now"],
-            jobs=found["jobs"],
+            now=found.now,
+            jobs=found.entries,
             given=given,
             untagged=untagged,
             statuses=STATUSES,
             filters=filters,
             most=JOBS,
-            next=filters | {"cursor": found["cursor"]} if found["cursor"] else None,
+            next=filters | {"cursor": found.cursor} if found.cursor else None,
         )
 
     async def job(self, request: Request, session: Session) -> Response:
         """Show one job: its payload, its attempts, its lease, its history, and why it is or is not claimable."""
         job_id = request.path_params["job_id"]
-        run, sight = session.visitor.run, SightOperations(session.visitor.caller)
-        look = await run(sight.job_look(job_id, payload_bytes=PAYLOAD_BYTES))
-        why = await run(sight.job_explain(job_id))
+        run = session.visitor.run
+        look = await run(queries.get_job(session.visitor.caller, job_id, payload_bytes=PAYLOAD_BYTES))
+        why = await run(explain.explain_job(session.visitor.caller, job_id))
         before = request.query_params.get("before", "")
-        events = await run(sight.job_history(job_id, cursor=before or None))
+        events = await run(history.job_history(session.visitor.caller, job_id, cursor=before or None))
         return self._door.show(
             request,
             "job.html",
             session,
-            now=look["now"],
-            job=look["job"],
+            now=look.now,
+            job=look.job,
             look=look,
             why=why,
             events=events,
             before=before,
-            may=offered.on_job(session.visitor, await session.visitor.role(), look["job"]),
+            may=offered.on_job(session.visitor, await session.visitor.role(), look.job),
         )
 
     async def lanes(self, request: Request, session: Session) -> Response:
@@ -138,27 +141,28 @@ class Pages:
     async def lane(self, request: Request, session: Session) -> Response:
         """Show one lane: its three states, its facts, its jobs and its history."""
         lane_id, before = request.path_params["lane_id"], request.query_params.get("before", "")
-        run, sight = session.visitor.run, SightOperations(session.visitor.caller)
-        lane = await run(sight.lane_look(lane_id))
-        jobs = await run(sight.job_list(lane_id=lane_id, limit=JOBS))
-        events = await run(sight.lane_history(lane_id, cursor=before or None))
+        run = session.visitor.run
+        lane = await run(queries.get_lane(session.visitor.caller, lane_id))
+        jobs = await run(queries.list_jobs(session.visitor.caller, lane_id=lane_id, limit=JOBS))
+        events = await run(history.lane_history(session.visitor.caller, lane_id, cursor=before or None))
         return self._door.show(
             request,
             "lane.html",
             session,
-            now=lane["now"],
-            lane=lane["lane"],
+            now=lane.now,
+            lane=lane.lane,
             jobs=jobs,
             events=events,
             before=before,
-            may=offered.on_lane(session.visitor, await session.visitor.role(), lane["lane"]),
+            may=offered.on_lane(session.visitor, await session.visitor.role(), lane.lane),
         )
 
     async def history(self, request: Request, session: Session) -> Response:
         """Show the feed, newest first; without a cursor it stays fresh."""
         asked = request.query_params
         given = {name: asked.get(name, "") for name in ("event", "project", "actor", "cursor")}
-        looked = SightOperations(session.visitor.caller).feed_read(
+        looked = history.list_events(
+            session.visitor.caller,
             limit=EVENTS,
             event=given["event"] or None,
             project=given["project"] or None,
@@ -171,13 +175,13 @@ class Pages:
             request,
             "history.html",
             session,
-            now=feed["now"],
-            events=feed["events"],
+            now=feed.now,
+            events=feed.events,
             given=given,
             filters=filters,
             families=_EVENT_FAMILIES,
             most=EVENTS,
-            next=filters | {"cursor": feed["cursor"]} if feed["more"] else None,
+            next=filters | {"cursor": feed.cursor} if feed.more else None,
         )
 
     async def principals(self, request: Request, session: Session) -> Response:

@@ -16,6 +16,7 @@ from tests.admin.doctor.scene import Scene
 from tests.conftest import REAL
 from tests.support.cli import Cli
 from tests.support.queue import Engine
+from tests.support.retention import Pruner
 from tests.support.servers import Server, redis
 
 every_engine = pytest.mark.parametrize("engine", REAL, indirect=True)
@@ -166,13 +167,13 @@ def test_a_slower_doctor_takes_no_good_key_away(stage: Scene, name: str) -> None
 @pytest.mark.parametrize("engine", REAL[:1], indirect=True)
 def test_the_command_waits_and_says_for_whom(stage: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.cli.doctor.WAIT_SECONDS", 0.3)
-    stage.shampoo.ops.take_maintenance("somebody", 60)
+    Pruner(stage.shampoo).acquire_lock("somebody", 60)
     for arguments in (("doctor", "--repair"),):
         ended = Cli(stage.queue).run(*arguments)
         assert ended.status == 3
         assert "waiting: " in ended.err
         assert "somebody keeps this profile's maintenance" in ended.err
-    stage.shampoo.ops.end_maintenance("somebody", 0, 0)
+    Pruner(stage.shampoo).release_lock("somebody", 0, 0)
 
 
 # Another server -------------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from shampoo_queue.admin.verify import Difference, Verified, VerifyOperations
 from shampoo_queue.contract import FIELDS_BY_EVENT
 from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.replay import StoredEvent, fold, link_of, read_entry
-from shampoo_queue.operations.retention import PruneOperations
+from shampoo_queue.operations.retention import Retention
 from shampoo_queue.storage.commands import Operation, T
 from tests.support.queue import Queue
 
@@ -180,7 +180,7 @@ def rewrite(
 
 def prune(queue: Queue, *, jobs: bool = True, events: bool = True) -> tuple[int, int]:
     """Prune as far as the settings say; give how many jobs and events are gone."""
-    ops = PruneOperations(Operator("operator"), queue.profile)
+    ops = Retention(Operator("operator"), queue.profile)
     gone, trimmed, more = 0, 0, True
     while jobs and more:
         page = run(queue, ops.jobs_to_prune())

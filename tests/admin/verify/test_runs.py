@@ -12,7 +12,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract import EVENT_FIELDS
 from shampoo_queue.operations.batches import BatchOperations, JobOutcome
 from shampoo_queue.operations.replay import MAX_RUN_EVENTS, Chain, StoredEvent, link_of
-from shampoo_queue.operations.retention import EVENTS_TOGETHER
+from shampoo_queue.operations.retention import BATCH_SIZE
 from tests.admin.verify.scene import codes, operations, rewrite, run, stored_events, walked
 from tests.conftest import REAL
 from tests.support.queue import Queue
@@ -227,7 +227,7 @@ def test_the_bound_of_a_run_is_the_same_wherever_it_counts() -> None:
     assert re.findall(r"\blocal RUN = (\d+)", (LUA / "_event.lua").read_text()) == [str(MAX_RUN_EVENTS)]
     inspect = (LUA / "_inspect.lua").read_text()
     assert re.findall(r"'XREVRANGE', key, from, '-', 'COUNT', (\d+)", inspect) == [str(MAX_RUN_EVENTS)]
-    assert EVENTS_TOGETHER >= MAX_RUN_EVENTS  # else a run could never be trimmed
+    assert BATCH_SIZE >= MAX_RUN_EVENTS  # else a run could never be trimmed
 
 
 @one

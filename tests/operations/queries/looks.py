@@ -6,37 +6,11 @@ from typing import Any
 
 from shampoo_queue import Client
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.queries import SightOperations
-from shampoo_queue.operations.rates import KEPT, Kept
-from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.tools import Caller
 from tests.support.queue import Clock, Queue
 
 Shown = dict[str, Any]
 PROJECTS = ("a", "b", "")
 KINDS = ("k", "l")
-
-
-class Looks:
-    """`SightOperations` of one caller, each run at once."""
-
-    def __init__(self, queue: Queue, caller: Caller | Operator | str, kept: Kept | None = None) -> None:
-        self._operations = SightOperations(Caller(caller) if isinstance(caller, str) else caller, kept or KEPT)
-        self._run = queue.shampoo.execute
-
-    def __getattr__(self, name: str) -> Any:
-        operation = getattr(self._operations, name)
-        return lambda *arguments, **named: self._run(operation(*arguments, **named))
-
-    def jobs(self, *, page: int = 100, **filters: Any) -> list[Shown]:
-        """Read every page of `job_list`."""
-        found, cursor = [], None
-        while cursor != "":
-            answer = self.job_list(limit=page, cursor=cursor, **filters)
-            found += answer["jobs"]
-            assert not cursor or not answer["cursor"] or int(answer["cursor"]) < int(cursor)
-            cursor = answer["cursor"]
-        return found
 
 
 def people(queue: Queue) -> dict[str, Client]:

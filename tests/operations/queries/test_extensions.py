@@ -153,6 +153,6 @@ def test_null_and_absent_are_the_same_where_a_thing_is_optional(queue: Queue) ->
 
 @real
 def test_a_tool_that_is_not_there_is_unknown(queue: Queue) -> None:
-    for name in ("job_claim", "job_look", "", None, 3):
+    for name in ("job_claim", "job_get", "", None, 3):
         with pytest.raises(UnknownTool):
             call(queue, "a", name, {})  # type: ignore[arg-type]

@@ -138,13 +138,13 @@ def test_what_the_indexes_miss_is_told_and_put_back(queue: Queue) -> None:
         member = queue.command("ZRANGE", queue.key("ready", "a", "k"), 0, 0)[0].decode()
         queue.command("ZREM", queue.key("ready", "a", "k"), member)
         doubt.holds(job_id, "unindexed")
-        assert queue.shampoo.ops.expire().put_back
+        assert queue.shampoo.ops.expire().reindexed
         called[who].release(doubt.claims(job_id))
     doubt = Doubt(queue, "star", called["star"])
     for above in (queue.key("projects"), queue.key("projects_of", "k"), queue.key("kinds", "a")):
         queue.command("DEL", above)
         assert Looks(queue, "star").job_explain(job_id)["reason"] == "unindexed"
-        assert queue.shampoo.ops.expire().put_back
+        assert queue.shampoo.ops.expire().reindexed
     doubt.claims(job_id)
 
 

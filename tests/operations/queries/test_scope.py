@@ -22,7 +22,7 @@ pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 MISSING = str(uuid.uuid4())
 LOOKS: dict[str, Callable[[Looks], Any]] = {
     "job_list": lambda looks: looks.job_list(),
-    "job_look": lambda looks: looks.job_look(MISSING),
+    "job_get": lambda looks: looks.job_look(MISSING),
     "job_explain": lambda looks: looks.job_explain(MISSING),
     "claims_list": lambda looks: looks.claims_list(),
     "queue_status": lambda looks: looks.queue_status(),
@@ -128,7 +128,7 @@ def test_a_page_tells_of_what_is_hidden_only_the_number_of_its_event(queue: Queu
     assert len(second["jobs"]) == 1 and second["cursor"] == ""
 
 
-@pytest.mark.parametrize("name", ["job_look", "job_explain", "job_history"])
+@pytest.mark.parametrize("name", ["job_get", "job_explain", "job_history"])
 def test_a_hidden_job_reads_as_a_missing_one(queue: Queue, name: str) -> None:
     hidden = queue.create(people(queue)["boss"], project="b")[0]
     getattr(Looks(queue, "star"), name)(hidden)

@@ -7,6 +7,7 @@ from typing import Any
 
 from shampoo_queue import Client
 from tests.support.queue import Queue
+from tests.support.retention import Pruner
 
 DAY = 86_400
 
@@ -42,7 +43,7 @@ def keep(queue: Queue, **settings: int | None) -> None:
 
 def prune_jobs(queue: Queue) -> int:
     """Prune all jobs that are due, and give how many these were."""
-    ops, count, more = queue.shampoo.ops, 0, True
+    ops, count, more = Pruner(queue.shampoo), 0, True
     while more:
         page = ops.jobs_to_prune()
         gone = ops.prune_jobs(page)
@@ -53,10 +54,10 @@ def prune_jobs(queue: Queue) -> int:
 
 def trim(queue: Queue) -> int:
     """Trim all events that are due, and give how many these were."""
-    ops, count, more = queue.shampoo.ops, 0, True
+    ops, count, more = Pruner(queue.shampoo), 0, True
     while more:
         page = ops.events_to_trim()
-        assert not page.broken
+        assert not page.error
         assert ops.trim_history(page) == bool(page.events)
         count, more = count + len(page.events), page.more
     return count

@@ -8,6 +8,7 @@ from tests.conftest import REAL
 from tests.operations.queries.looks import something_of_everything
 from tests.operations.retention.pruning import DAY, Ended, keep, prune_jobs, trim
 from tests.support.queue import Clock, Queue
+from tests.support.retention import Pruner
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 
@@ -49,7 +50,7 @@ def test_after_every_pass_of_pruning_verify_and_doctor_find_nothing(queue: Queue
     assert checked(queue) == []
     clock.advance(2 * DAY)
     keep(queue, keep_jobs_seconds=DAY, keep_history_seconds=DAY)
-    queue.shampoo.ops.end_maintenance("test", prune_jobs(queue), trim(queue))
+    Pruner(queue.shampoo).release_lock("test", prune_jobs(queue), trim(queue))
     ended.create(2)
     ended.end(2, "failed")
     assert checked(queue) == []

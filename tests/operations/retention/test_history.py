@@ -13,6 +13,7 @@ from tests.conftest import REAL
 from tests.operations.queries.looks import Looks
 from tests.operations.retention.pruning import DAY, Ended, keep, profile, prune_jobs, trim
 from tests.support.queue import Clock, Queue
+from tests.support.retention import Pruner
 
 OPERATOR = Operator("operator")
 real = pytest.mark.parametrize("engine", REAL, indirect=True)
@@ -70,7 +71,7 @@ def test_the_oldest_go_when_they_are_too_large(queue: Queue) -> None:
 
 @real
 def test_trimming_in_many_batches_comes_to_the_same(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.retention.EVENTS_TOGETHER", 7)
+    monkeypatch.setattr("shampoo_queue.operations.retention.BATCH_SIZE", 7)
     ended = Ended(queue)
     ended.end(5)
     alive = ended.create(3)
@@ -132,7 +133,7 @@ def test_an_idle_queue_comes_to_rest(queue: Queue, clock: Clock) -> None:
 
     def a_pass() -> int:
         jobs, events = prune_jobs(queue), trim(queue)
-        queue.shampoo.ops.end_maintenance("test", jobs, events)
+        Pruner(queue.shampoo).release_lock("test", jobs, events)
         return jobs + events
 
     assert a_pass() > 10
@@ -188,9 +189,9 @@ def test_a_history_that_does_not_hold_is_not_trimmed(engine: Any, how: str) -> N
     else:
         queue.command("XDEL", queue.key("history"), "6-0" if how == "taken out" else "1-0")
     before = numbers(queue)
-    page = queue.shampoo.ops.events_to_trim()
+    page = Pruner(queue.shampoo).events_to_trim()
     assert "altered or taken out" in page.broken
-    assert not queue.shampoo.ops.trim_history(page)
+    assert not Pruner(queue.shampoo).trim_history(page)
     assert numbers(queue) == before
     queue.close()
 

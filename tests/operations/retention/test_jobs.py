@@ -10,6 +10,7 @@ from shampoo_queue.contract.errors import JobNotFound
 from tests.conftest import REAL
 from tests.operations.retention.pruning import DAY, Ended, job_ids, keep, profile, prune_jobs, trim
 from tests.support.queue import Clock, Queue
+from tests.support.retention import Pruner
 from tests.system.faults.bulk import Bulk
 from tests.system.faults.conftest import address
 
@@ -83,12 +84,12 @@ def test_nothing_live_ever_goes_whatever_the_settings(queue: Queue, clock: Clock
 def test_what_has_moved_between_look_and_deletion_stays(queue: Queue, clock: Clock, then: str) -> None:
     failed, done = (ended := Ended(queue)).end(1, "failed")[0], ended.end()[0]
     keep(queue, keep_jobs=0)
-    page = queue.shampoo.ops.jobs_to_prune()
+    page = Pruner(queue.shampoo).jobs_to_prune()
     assert [job.job_id for job in page.jobs] == [failed, done]
     queue.shampoo.ops.requeue(failed)
     if then == "failed":
         ended.worker.fail(ended.worker.job_claim())
-    gone = queue.shampoo.ops.prune_jobs(page)
+    gone = Pruner(queue.shampoo).prune_jobs(page)
     assert gone
     assert gone.jobs == 1
     assert job_ids(queue) == {failed}
@@ -97,9 +98,9 @@ def test_what_has_moved_between_look_and_deletion_stays(queue: Queue, clock: Clo
 def test_of_two_that_prune_at_once_one_is_told_so(queue: Queue) -> None:
     Ended(queue).end(3)
     keep(queue, keep_jobs=1)
-    first, second = queue.shampoo.ops.jobs_to_prune(), queue.shampoo.ops.jobs_to_prune()
-    assert queue.shampoo.ops.prune_jobs(first)
-    assert queue.shampoo.ops.prune_jobs(second) is None
+    first, second = Pruner(queue.shampoo).jobs_to_prune(), Pruner(queue.shampoo).jobs_to_prune()
+    assert Pruner(queue.shampoo).prune_jobs(first)
+    assert Pruner(queue.shampoo).prune_jobs(second) is None
     assert profile(queue)["ended"] == "1"
 
 
@@ -143,11 +144,11 @@ def test_long_stretches_go_in_bounded_batches_and_are_not_looked_at_again(queue:
     done = bulk.claim(450, "w", "k")
     bulk.run("job_complete", "w", ((job_id, "completed", "") for job_id in done))
     keep(queue, keep_jobs=10)
-    first = queue.shampoo.ops.jobs_to_prune()
+    first = Pruner(queue.shampoo).jobs_to_prune()
     assert (len(first.jobs), first.more) == (0, True)  # creations only
     assert first.upto >= 300
     assert prune_jobs(queue) == 440
-    last = queue.shampoo.ops.jobs_to_prune()
+    last = Pruner(queue.shampoo).jobs_to_prune()
     assert last.after > 1_200 + 440
     assert not last.jobs
     assert not last.more

@@ -13,6 +13,7 @@ from tests.conftest import REAL
 from tests.operations.retention.pruning import Ended, keep, profile, trim
 from tests.operations.retention.test_history import feed, numbers, rewrite
 from tests.support.queue import Queue
+from tests.support.retention import Pruner
 
 real = pytest.mark.parametrize("engine", REAL, indirect=True)
 one = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
@@ -83,9 +84,9 @@ def test_a_run_that_does_not_hold_is_not_trimmed(engine: Any, changed: dict[str,
     first = next(begin for begin, following in pairwise(begins) if following > begin + 2)
     rewrite(queue, first + 1, **changed)
     before = numbers(queue)
-    page = queue.shampoo.ops.events_to_trim()
+    page = Pruner(queue.shampoo).events_to_trim()
     assert "altered or taken out" in page.broken
-    assert not queue.shampoo.ops.trim_history(page)
+    assert not Pruner(queue.shampoo).trim_history(page)
     assert numbers(queue) == before
     queue.close()
 
@@ -94,8 +95,8 @@ def test_a_run_that_does_not_hold_is_not_trimmed(engine: Any, changed: dict[str,
 def test_the_script_cuts_no_run_in_two(queue: Queue) -> None:
     begins = batched(queue)
     keep(queue, keep_history=2)
-    page = queue.shampoo.ops.events_to_trim()
+    page = Pruner(queue.shampoo).events_to_trim()
     assert page.events
     inside = next(n for n in range(page.after + 1, page.upto) if n + 1 not in begins)
-    assert not queue.shampoo.ops.trim_history(replace(page, upto=inside))
-    assert queue.shampoo.ops.trim_history(page)
+    assert not Pruner(queue.shampoo).trim_history(replace(page, upto=inside))
+    assert Pruner(queue.shampoo).trim_history(page)

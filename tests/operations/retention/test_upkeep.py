@@ -20,6 +20,7 @@ from tests.operations.retention.pruning import Ended, job_ids, keep
 from tests.pump.queue import pump, pumping
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
+from tests.support.retention import Pruner
 from tests.support.servers import wait_until
 
 pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
@@ -27,7 +28,7 @@ pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.client.maintenance.EVERY_SECONDS", 0.1)
+    monkeypatch.setattr("shampoo_queue.client.maintenance.INTERVAL_SECONDS", 0.1)
 
 
 def due(queue: Queue, jobs: int = 20) -> set[str]:
@@ -107,10 +108,10 @@ def test_of_many_processes_one_prunes_and_all_of_it_is_told_once(queue: Queue) -
 
 def test_a_pass_waits_for_whoever_prunes(queue: Queue) -> None:
     due(queue)
-    assert queue.shampoo.ops.take_maintenance("an operator", 60)
+    assert Pruner(queue.shampoo).acquire_lock("an operator", 60)
     queue.shampoo.execute(Maintenance(queue.profile).once())
     assert len(job_ids(queue)) == 20
-    queue.shampoo.ops.end_maintenance("an operator", 0, 0)
+    Pruner(queue.shampoo).release_lock("an operator", 0, 0)
     queue.shampoo.execute(Maintenance(queue.profile).once())
     assert len(job_ids(queue)) == 2
 

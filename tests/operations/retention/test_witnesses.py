@@ -11,7 +11,7 @@ import pytest
 
 from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.retention import EventsPage, PruneOperations
+from shampoo_queue.operations.retention import EventBatch, Retention
 from shampoo_queue.storage.commands import Operation, T
 from tests.conftest import REAL
 from tests.operations.retention.pruning import Ended, job_ids, keep, profile, prune_jobs, trim
@@ -201,9 +201,9 @@ def test_a_look_that_trimming_overtakes_says_nothing_wrong(queue: Queue, step: i
         if next(steps) == step:
             assert ops.trim_history(ops.events_to_trim())
 
-    page: EventsPage | None = None
+    page: EventBatch | None = None
     while page is None or page.more:
-        looked = stepped(queue, PruneOperations(Operator("x"), queue.profile).events_to_trim(page), trim_once)
+        looked = stepped(queue, Retention(Operator("x"), queue.profile).events_to_trim(page), trim_once)
         assert looked.broken == ""
         assert page is None or looked.upto > page.upto
         page = looked

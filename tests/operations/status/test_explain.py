@@ -10,7 +10,7 @@ import pytest
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import JobNotFound
-from shampoo_queue.operations.see import JOB_REASONS
+from shampoo_queue.operations.explain import JOB_REASONS
 from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import spend

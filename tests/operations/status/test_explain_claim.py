@@ -11,7 +11,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
-from shampoo_queue.operations.seen import CLAIM_REASONS
+from shampoo_queue.operations.explain import CLAIM_REASONS
 from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import spend

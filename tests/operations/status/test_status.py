@@ -277,12 +277,12 @@ def test_every_look_at_a_wide_queue_is_bounded(queue: Queue, projects: int, kind
     filled = fill(queue, projects, kinds, jobs)
     ops = Ops(queue)
     job_id = ops.jobs(limit=1).entries[0]["job_id"]
-    ops.explain(job_id), ops.explain_claim("star"), ops.status(), ops.who(), ops.lanes(), ops.event_before("1h")
+    ops.explain(job_id), ops.explain_claim("star"), ops.status(), ops.holders(), ops.lanes(), ops.event_before("1h")
     # A look, how many scripts it runs at most, and how many commands each of these sends at most.
     bounds = [
         ("status", lambda: ops.status(), 40 + 2 + 1 + 60 + 4, 2_000),
         ("status of top", lambda: ops.status(thorough=False), 2 + 2 + 1 + 60 + 4, 2_000),
-        ("who", lambda: ops.who(), 1, 4_500),
+        ("who", lambda: ops.holders(), 1, 4_500),
         ("explain", lambda: ops.explain(job_id), 1, 1_100),
         ("explain_claim", lambda: ops.explain_claim("star"), 1, 9_000),
         ("explain_claim of a kind", lambda: ops.explain_claim("star", "k01"), 1, 9_000),
@@ -302,5 +302,5 @@ def test_every_look_at_a_wide_queue_is_bounded(queue: Queue, projects: int, kind
         assert sum(found.jobs[name] for name in ("queued", "claimed")) == jobs
     assert sum(row["jobs"] for row in found.projects) == jobs
     assert ops.status(thorough=False).partial is (filled["pairs"] > 1_000)
-    assert sum(row["claimed"] for row in ops.who().holders) == 200
+    assert sum(row["claimed"] for row in ops.holders().holders) == 200
     assert limit("star_projects") < projects

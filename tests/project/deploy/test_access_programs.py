@@ -48,7 +48,8 @@ def nothing_refused(server: Server, but: str = "") -> Iterator[None]:
 
 # Prunes every moment instead of every minute.
 EAGER = (
-    "from shampoo_queue import maintenance; maintenance.EVERY_SECONDS = 0.1; from shampoo_queue.cli import main; main()"
+    "from shampoo_queue.client import maintenance; maintenance.INTERVAL_SECONDS = 0.1; "
+    "from shampoo_queue.cli import main; main()"
 )
 
 

@@ -110,7 +110,7 @@ def test_a_backup_taken_under_load_is_a_sound_queue_of_that_instant(
 def run_all(queue: Queue) -> dict[str, int]:
     """Claim and complete whatever can be claimed; leases of the load that were live at the backup run out by hand."""
     worker, done = queue.shampoo.client("w", holder="h"), {}
-    for job_id, _ in queue.shampoo.ops.held_by("principal", "w")[0]:
+    for job_id in [job["job_id"] for job in queue.shampoo.ops.held_by("principal", "w").claims]:
         queue.shampoo.ops.hand_back(job_id, int(queue.command("HGET", queue.key("job", job_id), "fence")))
     while (claim := worker.job_claim(kind="load")).claimed and claim.fence:
         done[claim.job_id] = claim.fence

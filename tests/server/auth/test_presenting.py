@@ -18,7 +18,7 @@ from redis.crc import key_slot
 from shampoo_queue import Client
 from shampoo_queue.contract import errors, tokens
 from shampoo_queue.contract.errors import Unauthenticated
-from shampoo_queue.operations.job_controls import JobOperations
+from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.registry import Operator, RegistryOperations
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command
@@ -240,7 +240,7 @@ def test_an_operator_behind_a_door_is_bound_by_its_role_and_its_grants(queue: Qu
     for job_id in ended.values():
         queue.shampoo.ops.cancel(job_id, "enough")
     fence = (queue.shampoo.ops.job(ended[PROJECT]) or {}).get("fence", 0)
-    ops = {who: JobOperations(Operator(presented(token)), queue.profile) for who, token in theirs.items()}
+    ops = {who: Controls(Operator(presented(token)), queue.profile) for who, token in theirs.items()}
     kept = {who: RegistryOperations(Operator(presented(token)), queue.profile) for who, token in theirs.items()}
     for who in ("w", "star"):
         for job_id in (*ended.values(), "none"):

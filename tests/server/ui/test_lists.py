@@ -47,7 +47,7 @@ def test_a_rare_job_is_found_by_going_on(queue: Queue, people: People, monkeypat
     ada, boss = people("ada", "p"), queue.principal("boss", "p", conductor=True)
     (rare,) = queue.create(boss, 1, kind="rare", project="p")
     queue.create(boss, 1_100, kind="other", project="p")
-    monkeypatch.setattr("shampoo_queue.operations.queries._PAGE_SECONDS", 0.0)
+    monkeypatch.setattr("shampoo_queue.operations.queries.PAGE_SECONDS", 0.0)
     path, pages = "/ui/jobs?kind=rare", 0
     while rare not in (text := ada.get(path).text):
         said = Strict(text).text

@@ -40,7 +40,7 @@ def test_a_claim_whose_index_entry_is_lost_is_repaired_and_claimed_again(stage: 
     claim = stage.worker.job_claim(lease_seconds=10)
     stage.queue.command("ZREM", stage.queue.key("ready", "p", "k"), member(stage, stage.job))
     found = stage.queue.shampoo.ops.expire()
-    assert (found.put_back, found.expired, found.damaged) == (1, 0, ())
+    assert (found.reindexed, found.expired, found.damaged) == (1, 0, ())
     assert not stage.worker.job_claim()
     clock.advance(10)
     assert stage.queue.shampoo.ops.expire().expired == 1
@@ -71,8 +71,8 @@ def test_a_claim_that_lost_both_records_of_its_lease_is_found_by_expire(stage: S
     stage.queue.command("HDEL", stage.queue.key("job", stage.job), "lease_until")
     stage.queue.command("ZREM", stage.queue.key("ready", "p", "k"), member(stage, stage.job))
     # It stands where it is claimable, and no longer counts as running.
-    assert stage.queue.shampoo.ops.expire().put_back == 2
-    assert stage.queue.shampoo.ops.expire().put_back == 0
+    assert stage.queue.shampoo.ops.expire().reindexed == 2
+    assert stage.queue.shampoo.ops.expire().reindexed == 0
     assert stage.worker.job_claim().attempts == 2
 
 
@@ -109,7 +109,7 @@ def test_an_exhausted_job_whose_index_is_lost_is_found_and_requeued(stage: Stage
         clock.advance(10)
     assert stage.queue.command("DEL", stage.queue.key("exhausted"))
     found = stage.queue.shampoo.ops.expire()
-    assert (found.exhausted, found.put_back) == (1, 1)
+    assert (found.exhausted, found.reindexed) == (1, 1)
     stage.queue.shampoo.ops.requeue(stage.job)
     assert stage.worker.job_claim().attempts == 1
 
@@ -164,7 +164,7 @@ def test_a_job_edited_beyond_use_is_set_aside_by_name_and_the_next_one_is_claime
     claim = stage.worker.job_claim()
     assert (claim.job_id, claim.meta.damaged) == (stage.other, (stage.job,))
     stage.queue.command("HSET", key, field, good)
-    assert stage.queue.shampoo.ops.expire().put_back == 1
+    assert stage.queue.shampoo.ops.expire().reindexed == 1
     assert stage.worker.job_claim().job_id == stage.job
 
 

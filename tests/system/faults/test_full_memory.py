@@ -11,6 +11,7 @@ from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import JobNotFound, Unavailable
 from tests.operations.retention.pruning import Ended, keep, prune_jobs, trim
 from tests.support.queue import Queue
+from tests.support.retention import Pruner
 from tests.support.servers import Server, wait_until
 from tests.system.faults.bulk import Bulk
 from tests.system.faults.conftest import Open, Start, address
@@ -70,7 +71,7 @@ def test_a_queue_that_fills_its_server_drains_to_nothing_and_takes_work_again(
             with pytest.raises(Unavailable):
                 ended.create(payload="x" * payload)
     assert done == set(created)
-    assert queue.shampoo.ops.expire().put_back == 0
+    assert queue.shampoo.ops.expire().reindexed == 0
     assert not queue.problems()
     full = used(server)
     keep(queue, keep_jobs=0, keep_history=100)
@@ -123,8 +124,8 @@ def purge_among(server: Server, queue: Queue, size: int) -> None:
     begun, claims, more = time.monotonic(), list[float](), True
     bulk.create(50, "k", "p", size)
     while more:
-        page = queue.shampoo.ops.jobs_to_prune()
-        gone = queue.shampoo.ops.prune_jobs(page)
+        page = Pruner(queue.shampoo).jobs_to_prune()
+        gone = Pruner(queue.shampoo).prune_jobs(page)
         assert gone
         more = page.more
         if len(claims) < 50:

@@ -98,7 +98,7 @@ def test_at_the_limit_a_whole_backlog_is_worked_off(server: Server, opened: Open
             mode.tool("c", "job_create", kind="k", project="p")
     assert set(done) == set(jobs)
     assert expiring <= set(done)
-    assert mode.ops("expire").put_back == 0
+    assert mode.ops("expire").reindexed == 0
 
 
 @pytest.mark.parametrize("margin", range(0, 3_200_000, 400_000))

@@ -20,7 +20,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 from threading import get_ident
 
-from shampoo_queue.operations.seen import scripts_digest
+from shampoo_queue.transport.scripts import digest as scripts_digest
 
 FOLDER = Path(__file__).parent
 ROOT = FOLDER.parents[2]

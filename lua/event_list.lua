@@ -22,7 +22,7 @@ local function visible(name, entity_id, of_project)
 end
 
 local function fits(fields)
-  local name, entity_id, of_project, by = fields[2], fields[4], fields[6], fields[8]
+  local name, entity_id, of_project, by = fields[2], fields[4] or '', fields[6] or '', fields[8]
   return name:sub(1, #begins) == begins and (not has_project or project == of_project)
     and (actor == '' or actor == by) and visible(name, entity_id, of_project)
 end
