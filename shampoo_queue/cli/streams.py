@@ -134,7 +134,7 @@ def notes(lines: Iterable[str]) -> None:
 def _without_options(shown: str) -> str:
     if not _OPTION.search(shown):
         return shown
-    from shampoo_queue.transport.topology import HARMLESS
+    from shampoo_queue.transport.urls import HARMLESS
 
     return _OPTION.sub(lambda one: one[0] if one[2] in HARMLESS else f"{one[1]}{one[2]}=***", shown)
 

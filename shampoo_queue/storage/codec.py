@@ -32,3 +32,13 @@ def decode_hash(reply: Any) -> dict[str, str]:
     """Read a whole hash: a flat list, or a map where the connection speaks RESP3."""
     flat = list(reply) if isinstance(reply, list) else [part for pair in reply.items() for part in pair]
     return {decode_text(name): decode_text(value) for name, value in zip(flat[::2], flat[1::2], strict=True)}
+
+
+def decode_counter(reply: Any) -> int:
+    """Decode the reply to an HMGET of one counter. Return 0 for an error, or a missing or corrupt value."""
+    return decode_int(decode_text(reply[0])) if isinstance(reply, list) else 0
+
+
+def decode_info(reply: bytes) -> dict[str, str]:
+    """Decode the reply to INFO into its fields."""
+    return dict(line.split(":", 1) for line in decode_text(reply).splitlines() if ":" in line)

@@ -108,11 +108,9 @@ Step = RedisRequest | Sleep | Stream | list[RedisRequest]
 Operation = Generator[Step, Any, T]
 
 
-def split_pipelines(requests: Iterable[RedisRequest]) -> Iterator[list[RedisRequest]]:
-    """Split requests into pipelines of bounded length and size."""
-    return split_batches(
-        requests, lambda call: encoded_size(call.arguments) if isinstance(call, ScriptCall) else 0, 100
-    )
+def run_step(step: Step) -> Operation[Any]:
+    """Return an operation that consists of one step and returns its reply."""
+    return (yield step)
 
 
 def split_batches(items: Iterable[T], size_of: Callable[[T], int], max_items: int) -> Iterator[list[T]]:

@@ -1,1 +1,7 @@
-"""Connections, retries and durability checks."""
+"""Send operations to Redis. This is the only package that uses redis-py.
+
+- Where to connect: `urls`, `topology`, and `embedded` with its `supervisor`.
+- What to send, without I/O: `executor` runs the retry loop under the rules in `retry`. Each attempt is a `pipeline`,
+  which adds the `durability` and `rollback` checks. `scripts` loads the Lua; `handshake` checks the server.
+- The I/O itself: `sync_io` and `async_io`.
+"""

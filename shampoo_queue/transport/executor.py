@@ -1,193 +1,239 @@
-"""What carries moves to the server and their replies back, once each, over redis-py's connections.
-
-Two wires run operations, one blocking (`wire_blocking`) and one on asyncio (`wire_asyncio`); what they share is here,
-and that is everything but the waiting. Sending again is decided there and nowhere below; only NOSCRIPT, which says that
-nothing ran, is repeated at once.
-"""
+"""The retry state machine. It turns an operation into actions, which `sync_io` and `async_io` perform."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
-from pathlib import Path
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import chain
 from typing import Any
 
-from redis.exceptions import NoScriptError, RedisError, ResponseError
+from hiredis import pack_command
+from redis.exceptions import ResponseError
 
-from shampoo_queue.contract.errors import NotDurable, Unavailable
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable
+from shampoo_queue.contract.script_errors import log_internal_error
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.commands import BlockingPop, Command, RedisRequest, ScriptCall
+from shampoo_queue.storage.codec import decode_counter, decode_hash, decode_info
+from shampoo_queue.storage.commands import (
+    BlockingPop,
+    Command,
+    Operation,
+    OperationCancelled,
+    RedisRequest,
+    ScriptCall,
+    Sleep,
+    Stream,
+    T,
+    split_batches,
+)
+from shampoo_queue.trace import span
 from shampoo_queue.transport import scripts
-from shampoo_queue.transport.durability import Assurance, DurabilityLevel, pairs
-from shampoo_queue.transport.retry import TRANSIENT_ERRORS, RetryState, error_word, leaves_clean
-from shampoo_queue.transport.rollback import number_in
-from shampoo_queue.transport.topology import Route, check_schema, check_server
+from shampoo_queue.transport.durability import MEMORY, DurabilityCheck, DurabilityLevel
+from shampoo_queue.transport.handshake import READ_SETTINGS, check_schema, check_server
+from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
+from shampoo_queue.transport.retry import Call
+from shampoo_queue.transport.rollback import Rollback, RollbackDetector
+from shampoo_queue.transport.topology import Node, Route
 
 log = logging.getLogger("shampoo_queue")
 
-AHEAD = 8  # moves of a stream that are on their way at a time
-MEMORY = DurabilityLevel("memory", 1.0)
+
+@dataclass(slots=True)
+class Recover:
+    """Pass an error to `Route.recover`, which may block."""
+
+    error: Exception
 
 
-def not_run(moves: list[RedisRequest], replies: list[Any]) -> dict[int, ScriptCall]:
-    """Give the moves, by place, that did not run because their script was not loaded."""
-    pairs = enumerate(zip(moves, replies, strict=True))
-    return {n: move for n, (move, reply) in pairs if isinstance(reply, NoScriptError) and isinstance(move, ScriptCall)}
+Action = Pipeline | Sleep | Recover
+Plan = Generator[Action, None, T]
 
 
-def filled(replies: list[Any], places: Iterable[int], again: list[Any]) -> list[Any]:
-    found = dict(zip(places, again, strict=True))
-    return [found.get(n, reply) for n, reply in enumerate(replies)]
+class Executor:
+    """The I/O-free half of a transport, for one profile.
 
-
-def not_missing(error: Exception) -> Exception | None:
-    """Leave out that a script was not loaded: nothing ran, and the next try loads it."""
-    return None if isinstance(error, NoScriptError) else error
-
-
-def once_more(move: RedisRequest) -> RedisRequest:
-    """Give what is sent again of a move that failed in company: of a sleep no more than the look for its sign."""
-    return replace(move, seconds=0.0) if isinstance(move, BlockingPop) else move
-
-
-def all_clean(replies: list[Any]) -> bool:
-    return all(leaves_clean(reply) for reply in replies if isinstance(reply, Exception))
-
-
-def has_given_up(replies: Iterable[Any]) -> bool:
-    """Tell whether the queue was away for longer than a call waits."""
-    return any(isinstance(reply, Unavailable) and not isinstance(reply, NotDurable) for reply in replies)
-
-
-def never_sent(moves: Iterable[RedisRequest]) -> list[Any]:
-    """Answer moves that were to follow others for which the queue was away too long."""
-    return [Unavailable("it went away before this was sent", request_id=move.request_id) for move in moves]
-
-
-def to_repeat(moves: Sequence[RedisRequest], replies: Sequence[Any]) -> dict[int, RedisRequest]:
-    """Give what is sent again, by place: the reply was lost, or the server took no moves at the moment."""
-    found = {}
-    for n, (move, reply) in enumerate(zip(moves, replies, strict=True)):
-        refused = isinstance(reply, ResponseError)
-        if isinstance(reply, RedisError | OSError) and (not refused or error_word(reply) in TRANSIENT_ERRORS):
-            if isinstance(move, ScriptCall) and not refused:
-                move.unanswered = True
-            found[n] = once_more(move)
-    return found
-
-
-class Streaming:
-    """Moves on their way one after the other: those sent, with the patience for each, and the replies so far.
-
-    When a connection breaks, those that were sent are settled, and the rest goes on over another one.
+    Attributes:
+        warnings: Unsafe server settings found by the latest handshake.
+        schema: The schema number that the latest handshake read, even if it was rejected; 0 for a new profile.
     """
 
-    def __init__(self, moves: Iterator[ScriptCall], seconds: float) -> None:
-        self._moves, self._seconds = moves, seconds
-        self.over = False  # whether all were sent
-        self.begin()
-
-    def begin(self) -> None:
-        """Begin on a connection."""
-        self.sent: list[RedisRequest] = []
-        self.patiences: list[RetryState] = []
-        self.replies: list[Any] = []
-
-    def __iter__(self) -> Iterator[ScriptCall]:
-        for move in self._moves:
-            self.sent.append(move)
-            self.patiences.append(RetryState(move, self._seconds))
-            yield move
-        self.over = True
+    def __init__(self, route: Route, profile: str, retry_seconds: float, level: DurabilityLevel = MEMORY) -> None:
+        self.route = route
+        self.profile = profile
+        self.retry_seconds = retry_seconds
+        self.warnings: list[str] = []
+        self.schema = 0
+        # A blocking command must return before the socket times out.
+        self._max_block_seconds = 0.8 * (route.socket_timeout or float("inf"))
+        self._durability = None if level.name == "memory" else DurabilityCheck(level, profile, self._max_block_seconds)
+        self._detector = RollbackDetector(profile, enabled=not route.in_memory)
+        script_keys = [keys.build_key(profile, "profile")]
+        if route.in_cluster:
+            # While a slot migrates key by key, its node rejects scripts that declare a missing key. Declaring one that
+            # never exists keeps every script from seeing half a profile.
+            script_keys.append(keys.build_key(profile, "job", "-"))
+        self._script_keys = (str(len(script_keys)), *script_keys)
 
     @property
-    def ahead(self) -> int:
-        """How many are sent and have no reply yet."""
-        return len(self.sent) - len(self.replies)
+    def rollbacks(self) -> list[Rollback]:
+        """The rollbacks detected so far."""
+        return list(self._detector.rollbacks)
 
-    def fail(self, error: Exception) -> None:
-        """Let this be the reply to all that have none."""
-        self.replies += [error] * self.ahead
+    def plan(self, operation: Operation[T], retry_seconds: float) -> Plan[T]:
+        """Yield the actions that run an operation, and return its result."""
+        resume: Callable[[Any], Any] = operation.send
+        reply: Any = None
+        while True:
+            try:
+                step = resume(reply)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            resume = operation.send
+            try:
+                if isinstance(step, ScriptCall):
+                    with span(f"shampoo.script {step.script}", profile=self.profile):
+                        reply = yield from self._send_one(step, retry_seconds)
+                elif isinstance(step, Sleep):
+                    reply = yield step
+                elif isinstance(step, Stream):
+                    reply = yield from self._send_all([self._prepare(call, retry_seconds)] for call in step.calls)
+                elif isinstance(step, list):
+                    # Requests queued behind a BLPOP get no reply until it returns.
+                    seconds = retry_seconds + sum(map(self._block_seconds, step))
+                    reply = yield from self._send_all(split_calls(self._prepare(request, seconds) for request in step))
+                else:
+                    reply = yield from self._send_one(step, retry_seconds + self._block_seconds(step))
+            except ShampooError as error:
+                resume, reply = operation.throw, error
 
+    def plan_handshake(self) -> Plan[None]:
+        """Yield the actions that check the server, without retries.
 
-class EitherWire:
-    """What both wires share: the route, the profile, and how a move is spelled on the connection."""
-
-    def __init__(
-        self, route: Route, profile: str, retry_seconds: float, lua: Path | None = None, level: DurabilityLevel = MEMORY
-    ) -> None:
-        self.route, self.profile = route, profile
-        self.retry_seconds = retry_seconds
-        self.assurance = Assurance(profile, level)
-        self.warnings: list[str] = []
-        self.schema = 0  # what the profile had at the last start, be it refused
-        # While a slot moves key by key, its node runs no script that names a key which is not there. In a cluster each
-        # of ours names one that never is, so that none meets half a profile.
-        missing = (keys.build_key(profile, "job", "-"),) if route.in_cluster else ()
-        self._named = (str(1 + len(missing)), keys.build_key(profile, "profile"), *missing)
-        self.rollbacks = self.assurance.watch.rollbacks
-        self._outside: Any = None
-
-    def _for_outside(self) -> Any:
-        """Give the wire to what belongs to no profile, when that is another server than the profile's."""
-        if self._outside is None and (route := self.route.outside()):
-            self._outside = type(self)(route, keys.GLOBAL_PROFILE, self.retry_seconds)
-        return self._outside
-
-    def _script(self, move: ScriptCall) -> scripts.Script:
-        script = scripts.script(move.script, scripts.folder_overrides.get(self.profile))
-        return script.plain if self.route.in_memory else script
-
-    def _spelled(self, move: RedisRequest, pool: Any) -> tuple[Any, ...]:
-        # No number is left to hiredis: it crashes when a signal's handler raises while it spells one.
-        if isinstance(move, Command):
-            return tuple(str(part) if isinstance(part, int) else part for part in move.arguments)
-        if isinstance(move, BlockingPop):
-            # Shorter than the time after which a silent server counts as gone.
-            silence = pool.connection_kwargs.get("socket_timeout")
-            seconds = min(move.seconds, silence * 0.8) if silence else move.seconds
-            return ("BLPOP", keys.build_key(self.profile, move.family, move.name), f"{max(seconds, 0.001):.3f}")
-        return ("EVALSHA", self._script(move).sha, *self._named, *move.arguments)
-
-    def _patiences(self, moves: list[RedisRequest]) -> list[RetryState]:
-        """Give the patience for each of moves that travel together; those behind a sleep are not answered before it."""
-        slept = sum(move.seconds for move in moves if isinstance(move, BlockingPop))
-        return [
-            RetryState(move, self.retry_seconds + (0 if isinstance(move, BlockingPop) else slept)) for move in moves
-        ]
-
-    def _loads(self, missing: Iterable[RedisRequest]) -> list[RedisRequest]:
-        """Give what loads the scripts of these moves.
-
-        It travels ahead of them in one packet, so that between the two the server hardly serves anybody else: one who
-        flushes its scripts all the time does not starve us.
+        Raises:
+            EngineError: The server or the profile's schema is unsuitable.
+            RedisError: The server cannot be reached. May also be an `OSError`.
         """
-        texts = {move.script: self._script(move).text for move in missing if isinstance(move, ScriptCall)}
-        return [Command(("SCRIPT", "LOAD", text)) for text in texts.values()]
-
-    def _opening(self, pool: Any) -> list[tuple[Any, ...]]:
-        """Spell what is asked at the start, in one packet; `_accept` takes the replies."""
-        self.assurance.wait_within(pool.connection_kwargs.get("socket_timeout"))
-        return [_INFO, _CONFIG, *self.assurance.opening()]
-
-    def _accept(self, replies: list[Any]) -> None:
-        """Hold the server against what the queue and its caller need, at start-up."""
-        info, config, *opening = replies
+        name = self.route.name
+        if self.route.in_memory:
+            if self._durability:
+                raise EngineError(f"{name} has neither disk nor replicas: use durability 'memory'")
+            return
+        commands = [("INFO",), READ_SETTINGS, ("HMGET", keys.build_key(self.profile, "profile"), "schema")]
+        if self._durability:
+            commands.append(self._durability.probe)
+        pipeline = self.create_pipeline([self._prepare(Command(command), 0) for command in commands])
+        pipeline.handshake = True
+        yield pipeline
+        info, config, schema, *_ = replies = [call.reply for call in pipeline.calls]
         for reply in replies:
+            # Only INFO is required: managed servers and restricted users often reject the rest.
             if isinstance(reply, Exception) and (reply is info or not isinstance(reply, ResponseError)):
                 raise reply
-        facts = dict(line.split(":", 1) for line in info.decode("utf-8", "replace").splitlines() if ":" in line)
-        settings = pairs(config)  # none where a managed server keeps them to itself
-        self.warnings = check_server(
-            self.route.name, facts | {"save": settings.get("save", "?")}, settings.get("maxmemory-policy")
-        )
-        self.schema = number_in(opening[0], 1)
-        check_schema(self.route.name, self.profile, self.schema)
-        self.warnings += self.assurance.accept(self.route.name, facts, settings, opening)
-        for warning in self.warnings:
+        info = decode_info(info)
+        settings = {} if isinstance(config, Exception) else decode_hash(config)
+        warnings = check_server(name, info, settings)
+        self.schema = decode_counter(schema)
+        check_schema(name, self.profile, self.schema)
+        if self._durability:
+            warnings += self._durability.check_server(name, info, replies[-1])
+        self.warnings = warnings
+        for warning in warnings:
             log.warning(warning)
 
+    def cancel(self, operation: Operation[Any]) -> Pipeline | None:
+        """Cancel an operation. Return its cleanup call, if it has one, to be sent once on a best-effort basis."""
+        with suppress(OperationCancelled, StopIteration):
+            cleanup = operation.throw(OperationCancelled())
+            if isinstance(cleanup, ScriptCall):
+                return self.create_pipeline([self._prepare(cleanup, 0)])
+        return None
 
-_INFO = ("INFO",)
-_CONFIG = ("CONFIG", "GET", "maxmemory-policy", "save", "appendonly", "appendfsync", "no-appendfsync-on-rewrite")
+    def create_pipeline(self, calls: list[Call]) -> Pipeline:
+        """Return one attempt at these calls."""
+        return Pipeline(calls, self._durability, self._detector)
+
+    def find_node(self, pipeline: Pipeline) -> Node:
+        """Return the node that a pipeline must be sent to."""
+        request = pipeline.calls[0].request
+        return self.route.global_node if isinstance(request, Command) and request.outside else self.route.node
+
+    def _send_one(self, request: RedisRequest, retry_seconds: float) -> Plan[Any]:
+        call = self._prepare(request, retry_seconds)
+        yield from self._send([call])
+        if isinstance(call.reply, Exception):
+            raise call.reply
+        return call.reply
+
+    def _send_all(self, batches: Iterator[list[Call]]) -> Plan[list[Any]]:
+        replies: list[Any] = []
+        for batch in batches:
+            calls = yield from self._send(batch, batches)
+            replies += [call.reply for call in calls]
+            if any(call.timed_out for call in calls):
+                # Otherwise each remaining batch would wait out its own deadline.
+                replies += map(_skip, chain.from_iterable(batches))
+        return replies
+
+    def _send(self, batch: list[Call], more: Iterator[list[Call]] | None = None) -> Plan[list[Call]]:
+        """Send a batch, and perhaps some of ``more``. Return those calls once each has a reply or a final error."""
+        pipeline = self.create_pipeline(batch)
+        pipeline.more = more
+        yield pipeline
+        while failed := [call for call in pipeline.calls if call.unresolved]:
+            yield from self._back_off(failed)
+            for retries in split_calls(call for call in failed if call.unresolved and call.check_deadline()):
+                for call in retries:
+                    if isinstance(call.request, BlockingPop):  # blocking again would delay the calls behind it
+                        call.data = self._encode(replace(call.request, seconds=0.0))
+                yield self.create_pipeline(retries)
+        return pipeline.calls
+
+    def _back_off(self, failed: list[Call]) -> Plan[None]:
+        """Decide which failed calls to retry, then wait and look for the server again if it was unavailable."""
+        outage, longest_delay = None, 0.0
+        for call in failed:
+            error = call.reply
+            delay = call.next_delay() or 0.0
+            longest_delay = max(longest_delay, delay)
+            # A call with no time for any retry still updates the route, or the next call would fail the same way.
+            if delay or (call.timed_out and call.failures == 1):
+                outage = error
+        if outage:
+            yield Sleep(longest_delay)
+            yield Recover(outage)
+
+    def _prepare(self, request: RedisRequest, retry_seconds: float) -> Call:
+        deadline = now() + retry_seconds
+        if not isinstance(request, ScriptCall):
+            return Call(request, None, self._encode(request), deadline)
+        script = scripts.script(request.script, scripts.folder_overrides.get(self.profile))
+        if self.route.in_memory:
+            script = script.plain
+        try:
+            data = pack_command(("EVALSHA", script.sha, *self._script_keys, *request.arguments))
+        except (TypeError, UnicodeError) as error:
+            raise log_internal_error(script.name, str(error), request.request_id) from error
+        return Call(request, script, data, deadline, outcome_unknown=request.unanswered)
+
+    def _encode(self, request: Command | BlockingPop) -> bytes:
+        if isinstance(request, Command):
+            return encode_command(request.arguments)
+        seconds = max(self._block_seconds(request), 0.001)  # zero would block forever
+        return encode_command(("BLPOP", keys.build_key(self.profile, request.family, request.name), f"{seconds:.3f}"))
+
+    def _block_seconds(self, request: RedisRequest) -> float:
+        return min(request.seconds, self._max_block_seconds) if isinstance(request, BlockingPop) else 0.0
+
+
+def split_calls(calls: Iterable[Call]) -> Iterator[list[Call]]:
+    """Split calls into batches that are small enough for one write."""
+    return split_batches(calls, lambda call: len(call.data), MAX_CALLS)
+
+
+def _skip(call: Call) -> Unavailable:
+    reason = "not sent, because an earlier part of the batch failed"
+    return Unavailable(reason, request_id=call.request.request_id, outcome_unknown=call.outcome_unknown)

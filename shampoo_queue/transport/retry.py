@@ -1,26 +1,27 @@
-"""Read what went wrong with a try, and decide whether, and when, to try again.
+"""Classify failed attempts and decide whether and when to retry.
 
-A try that failed without an answer is repeated under the same request id, so that the script recognises it.
+A retry sends the same bytes, and so the same request ID, which lets the script recognize a duplicate.
 """
 
 from __future__ import annotations
 
-import logging
 import random
-import uuid
 from dataclasses import dataclass
+from typing import Any
 
-from redis.exceptions import RedisError, ResponseError, TimeoutError
+from redis import exceptions
+from redis.exceptions import RedisError, ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract import errors
-from shampoo_queue.contract.errors import CallError, Internal, Unavailable
-from shampoo_queue.storage.commands import BlockingPop, RedisRequest, ScriptCall
-from shampoo_queue.transport import scripts
+from shampoo_queue.contract.errors import ShampooError, Unavailable
+from shampoo_queue.contract.script_errors import log_internal_error, parse_script_error
+from shampoo_queue.storage.commands import RedisRequest, ScriptCall
+from shampoo_queue.transport.scripts import Script
 
-log = logging.getLogger("shampoo_queue")
+FIRST_DELAY_SECONDS = 0.02
+MAX_DELAY_SECONDS = 1.0
 
-# First words of an error that says: nothing ran, try again in a moment.
+# The command did not run, and a retry may succeed. The texts follow "queue unavailable: ".
 TRANSIENT_ERRORS = {
     "LOADING": "it is loading its data",
     "BUSY": "it is busy with a long script",
@@ -35,125 +36,139 @@ TRANSIENT_ERRORS = {
     "PAUSED": "an operator paused this profile",
     "NOSCRIPT": "its scripts are flushed faster than they load",
 }
-# Those that waiting a moment will not mend; still no fault of the call.
+# The command did not run, and waiting a few seconds will not help.
 PERSISTENT_ERRORS = {
-    "OOM": "it is out of memory and takes no new work; claim, complete and release go on",
+    "OOM": "it is out of memory and takes no new work; claim, complete and release still work",
     "MISCONF": "it cannot save to disk and takes no writes",
-    "NOAUTH": "it asks for a password",
-    "WRONGPASS": "it refuses the user or password",
-    "NOPERM": "the Redis user lacks a permission, which ACL LOG names",
+    "NOAUTH": "it requires a password",
+    "WRONGPASS": "it rejected the user name or password",
+    "NOPERM": "the Redis user lacks a permission; see ACL LOG",
+    "CLOSED": "the client was closed",
 }
-# redis-py drops the first word of the errors it has a class for.
-_WORD_OF_CLASS = {
-    "BusyLoadingError": "LOADING",
-    "ReadOnlyError": "READONLY",
-    "MasterDownError": "MASTERDOWN",
-    "ClusterDownError": "CLUSTERDOWN",
-    "TryAgainError": "TRYAGAIN",
-    "AskError": "ASK",
-    "MovedError": "MOVED",
-    "OutOfMemoryError": "OOM",
-    "NoPermissionError": "NOPERM",
-    "AuthenticationError": "WRONGPASS",
-    "NoScriptError": "NOSCRIPT",
+ACCESS_ERRORS = ("NOAUTH", "WRONGPASS", "NOPERM")
+_REASONS = TRANSIENT_ERRORS | PERSISTENT_ERRORS
+
+# Errors that are complete replies. redis-py files the last two under connection errors.
+ERROR_REPLIES = (ResponseError, exceptions.BusyLoadingError, exceptions.AuthenticationError)
+
+
+class ClientClosedError(RedisError):
+    """The client was closed while an operation was running."""
+
+
+# redis-py strips the code from the errors it has a class for.
+_CODES_BY_CLASS: dict[type[BaseException], str] = {
+    exceptions.BusyLoadingError: "LOADING",
+    exceptions.ReadOnlyError: "READONLY",
+    exceptions.MasterDownError: "MASTERDOWN",
+    exceptions.ClusterDownError: "CLUSTERDOWN",
+    exceptions.TryAgainError: "TRYAGAIN",
+    exceptions.AskError: "ASK",
+    exceptions.MovedError: "MOVED",
+    exceptions.OutOfMemoryError: "OOM",
+    exceptions.NoPermissionError: "NOPERM",
+    exceptions.AuthenticationError: "WRONGPASS",
+    exceptions.NoScriptError: "NOSCRIPT",
+    ClientClosedError: "CLOSED",
 }
+_ACL_DENIED_IN_SCRIPT = ("The user executing the script can't", "ACL failure in script")
 
 
-# What an access list says of a command inside a script, where it does not begin with NOPERM.
-_STOPPED = ("The user executing the script can't", "ACL failure in script")
-
-
-def error_word(error: Exception) -> str:
-    """Give the first word of a server's error, the one that programs are meant to read."""
-    if str(error).startswith(_STOPPED):
+def error_code(error: BaseException) -> str:
+    """Return the first word of a Redis error, such as ``OOM``."""
+    if str(error).startswith(_ACL_DENIED_IN_SCRIPT):
         return "NOPERM"
-    return _WORD_OF_CLASS.get(type(error).__name__) or str(error).partition(" ")[0]
-
-
-def leaves_clean(error: BaseException) -> bool:
-    """Tell whether a connection is fit for the next call: its reply was read, and it leads to a primary."""
-    return isinstance(error, ResponseError) and error_word(error) not in ("READONLY", "MASTERDOWN")
-
-
-@dataclass(slots=True)
-class Sending:
-    """Whether any byte of a try may have reached the server."""
-
-    begun: bool = False
-
-
-class RetryState:
-    """Decide after a failed try whether, and when, to try again; give up with the error that the caller sees.
-
-    The time counts from the first sending, and is looked at again just before each repeat: a repeat after the server
-    has forgotten the call's request id would be a second call.
-    """
-
-    def __init__(self, move: RedisRequest, seconds: float) -> None:
-        self._move = move
-        # What waits for a sign waits on purpose.
-        self._until = now() + seconds + (move.seconds if isinstance(move, BlockingPop) else 0.0)
-        self._tries = 0
-        self._unknown = (
-            isinstance(move, ScriptCall) and move.unanswered
-        )  # of an earlier sending, when it is asked for again
-        self._last: tuple[Exception, str] | None = None
-
-    def pause(self, error: Exception, sent: bool) -> float:
-        """Give the seconds to wait before the next try, or raise."""
-        if not isinstance(error, RedisError | OSError):
-            raise error if isinstance(error, errors.ShampooError) else self._defect(error) from error
-        word = error_word(error)
-        if isinstance(error, ResponseError) and word not in TRANSIENT_ERRORS and word not in PERSISTENT_ERRORS:
-            raise self._refusal(error, word) from None
-        answered = word in TRANSIENT_ERRORS or word in PERSISTENT_ERRORS
-        self._unknown = self._unknown or (sent and not answered)
-        if self._unknown and isinstance(self._move, ScriptCall):
-            self._move.unanswered = True
-        self._tries += 1
-        self._last = (error, word)
-        pause = random.uniform(0.5, 1.0) * min(1.0, 0.01 * 2.0**self._tries)
-        if word in PERSISTENT_ERRORS or now() + pause > self._until:
-            raise self._unavailable(error, word) from error
-        return pause
-
-    def still(self) -> None:
-        """Raise when the time is over, whatever the wait itself has cost."""
-        if self._last and now() > self._until:
-            raise self._unavailable(*self._last) from self._last[0]
-
-    def _refusal(self, error: Exception, word: str) -> CallError:
-        kind = errors.ERRORS_BY_CODE.get(word.lower())
-        if kind:
-            return _refused(kind, str(error), self._move.request_id)
-        return self._defect(error)
-
-    def _defect(self, error: Exception) -> Internal:
-        script = self._move.script if isinstance(self._move, ScriptCall) else None
-        return _defect(script, f"{type(error).__name__}: {error}", self._move.request_id)
-
-    def _unavailable(self, error: Exception, word: str) -> Unavailable:
-        reason = TRANSIENT_ERRORS.get(word) or PERSISTENT_ERRORS.get(word)
-        if reason is None:
-            reason = "no answer in time" if isinstance(error, TimeoutError) else "the connection failed"
-        refusal = Unavailable(reason, request_id=self._move.request_id, outcome_unknown=self._unknown)
-        refusal.retryable = word not in ("NOAUTH", "WRONGPASS", "NOPERM")
-        return refusal
+    return _CODES_BY_CLASS.get(type(error)) or str(error).partition(" ")[0]
 
 
 def redis_error_code(error: Exception) -> str:
     """Return the Redis error code behind an `Unavailable`, or an empty string if the server did not reply."""
-    code = error_word(error.__cause__) if isinstance(error.__cause__, Exception) else ""
-    return code if code in TRANSIENT_ERRORS or code in PERSISTENT_ERRORS else ""
+    code = error_code(error.__cause__) if error.__cause__ else ""
+    return code if code in _REASONS else ""
 
 
-def _refused(kind: type[CallError], said: str, request_id: str | None) -> CallError:
-    return kind(kind.details.get(said.rpartition(" ")[2], ""), request_id=request_id)
+@dataclass(slots=True, eq=False, repr=False)
+class Call:
+    """A request and its retry state.
 
+    Attributes:
+        request: The step that the operation yielded.
+        script: The script it runs, if any.
+        data: The encoded command.
+        deadline: No retry is sent after this time. The server might have forgotten the request ID and run it twice.
+        reply: The latest attempt's reply or error. Errors are final once they are a `ShampooError`.
+        sent: Whether the latest attempt may have reached the server.
+        outcome_unknown: Whether any attempt may have run without its reply being received.
+        load_script: Whether to send SCRIPT LOAD first.
+        failures: The number of attempts that failed because the server was unavailable.
+        timed_out: Whether the call failed for good because the deadline passed.
+        cancelled: Whether the caller has stopped waiting, so that the call must not be sent.
+    """
 
-def _defect(script: str | None, said: str, request_id: str | None) -> Internal:
-    """Log what went wrong under an id, and give the caller that id."""
-    number = uuid.uuid4().hex[:12]
-    where = scripts.script(script).locate(said) if script else "a command"
-    log.error("internal error %s in %s: %s", number, where, said)
-    return Internal(f"see the log for {number}", request_id=request_id, outcome_unknown=True)
+    request: RedisRequest
+    script: Script | None
+    data: bytes
+    deadline: float
+    reply: Any = None
+    sent: bool = False
+    outcome_unknown: bool = False
+    load_script: bool = False
+    failures: int = 0
+    timed_out: bool = False
+    cancelled: bool = False
+
+    @property
+    def unresolved(self) -> bool:
+        """Whether the latest attempt failed and the error is not final yet."""
+        return isinstance(self.reply, Exception) and not isinstance(self.reply, ShampooError)
+
+    @property
+    def writes(self) -> bool:
+        """Whether the request is a script that may write."""
+        return self.script is not None and self.script.writes
+
+    def next_delay(self) -> float | None:
+        """Record a failed attempt. Return the seconds until the retry, or None after making the error final."""
+        code = error_code(self.reply)
+        sent, self.sent = self.sent, False
+        if code == "NOSCRIPT" and not self.load_script:
+            self.load_script = True
+            return 0.0
+        if code not in _REASONS:
+            if isinstance(self.reply, ResponseError) or not isinstance(self.reply, RedisError | OSError):
+                self._reject()
+                return None
+            self.outcome_unknown |= sent
+            if sent and isinstance(self.request, ScriptCall):
+                self.request.unanswered = True
+        if code in PERSISTENT_ERRORS:
+            self._give_up()
+            return None
+        delay = random.uniform(0.5, 1.0) * min(MAX_DELAY_SECONDS, FIRST_DELAY_SECONDS * 2.0**self.failures)
+        self.failures += 1
+        return delay if self.check_deadline(delay) else None
+
+    def check_deadline(self, delay: float = 0.0) -> bool:
+        """Return whether the call may be sent after ``delay`` seconds. If not, make its last error final."""
+        if self.failures and now() + delay > self.deadline:
+            self.timed_out = True
+            self._give_up()
+        return not self.timed_out
+
+    def _reject(self) -> None:
+        error, request_id = self.reply, self.request.request_id
+        location = self.script.locate(str(error)) if self.script else "a command"
+        if isinstance(error, ResponseError):
+            self.reply = parse_script_error(location, str(error), request_id)
+        else:
+            self.reply = log_internal_error(location, f"{type(error).__name__}: {error}", request_id)
+            self.reply.__cause__ = error
+
+    def _give_up(self) -> None:
+        cause, code = self.reply, error_code(self.reply)
+        no_reply = "the request timed out" if isinstance(cause, exceptions.TimeoutError) else "the connection failed"
+        self.reply = Unavailable(
+            _REASONS.get(code, no_reply), request_id=self.request.request_id, outcome_unknown=self.outcome_unknown
+        )
+        self.reply.retryable = code not in ACCESS_ERRORS
+        self.reply.__cause__ = cause

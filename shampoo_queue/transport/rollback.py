@@ -1,37 +1,43 @@
-"""Notice that a queue went back: a failover or a restore lost events that this process had seen.
+"""Detect that a failover or a restore lost events that this client had seen.
 
-Events have consecutive numbers, so a queue that tells a smaller number than before went back. One that has grown again
-meanwhile shows another event under a number that was seen. A look costs a few microseconds of the server; it travels
-ahead of a write that goes anyway, once in `LOOK_SECONDS` and with the first write on a connection just made.
+Each new or reconnected connection is checked before its first write. Events are numbered consecutively, so a lower
+number than before proves a rollback, and so does a different event under a known number. The client learns the newest
+number from these checks and from durability checks; it cannot notice the loss of later events.
 """
 
 from __future__ import annotations
 
-import hashlib
 import logging
+import os
 import threading
 import time
 import weakref
-from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
 from shampoo_queue.storage import keys
-from shampoo_queue.transport.retry import error_word
+from shampoo_queue.storage.codec import decode_counter, decode_info
+from shampoo_queue.transport.retry import error_code
 
 log = logging.getLogger("shampoo_queue")
 
-LOOK_SECONDS = 2.0
-
-Spelled = tuple[Any, ...]
+_lock = threading.RLock()
+if hasattr(os, "register_at_fork"):  # a child must not inherit the lock while another thread holds it
+    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
 
 
 @dataclass(frozen=True, slots=True)
 class Rollback:
-    """A queue that went back. ``seen`` is the newest event that was seen, ``found`` the newest that is there.
+    """A loss of acknowledged events.
 
-    ``lost`` counts the events in between; None when others have taken their numbers since. ``epoch_before`` and
-    ``epoch_after`` are the replication ids of the servers, ``noticed_at`` is a time of this machine, in seconds.
+    Attributes:
+        profile: The profile that lost them.
+        seen: The newest event number that this client had seen.
+        found: The newest event number on the server.
+        lost: The difference, a lower bound on the loss. None if new events have reused all the numbers.
+        epoch_before: The server's replication ID before the loss.
+        epoch_after: Its replication ID afterwards.
+        noticed_at: This machine's Unix time, in seconds.
     """
 
     profile: str
@@ -44,160 +50,113 @@ class Rollback:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
-    """How far a queue had come: the newest number seen, and one event with its digest; ``era`` counts rollbacks."""
+class Position:
+    """The newest event number seen, and one recent history entry. ``generation`` counts earlier rollbacks."""
 
-    number: int = 0
-    event: int = 0
-    digest: str = ""
+    sequence: int = 0
+    entry_id: str = "0-0"
+    entry_fields: list[bytes] | None = None
     epoch: str = ""
-    era: int = 0
+    generation: int = 0
 
 
-class Watch:
-    """Keep the place that a profile's feed had reached. Safe to share between threads."""
+@dataclass(frozen=True, slots=True)
+class Check:
+    """A check in progress.
 
-    def __init__(self, profile: str) -> None:
+    Its replies are compared only with ``known``, the position before it was sent. Other threads or tasks may learn a
+    newer position while those replies are in transit.
+    """
+
+    connection: Any
+    known: Position
+    commands: list[tuple[str, ...]]
+
+
+class RollbackDetector:
+    """Track a profile's position in its history. Safe to share between threads, event loops and forks."""
+
+    def __init__(self, profile: str, enabled: bool) -> None:
         self.rollbacks: list[Rollback] = []
+        self.position = Position()
+        self.read_sequence: tuple[str, ...] = ("HMGET", keys.build_key(profile, "profile"), "seq")
         self._profile = profile
-        self._key, self._history = keys.build_key(profile, "profile"), keys.build_key(profile, "history")
-        self._place = Place()
-        self._newer = self._off = False
-        self._due_at = 0.0
-        self._changing = threading.Lock()
-        self._met: weakref.WeakSet[Any] = weakref.WeakSet()
+        self._enabled = enabled
+        self._checked: weakref.WeakSet[Any] = weakref.WeakSet()
 
-    @property
-    def due(self) -> bool:
-        """Whether it is time to look again."""
-        return time.monotonic() >= self._due_at and not self._off
+    def needs_check(self, connection: Any) -> bool:
+        """Return whether a connection has not been checked since it last connected."""
+        return self._enabled and connection not in self._checked
 
-    def soon(self) -> None:
-        """Look with the next write: something happened to a connection."""
-        self._due_at = 0.0
-
-    def rest(self) -> None:
-        """Look no sooner than after the usual time."""
-        self._due_at = time.monotonic() + LOOK_SECONDS
-
-    def meet(self, connection: Any, look: bool = False) -> None:
-        """Get to know a connection of redis-py: when it is made anew, the server behind it may be another.
-
-        ``look`` asks for a look also where the connection is met for the first time, which is mostly one more of many.
-        """
-        if connection not in self._met:
-            if look:
-                self.soon()
-            self._met.add(connection)
-            connection.register_connect_callback(self._connected)
-
-    def _connected(self, _connection: Any) -> None:
-        self.soon()
-
-    @property
-    def place(self) -> Place:
-        """What is known now; to be taken before the look is sent, which is then held against it."""
-        return self._place
-
-    def look(self, place: Place) -> list[Spelled]:
-        """Spell a look. The time of the next one counts from here."""
-        self.rest()
-        return [
-            ("HMGET", self._key, "seq", "schema"),
-            ("XREVRANGE", self._history, "+", "-", "COUNT", "1"),
-            ("XRANGE", self._history, f"{place.event}-0", f"{place.event}-0"),
+    def begin_check(self, connection: Any) -> Check:
+        """Return a check whose commands are to be sent on this connection."""
+        known, history = self.position, keys.build_key(self._profile, "history")
+        commands = [
+            self.read_sequence,
+            ("XREVRANGE", history, "+", "-", "COUNT", "1"),
+            ("XRANGE", history, known.entry_id, known.entry_id),
             ("INFO", "replication"),
         ]
+        return Check(connection, known, commands)
 
-    def glance(self) -> Spelled:
-        """Spell the short look behind a write whose safety is waited for: only the number."""
-        return ("HMGET", self._key, "seq")
-
-    def glanced(self, place: Place, reply: Any) -> None:
-        """Take in the reply to a glance. A smaller number asks for a whole look."""
-        number = number_in(reply, 0)
-        if number < place.number:
-            self.soon()
-        with self._changing:
-            if self._place.era == place.era and number > self._place.number:
-                self._place = replace(self._place, number=number)
-
-    def looked(self, place: Place, replies: Sequence[Any]) -> None:
-        """Hold the replies to a look against what was known before it was sent."""
-        profile, newest, seen, info = replies[:4]
-        if refused := [reply for reply in replies[:4] if isinstance(reply, Exception)]:
-            self._refused(refused)
+    def finish_check(self, check: Check, replies: list[Any]) -> None:
+        """Evaluate a check's replies. An inconclusive check is repeated before the connection's next write."""
+        if errors := [reply for reply in replies if isinstance(reply, Exception)]:
+            if "NOPERM" in map(error_code, errors):
+                self._enabled = False
+                log.warning("profile %s: rollback detection is off: this Redis user lacks a permission", self._profile)
             return
-        self._read_schema(profile)
-        event, digest = _event(newest)
-        number = max(number_in(profile, 0), event)
-        now = Place(number, event, digest, _facts(info).get("master_replid", ""), place.era)
-        _, seen_digest = _event(seen)
-        other = bool(place.digest and seen_digest and seen_digest != place.digest)
-        with self._changing:
-            if self._place.era != place.era:
-                return  # another look has told of it
-            back = number < place.number or other
-            if back:
-                self._place = replace(now, era=place.era + 1)
-            elif number >= self._place.number:
-                self._place = now
-        if not back:
+        sequence, newest_entry, known_entry, info = replies
+        replication = decode_info(info)
+        if replication.get("role") in ("slave", "replica"):  # it may simply be lagging
             return
-        self._tell(place, now, None if number >= place.number else place.number - number)
+        self._checked.add(check.connection)
+        check.connection.register_connect_callback(self._forget)
 
-    def _refused(self, refused: list[Exception]) -> None:
-        if any(error_word(error) == "NOPERM" for error in refused):
-            self._off = True
-            log.warning(
-                "profile %s: this Redis user may not look whether the queue went back, so nobody does", self._profile
-            )
-        else:
-            self.soon()  # it loads, or has moved
+        known, epoch = check.known, replication.get("master_replid", "")
+        current = Position(decode_counter(sequence), *_decode_entry(newest_entry), epoch, known.generation)
+        _, fields = _decode_entry(known_entry)
+        rewritten = fields is not None and fields != known.entry_fields  # a missing entry may have been trimmed
+        with _lock:
+            if self.position.generation != known.generation:
+                return  # a concurrent check has reported this rollback
+            if current.sequence >= known.sequence and not rewritten:
+                if current.sequence >= self.position.sequence:
+                    self.position = current
+                return
+            self.position = replace(current, generation=known.generation + 1)
+        self._report(known, current)
 
-    def _read_schema(self, reply: Any) -> None:
-        """Say once that others have moved the profile on, to what this version does not know."""
-        stored = number_in(reply, 1)
-        if stored > keys.SCHEMA and not self._newer:
-            self._newer = True
-            log.warning(
-                "profile %s has schema %d, newer than this version knows (%d): upgrade",
-                self._profile,
-                stored,
-                keys.SCHEMA,
-            )
+    def advance(self, known: Position, reply: Any) -> None:
+        """Record the reply to `read_sequence`. ``known`` is the position before that command was sent."""
+        sequence = decode_counter(reply)
+        with _lock:
+            if self.position.generation == known.generation and sequence > self.position.sequence:
+                self.position = replace(self.position, sequence=sequence)
 
-    def _tell(self, before: Place, now: Place, lost: int | None) -> None:
+    def _forget(self, connection: Any) -> None:
+        self._checked.discard(connection)
+
+    def _report(self, before: Position, after: Position) -> None:
+        lost = before.sequence - after.sequence if after.sequence < before.sequence else None
         self.rollbacks.append(
-            Rollback(self._profile, before.number, now.number, lost, before.epoch, now.epoch, time.time())
+            Rollback(self._profile, before.sequence, after.sequence, lost, before.epoch, after.epoch, time.time())
         )
         log.warning(
-            "the queue went back: profile=%s seen=%d found=%d lost=%s epoch=%s before=%s "
-            "(a failover or a restore lost events; what they told of is undone)",
+            "rollback detected: profile=%s seen=%d found=%d lost=%s epoch=%s before=%s "
+            "(a failover or restore lost acknowledged writes)",
             self._profile,
-            before.number,
-            now.number,
-            "unknown" if lost is None else lost,
-            now.epoch or "unknown",
+            before.sequence,
+            after.sequence,
+            lost or "unknown",
+            after.epoch or "unknown",
             before.epoch or "unknown",
         )
 
 
-def number_in(reply: Any, place: int) -> int:
-    """Read a number out of HMGET's reply; 0 when it is not there, or edited beyond use."""
-    digits = reply[place] if isinstance(reply, list) and len(reply) > place else None
-    return int(digits) if isinstance(digits, bytes) and digits.isdigit() else 0
-
-
-def _event(reply: Any) -> tuple[int, str]:
-    """Read the first entry of a stream's range: its number, and a digest of all that it says."""
-    if not isinstance(reply, list) or not reply:
-        return 0, ""
-    entry, fields = reply[0]
-    told = b"".join(b"%d:%b," % (len(part), part) for part in fields)
-    return int(entry.partition(b"-")[0]), hashlib.sha1(told, usedforsecurity=False).hexdigest()
-
-
-def _facts(info: Any) -> Mapping[str, str]:
-    text = info.decode("utf-8", "replace") if isinstance(info, bytes) else ""
-    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
+def _decode_entry(reply: Any) -> tuple[str, list[bytes] | None]:
+    """Return the ID and fields of the only entry in a stream range. The fields are None if the range is empty."""
+    if not reply:
+        return "0-0", None
+    ((entry_id, fields),) = reply
+    return entry_id.decode(), fields

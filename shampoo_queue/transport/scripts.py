@@ -93,6 +93,11 @@ class Script:
         """The same script without its ``#!lua`` line, for the in-memory engine, which takes none."""
         return Script(self.name, "--" + self.text, self.origin)
 
+    @cached_property
+    def writes(self) -> bool:
+        """Whether the script lacks the ``no-writes`` flag."""
+        return "no-writes" not in self.text.partition("\n")[0]
+
     def locate(self, message: str) -> str:
         """Name the file and line behind a server's ``user_script:N``, or say only the move."""
         found = re.search(r"user_script:(\d+)", message)

@@ -25,7 +25,7 @@ def test_a_claim_is_shown_with_its_fence(cli: Cli) -> None:
     ended = cli.run("call", "job_claim", "--as", "w", "--meta", env=SHORT)
     assert (ended.status, ended.json["result"]["claimed"]) == (3, True)
     assert ended.json["meta"]["fence"] > 0
-    assert "unavailable: the write stands but is not replicated:1" in ended.err
+    assert "unavailable: the write was applied but is not replicated:1" in ended.err
 
 
 def test_a_token_is_shown(cli: Cli) -> None:

@@ -15,7 +15,7 @@ from shampoo_queue.cli.terminal import printed
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.storage.codec import format_timestamp
-from shampoo_queue.transport.topology import redacted
+from shampoo_queue.transport.urls import redacted
 from tests.support.cli import PROGRAM, Cli, on_terminal, plain
 
 JOB = "00000000-0000-4000-8000-000000000000"

@@ -90,7 +90,8 @@ class Queue:
     @property
     def connection_options(self) -> dict[str, Any]:
         """The redis-py options of a connection to this profile's server: ``host`` and ``port``, or ``path``."""
-        return dict(self.shampoo._transport._pool.connection_kwargs)
+        route = self.shampoo._transport.route
+        return dict(route.create_pool(route.node, asynchronous=False).connection_kwargs)
 
     def stop_clock(self, now: int = 1_800_000_000_000) -> Clock:
         self.use_scripts(_lua[-1])

@@ -112,14 +112,14 @@ def test_a_wrong_password_is_one_clear_line_without_it(
         "cluster": f"redis+cluster://{user}:{IN_URL}@{address}",
         "query": f"redis://{address}/0?username={user or 'default'}&password={IN_URL}",
     }[kind]
-    with pytest.raises(EngineError, match="refuses the user or password") as failed:
+    with pytest.raises(EngineError, match="rejected the user name or password") as failed:
         reach(url, mode)
     assert "\n" not in str(failed.value)
     discretion.check(failed.value)
 
 
 def test_a_missing_password_is_one_clear_line(guarded: Server, mode: str) -> None:
-    with pytest.raises(EngineError, match=r"refuses the user or password.*correct it in the URL"):
+    with pytest.raises(EngineError, match=r"rejected the user name or password.*correct it in the URL"):
         reach(f"redis://{HOST}:{guarded.port}/0", mode)
 
 
@@ -692,7 +692,7 @@ def test_a_wrong_password_of_the_sentinels_or_of_the_primary_is_one_clear_line(
             f"redis+sentinel://:right@{address}?sentinel_password={IN_URL}",
             f"redis+sentinel://:{IN_URL}@{address}",
         ):
-            with pytest.raises(EngineError, match="refuses the user or password") as failed:
+            with pytest.raises(EngineError, match="rejected the user name or password") as failed:
                 reach(url, mode)
             assert "\n" not in str(failed.value)
             discretion.check(failed.value)
@@ -729,7 +729,7 @@ def test_a_cluster_with_a_password_works_from_any_node_and_refuses_a_wrong_one(
         for mode in ("sync", "async"):
             for node in cluster.nodes:
                 reach(f"redis+cluster://:{quote('right one')}@{HOST}:{node.port}", mode)
-            with pytest.raises(EngineError, match="refuses the user or password") as failed:
+            with pytest.raises(EngineError, match="rejected the user name or password") as failed:
                 reach(f"redis+cluster://:{IN_URL}@{HOST}:{cluster.nodes[1].port}", mode)
             discretion.check(failed.value)
         cluster.nodes[0].stop()

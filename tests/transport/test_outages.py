@@ -105,7 +105,7 @@ def test_a_call_that_was_sent_and_got_no_reply_has_an_unknown_outcome(
             client.job_claim(request_id="r-1")
     finally:
         server.resume()
-    assert failed.value.message == "queue unavailable: no answer in time"
+    assert failed.value.message == "queue unavailable: the request timed out"
     assert (failed.value.outcome_unknown, failed.value.retryable, failed.value.request_id) == (True, True, "r-1")
     again = client.job_claim(request_id="r-1")
     assert (again.job_id, again.attempts, again.replayed) == (job_id, 1, True)

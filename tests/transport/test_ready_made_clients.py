@@ -18,7 +18,7 @@ from redis.cache import CacheConfig
 from redis.retry import Retry
 
 from shampoo_queue import AsyncShampoo, ConfigurationError, EngineError, Shampoo
-from shampoo_queue.transport.topology import _MEMORY
+from shampoo_queue.transport.topology import memory_servers
 from tests.client.flavours import MEMORY, REDIS7, TWO, ClientMode, on
 from tests.client.script import Names, told
 from tests.support.queue import Engine, Queue
@@ -44,7 +44,7 @@ def made(engine: Engine, mode: str, **options: Any) -> Any:
     library: Any = redis if mode == "sync" else redis.asyncio
     if engine.name == "memory":
         kind = fakeredis.FakeRedis if mode == "sync" else fakeredis.FakeAsyncRedis
-        return kind(server=_MEMORY.setdefault("tests", fakeredis.FakeServer()), **options)
+        return kind(server=memory_servers.setdefault("tests", fakeredis.FakeServer()), **options)
     if engine.name == "cluster":
         nodes = [library.cluster.ClusterNode(host, port) for host, port in hosts(engine.url)]
         return library.RedisCluster(startup_nodes=nodes, **options)

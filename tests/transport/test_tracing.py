@@ -28,7 +28,7 @@ def test_a_move_is_a_span_below_the_callers_own(queue: Queue, exporter: InMemory
         with pytest.raises(JobNotFound):
             queue.shampoo.client("c").job_release(job_id="none")
     created, released, _ = exporter.get_finished_spans()
-    assert [created.name, released.name] == ["shampoo.move job_create", "shampoo.move job_release"]
+    assert [created.name, released.name] == ["shampoo.script job_create", "shampoo.script job_release"]
     assert {span.parent and span.parent.span_id for span in (created, released)} == {mine.get_span_context().span_id}
     assert dict(created.attributes or {}) == {"shampoo.profile": queue.profile}
     assert dict(released.attributes or {}) == {"shampoo.profile": queue.profile, "shampoo.code": "job_not_found"}
@@ -48,7 +48,7 @@ def test_a_door_goes_on_with_the_trace_of_the_request(queue: Queue, exporter: In
 
     asyncio.run(through_the_door())
     move, call = exporter.get_finished_spans()
-    assert (move.name, call.name) == ("shampoo.move job_create", "shampoo.call job_create")
+    assert (move.name, call.name) == ("shampoo.script job_create", "shampoo.call job_create")
     assert {span.context and f"{span.context.trace_id:032x}" for span in (move, call)} == {PARENT}
     assert move.parent and call.context and move.parent.span_id == call.context.span_id
     assert dict(call.attributes or {})["shampoo.door"] == "http"

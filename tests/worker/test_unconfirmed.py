@@ -97,7 +97,7 @@ def test_a_lease_is_held_while_no_replica_confirms_its_renewals(bench: Bench, ch
 def test_claims_behind_endings_without_an_answer_are_not_taken_for_none() -> None:
     """The endings before them, which went in a script of their own, have theirs."""
     released = JobReleaseResult(job_id="a", state="queued")
-    lost = Unavailable("no answer in time", outcome_unknown=True)
+    lost = Unavailable("the request timed out", outcome_unknown=True)
     client: Any = SimpleNamespace(turn=lambda *_given, **_named: ([released, lost], []))
     endings = Endings(client, Outage(lambda: None), Spans(), Teller(Hooks()))
     for _ in range(2):

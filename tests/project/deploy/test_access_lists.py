@@ -23,7 +23,7 @@ from shampoo_queue.contract import errors, tokens
 from shampoo_queue.operations.tools import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
-from shampoo_queue.transport.retry import error_word
+from shampoo_queue.transport.retry import error_code
 from tests.conftest import no_redis
 from tests.contract import lua
 from tests.project.deploy.load import opened
@@ -268,7 +268,7 @@ def test_a_script_runs_wholly_in_its_roles_and_leaves_nothing_in_others(
             if presented or name not in role.scripts or role.name == "read":
                 with pytest.raises(RedisError) as error:
                     run(client, name, stage, given)
-                assert error_word(error.value) == "NOPERM", error.value
+                assert error_code(error.value) == "NOPERM", error.value
                 assert stage.queue.contents() == before
             if name in role.scripts and role.name != "read":
                 run(client, name, stage, given, presented)

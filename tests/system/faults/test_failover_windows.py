@@ -146,7 +146,7 @@ def test_a_failover_that_lost_events_is_noticed_with_their_number(
     assert (found.profile, found.seen, found.found, found.lost) == (pair.queue.profile, kept + 5, kept, 5)
     assert found.epoch_before
     assert found.epoch_after not in ("", found.epoch_before)
-    said = [record.getMessage() for record in caplog.records if "the queue went back" in record.getMessage()]
+    said = [record.getMessage() for record in caplog.records if "rollback detected" in record.getMessage()]
     assert len(said) == 1
     assert f"seen={kept + 5} found={kept} lost=5" in said[0]
     for job_id in lost:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import CallError, EngineError
-from shampoo_queue.transport.topology import check_server
+from shampoo_queue.transport.handshake import check_server
 from tests.conftest import REAL
 from tests.support.queue import Clock, Queue
 from tests.system.faults.cases import Stage
@@ -145,7 +145,7 @@ def test_a_second_submission_is_refused_in_the_same_words(stage: Stage) -> None:
 def test_a_version_is_read_from_the_field_of_its_own_flavour(info: dict[str, str], fits: bool) -> None:
     """Field report 14: Valkey pins ``redis_version`` for old clients, so that field says nothing about it."""
     if fits:
-        assert check_server("redis://here", info | {"aof_enabled": "1"}, "noeviction") == []
+        assert check_server("redis://here", info | {"aof_enabled": "1"}, {}) == []
     else:
         with pytest.raises(EngineError, match="too old"):
-            check_server("redis://here", info, "noeviction")
+            check_server("redis://here", info, {})

@@ -48,7 +48,7 @@ def mended(disturb: Callable[[Server], Callable[[], object]]) -> Callable[[Serve
 LASTING: dict[str, Callable[[Server], AbstractContextManager[None]]] = {
     "out of memory": full,
     "busy with a long script": busy,
-    "no answer in time": stopped,
+    "the request timed out": stopped,
     "too few replicas": mended(without_replicas),
     "a replica and takes no writes": mended(without_primary),
 }

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue.storage.keys import prefix
-from shampoo_queue.transport.topology import _MEMORY
+from shampoo_queue.transport.topology import memory_servers
 from tests.support.queue import Queue
 from tests.system.model.model import Model
 from tests.system.model.pair import Pair
@@ -57,7 +57,7 @@ class Walk:
         self.pair, self.tried, self.seen = pair, 0, set[Any]()
         self._moves = moves
         self._start = prefix(pair.queue.profile).encode()
-        self._keys: dict[bytes, Any] = _MEMORY[pair.queue.engine.url.removeprefix("memory://")].dbs[0]._dict
+        self._keys: dict[bytes, Any] = memory_servers[pair.queue.engine.url.removeprefix("memory://")].dbs[0]._dict
 
     def from_here(self, depth: int) -> None:
         """Try every move in every state that fewer than ``depth`` moves reach."""

@@ -115,7 +115,6 @@ def test_a_planted_leak_is_found(engine: Engine, tmp_path: Path, leak: str) -> N
 
 def exhausted(server: Any, world: World, call: Call) -> Counter[str]:
     """Make a call, and give how often each command ran for it, those of scripts included."""
-    world.queue.shampoo._transport.assurance.watch.rest()  # what it looks for is no part of the call
     server.config_resetstat()
     world.play(call)
     stats: dict[str, Any] = server.info("commandstats")

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.network import parse_networks
 from shampoo_queue.pump.signing import Signer
-from shampoo_queue.transport.topology import SCHEMES, redacted, route
+from shampoo_queue.transport.topology import route
+from shampoo_queue.transport.urls import SCHEMES, redacted
 
 SECRET = "s3cretpassw0rd"
 JUNK = st.text(st.sampled_from("ab1/:@?#&=%,[]. \n\x00é\\"), max_size=12)

@@ -1,0 +1,149 @@
+"""One attempt at some calls on one connection: what to write, when to read, and which reply belongs to which call."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator
+from typing import Any
+
+from hiredis import pack_command
+from redis.exceptions import ResponseError
+
+from shampoo_queue.storage.commands import Effect, ScriptCall
+from shampoo_queue.transport.durability import DurabilityCheck
+from shampoo_queue.transport.retry import TRANSIENT_ERRORS, Call, error_code
+from shampoo_queue.transport.rollback import RollbackDetector
+
+MAX_CALLS = 100  # bounds the work that one failed durability check sends again
+MAX_IN_FLIGHT = 8  # the next batch is written once fewer replies than this are outstanding
+READ = None
+
+
+def encode_command(arguments: Iterable[str | bytes | int]) -> bytes:
+    """Encode one command in the Redis protocol."""
+    # hiredis crashes the process if a signal handler raises while it formats an integer.
+    return pack_command(tuple(str(argument) if isinstance(argument, int) else argument for argument in arguments))
+
+
+class Pipeline:
+    """Give every call a reply or an error, without retrying and without doing I/O.
+
+    A driver iterates over `steps`. It writes each bytes object to the connection; for each `READ` it passes one reply
+    to `receive`. If the connection fails, it calls `fail` and stops.
+
+    Attributes:
+        calls: The first batch, and every further batch taken so far.
+        more: Further batches, taken one by one while the server keeps accepting calls.
+        on_reply: Called as soon as a call has its reply or error. The pipeline does not touch that call again.
+        handshake: Whether to run the rollback check although no call writes.
+        reusable: Whether every reply was read and the connection still leads to a usable primary.
+    """
+
+    def __init__(self, calls: list[Call], durability: DurabilityCheck | None, detector: RollbackDetector) -> None:
+        self.calls = calls
+        self.more: Iterator[list[Call]] | None = None
+        self.on_reply: Callable[[Call], None] | None = None
+        self.handshake = False
+        self.reusable = False
+        self._durability = durability
+        self._detector = detector
+        self._awaiting: deque[Call] = deque(calls)
+        self._unconfirmed: list[Call] = []
+        self._replayed = False
+        self._must_reconnect = False
+        self._reply: Any = None
+
+    def steps(self, connection: Any) -> Iterator[bytes | None]:
+        """Yield the writes and reads of this attempt."""
+        if self._detector.needs_check(connection) and (self.handshake or any(call.writes for call in self.calls)):
+            check = self._detector.begin_check(connection)
+            self._detector.finish_check(check, (yield from self._round_trip(check.commands)))
+        yield from self._write_first_batch()
+        while self._awaiting:
+            if self.more and len(self._awaiting) < MAX_IN_FLIGHT and (batch := self._take_batch(self.more)):
+                yield _mark_sent(batch)
+            else:
+                yield READ
+                self._accept(self._awaiting[0], self._reply)
+                self._awaiting.popleft()  # only now, so that `fail` still finds the call if its classifier raises
+        if self._durability and self._unconfirmed:
+            yield from self._confirm(self._durability)
+        self.reusable = not self._must_reconnect
+
+    def receive(self, reply: Any) -> None:
+        """Take the next reply from the connection, which may be an error reply."""
+        self._reply = reply
+        if isinstance(reply, Exception):
+            code = error_code(reply)
+            if code in TRANSIENT_ERRORS:
+                self.more = None
+            if code in ("READONLY", "MASTERDOWN") or not isinstance(reply, ResponseError):
+                self._must_reconnect = True
+
+    def fail(self, error: Exception) -> None:
+        """Fail every call that has no confirmed reply yet."""
+        for call in (*self._unconfirmed, *self._awaiting):
+            self._resolve(call, error)
+        self._unconfirmed.clear()
+        self._awaiting.clear()
+
+    def _write_first_batch(self) -> Iterator[bytes | None]:
+        loads = {}
+        for call in self.calls:
+            if call.cancelled or not call.check_deadline():  # connecting may have taken seconds
+                self._awaiting.remove(call)
+                self._resolve(call, call.reply)
+            elif call.load_script and call.script:
+                loads[call.script.sha] = encode_command(("SCRIPT", "LOAD", call.script.text))
+        if self._awaiting:
+            # One write, so that a client that keeps flushing the script cache cannot get between load and call.
+            yield b"".join(loads.values()) + _mark_sent(self._awaiting)
+            for _ in loads:
+                yield READ
+
+    def _take_batch(self, batches: Iterator[list[Call]]) -> list[Call]:
+        batch = next(batches, []) if len(self.calls) < MAX_CALLS else []
+        self.calls += batch
+        self._awaiting += batch
+        return batch
+
+    def _accept(self, call: Call, reply: Any) -> None:
+        """Resolve a call, unless its reply reports a write that must be confirmed first."""
+        request = call.request
+        if self._durability and call.writes and isinstance(request, ScriptCall) and not isinstance(reply, Exception):
+            effect = request.classify(reply)
+            if effect is not Effect.UNCHANGED:
+                self._replayed |= effect is Effect.REPLAYED or call.outcome_unknown
+                call.reply = reply
+                self._unconfirmed.append(call)
+                return
+        self._resolve(call, reply)
+
+    def _confirm(self, durability: DurabilityCheck) -> Iterator[bytes | None]:
+        known = self._detector.position
+        commands = [self._detector.read_sequence, *durability.commands(self._replayed)]
+        sequence, *replies = yield from self._round_trip(commands)
+        self._detector.advance(known, sequence)
+        for call in self._unconfirmed:
+            self._resolve(call, durability.evaluate(call, replies))
+        self._unconfirmed.clear()
+
+    def _round_trip(self, commands: list[tuple[str, ...]]) -> Generator[bytes | None, None, list[Any]]:
+        yield b"".join(map(encode_command, commands))
+        replies = []
+        for _ in commands:
+            yield READ
+            replies.append(self._reply)
+        return replies
+
+    def _resolve(self, call: Call, reply: Any) -> None:
+        call.reply = reply
+        if self.on_reply:
+            self.on_reply(call)
+
+
+def _mark_sent(calls: list[Call] | deque[Call]) -> bytes:
+    """Mark calls as sent and return the bytes to write."""
+    for call in calls:
+        call.sent = True
+    return b"".join([call.data for call in calls])

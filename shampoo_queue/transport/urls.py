@@ -1,0 +1,144 @@
+"""Parse connection URLs and keep their secrets out of messages.
+
+=========================================== ====================================================================
+``embedded://PATH``                         a local Valkey with its data and Unix socket in PATH
+``memory://NAME``                           in-process fakeredis, for unit tests (extra ``[memory]``)
+``redis://`` ``rediss://`` ``unix://``      Redis 7.0 or later, Valkey 8 or later
+``redis+sentinel://H1:P1,H2:P2/SERVICE/DB`` the primary according to Sentinel; ``rediss+sentinel`` for TLS
+``redis+cluster://H1:P1,H2:P2``             the node that owns the profile's slot; ``rediss+cluster`` for TLS
+=========================================== ====================================================================
+
+The query string takes redis-py options, such as ``?socket_timeout=2&ssl_ca_certs=/etc/ca.pem``. Sentinels get the same
+credentials as the primary unless ``sentinel_username`` or ``sentinel_password`` is set.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from redis.connection import URL_QUERY_ARGUMENT_PARSERS
+
+from shampoo_queue.contract.errors import ConfigurationError
+
+SCHEMES = (
+    "embedded",
+    "memory",
+    "redis",
+    "rediss",
+    "unix",
+    "redis+sentinel",
+    "rediss+sentinel",
+    "redis+cluster",
+    "rediss+cluster",
+)
+# Options whose values may be shown. Any other could be a password, perhaps under a misspelled name.
+HARMLESS = {
+    "db",
+    "protocol",
+    "timeout",
+    "max_connections",
+    "health_check_interval",
+    "socket_keepalive",
+    "socket_timeout",
+    "socket_connect_timeout",
+    "socket_read_size",
+    "retry_on_timeout",
+    "encoding",
+    "encoding_errors",
+    "decode_responses",
+    "ssl_cert_reqs",
+    "ssl_check_hostname",
+    "ssl_ca_certs",
+    "ssl_ca_path",
+    "ssl_certfile",
+    "ssl_keyfile",
+    "ssl_min_version",
+    "min_other_sentinels",
+}
+
+Address = tuple[str, int]
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class MultiHostUrl:
+    """A parsed Sentinel or Cluster URL. ``options`` are for redis-py and include TLS and credentials."""
+
+    hosts: list[Address]
+    path: str
+    options: dict[str, Any]
+
+
+def split_scheme(url: str) -> tuple[str, str]:
+    """Return a URL's scheme and the rest, after catching mistakes that redis-py would silently accept.
+
+    Raises:
+        ConfigurationError: The scheme or the path is invalid.
+        ValueError: The password seems to contain an unencoded slash.
+    """
+    scheme, separator, rest = url.partition("://")
+    if not separator or scheme not in SCHEMES:
+        raise ConfigurationError(f"the URL's scheme must be one of {', '.join(f'{name}://' for name in SCHEMES)}")
+    location = rest.partition("?")[0]
+    path = location.partition("/")[2]
+    if scheme.startswith("redis") and "@" in path:
+        raise ValueError("@ after the host")
+    if scheme in ("redis", "rediss") and path and not path.isdigit():
+        raise ConfigurationError(f"{redacted(url)}: the path must be a database number")
+    if scheme == "unix" and not location.rpartition("@")[2].strip("/"):
+        raise ConfigurationError("a unix:// URL needs the path of a socket")
+    return scheme, rest
+
+
+def parse_multi_host(url: str, default_port: int) -> MultiHostUrl:
+    """Parse a URL with comma-separated hosts. Raise `ConfigurationError` or `ValueError` if it is malformed."""
+    parts = urlsplit(url)
+    credentials, _, hosts = parts.netloc.rpartition("@")
+    options: dict[str, Any] = {}
+    for name, text in parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query)):
+        parse: Any = URL_QUERY_ARGUMENT_PARSERS.get(name, str)
+        options[name] = parse(text)
+    if parts.scheme.startswith("rediss"):
+        options["ssl"] = True
+    username, _, password = credentials.partition(":")
+    if username:
+        options["username"] = unquote(username)
+    if password:
+        options["password"] = unquote(password)
+    return MultiHostUrl([_parse_host(host, default_port) for host in hosts.split(",")], unquote(parts.path), options)
+
+
+def _parse_host(text: str, default_port: int) -> Address:
+    match = re.fullmatch(r"(\[[^\]]+\]|[^:\[\]]+)(?::(\d{1,5}))?", text.strip())
+    if not match or not 0 < int(match[2] or default_port) < 65536:
+        raise ConfigurationError("write hosts as host:port,host:port, with IPv6 addresses in brackets")
+    return match[1].strip("[]"), int(match[2] or default_port)
+
+
+def redacted(url: str) -> str:
+    """Return a URL with its credentials masked, and every option value that is not known to be harmless."""
+    location, separator, query = re.sub(r"//.*@", "//***@", url, count=1, flags=re.DOTALL).partition("?")
+    return f"{location}?{'&'.join(map(_redact_option, query.split('&')))}" if separator else location
+
+
+def _redact_option(option: str) -> str:
+    name, equals, _ = option.partition("=")
+    if not equals:
+        return "***"
+    return option if name in HARMLESS else f"{name}=***"
+
+
+def remove_secrets(text: str, url: str) -> str:
+    """Mask a URL's secrets wherever they appear in a text, percent-encoded or not."""
+    location, _, query = url.partition("://")[2].partition("?")
+    credentials = location.rpartition("@")[0]
+    secrets = [credentials, credentials.partition(":")[2]]
+    for option in query.split("&"):
+        name, _, value = option.partition("=")
+        if re.search("pass|secret|token", name, re.IGNORECASE):
+            secrets.append(value)
+    for secret in filter(None, secrets):
+        text = text.replace(secret, "***").replace(unquote(secret), "***")
+    return text
