@@ -1,4 +1,4 @@
-"""Measure lengths of time in this process. Instants of the queue are the server's alone."""
+"""A clock for local timeouts. Timestamps in the queue always come from the server."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import time
 
 
 def now() -> float:
-    """Read a clock that only rises, and goes on while the process is stopped or, where possible, the machine sleeps."""
+    """Return monotonic seconds. Where the platform allows, time spent in system suspend counts too."""
     if hasattr(time, "CLOCK_BOOTTIME"):
         return time.clock_gettime(time.CLOCK_BOOTTIME)
     return time.monotonic()

@@ -1,6 +1,6 @@
-"""OpenTelemetry spans around calls and moves, in a program that records spans; else nothing, at the cost of a look-up.
+"""OpenTelemetry spans, recorded only if the application has set up a tracer provider.
 
-No span carries an argument, a payload or a token.
+Spans never contain arguments, payloads or tokens.
 """
 
 from __future__ import annotations
@@ -12,42 +12,42 @@ from typing import Any
 
 from shampoo_queue.clock import now
 
-_NOTHING = nullcontext()
-_found: Any = None
-_look_again_at = 0.0
-_CARRIERS = (b"traceparent", b"tracestate")
+_NO_SPAN = nullcontext()
+_api: Any = None
+_next_check_at = 0.0
+_TRACE_HEADERS = (b"traceparent", b"tracestate")
 
 
-def span(name: str, **facts: str) -> AbstractContextManager[Any]:
-    """Give a span to work in, below the current one; its facts are attributes ``shampoo.…``."""
-    trace = _recording()
-    return _NOTHING if trace is None else _span(trace, name, facts)
+def span(name: str, **fields: str) -> AbstractContextManager[Any]:
+    """Return a context manager for a child of the current span. Each field becomes an attribute ``shampoo.<name>``."""
+    trace = _find_api()
+    return _NO_SPAN if trace is None else _start_span(trace, name, fields)
 
 
 def continued(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextManager[Any]:
-    """Go on with the trace that a request's headers name, in ASGI's form."""
-    return _NOTHING if _recording() is None else _attached(headers)
+    """Return a context manager that continues the trace named in a request's ASGI headers."""
+    return _NO_SPAN if _find_api() is None else _attach_context(headers)
 
 
-def _recording() -> Any:
-    """Give the API when this program has imported it and set a provider up; importing it is left to the program.
+def _find_api() -> Any:
+    """Return ``opentelemetry.trace`` if the application has imported it and set a provider, else None.
 
-    Looks once a second until it is so, since asking for the provider takes longer than a call should wait for it.
+    Looking up the provider is too slow for every call, so this checks at most once a second until it finds one.
     """
-    global _found, _look_again_at
-    if _found is None and (moment := now()) >= _look_again_at:
-        _look_again_at = moment + 1.0
+    global _api, _next_check_at
+    if _api is None and (checked_at := now()) >= _next_check_at:
+        _next_check_at = checked_at + 1.0
         trace = sys.modules.get("opentelemetry.trace")
         if trace is not None and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
-            _found = trace
-    return _found
+            _api = trace
+    return _api
 
 
 @contextmanager
-def _span(trace: Any, name: str, facts: Mapping[str, str]) -> Iterator[Any]:
-    attributes = {f"shampoo.{fact}": value for fact, value in facts.items()}
+def _start_span(trace: Any, name: str, fields: Mapping[str, str]) -> Iterator[Any]:
+    attributes = {f"shampoo.{key}": value for key, value in fields.items()}
     tracer = trace.get_tracer("shampoo_queue")
-    # What an exception says may hold what a caller sent, so only its code is recorded.
+    # An exception's message may quote the caller's input, so record only its code.
     with tracer.start_as_current_span(
         name, attributes=attributes, record_exception=False, set_status_on_exception=False
     ) as current:
@@ -59,13 +59,13 @@ def _span(trace: Any, name: str, facts: Mapping[str, str]) -> Iterator[Any]:
 
 
 @contextmanager
-def _attached(headers: Iterable[tuple[bytes, bytes]]) -> Iterator[None]:
+def _attach_context(headers: Iterable[tuple[bytes, bytes]]) -> Iterator[None]:
     from opentelemetry import context
     from opentelemetry.propagate import extract
 
-    named = {name.decode("latin-1"): value.decode("latin-1") for name, value in headers if name in _CARRIERS}
-    mark = context.attach(extract(named))
+    carrier = {name.decode("latin-1"): value.decode("latin-1") for name, value in headers if name in _TRACE_HEADERS}
+    token = context.attach(extract(carrier))
     try:
         yield
     finally:
-        context.detach(mark)
+        context.detach(token)

@@ -1,3 +1,3 @@
-"""The version, in the one place where it stands."""
+"""The package version."""
 
 __version__ = "0.5.0"

@@ -135,5 +135,5 @@ def exporter() -> InMemorySpanExporter:
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     trace.set_tracer_provider(provider)
-    spans._look_again_at = 0.0
+    spans._next_check_at = 0.0
     return exporter

@@ -7,29 +7,29 @@ from typing import Any
 
 
 def format_timestamp(milliseconds: int) -> str:
-    """Write an instant as the doors do: ISO-8601, UTC, milliseconds, Z."""
+    """Format Unix milliseconds as ISO 8601 in UTC, such as ``2027-01-15T08:00:00.000Z``."""
     seconds, rest = divmod(milliseconds, 1000)
     return f"{datetime.fromtimestamp(seconds, UTC).isoformat()[:19]}.{rest:03d}Z"
 
 
 def decode_timestamp(milliseconds: str) -> str:
-    """Write an instant as it is stored; empty when it was edited beyond reading."""
+    """Format a stored timestamp. Return an empty string if it is missing or corrupt."""
     readable = milliseconds.isascii() and milliseconds.isdigit() and len(milliseconds) < 15
     return format_timestamp(int(milliseconds)) if readable else ""
 
 
 def decode_int(digits: str) -> int:
-    """Read a count as it is stored; 0 when it was edited beyond reading."""
+    """Parse a stored non-negative integer. Return 0 if it is missing or corrupt."""
     return int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 19 else 0
 
 
 def decode_text(value: Any) -> str:
-    """Read one text of a reply. Bytes that are not UTF-8, which no door lets in, show as replacement characters."""
+    """Decode a reply as text. Invalid UTF-8, which only corrupt data contains, becomes replacement characters."""
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
 
 
 def decode_hash(reply: Any) -> dict[str, str]:
-    """Read a whole hash: a flat list, or a map where the connection speaks RESP3."""
+    """Decode field-value pairs, which arrive as a flat list in RESP2 and as a map in RESP3."""
     flat = list(reply) if isinstance(reply, list) else [part for pair in reply.items() for part in pair]
     return {decode_text(name): decode_text(value) for name, value in zip(flat[::2], flat[1::2], strict=True)}
 

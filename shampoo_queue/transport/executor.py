@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Any
 
-from hiredis import pack_command
 from redis.exceptions import ResponseError
 
 from shampoo_queue.clock import now
@@ -33,7 +32,7 @@ from shampoo_queue.trace import span
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.durability import MEMORY, DurabilityCheck, DurabilityLevel
 from shampoo_queue.transport.handshake import READ_SETTINGS, check_schema, check_server
-from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
+from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command, pack_command
 from shampoo_queue.transport.retry import Call
 from shampoo_queue.transport.rollback import Rollback, RollbackDetector
 from shampoo_queue.transport.topology import Node, Route

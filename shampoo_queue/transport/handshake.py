@@ -38,7 +38,7 @@ def check_server(name: str, info: Mapping[str, str], settings: Mapping[str, str]
 
 
 def check_schema(name: str, profile: str, stored: int) -> None:
-    """Raise `EngineError` when a profile was written by a version whose schema this one does not know."""
+    """Raise `EngineError` unless the profile is new (``stored`` is 0) or has this version's schema."""
     if stored and stored != keys.SCHEMA:
         raise EngineError(
             f"{name}: profile {profile} has schema {stored}, but this version of shampoo_queue supports only schema "

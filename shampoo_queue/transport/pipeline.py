@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Any
 
-from hiredis import pack_command
+import hiredis
 from redis.exceptions import ResponseError
 
 from shampoo_queue.storage.commands import Effect, ScriptCall
@@ -17,6 +17,9 @@ from shampoo_queue.transport.rollback import RollbackDetector
 MAX_CALLS = 100  # bounds the work that one failed durability check sends again
 MAX_IN_FLIGHT = 8  # the next batch is written once fewer replies than this are outstanding
 READ = None
+
+# The stubs of hiredis accept only tuples of length one.
+pack_command: Callable[[Any], bytes] = hiredis.pack_command
 
 
 def encode_command(arguments: Iterable[str | bytes | int]) -> bytes:

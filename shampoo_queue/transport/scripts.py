@@ -1,7 +1,6 @@
-"""Find the Lua files, compose each with the pieces its head names, and address it by its digest.
+"""Load Lua scripts and combine them with the shared modules listed in their headers.
 
-A composed script is: the ``#!lua`` line of the move, the limits and key functions that its text uses, the shared
-pieces named in its head (in a fixed order), and the move itself. Pieces include nothing.
+A composed script consists of its ``#!lua`` line, the constants and key functions it uses, its modules, and its body.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from pathlib import Path
 from shampoo_queue.contract import limit
 from shampoo_queue.storage import keys
 
-# The order in which pieces stand in a composed script; a piece may use those before it.
+# Shared modules in load order. Each may use the ones before it.
 PIECES = (
     "clock",
     "call",
@@ -67,18 +66,18 @@ _LIMITS_IN_LUA = {
     "WAIT_STAY": "waiter_ttl",
     "MAX_DRAINED": "drained",
 }
-# The numbers that a script may name, each given to those whose text does.
-NUMBERS_IN_LUA = {**{lua: limit(of) for lua, of in _LIMITS_IN_LUA.items()}, "SCHEMA": keys.SCHEMA}
+# Constants, each defined in the scripts that mention it.
+NUMBERS_IN_LUA = {**{lua: limit(name) for lua, name in _LIMITS_IN_LUA.items()}, "SCHEMA": keys.SCHEMA}
 
 # Profiles whose scripts this process loads from another folder. Tests use it to substitute the clock.
 folder_overrides: dict[str, Path | None] = {}
 
-_PIECES_LINE = re.compile(r"^-- Pieces: +(.+(?:\n-- {10}.+)*)$", re.MULTILINE)
+_MODULES_LINE = re.compile(r"^-- Pieces: +(.+(?:\n-- {10}.+)*)$", re.MULTILINE)
 
 
 @dataclass(frozen=True)
 class Script:
-    """One move as the server sees it. ``origin`` tells, for each line, the file and line it came from."""
+    """A composed script. ``origin`` has the source file and line number of each line of ``text``."""
 
     name: str
     text: str
@@ -86,11 +85,12 @@ class Script:
 
     @cached_property
     def sha(self) -> str:
+        """The digest that EVALSHA takes."""
         return hashlib.sha1(self.text.encode(), usedforsecurity=False).hexdigest()
 
     @cached_property
     def plain(self) -> Script:
-        """The same script without its ``#!lua`` line, for the in-memory engine, which takes none."""
+        """This script with its ``#!lua`` line commented out, because fakeredis rejects that line."""
         return Script(self.name, "--" + self.text, self.origin)
 
     @cached_property
@@ -99,34 +99,34 @@ class Script:
         return "no-writes" not in self.text.partition("\n")[0]
 
     def locate(self, message: str) -> str:
-        """Name the file and line behind a server's ``user_script:N``, or say only the move."""
-        found = re.search(r"user_script:(\d+)", message)
-        if found and 0 < int(found[1]) <= len(self.origin):
-            file, line = self.origin[int(found[1]) - 1]
+        """Map the ``user_script:N`` in an error message to ``file:line``. Fall back to the script's file name."""
+        match = re.search(r"user_script:(\d+)", message)
+        if match and 0 < int(match[1]) <= len(self.origin):
+            file, line = self.origin[int(match[1]) - 1]
             return f"{file}:{line}"
         return f"{self.name}.lua"
 
 
 def folder() -> Path:
-    """Give the folder of the Lua files: beside the package in a checkout, inside it in a wheel."""
-    inside = Path(__file__).parents[1] / "lua"
-    return inside if inside.is_dir() else Path(__file__).parents[2] / "lua"
+    """Return the Lua folder: inside the package in a wheel, next to it in a checkout."""
+    packaged = Path(__file__).parents[1] / "lua"
+    return packaged if packaged.is_dir() else Path(__file__).parents[2] / "lua"
 
 
 @cache
 def script(name: str, source: Path | None = None) -> Script:
-    """Compose one move from its file and the pieces its head names."""
+    """Compose the script ``name`` from the files in ``source``, by default `folder`."""
     source = source or folder()
     body = (source / f"{name}.lua").read_text("utf-8")
-    found = _PIECES_LINE.search(body)
-    named = re.findall(r"\w+", found[1]) if found else []
-    pieces = {piece: (source / f"_{piece}.lua").read_text("utf-8") for piece in PIECES if piece in named}
-    whole = "\n".join((*pieces.values(), body))
+    match = _MODULES_LINE.search(body)
+    required = re.findall(r"\w+", match[1]) if match else []
+    modules = {module: (source / f"_{module}.lua").read_text("utf-8") for module in PIECES if module in required}
+    combined = "\n".join((*modules.values(), body))
     shebang, _, rest = body.partition("\n")
-    limits = "".join(f"local {lua} = {number}\n" for lua, number in NUMBERS_IN_LUA.items() if lua in whole)
+    limits = "".join(f"local {lua} = {number}\n" for lua, number in NUMBERS_IN_LUA.items() if lua in combined)
     parts = [
-        ("keys.py", limits + keys.lua_functions(whole)),
-        *((f"_{piece}.lua", text) for piece, text in pieces.items()),
+        ("keys.py", limits + keys.lua_functions(combined)),
+        *((f"_{module}.lua", text) for module, text in modules.items()),
     ]
     lines, origin = [shebang], [(f"{name}.lua", 1)]
     for file, text in parts:
@@ -138,7 +138,7 @@ def script(name: str, source: Path | None = None) -> Script:
 
 
 def names() -> list[str]:
-    """List every move, by file name."""
+    """Return the names of all scripts, sorted."""
     return sorted(path.stem for path in folder().glob("*.lua") if not path.name.startswith("_"))
 
 

@@ -18,7 +18,7 @@ from redis.exceptions import RedisError, ResponseError
 
 from shampoo_queue.contract.errors import EngineError
 from shampoo_queue.transport import supervisor
-from shampoo_queue.transport.embedded import _binary
+from shampoo_queue.transport.embedded import find_binary
 
 SOCKET = "soak.sock"
 # Each answer is on disk before it is given: whatever is killed, nothing that was answered may be missing.
@@ -34,7 +34,7 @@ class Server:
 
     def __init__(self, folder: Path, program: str | None = None) -> None:
         self._folder = folder
-        self._program = _binary() if program is None else shutil.which(program)
+        self._program = find_binary() if program is None else shutil.which(program)
         if self._program is None:
             raise EngineError(f"there is no program {program}")
         self.url = f"unix://{folder / SOCKET}"

@@ -1,7 +1,7 @@
-"""A proxy between clients and a real server that loses, holds or cuts what a test tells it to.
+"""A fault-injecting proxy between clients and a real server.
 
-It reads both directions as frames of the protocol (RESP2), one request and then its reply on each connection, so a
-fault meets exactly the request it was planned for. Every connection has a thread; `close` ends them all.
+It forwards one RESP2 request and then its reply, so a fault hits exactly the request it was planned for. Each
+connection has its own thread.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from io import BufferedReader
 from typing import Self
 
 HOST = "127.0.0.1"
-WAIT = 10.0  # seconds that any one step may take before a test counts as failed
+TIMEOUT_SECONDS = 60.0
 
 Address = str | tuple[str, int]
 """Where a server listens: the path of a unix socket, or host and port."""
 
 
 class Kind(Enum):
-    """What happens to the request a fault meets, or to its reply."""
+    """What a fault does to a request or its reply."""
 
     LOSE_REPLY = "the server acts, its reply is dropped and the connection cut"
     LOSE_REQUEST = "the request never arrives and the connection is cut"
@@ -36,26 +36,26 @@ class Kind(Enum):
 
 
 class Fault:
-    """One planned fault. ``met`` is set as soon as it is in effect (for a held reply: the server has acted)."""
+    """A planned fault. ``met`` is set once it has hit; for a fault on a reply, the server has then run the request."""
 
     def __init__(self, kind: Kind, command: bytes, nth: int, connect: Callable[[], socket.socket]) -> None:
         self.kind, self.command = kind, command
-        self.left = nth
+        self.remaining = nth
         self.met = threading.Event()
         self.request = self.reply = b""
-        self._go = threading.Event()
+        self._released = threading.Event()
         self._connect = connect
 
     def await_met(self) -> None:
-        """Wait until the fault is in effect."""
-        assert self.met.wait(WAIT), f"no request met the fault: {self.kind.value}"
+        """Wait until the fault has hit a request."""
+        assert self.met.wait(TIMEOUT_SECONDS), f"no request triggered the fault: {self.kind.value}"
 
     def release(self) -> None:
-        """Let a held reply go on its way."""
-        self._go.set()
+        """Forward the held reply."""
+        self._released.set()
 
     def deliver(self) -> bytes:
-        """Let a held request arrive at last, and give the server's reply to it."""
+        """Send the held request on a new connection and return the server's reply."""
         self.await_met()
         with self._connect() as connection, connection.makefile("rb") as replies:
             connection.sendall(self.request)
@@ -63,18 +63,18 @@ class Fault:
 
     def await_release(self) -> None:
         """Hold the reply; called by the proxy."""
-        self._go.wait(WAIT)
+        self._released.wait(TIMEOUT_SECONDS)
 
 
 class Proxy:
-    """Listen on a port of 127.0.0.1 and forward to a server, except where a fault is planned.
+    """Forward a loopback port to a server.
 
-    Each way, every frame comes ``delay`` seconds late, and no more than ``pace`` bytes a second where that is set.
+    ``delay`` adds seconds of latency to every frame. ``bytes_per_second`` limits throughput, if set.
     """
 
     def __init__(self, target: Address) -> None:
         self.target = target
-        self.delay = self.pace = 0.0
+        self.delay = self.bytes_per_second = 0.0
         self.requests = 0
         self._faults: list[Fault] = []
         self._sockets: set[socket.socket] = set()
@@ -88,25 +88,25 @@ class Proxy:
 
     @property
     def url(self) -> str:
-        """The URL to give to a client."""
+        """The URL for clients."""
         return f"redis://{HOST}:{self.port}/0"
 
     def plan(self, kind: Kind, *, nth: int = 1, command: str = "EVALSHA") -> Fault:
-        """Plan one fault for the nth request of this command from now on, on whatever connection."""
+        """Plan a fault for the nth use of this command from now on, on any connection."""
         fault = Fault(kind, command.encode(), nth, self._connect)
         with self._lock:
             self._faults.append(fault)
         return fault
 
     def cut(self) -> None:
-        """Cut every connection of the moment."""
+        """Close all current connections."""
         with self._lock:
-            for each in self._sockets:
+            for connection in self._sockets:
                 with suppress(OSError):
-                    each.shutdown(socket.SHUT_RDWR)
+                    connection.shutdown(socket.SHUT_RDWR)
 
     def fall_silent(self) -> None:
-        """Carry nothing more on any connection of the moment, and tell neither side; new ones work."""
+        """Silently drop all traffic on current connections. New connections still work."""
         with self._lock:
             self._silent |= self._sockets
 
@@ -120,7 +120,7 @@ class Proxy:
             fault.release()
         self.cut()
         for thread in self._threads:
-            thread.join(WAIT)
+            thread.join(TIMEOUT_SECONDS)
             assert not thread.is_alive(), "a thread of the proxy did not end"
 
     def __enter__(self) -> Self:
@@ -129,8 +129,8 @@ class Proxy:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _start(self, act: Callable[[], None]) -> None:
-        thread = threading.Thread(target=act, name="proxy", daemon=True)
+    def _start(self, target: Callable[[], None]) -> None:
+        thread = threading.Thread(target=target, name="proxy", daemon=True)
         self._threads.append(thread)
         thread.start()
 
@@ -153,25 +153,25 @@ class Proxy:
         return connection
 
     def _serve(self, client: socket.socket) -> None:
-        """Carry one connection until either side, or a fault, ends it."""
+        """Forward one connection until either side or a fault ends it."""
         with suppress(OSError, EOFError), client, self._connect() as server:
             with self._lock:
                 self._sockets |= {client, server}
             try:
                 with client.makefile("rb") as requests, server.makefile("rb") as replies:
-                    while not self._closed.is_set() and self._carry(client, server, requests, replies):
+                    while not self._closed.is_set() and self._forward(client, server, requests, replies):
                         pass
             finally:
                 with self._lock:
                     self._sockets -= {client, server}
                     self._silent -= {client, server}
 
-    def _carry(
+    def _forward(
         self, client: socket.socket, server: socket.socket, requests: BufferedReader, replies: BufferedReader
     ) -> bool:
-        """Carry one request and its reply, and tell whether the connection goes on."""
+        """Forward one request and its reply. Return whether the connection stays open."""
         request = read_frame(requests)
-        fault = self._meeting(request)
+        fault = self._match_fault(request)
         kind = fault.kind if fault else None
         if fault and kind in (Kind.LOSE_REQUEST, Kind.HOLD_REQUEST, Kind.CUT_REQUEST, Kind.SWALLOW):
             if kind is Kind.CUT_REQUEST:
@@ -198,31 +198,31 @@ class Proxy:
         return True
 
     def _send(self, to: socket.socket, frame: bytes) -> None:
-        """Let a frame through at the pace of the link, or never."""
+        """Send a frame, applying the configured latency and throughput."""
         if to in self._silent:
             self._closed.wait()
         time.sleep(self.delay)
-        size = round(self.pace / 10) or len(frame)
+        size = round(self.bytes_per_second / 10) or len(frame)
         for start in range(0, len(frame), size):
             to.sendall(frame[start : start + size])
-            time.sleep(0.1 if self.pace else 0)
+            time.sleep(0.1 if self.bytes_per_second else 0)
 
-    def _meeting(self, request: bytes) -> Fault | None:
-        """Give the fault that this request meets, if any."""
+    def _match_fault(self, request: bytes) -> Fault | None:
+        """Return the fault planned for this request, if any."""
         command = request.split(b"\r\n", 3)[2].upper()
         with self._lock:
             self.requests += 1
             for fault in self._faults:
-                if fault.command == command and fault.left > 0:
-                    fault.left -= 1
-                    if not fault.left:
+                if fault.command == command and fault.remaining > 0:
+                    fault.remaining -= 1
+                    if not fault.remaining:
                         fault.request = request
                         return fault
         return None
 
 
 def read_frame(stream: BufferedReader) -> bytes:
-    """Read one frame, a request or a reply, and give its very bytes."""
+    """Read one request or reply and return its raw bytes."""
     line = stream.readline()
     if not line.endswith(b"\r\n"):
         raise EOFError

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.parametrize("engine", ["redis7"], indirect=True)
 def proxy(bench: Bench) -> Iterator[Proxy]:
     """A proxy before the bench's server, which knows the script of a claim."""
     assert bench.client.claim_many(1) == []
-    pool = bench.shampoo._transport._pool.connection_kwargs
+    pool = bench.queue.connection_options
     with Proxy((pool["host"], pool["port"])) as proxy:
         yield proxy
 

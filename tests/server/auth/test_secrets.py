@@ -23,11 +23,7 @@ on_real_servers = pytest.mark.parametrize("engine", REAL, indirect=True)
 def server(queue: Queue) -> Iterator[Any]:
     """A plain connection to the server behind a queue."""
     queue.command("PING")
-    pool = queue.shampoo._transport._pool
-    assert pool is not None
-    kept = {
-        name: pool.connection_kwargs.get(name) for name in ("host", "port", "path") if name in pool.connection_kwargs
-    }
+    kept = {name: value for name, value in queue.connection_options.items() if name in ("host", "port", "path")}
     if "path" in kept:
         kept = {"unix_socket_path": kept["path"]}
     with Redis(**kept) as link:

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.parametrize(
 def test_jobs_pass_a_slow_link(pace: float, delay: float, queue: Queue, proxy: Proxy) -> None:
     peopled(queue)
     with Load(proxy.url, queue.profile) as load:
-        proxy.pace, proxy.delay = pace, delay
+        proxy.bytes_per_second, proxy.delay = pace, delay
         load.go_on(1)
     judge(queue, load)
 
@@ -32,7 +32,7 @@ def test_who_starts_behind_a_kilobyte_a_second_gets_through(queue: Queue, proxy:
     """The first calls bring their scripts along, and take longer than they are waited for."""
     peopled(queue)
     queue.command("SCRIPT", "FLUSH")
-    proxy.pace = 1000
+    proxy.bytes_per_second = 1000
     load = Stubborn(proxy.url, queue.profile, threads=1)
     with load:
         pass
