@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from scripts.reference.tables import table
-from shampoo_queue.cli.program import shampoo
+from shampoo_queue.cli.app import shampoo
 
 WIDTH = 100
 

@@ -1,17 +1,19 @@
-"""The command line, ``shampoo``: a command for each tool, and the operators' commands beside them."""
+"""The `shampoo` command line: parse options, call the library, print the result.
 
-from __future__ import annotations
+`app` maps each command to its module. `options`, `output`, `render` and `streams` are shared by all commands.
+"""
+
+import sys
 
 
 def main() -> int:
-    """Run the program on this process's arguments and give its exit status."""
+    """Run the command in `sys.argv` and return its exit status."""
     try:
-        # Here and not above, so that an interrupt while the modules load ends as quietly as any other.
-        from shampoo_queue.cli import streams
-        from shampoo_queue.cli.program import run
-        from shampoo_queue.cli.settings import own_arguments
+        # Imported here so that Ctrl-C during the import does not print a traceback.
+        from shampoo_queue.cli.app import run
+        from shampoo_queue.cli.streams import as_utf8, reserve_descriptors
 
-        streams.prepare()
-        return run(own_arguments())
+        reserve_descriptors()
+        return run([as_utf8(argument) for argument in sys.argv[1:]])
     except KeyboardInterrupt:
         return 130

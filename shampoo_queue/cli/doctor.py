@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
-from shampoo_queue.cli import streams
-from shampoo_queue.cli.progress import shown
+from shampoo_queue.cli import render, streams
+from shampoo_queue.cli.options import Command, current
+from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.resuming import keep, kept
-from shampoo_queue.cli.settings import Command, current
-from shampoo_queue.cli.terminal import answer, cell, printed
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import InvalidArgument
 
@@ -40,7 +39,7 @@ def doctor(repair: bool, dry_run: bool, resume: str | None) -> None:
     """
     if repair and dry_run:
         raise InvalidArgument("--repair and --dry-run exclude each other")
-    with current().open() as queue:
+    with current().connect() as queue:
         mended, walks = 0, 0
         while walks < WALKS:
             found = _walk(queue, repair, dry_run, resume)
@@ -49,11 +48,11 @@ def doctor(repair: bool, dry_run: bool, resume: str | None) -> None:
             if not found["mended"]:
                 break
     if found["unjudged"]:
-        streams.note(
+        streams.log(
             "jobs or events were pruned, or the server began anew, meanwhile: not all could be judged, run again"
         )
     summary = {"found": found["found"], "mended": mended, "beyond_repair": found["beyond"]}
-    answer(summary | {"not_judged": found["unjudged"], "walks": walks}, moved=repair, finding=bool(found["found"]))
+    emit(summary | {"not_judged": found["unjudged"], "walks": walks}, committed=repair, failed=bool(found["found"]))
     if found["found"]:
         raise click.exceptions.Exit(FOUND)
 
@@ -65,7 +64,7 @@ def _walk(queue: Shampoo, repair: bool, dry_run: bool, resume: str | None) -> di
     if isinstance(cursor, dict):
         told = cursor.pop("counted", {})  # before it broke off
         counted |= {name: told[name] for name in counted if isinstance(told, dict) and isinstance(told.get(name), int)}
-    with shown() as show:
+    with progress() as show:
         while True:
             page = _patiently(partial(queue.ops.doctor_page, cursor, repair=repair))
             counted["unjudged"] += page.unjudged
@@ -94,19 +93,19 @@ def _patiently(step: Callable[[], Page]) -> Page:
             if now() > until:
                 raise
             if not said:
-                streams.note(f"waiting: {error.message}")
+                streams.log(f"waiting: {error.message}")
             said = True
             time.sleep(0.2)
 
 
 def _show(drift: Drift, dry_run: bool) -> None:
-    if current().json or not streams.is_terminal():
+    if current().json or not is_interactive():
         facts = {"code": drift.code, "key": drift.key, "says": drift.says, "mend": drift.mend}
-        streams.document(
-            facts | {"beyond_repair": drift.beyond, "mended": drift.mended}, moved=drift.mended, finding=True
+        streams.write_json(
+            facts | {"beyond_repair": drift.beyond, "mended": drift.mended}, committed=drift.mended, failed=True
         )
         return
-    streams.text(printed(cell(sentence(drift, dry_run))), moved=drift.mended, finding=True)
+    render.show(render.cell(sentence(drift, dry_run)), committed=drift.mended, failed=True)
 
 
 def sentence(drift: Drift, dry_run: bool) -> str:

@@ -13,8 +13,8 @@ import orjson
 
 from shampoo_queue.admin.export import PARTS, parse_cursor
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.progress import Show, shown
-from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.cli.options import Command, current
+from shampoo_queue.cli.output import ProgressCallback, is_interactive, progress
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def export(part: str, out: str | None, resume: str | None, after: str | None) ->
     if resume and (out or after):
         raise click.UsageError("--resume takes the place of --out and --after: the file tells where it broke off")
     # The queue first: a copy that cannot begin leaves no file in the way of the next one.
-    with current().open() as queue, _lines(out, resume) as (write, broke_off), shown() as show:
+    with current().connect() as queue, _lines(out, resume) as (write, broke_off), progress() as show:
         cursor = broke_off or after
         for name in _parts(part, cursor):
             begin = cursor if cursor and cursor.startswith(name) else f"{name}:0"
@@ -57,7 +57,7 @@ def _parts(part: str, cursor: str | None) -> tuple[str, ...]:
     return wanted[wanted.index(at) :]
 
 
-def _copy(queue: Shampoo, cursor: str, write: Write, show: Show) -> None:
+def _copy(queue: Shampoo, cursor: str, write: Write, show: ProgressCallback) -> None:
     """Copy one part from a cursor to its end."""
     part, begin = parse_cursor(cursor)
     end, more = queue.ops.export_end(), True
@@ -78,11 +78,11 @@ def encoded(lines: Iterable[Mapping[str, Any]]) -> bytes:
 
 def to_stdout(lines: Iterable[Mapping[str, Any]]) -> None:
     """Write objects as JSON lines to standard output, where a terminal must not obey them."""
-    if streams.is_terminal():
+    if is_interactive():
         for line in lines:
-            streams.document(line)
+            streams.write_json(line)
     elif content := encoded(lines):
-        streams.text(content.decode())
+        streams.write_text(content.decode())
 
 
 @contextmanager

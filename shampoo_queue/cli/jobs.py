@@ -1,184 +1,326 @@
-"""``shampoo job`` and ``expire``: the operators' look at jobs, and their moves on one or on many."""
+"""Commands that inspect jobs and lanes, and cancel, requeue or reindex jobs."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import Any
 
 import click
+from rich.console import RenderableType
+from rich.text import Text
 
-from shampoo_queue.cli import pages, progress
-from shampoo_queue.cli.settings import Command, Group, current, given
-from shampoo_queue.cli.terminal import answer
-from shampoo_queue.contract.errors import JobNotFound
+from shampoo_queue import Shampoo
+from shampoo_queue.cli import render, streams
+from shampoo_queue.cli.history import iter_events, print_event
+from shampoo_queue.cli.options import Command, Group, current, reject_empty
+from shampoo_queue.cli.output import ExitStatus, emit, is_interactive, progress
+from shampoo_queue.contract.errors import JobNotFound, UnknownLane
+from shampoo_queue.operations.controls import BulkResult
+from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation
+from shampoo_queue.operations.queries import STATUSES, Page
 
-if TYPE_CHECKING:
-    from shampoo_queue.client import Shampoo
-    from shampoo_queue.operations.controls import BulkResult
-    from shampoo_queue.operations.queries import Page
+PAGE_SIZE = 100
+DEFAULT_LIMIT = 50
+UNFINISHED = frozenset(STATUSES) - {"completed", "failed"}
 
-COLUMNS = ("job_id", "status", "kind", "project", "attempts", "owner", "changed_at")
-OPEN = frozenset({"queued", "delayed", "claimed", "expired", "exhausted", "damaged"})
-REFUSED = 1
+# A terminal narrower than WIDE_TERMINAL shows only the first four columns, so that ids are never truncated.
+WIDE_TERMINAL = 100
+COLUMNS = {
+    "job": ("job_id", "status", "kind", "project", "attempts", "owner", "changed_at"),
+    "lane": ("lane_id", "state", "review_state", "merge_state", "project", "assignee", "created_at"),
+}
+
+FetchPage = Callable[..., Page[Any]]  # takes `limit` and `cursor`
+
+_kind_option = click.option("--kind", callback=reject_empty, help="Select jobs of this kind.")
+_project_option = click.option("--project", help="Filter by project ('' for untagged work).")
+_history_option = click.option("--history", is_flag=True, help="Include its events.")
+
+
+def _paging_options() -> list[click.Parameter]:
+    return [
+        click.Option(["--limit"], type=click.IntRange(min=1), help=f"Maximum entries. Default: {DEFAULT_LIMIT}."),
+        click.Option(["--cursor"], help="Continue from the cursor of a previous listing."),
+        click.Option(["--all", "stream"], is_flag=True, help="Print every entry, one JSON object per line."),
+    ]
 
 
 @click.group(cls=Group)
 def job() -> None:
-    """Look at jobs, or move them as an operator."""
+    """List, show, cancel and requeue jobs."""
 
 
-@job.command("list")
-@click.option(
-    "--status",
-    help="Only jobs that stand so: queued, delayed, claimed, expired, exhausted, completed, failed or damaged.",
-)
-@click.option("--kind", callback=given, help="Only this kind.")
-@click.option("--project", help="Only this project; '' is untagged jobs.")
-@click.option("--lane", "lane_id", metavar="LANE_ID", callback=given, help="Only jobs of this lane.")
-@click.option("--owner", metavar="CLIENT", callback=given, help="Only jobs that this principal holds or ended.")
-@pages.options
-def job_list(
-    status: str | None,
-    kind: str | None,
-    project: str | None,
-    lane_id: str | None,
-    owner: str | None,
-    asked: pages.Asked,
-) -> None:
-    """List jobs, newest change first.
+@job.command("list", params=_paging_options())
+@click.option("--status", help=f"Filter by status: {', '.join(STATUSES)}.")
+@_kind_option
+@_project_option
+@click.option("--lane", "lane_id", metavar="LANE_ID", callback=reject_empty, help="Filter by lane.")
+@click.option("--owner", metavar="CLIENT", callback=reject_empty, help="Filter by current or final owner.")
+def job_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
+    """List jobs, most recently changed first.
 
-    A job that moves while the list is read comes to the front, and may be missed or stand twice in it.
+    A job that changes during the listing may be skipped or appear twice.
     """
-    with current().look() as queue:
-        pages.show(
-            lambda limit, cursor: queue.ops.jobs(
-                status=status,
-                kind=kind,
-                project=project,
-                lane_id=lane_id,
-                owner=owner,
-                limit=limit,
-                cursor=cursor,
-            ),
-            asked,
-            "jobs",
-            COLUMNS,
-        )
+    with current().inspect() as queue:
+        _print_listing("job", partial(queue.ops.jobs, **filters), limit, cursor, stream)
 
 
 @job.command("show")
 @click.argument("job_id")
-@click.option("--payload", is_flag=True, help="Show the payload too.")
-@click.option("--history", "with_history", is_flag=True, help="Show what happened to it too.")
-def job_show(job_id: str, payload: bool, with_history: bool) -> None:
-    """Print a job with all that is stored of it.
+@click.option("--payload", is_flag=True, help="Include the payload.")
+@_history_option
+def job_show(job_id: str, payload: bool, history: bool) -> None:
+    """Show a job.
 
-    As in lists, 'status' is how it stands now, expired for instance, and 'state' how it is stored.
+    'state' is the stored value. 'status' also reflects time and attempts, for example 'expired' or 'exhausted'.
     """
-    with current().open() as queue:
-        stored = queue.ops.job(job_id)
-        if stored is None:
+    with current().connect() as queue:
+        record = queue.ops.job(job_id)
+        if record is None:
             raise JobNotFound
-        if payload:
-            stored["payload"] = queue.ops.payload(job_id)
-        pages.entity(queue, job_id, stored, with_history)
-
-
-# Moves ----------------------------------------------------------------------------------------------------------
+        _print_record(queue, job_id, {**record, "payload": queue.ops.payload(job_id)} if payload else record, history)
 
 
 @job.command("requeue")
 @click.argument("job_id", required=False)
-@click.option("--exhausted", "status", flag_value="exhausted", help="All jobs that have no attempt left.")
-@click.option("--failed", "status", flag_value="failed", help="All jobs that failed.")
-@click.option("--kind", callback=given, help="Of these, only this kind.")
-@click.option("--project", help="Of these, only this project; '' is untagged jobs.")
-def job_requeue(job_id: str | None, status: str | None, kind: str | None, project: str | None) -> int | None:
-    """Queue an exhausted or failed job again, with no attempt used; or all of them."""
+@click.option("--exhausted", "status", flag_value="exhausted", help="Requeue all jobs with no attempts left.")
+@click.option("--failed", "status", flag_value="failed", help="Requeue all failed jobs.")
+@_kind_option
+@_project_option
+def job_requeue(job_id: str | None, status: str | None, kind: str | None, project: str | None) -> ExitStatus:
+    """Requeue exhausted or failed jobs and reset their attempts."""
     if (status is None) == (job_id is None):
-        raise click.UsageError("Give either a JOB_ID, --exhausted or --failed.")
+        raise click.UsageError("Specify exactly one of JOB_ID, --exhausted, --failed.")
     if job_id is not None and (kind is not None or project is not None):
-        raise click.UsageError("--kind and --project belong to --exhausted and --failed.")
-    with current().open() as queue:
+        raise click.UsageError("--kind and --project require --exhausted or --failed.")
+    with current().connect() as queue:
         if job_id is None:
-            found = _pages(queue, status=status, kind=kind, project=project)
-            return _in_bulk(found, lambda job_ids: queue.ops.requeue_many(job_ids), "requeued", OPEN | {"failed"})
+            pages = _iter_pages(partial(queue.ops.jobs, status=status, kind=kind, project=project))
+            return _apply_in_bulk("requeued", queue.ops.requeue_many, pages, {"exhausted", "failed"})
         queue.ops.requeue(job_id)
-        answer({"job_id": job_id, "state": "queued"}, moved=True)
-        return None
+        emit({"job_id": job_id, "state": "queued"}, committed=True)
+        return ExitStatus.OK
 
 
 @job.command("cancel")
 @click.argument("job_id", required=False)
-@click.option("--kind", callback=given, help="All jobs of this kind that have no outcome, claimed ones too.")
-@click.option("--project", help="Of these, only this project; '' is untagged jobs.")
-@click.option("--reason", required=True, help="Why, in 1 to 512 characters.")
-def job_cancel(job_id: str | None, kind: str | None, project: str | None, reason: str) -> int | None:
-    """End a job that has no outcome yet as failed; or all of a kind."""
+@_kind_option
+@_project_option
+@click.option("--reason", required=True, help="Reason to record (1 to 512 characters).")
+def job_cancel(job_id: str | None, kind: str | None, project: str | None, reason: str) -> ExitStatus:
+    """Mark unfinished jobs as failed, even if they are claimed."""
     if (job_id is None) == (kind is None):
-        raise click.UsageError("Give either a JOB_ID or --kind.")
+        raise click.UsageError("Specify exactly one of JOB_ID, --kind.")
     if job_id is not None and project is not None:
-        raise click.UsageError("--project belongs to --kind.")
-    with current().open() as queue:
+        raise click.UsageError("--project requires --kind.")
+    with current().connect() as queue:
         if job_id is None:
-            found = _until_none_is_left(lambda: _pages(queue, status=None, kind=kind, project=project))
-            return _in_bulk(found, lambda job_ids: queue.ops.cancel_many(job_ids, reason), "cancelled")
+            pages = _rescan_until_finished(partial(queue.ops.jobs, kind=kind, project=project))
+            return _apply_in_bulk("cancelled", partial(queue.ops.cancel_many, reason=reason), pages, UNFINISHED)
         queue.ops.cancel(job_id, reason)
-        answer({"job_id": job_id, "state": "failed"}, moved=True)
-        return None
+        emit({"job_id": job_id, "state": "failed"}, committed=True)
+        return ExitStatus.OK
 
 
-def _pages(queue: Shampoo, **filters: Any) -> Iterator[Page]:
-    """Give every job that fits, page by page. One that is moved comes to the front of the list, behind which this goes
-    on; so none is met twice."""
-    return pages.each(
-        lambda limit, cursor: queue.ops.jobs(limit=limit, cursor=cursor, **filters), pages.Asked(None, None)
-    )
+def _rescan_until_finished(fetch: FetchPage) -> Iterator[Page[Any]]:
+    """Yield pages of jobs until a pass finds no unfinished job.
 
-
-def _until_none_is_left(walk: Callable[[], Iterator[Page]]) -> Iterator[Page]:
-    """Walk again over what moved meanwhile, and so came to the front behind the walk, until no open job is there."""
-    seen, met = 0, True
-    while met:
-        before, met = seen, False
-        for page in walk():
-            fresh = tuple(entry for entry in page.entries if entry["event"] > before)
-            seen = max([seen, *(entry["event"] for entry in fresh)])
-            met = met or any(entry["status"] in OPEN for entry in fresh)
-            yield replace(page, entries=fresh)
-            if int(page.cursor or 0) <= before:
+    A job that changes during a pass jumps to the front of the listing and is missed. Each further pass therefore
+    covers the jobs changed since the previous one.
+    """
+    newest_event, rescan = 0, True
+    while rescan:
+        scanned_up_to, rescan = newest_event, False
+        for page in _iter_pages(fetch):
+            changed = tuple(entry for entry in page.entries if entry["event"] > scanned_up_to)
+            newest_event = max([newest_event, *(entry["event"] for entry in changed)])
+            rescan = rescan or any(entry["status"] in UNFINISHED for entry in changed)
+            yield replace(page, entries=changed)
+            if int(page.cursor or 0) <= scanned_up_to:
                 break
 
 
-def _in_bulk(
-    found: Iterator[Page], move: Callable[[list[str]], BulkResult], what: str, statuses: frozenset[str] = OPEN
-) -> int | None:
-    """Move the jobs that stand so, page by page. Those refused have moved on by themselves; they are counted by
-    code."""
-    moved, newest, refused, ended = 0, 0, Counter[str](), False
+def _apply_in_bulk(
+    label: str, action: Callable[[list[str]], BulkResult], pages: Iterator[Page[Any]], statuses: Collection[str]
+) -> ExitStatus:
+    """Apply `action` to the jobs with one of `statuses`. Print the count, and the rejections by error code."""
+    succeeded = newest_event = 0
+    rejected: Counter[str] = Counter()
+    finished = False
     try:
-        with progress.shown() as show:
-            for page in found:
-                events = [entry["event"] for entry in page.entries]
-                newest = newest or max([*events, int(page.cursor or 0)], default=0)
-                done = move([entry["job_id"] for entry in page.entries if entry["status"] in statuses])
-                moved += len(done.succeeded)
-                refused.update(code for _, code in done.rejected)
-                show("events looked through", newest - int(page.cursor or 0), newest)
-        ended = True
+        with progress() as report:
+            for page in pages:
+                result = action([entry["job_id"] for entry in page.entries if entry["status"] in statuses])
+                succeeded += len(result.succeeded)
+                rejected.update(code for _, code in result.rejected)
+                position = int(page.cursor or 0)
+                newest_event = max([newest_event, position, *(entry["event"] for entry in page.entries)])
+                report("events scanned", newest_event - position, newest_event)
+        finished = True
     finally:
-        if ended or moved or refused:  # whatever ended it, what was moved stands
-            answer({what: moved, "refused": dict(refused)}, moved=True, finding=bool(refused))
-    return REFUSED if refused else None
+        if finished or succeeded or rejected:  # earlier batches stay committed after an error or Ctrl-C
+            emit({label: succeeded, "rejected": dict(rejected)}, committed=True, failed=bool(rejected))
+    return ExitStatus.FAILED if rejected else ExitStatus.OK
 
 
 @click.command(cls=Command)
 def expire() -> None:
-    """Put back what the indexes miss.
+    """Count expired leases and restore missing job index entries.
 
-    Every job is held against them; no state and no owner changes. A claim finds expired work without this.
+    No job changes state or owner. You do not need to schedule this: claims take over expired leases on their own.
     """
-    with current().open() as queue:
-        answer(asdict(queue.ops.expire()), moved=True)
+    with current().connect() as queue:
+        emit(asdict(queue.ops.expire()), committed=True)
+
+
+@click.group(cls=Group)
+def lane() -> None:
+    """List and show lanes."""
+
+
+@lane.command("list", params=_paging_options())
+@click.option("--state", help="Filter by state: open, in_progress, done, failed, cancelled.")
+@_project_option
+@click.option("--quorum-id", callback=reject_empty, help="Filter by quorum.")
+@click.option("--assignee", metavar="CLIENT", callback=reject_empty, help="Filter by assignee.")
+def lane_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
+    """List lanes, newest first."""
+    with current().inspect() as queue:
+        _print_listing("lane", partial(queue.ops.lanes, **filters), limit, cursor, stream)
+
+
+@lane.command("show")
+@click.argument("lane_id")
+@_history_option
+def lane_show(lane_id: str, history: bool) -> None:
+    """Show a lane."""
+    with current().connect() as queue:
+        record = queue.ops.lane(lane_id)
+        if record is None:
+            raise UnknownLane
+        _print_record(queue, lane_id, record, history)
+
+
+def _iter_pages(fetch: FetchPage, cursor: str | None = None, limit: int | None = None) -> Iterator[Page[Any]]:
+    """Yield at least one page, and at most `limit` entries in total."""
+    fetched = 0
+    while True:
+        page = fetch(limit=PAGE_SIZE if limit is None else min(limit - fetched, PAGE_SIZE), cursor=cursor)
+        yield page
+        cursor = page.cursor
+        fetched += len(page.entries)
+        if not cursor or fetched == limit:
+            return
+
+
+def _print_listing(noun: str, fetch: FetchPage, limit: int | None, cursor: str | None, stream: bool) -> None:
+    if stream:
+        if limit is not None:
+            raise click.UsageError("--all cannot be combined with --limit.")
+        for page in _iter_pages(fetch, cursor):
+            for entry in page.entries:
+                streams.write_json(entry)
+        return
+    entries: list[Mapping[str, Any]] = []
+    for page in _iter_pages(fetch, cursor, limit or DEFAULT_LIMIT):
+        entries += page.entries
+    if not is_interactive():
+        streams.write_json({f"{noun}s": entries, "count": len(entries), "cursor": page.cursor})
+        return
+    if entries:
+        render.show(_listing_table(entries, COLUMNS[noun], page.now))
+    render.show(render.pluralize(len(entries), noun))
+    if page.cursor:
+        streams.log(f"more: --cursor {page.cursor}")
+
+
+def _listing_table(entries: Sequence[Mapping[str, Any]], columns: Sequence[str], now: str) -> RenderableType:
+    if render.terminal_width() < WIDE_TERMINAL:
+        columns = columns[:4]
+    headers = [name.removesuffix("_at").removesuffix("_state") for name in columns]
+    rows = [
+        [render.format_relative(entry[name], now) if name.endswith("_at") else entry[name] for name in columns]
+        for entry in entries
+    ]
+    return render.table(headers, rows, numeric={"attempts"}, flexible=headers[1:])
+
+
+def _print_record(queue: Shampoo, entity_id: str, record: Mapping[str, Any], history: bool) -> None:
+    events = list(iter_events(queue, entity_id)) if history else []
+    if not is_interactive():
+        streams.write_json({**record, "history": events} if history else record)
+        return
+    render.show(render.fields({name: value for name, value in record.items() if value != ""}))
+    if events:
+        render.show("")
+    for event in events:
+        print_event(event)
+
+
+@click.command(cls=Command)
+@click.argument("job_id", required=False)
+@click.option("--claim", "client_id", metavar="CLIENT", help="Explain a claim by this principal instead of a job.")
+@click.option("--kind", callback=reject_empty, help="Kind that the claim requests. Default: any.")
+@click.option("--holder", callback=reject_empty, help="Process that makes the claim.")
+def explain(job_id: str | None, client_id: str | None, kind: str | None, holder: str | None) -> None:
+    """Explain why a job is not claimable or a claim finds nothing.
+
+    Prints a reason code, a description and, if waiting will resolve it, the time at which it does.
+    """
+    if (job_id is None) == (client_id is None):
+        raise click.UsageError("Specify exactly one of JOB_ID, --claim.")
+    if job_id is not None and (kind is not None or holder is not None):
+        raise click.UsageError("--kind and --holder require --claim.")
+    with current().inspect() as queue:
+        result = (
+            queue.ops.explain(str(job_id)) if client_id is None else queue.ops.explain_claim(client_id, kind, holder)
+        )
+    if not is_interactive():
+        streams.write_json(asdict(result))
+        return
+    heading = "claimable" if result.claimable else f"not claimable: {result.reason}"
+    render.show(Text(heading, "bold green" if result.claimable else "bold yellow"), result.message)
+    if result.until:
+        render.show(f"until {result.until}, {render.format_relative(result.until, result.now)}")
+    render.show("", *(_describe_job(result) if isinstance(result, JobExplanation) else _describe_claim(result)))
+
+
+def _describe_job(job: JobExplanation) -> Iterator[RenderableType]:
+    project = render.format_project(job.project)
+    yield f"kind {streams.escape(job.kind)}, project {project}, attempts {job.attempts} of {job.attempts_max}"
+    if job.reason == "leased":
+        yield f"held by {render.format_caller(job.owner, job.holder)}"
+    if job.since:
+        yield f"claimable since {job.since}, with {job.jobs_ahead:,} ahead of it in its kind and project"
+    if job.claimable_by:
+        yield f"{streams.escape(job.claimable_by)} can claim it"
+    if job.partial:
+        yield "only the first 1,000 principals were checked"
+    if job.other_reasons:
+        yield Text(f"other reasons: {', '.join(job.other_reasons)}", style="yellow")
+
+
+def _describe_claim(claim: ClaimExplanation) -> Iterator[RenderableType]:
+    kind = "any kind" if claim.kind is None else f"kind {claim.kind}"
+    yield streams.escape(f"{claim.client_id} claiming {kind}")
+    counts = [f"{getattr(claim, name):,} {name}" for name in ("due", "later", "exhausted", "damaged")]
+    yield f"jobs in its projects: {', '.join(counts)}{' (partial counts)' if claim.partial else ''}"
+    rows = [
+        (
+            render.format_project(pair["project"]),
+            pair["kind"],
+            f"{pair['due']:,}",
+            f"{pair['later']:,}",
+            pair["reason"],
+            render.format_relative(pair["until"], claim.now),
+        )
+        for pair in claim.pairs
+        if pair["reason"]
+    ]
+    if rows:
+        headers = ("project", "kind", "due", "later", "reason", "clears")
+        yield ""
+        yield render.table(headers, rows[: render.MAX_ROWS], numeric={"due", "later"}, flexible={"project", "kind"})

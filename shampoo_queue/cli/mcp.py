@@ -1,69 +1,56 @@
-"""``shampoo mcp``: serve the tools to one agent over standard input and output."""
+"""`shampoo mcp`."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-from importlib.util import find_spec
+import sys
 
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.settings import DEFAULT_PROFILE, Anywhere, Command, current
+from shampoo_queue.cli.options import Command, caller_options, current, require_extra
 from shampoo_queue.contract.errors import ConfigurationError
 
-EXTRA = ("mcp", "starlette", "prometheus_client")
 
-
-@click.command(
-    cls=Command,
-    params=[
-        Anywhere("--as", "caller", metavar="CLIENT", help="The principal who calls, with direct access to Redis."),
-        Anywhere("--holder", metavar="NAME", help="Which process calls; SHAMPOO_HOLDER, else HOST/PID."),
-    ],
-)
-@click.option("--remote", metavar="URL", help="Call a remote shampoo serve; no Redis is needed here.")
-@click.option("--allow-http", is_flag=True, help="Let --remote send the token unencrypted to another machine.")
-@click.option("--with-extensions", is_flag=True, help="Offer job_renew, job_get and the other extension tools too.")
+@click.command(cls=Command, params=caller_options())
+@click.option("--remote", metavar="URL", help="Forward calls to a 'shampoo serve' instance instead of using Redis.")
+@click.option("--allow-http", is_flag=True, help="Allow --remote to send the token to another host without TLS.")
+@click.option("--with-extensions", is_flag=True, help="Also expose job_renew, job_get and the other extension tools.")
 def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
-    """Serve the tools to one agent, as an MCP server on standard input and output.
+    """Run an MCP server on stdin and stdout.
 
-    The agent calls as the principal of the token in SHAMPOO_TOKEN, which also names the profile. Without a token, --as
-    or SHAMPOO_CLIENT names the principal: whoever can reach Redis is trusted. With --remote everything goes to a
-    shampoo serve elsewhere, which wants a token.
+    The token in SHAMPOO_TOKEN determines the principal and the profile. With direct access to Redis you can use --as
+    instead; --remote always needs a token.
 
-    Ends when the agent closes its end, with 0; SIGINT and SIGTERM end it at once, with 130 and 143.
+    Exits with status 0 when the client closes stdin, 130 on SIGINT and 143 on SIGTERM.
     """
-    settings = current()
-    # Taken out of the environment, so that no child inherits it.
+    invocation = current()
+    # Not an option, so that it stays out of the process list. Removed so that child processes do not inherit it.
     token = os.environ.pop("SHAMPOO_TOKEN", "").strip() or None
-    caller, holder = settings.wanted("caller"), settings.wanted("holder")
-    if token is not None and settings.caller is not None:
-        raise ConfigurationError("SHAMPOO_TOKEN is set and names the principal: leave out --as")
+    if token is not None and "caller" in invocation.explicit:
+        raise ConfigurationError("--as cannot be combined with SHAMPOO_TOKEN")
     if remote is not None and token is None:
-        raise ConfigurationError("--remote wants a token in SHAMPOO_TOKEN")
+        raise ConfigurationError("--remote requires a token in SHAMPOO_TOKEN")
     if remote is not None and with_extensions:
-        raise ConfigurationError("what is offered with --remote is up to the remote server")
-    if token is None and caller is None:
-        raise click.UsageError("Set SHAMPOO_TOKEN, or name a principal with --as.", click.get_current_context())
-    if not all(find_spec(name) for name in EXTRA):
-        raise ConfigurationError("the MCP server needs more packages: pip install 'shampoo_queue[mcp]'")
-    if streams.is_terminal():
-        streams.note("waiting for an MCP client on standard input; an agent's program starts this command by itself")
-    from shampoo_queue.client import DEFAULT_URL
+        raise ConfigurationError("--with-extensions cannot be combined with --remote: set it on the remote server")
+    if token is None and invocation.caller is None:
+        raise click.UsageError("Set SHAMPOO_TOKEN, or name a principal with --as.")
+    require_extra("mcp", "mcp", "starlette", "prometheus_client")
     from shampoo_queue.server import stdio
 
+    if sys.stdout.isatty():
+        streams.log("waiting for an MCP client on stdin; this command is normally started by the client")
     if remote is not None and token is not None:
-        asyncio.run(stdio.over_http(remote, token, allow_http=allow_http, holder=holder))
+        server = stdio.over_http(remote, token, allow_http=allow_http, holder=invocation.holder)
     else:
-        url, profile = settings.wanted_url(), settings.wanted("profile")
-        serving = stdio.over_redis(
-            DEFAULT_URL if url is None else url,
+        server = stdio.over_redis(
+            invocation.resolve_url(),
             token=token,
-            client_id=caller or "",
-            profile=DEFAULT_PROFILE if profile is None else profile,
+            client_id=invocation.caller or "",
+            profile=invocation.profile,
             extensions=with_extensions,
-            holder=holder,
-            durability=settings.wanted_durability(),
+            holder=invocation.holder,
+            durability=invocation.write_options,
         )
-        asyncio.run(serving)
+    asyncio.run(server)

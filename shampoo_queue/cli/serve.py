@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.runs import INTERRUPTED, _Lines
-from shampoo_queue.cli.settings import Command, current
+from shampoo_queue.cli.options import Command, current
+from shampoo_queue.cli.output import ExitStatus, LineHandler
 from shampoo_queue.contract.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -126,7 +126,7 @@ def serve(
     from shampoo_queue.server import serve
 
     place = serve.Place(host, port, tls_cert, tls_key, behind_proxy, grace)
-    target, durability = current().wanted_url(), current().wanted_durability()
+    target, durability = current().resolve_url(), current().write_options
     with closing(serve.bind(place)) as listening, _logged(log_level):
         from shampoo_queue.server import app
         from shampoo_queue.server.desk import Desk
@@ -166,14 +166,14 @@ def _verifiers(given: Mapping[str, str | None]) -> list[Verifier]:
 def _announce(url: str) -> None:
     from shampoo_queue.server.serve import speed
 
-    streams.note(f"serving {url} with {speed()}")
+    streams.log(f"serving {url} with {speed()}")
     if current().json:
-        streams.document({"url": url, "pid": os.getpid()})
+        streams.write_json({"url": url, "pid": os.getpid()})
 
 
 def _end() -> None:
-    streams.finish()
-    os._exit(INTERRUPTED)
+    streams.flush()
+    os._exit(ExitStatus.INTERRUPTED)
 
 
 @contextmanager
@@ -181,7 +181,7 @@ def _logged(level: str) -> Iterator[None]:
     """Send the server's log to standard error, line by line, in the place of what other commands show there."""
     from shampoo_queue.server.answers import hidden
 
-    handler = _Lines(lambda lines: streams.notes(map(hidden, lines)))
+    handler = LineHandler(lambda *lines: streams.log(*map(hidden, lines)))
     logs = [(logging.getLogger("shampoo_queue"), level), (logging.getLogger("uvicorn.error"), "warning")]
     before = [(log, log.handlers, log.level, log.propagate) for log, _ in logs]
     for log, least in logs:

@@ -1,139 +1,230 @@
-"""``shampoo status``, ``top`` and ``who``: how the queue and its server stand, once or live."""
+"""`shampoo status`, `top` and `who`."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from itertools import islice
+from typing import Any
 
 import click
+from rich.columns import Columns
+from rich.console import Group, RenderableType
+from rich.live import Live
+from rich.table import Table
+from rich.text import Text
 
-from shampoo_queue.cli import streams
-from shampoo_queue.cli.settings import Command, current, number
-from shampoo_queue.cli.terminal import for_people, printed
-from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue import Shampoo
+from shampoo_queue.cli import render, streams
+from shampoo_queue.cli.options import Command, current
+from shampoo_queue.cli.output import is_interactive
+from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
+from shampoo_queue.operations.queries import Holders
+from shampoo_queue.operations.stats import Status
 
-if TYPE_CHECKING:
-    from rich.console import RenderableType
-
-    from shampoo_queue.client import Shampoo
-    from shampoo_queue.operations.queries import Holders
-    from shampoo_queue.operations.stats import Status
-
-SHORTEST = 0.2  # seconds between two looks of `top`
+KIND_STATUSES = ("queued", "delayed", "claimed", "expired", "exhausted")
+BAR_WIDTH = 16
+SPARKLINE_MINUTES = 45
+OVERVIEW_LINES = 22  # the height of `top` without the rows of its three variable tables
 
 
 @click.command(cls=Command)
 def status() -> None:
-    """Tell how the queue and its server stand.
-
-    Jobs by status, kind and project; the oldest; what moved lately; memory, durability, replication; what operators
-    hold back.
-    """
-    from rich.console import Group
-
-    with current().look() as queue:
-        found = queue.ops.status()
-    if for_people():
-        from shampoo_queue.cli import board
-
-        streams.text(printed(Group(*_apart(board.status(found)))))
+    """Show job counts, throughput and server health."""
+    with current().inspect() as queue:
+        snapshot = queue.ops.status()
+    if is_interactive():
+        render.show(*_overview(snapshot, MAX_ROWS))
     else:
-        streams.document(_document(found))
-
-
-def _document(found: Status) -> dict[str, Any]:
-    """Give a status for programs; of its minutes those in which something happened."""
-    told = asdict(found)
-    told["throughput"]["minutes"] = [one for one in told["throughput"]["minutes"] if one["events"]]
-    return told
+        streams.write_json(_as_json(snapshot))
 
 
 @click.command(cls=Command)
 def who() -> None:
-    """Tell who holds claims, and when the first lease of each ends."""
-    with current().look() as queue:
-        found = queue.ops.holders()
-    if for_people():
-        from rich.console import Group
-
-        from shampoo_queue.cli import board
-
-        drawn = board.holders(found, rows=len(found.holders))
-        streams.text(printed(Group(*drawn)) if drawn else "nobody holds a claim\n")
+    """List the processes that hold claims."""
+    with current().inspect() as queue:
+        claims = queue.ops.holders()
+    if is_interactive():
+        render.show(_holders_table(claims, len(claims.holders)))
     else:
-        streams.document({**asdict(found), "count": len(found.holders)})
+        streams.write_json({**asdict(claims), "count": len(claims.holders)})
 
 
 @click.command(cls=Command)
-@click.option("--every", metavar="SECONDS", default="1", show_default=True, help="How long between two looks.")
-@click.option("--count", metavar="NUMBER", help="How many looks; no end unless given.")
-def top(every: str, count: str | None) -> None:
+@click.option(
+    "--every",
+    type=click.FloatRange(0.2, 3600, clamp=True),
+    metavar="SECONDS",
+    default=1,
+    show_default=True,
+    help="Refresh interval.",
+)
+@click.option("--count", type=click.IntRange(min=1), help="Exit after this many refreshes.")
+def top(every: float, count: int | None) -> None:
     """Watch the queue live.
 
-    When standard output is no terminal, one JSON document a look and line: the status, and the holders.
+    If stdout is not a terminal, prints the status and the holders as one line of JSON per refresh.
     """
-    pause, looks = _seconds(every), None if count is None else number("count", count, 1)
-    with current().look() as queue:
-        if for_people():
-            _watch(queue, pause, looks)
+    with current().inspect() as queue:
+        samples = islice(_poll(queue, every), count)
+        if not is_interactive():
+            for snapshot, claims in samples:
+                streams.write_json({**_as_json(snapshot), "holders": claims.holders, "more_holders": claims.more})
             return
-        for found, holders in _looks(queue, pause, looks):
-            streams.document({**_document(found), "holders": holders.holders, "more_holders": holders.more})
+        console = render.make_console()
+        # With --count, stay off the alternate screen so that the last frame remains visible.
+        with Live(
+            console=console, screen=count is None, auto_refresh=False, redirect_stdout=False, redirect_stderr=False
+        ) as live:
+            for snapshot, claims in samples:
+                max_rows = max(2, min(MAX_ROWS, (console.height - OVERVIEW_LINES) // 3))
+                live.update(Group(*_overview(snapshot, max_rows), "", _holders_table(claims, max_rows)), refresh=True)
 
 
-def _looks(queue: Shampoo, pause: float, looks: int | None) -> Iterator[tuple[Status, Holders]]:
-    """Look again and again, as long as somebody reads."""
+def _poll(queue: Shampoo, interval_seconds: float) -> Iterator[tuple[Status, Holders]]:
     while True:
-        begun = time.monotonic()
+        next_at = time.monotonic() + interval_seconds
         yield queue.ops.status(thorough=False), queue.ops.holders()
-        looks = None if looks is None else looks - 1
-        if looks == 0 or streams.reader_gone(max(0.0, begun + pause - time.monotonic())):
+        if streams.wait_for_hangup(max(0.0, next_at - time.monotonic())):
             return
 
 
-def _watch(queue: Shampoo, pause: float, looks: int | None) -> None:
-    from rich.console import Console
-    from rich.live import Live
-
-    from shampoo_queue.cli.board import ROWS
-
-    console = Console(highlight=False, markup=False, emoji=False)
-    # A view without end has the screen for itself; one of so many looks leaves its last one standing.
-    fills = looks is None
-    with Live(
-        console=console,
-        screen=fills,
-        auto_refresh=False,
-        vertical_overflow="crop" if fills else "visible",
-        redirect_stdout=False,
-        redirect_stderr=False,
-    ) as live:
-        for found, holders in _looks(queue, pause, looks):
-            # The head, the counts and the rates take about sixteen lines; three tables share the rest.
-            rows = max(2, min(ROWS, (console.height - 22) // 3))
-            live.update(_board(found, holders, rows), refresh=True)
+def _as_json(snapshot: Status) -> dict[str, Any]:
+    result = asdict(snapshot)
+    result["throughput"]["minutes"] = [minute for minute in result["throughput"]["minutes"] if minute["events"]]
+    return result
 
 
-def _board(found: Status, holders: Holders, rows: int) -> RenderableType:
-    from rich.console import Group
-
-    from shampoo_queue.cli import board
-
-    return Group(*_apart([*board.status(found, rows=rows), *board.holders(holders, rows=rows)]))
-
-
-def _apart(parts: list[Any]) -> Iterator[Any]:
-    """Put an empty line between parts."""
-    for n, part in enumerate(parts):
-        if n:
-            yield ""
-        yield part
+def _overview(snapshot: Status, max_rows: int) -> Iterator[RenderableType]:
+    yield from _server_lines(snapshot)
+    yield from _control_lines(snapshot.controls)
+    yield ""
+    yield from _count_lines(snapshot)
+    yield Group("", _throughput_table(snapshot.throughput))
+    if snapshot.kinds:
+        yield Group("", _kinds_table(snapshot, max_rows))
+    if snapshot.projects:
+        yield Group("", _projects_table(snapshot, max_rows))
 
 
-def _seconds(given: str) -> float:
-    try:
-        return min(max(SHORTEST, float(given)), 3_600.0)
-    except ValueError:
-        raise InvalidArgument("every must be a number of seconds") from None
+def _server_lines(snapshot: Status) -> Iterator[Text]:
+    versions = f"schema {snapshot.schema or '?'}, scripts {snapshot.scripts}"
+    yield Text.assemble((snapshot.profile, "bold"), f"  {snapshot.now[11:19]} UTC  {versions}")
+    engine, memory, persistence = snapshot.engine, snapshot.memory, snapshot.persistence
+    if engine["name"] is None:  # INFO is not available
+        return
+    role = {"master": "primary", "slave": "replica"}.get(snapshot.replication["role"], "unknown role")
+    replicas = render.pluralize(snapshot.replication["replicas"] or 0, "replica")
+    yield Text.assemble(
+        (f"{engine['name']} {engine['version']}", "green"),
+        f" {engine['mode']}, {role} with {replicas}, up {format_duration(engine['uptime_seconds'] or 0)}",
+    )
+    yield Text.assemble(
+        f"AOF {persistence['appendfsync'] or 'on'}" if persistence["aof"] else ("no AOF", "yellow"),
+        ", no snapshots" if persistence["save"] == "" else f", snapshots {persistence['save'] or '?'}",
+    )
+    yield Text.assemble(
+        f"memory {format_bytes(memory['used_bytes'] or 0)}",
+        f" of {format_bytes(memory['max_bytes'])}, " if memory["max_bytes"] else ", no limit, ",
+        (str(memory["eviction"]), "" if memory["eviction"] == "noeviction" else "red"),
+        f", {format_bytes(memory['bytes_per_job'])} per job record" if memory["bytes_per_job"] else "",
+    )
+
+
+def _control_lines(controls: Mapping[str, Any]) -> Iterator[Text]:
+    if controls["paused"] is not None:
+        reason = "" if controls["paused"] in ("", "1") else f": {streams.escape(controls['paused'])}"
+        yield Text(f"PAUSED, all writes are rejected{reason}", style="bold red")
+    drained = {f"drained {target}": names for target, names in controls["drained"].items()}
+    for label, names in {"paused kinds": controls["paused_kinds"], **drained}.items():
+        if names:
+            more = f" and {len(names) - MAX_ROWS} more" if len(names) > MAX_ROWS else ""
+            yield Text(f"{label}: {', '.join(map(format_project, names[:MAX_ROWS]))}{more}", style="yellow")
+
+
+def _count_lines(snapshot: Status) -> Iterator[RenderableType]:
+    counts = [
+        Text(f"{count:,} {name}", style=f"bold {STATE_COLORS.get(name, 'green')}" if count else "dim")
+        for name, count in snapshot.jobs.items()
+        if count is not None
+    ]
+    yield Columns(counts, padding=render.PADDING)
+    if snapshot.oldest_since:
+        yield Text(f"the oldest claimable job has waited {format_duration(snapshot.oldest_seconds)}", style="dim")
+    if snapshot.partial:
+        yield Text("partial counts: some jobs and kinds are not included", style="yellow")
+
+
+def _throughput_table(throughput: Mapping[str, Any]) -> Table:
+    minute, hour = throughput["minute"], throughput["hour"]
+    approximate = "" if hour["exact"] else "~"
+    recent = throughput["minutes"][-min(SPARKLINE_MINUTES, render.terminal_width() // 3) :]
+    rows = [
+        (name, f"{minute[name]:,}", f"{approximate}{hour[name]:,}", _sparkline([row[name] for row in recent], color))
+        for name, color in (("created", "cyan"), ("completed", "green"), ("failed", "red"))
+    ]
+    numeric = ("last full minute", "last hour")
+    return render.table(("jobs", *numeric, "trend"), rows, numeric=numeric, flexible={"trend"})
+
+
+def _sparkline(counts: Sequence[float], color: str) -> Text:
+    levels = "▁▂▃▄▅▆▇█" if streams.supports_unicode() else "_.:-=+*#"
+    peak = max(counts, default=0) or 1
+    return Text("".join(levels[round(count / peak * (len(levels) - 1))] for count in counts), style=color)
+
+
+def _kinds_table(snapshot: Status, max_rows: int) -> Table:
+    kinds: Sequence[Mapping[str, Any]] = snapshot.kinds
+    largest = max(sum(kind[name] for name in KIND_STATUSES) for kind in kinds) or 1
+    rows = []
+    for kind in kinds[:max_rows]:
+        bar, counts = Text(overflow="crop"), []
+        for name in KIND_STATUSES:
+            bar.append(render.bar(kind[name] / largest, BAR_WIDTH, STATE_COLORS[name]))
+            counts.append(Text(f"{kind[name]:,}", STATE_COLORS[name]) if kind[name] else Text("-", "dim"))
+        rows.append((kind["kind"], bar, *counts, "paused" if kind["paused"] else kind["limit"] or ""))
+    numeric = (*KIND_STATUSES, "limit")
+    return _note_omitted(render.table(("kind", "", *numeric), rows, numeric=numeric, flexible={"kind", ""}), len(kinds))
+
+
+def _projects_table(snapshot: Status, max_rows: int) -> Table:
+    largest = max(project["jobs"] for project in snapshot.projects) or 1
+    rows = [
+        (
+            ("drained: " if project["drained"] else "") + format_project(project["project"]),
+            render.bar(project["jobs"] / largest, BAR_WIDTH, "cyan"),
+            f"{project['jobs']:,}",
+            format_bytes(project["bytes"]),
+        )
+        for project in snapshot.projects[:max_rows]
+    ]
+    numeric = ("jobs", "payloads")
+    table = render.table(("project", "", *numeric), rows, numeric=numeric, flexible={"project", ""})
+    return _note_omitted(table, len(snapshot.projects))
+
+
+def _holders_table(claims: Holders, max_rows: int) -> RenderableType:
+    if not claims.holders:
+        return "no claimed jobs"
+    rows = [
+        (
+            render.format_caller(holder["client_id"], holder["holder"]),
+            f"{holder['claimed']:,}",
+            f"{holder['expired']:,}",
+            render.format_relative(holder["earliest_lease_until"], claims.now),
+            ", ".join(holder["kinds"]),
+        )
+        for holder in claims.holders[:max_rows]
+    ]
+    numeric = ("jobs", "expired", "next expiry")
+    table = render.table(("holder", *numeric, "kinds"), rows, numeric=numeric, flexible={"holder", "kinds"})
+    if claims.more:
+        table.caption = "partial list: there may be more holders"
+    return _note_omitted(table, len(claims.holders))
+
+
+def _note_omitted(table: Table, total: int) -> Table:
+    if total > table.row_count:
+        table.caption = f"and {total - table.row_count:,} more"
+    return table

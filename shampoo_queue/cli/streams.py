@@ -1,4 +1,4 @@
-"""Read and write this process's streams, whatever they are: pipes, terminals, files, closed, in any encoding."""
+"""Standard stream I/O that copes with closed pipes, full disks, unusual encodings and untrusted text."""
 
 from __future__ import annotations
 
@@ -9,44 +9,46 @@ import re
 import select
 import sys
 import time
-from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from typing import IO, Any
 
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.transport.urls import HARMLESS
 
-# What a terminal would obey rather than show: controls, and characters that reorder or break a line.
-_OBEYED = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
-# JSON has escaped the first of them already.
-_OBEYED_IN_JSON = re.compile("[\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
-# What a URL, wherever in a line, may keep secret: its user info, and the values of all options but harmless ones.
-_USER_INFO = re.compile(r"://[^'\"\n]*@")
-_OPTION = re.compile(r"([?&])([^=&\s]+)=([^&\s'\"]*?)(?=:?(?:[&\s'\"]|$))")
+# Control characters, line separators, bidirectional overrides and lone surrogates.
+_UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+_URL_CREDENTIALS = re.compile(r"://[^'\"\n]*@")
+_URL_OPTION = re.compile(r"([?&])([^=&\s]+)=([^&\s'\"]*?)(?=:?(?:[&\s'\"]|$))")
+
+# Called before each write, so that a progress bar can erase itself first.
+before_write: list[Callable[[], None]] = []
 
 
-class ReaderGone(Exception):
-    """Whoever read standard output has left, which is no failure; ``finding`` when it was to be told of one."""
+class OutputClosed(Exception):
+    """The reader closed stdout, as `head` does. This is not an error unless the output reported a failure."""
 
-    def __init__(self, finding: bool = False) -> None:
+    def __init__(self, failed: bool = False) -> None:
         super().__init__()
-        self.finding = finding
+        self.failed = failed
 
 
-class AnswerLost(Exception):
-    """Standard output cannot take the answer, for instance because the disk is full."""
+class OutputError(Exception):
+    """Writing `result` to stdout failed, for example because the disk is full."""
 
-    def __init__(self, reason: str, answer: str, moved: bool) -> None:
-        super().__init__(f"standard output cannot be written: {reason}")
-        self.answer, self.moved = answer, moved
+    def __init__(self, reason: str, result: str = "", committed: bool = False) -> None:
+        super().__init__(f"cannot write to stdout: {reason}")
+        self.result = result
+        self.committed = committed
 
 
-def prepare() -> None:
-    """Hold the three standard descriptors, so that no socket or lock gets a number that others write to.
+def reserve_descriptors() -> None:
+    """Reopen closed standard descriptors, so that a socket or lock file cannot take their numbers.
 
-    A closed standard output becomes a pipe whose reader has left, and then is treated as one.
+    A closed stdout becomes a pipe without a reader, so writing to it raises `OutputClosed`.
     """
     if not _is_open(0):
-        os.open(os.devnull, os.O_RDONLY)  # gets the lowest free number, which is 0
+        os.open(os.devnull, os.O_RDONLY)  # takes the lowest free descriptor
     if not _is_open(1):
         read_end, write_end = os.pipe()
         os.dup2(write_end, 1)
@@ -58,7 +60,7 @@ def prepare() -> None:
     sys.stderr = sys.stderr or os.fdopen(2, "w", closefd=False)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors="backslashreplace")  # whoever prints without us must not fail either
+            stream.reconfigure(errors="backslashreplace")  # for click and job handlers, which print directly
 
 
 def _is_open(descriptor: int) -> bool:
@@ -69,122 +71,109 @@ def _is_open(descriptor: int) -> bool:
     return True
 
 
-def is_terminal() -> bool:
-    """Tell whether a person reads standard output."""
-    return sys.stdout.isatty()
+def as_utf8(text: str) -> str:
+    """Decode an argument as UTF-8 if the locale could not decode it. Invalid bytes remain lone surrogates."""
+    if re.search("[\ud800-\udfff]", text):
+        return os.fsencode(text).decode("utf-8", "surrogateescape")
+    return text
 
 
-def is_unicode_terminal() -> bool:
-    """Tell whether standard output shows every character."""
+def supports_unicode() -> bool:
+    """Return whether stdout is encoded as UTF-8."""
     return sys.stdout.encoding.lower().replace("-", "") == "utf8"
 
 
-# Out ------------------------------------------------------------------------------------------------------------
+def escape(text: str) -> str:
+    """Backslash-escape newlines and every other character that a terminal would interpret."""
+    return _UNSAFE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 
-def document(value: Any, *, moved: bool = False, finding: bool = False) -> None:
-    """Write one JSON document and a newline.
+def write_json(value: Any, *, committed: bool = False, failed: bool = False) -> None:
+    """Write one line of JSON to stdout. See `write_text` for the flags and errors."""
+    text = json.dumps(value, ensure_ascii=sys.stdout.isatty() and not supports_unicode())
+    text = _UNSAFE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+    write_text(text + "\n", committed=committed, failed=failed)
 
-    ``moved`` says that it answers a move, which stands in any case; ``finding`` that it tells of something wrong, which
-    is so in any case.
+
+def write_text(text: str, *, committed: bool = False, failed: bool = False) -> None:
+    """Write to stdout: in the terminal's encoding, or as UTF-8 to a pipe or file.
+
+    Args:
+        text: The output, with any untrusted content already escaped.
+        committed: The text reports a committed change, so the command succeeds even if it cannot be written.
+        failed: The text reports a failure, so the command fails even if the reader has gone.
+
+    Raises:
+        OutputClosed: The reader closed the pipe.
+        OutputError: The write failed for another reason.
     """
-    ascii_only = is_terminal() and not is_unicode_terminal()
-    text = json.dumps(value, ensure_ascii=ascii_only)
-    text = _OBEYED_IN_JSON.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
-    _write(text.encode() + b"\n", text, moved, finding)
-
-
-def text(shown: str, *, moved: bool = False, finding: bool = False) -> None:
-    """Write text for people as `document` does; what the terminal's encoding lacks is replaced."""
-    encoding = sys.stdout.encoding if is_terminal() else "utf-8"
-    _write(shown.encode(encoding, "replace"), shown.strip(), moved, finding)
-
-
-# What stands on the terminal for the moment, such as a bar, goes away while something is written.
-aside: Callable[[], AbstractContextManager[object]] = nullcontext
-
-
-def _write(content: bytes, answer: str, moved: bool, finding: bool) -> None:
     try:
-        with aside():
-            sys.stdout.buffer.write(content)
-            sys.stdout.buffer.flush()
+        _write(sys.stdout.buffer, text.encode(sys.stdout.encoding if sys.stdout.isatty() else "utf-8", "replace"))
     except BrokenPipeError:
-        _silence(sys.stdout)
-        raise ReaderGone(finding) from None
+        _discard(sys.stdout)
+        raise OutputClosed(failed) from None
     except OSError as error:
-        _silence(sys.stdout)
-        raise AnswerLost(error.strerror or type(error).__name__, answer, moved) from None
+        _discard(sys.stdout)
+        raise OutputError(error.strerror or type(error).__name__, text.strip(), committed) from None
 
 
-def note(line: str) -> None:
-    """Write one line to standard error, without the secrets of any URL in it."""
-    notes([line])
-
-
-def notes(lines: Iterable[str]) -> None:
-    """Write lines to standard error, without the secrets of any URL in them."""
-    shown = "".join(visible(line) + "\n" for line in lines)
-    shown = _without_options(_USER_INFO.sub("://***@", shown))
-    with suppress(OSError), aside():
-        sys.stderr.buffer.write(shown.encode(sys.stderr.encoding, "backslashreplace"))
-        sys.stderr.buffer.flush()
-
-
-def _without_options(shown: str) -> str:
-    if not _OPTION.search(shown):
-        return shown
-    from shampoo_queue.transport.urls import HARMLESS
-
-    return _OPTION.sub(lambda one: one[0] if one[2] in HARMLESS else f"{one[1]}{one[2]}=***", shown)
-
-
-def visible(stored: str) -> str:
-    """Show text on one line, with escapes for every character that a terminal would obey."""
-    return _OBEYED.sub(lambda found: found[0].encode("unicode_escape").decode(), stored)
-
-
-def _silence(stream: IO[str]) -> None:
-    """Let what is left in a stream's buffer, and all that follows, go nowhere."""
+def log(*lines: str) -> None:
+    """Write lines to stderr, escaping control characters and redacting secrets in URLs."""
+    text = "".join(escape(line) + "\n" for line in lines)
+    text = _URL_CREDENTIALS.sub("://***@", text)
+    text = _URL_OPTION.sub(lambda match: match[0] if match[2] in HARMLESS else f"{match[1]}{match[2]}=***", text)
     with suppress(OSError):
-        nowhere = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(nowhere, stream.fileno())
-        os.close(nowhere)
+        _write(sys.stderr.buffer, text.encode(sys.stderr.encoding, "backslashreplace"))
 
 
-def finish() -> None:
-    """Write out what is left in the buffers, or drop it, so that the interpreter's end finds nothing to report."""
+def _write(stream: IO[bytes], content: bytes) -> None:
+    for hook in before_write:
+        hook()
+    stream.write(content)
+    stream.flush()
+
+
+def _discard(stream: IO[str]) -> None:
+    """Redirect a broken stream's buffered and future output to the null device."""
+    with suppress(OSError), open(os.devnull, "wb") as null:
+        os.dup2(null.fileno(), stream.fileno())
+
+
+def flush() -> None:
+    """Flush or discard buffered output, so that the interpreter has no error to report at exit."""
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()
         except OSError:
-            _silence(stream)
+            _discard(stream)
 
 
-def reader_gone(seconds: float = 0.0) -> bool:
-    """Wait that long, but no longer than somebody reads standard output; tell whether the reader has left."""
-    if not hasattr(select, "poll") or sys.stdout is not sys.__stdout__:
+def wait_for_hangup(seconds: float) -> bool:
+    """Wait up to `seconds` for the reader to close stdout, and return whether it did."""
+    try:
+        poller = select.poll()
+        poller.register(sys.stdout.fileno(), 0)  # errors and hang-ups are always reported
+    except (AttributeError, io.UnsupportedOperation):  # no poll() on this platform, or stdout is not a file
         time.sleep(seconds)
         return False
-    watched = select.poll()
-    watched.register(sys.stdout.fileno(), 0)  # errors and hang-ups are reported unasked
-    return bool(watched.poll(seconds * 1000))
+    return bool(poller.poll(seconds * 1000))
 
 
-# In -------------------------------------------------------------------------------------------------------------
+def read_stdin(name: str, max_bytes: int, encoding: str = "utf-8") -> str:
+    """Read the argument `name` from stdin, without newline translation.
 
-
-def read_input(name: str, most: int, encoding: str = "utf-8") -> str:
-    """Read an argument from standard input, byte for byte; refuse what is too long or is no UTF-8."""
+    Raises:
+        InvalidArgument: The input is unreadable, too large or not UTF-8.
+    """
     if sys.stdin is None:
-        raise InvalidArgument(f"{name} cannot be read, for standard input is closed")
+        raise InvalidArgument(f"cannot read {name} from stdin: it is closed")
     try:
-        content = sys.stdin.buffer.read(most + 1)
+        content = sys.stdin.buffer.read(max_bytes + 1)
     except OSError as error:
-        raise InvalidArgument(f"{name} cannot be read from standard input: {error.strerror}") from None
-    if len(content) > most:
-        raise InvalidArgument(f"{name} is larger than {most:,} UTF-8 bytes")
+        raise InvalidArgument(f"cannot read {name} from stdin: {error.strerror}") from None
+    if len(content) > max_bytes:
+        raise InvalidArgument(f"{name} is larger than {max_bytes:,} UTF-8 bytes")
     try:
         return content.decode(encoding)
     except UnicodeDecodeError as error:
-        raise InvalidArgument(f"{name} is no UTF-8 text: byte {error.start + 1} of standard input") from None
+        raise InvalidArgument(f"{name} is not valid UTF-8 at byte {error.start + 1} of stdin") from None

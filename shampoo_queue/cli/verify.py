@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from shampoo_queue.cli import streams
-from shampoo_queue.cli.progress import shown
+from shampoo_queue.cli import render, streams
+from shampoo_queue.cli.options import Command, current
+from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.resuming import keep, kept
-from shampoo_queue.cli.settings import Command, current
-from shampoo_queue.cli.terminal import answer, cell, printed
 from shampoo_queue.contract.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -36,17 +35,17 @@ def verify(payloads: bool, head: bool, expect: str | None, resume: str | None) -
     moves meanwhile is compared by the next run. Exit status: 0 clean, 1 something found, 3 queue unavailable.
     """
     link = None if expect is None else _expectation(expect)
-    with current().open() as queue:
+    with current().connect() as queue:
         if head:
             number, newest = queue.ops.history_head()
-            answer({"number": number, "link": newest})
+            emit({"number": number, "link": newest})
             return
         cursor = kept(resume) if resume else None
         if cursor and (payloads or link):
             raise InvalidArgument("the walk to go on with has begun already, without --payloads or --expect of now")
         page = _walked(queue, cursor, payloads, link, resume)
     counts = {"found": page.found, "events": page.done, "entities": page.entities, "unlinked": page.unlinked}
-    answer({**counts, "number": page.number, "link": page.link}, finding=bool(page.found))
+    emit({**counts, "number": page.number, "link": page.link}, failed=bool(page.found))
     if page.found:
         raise click.exceptions.Exit(FOUND)
 
@@ -55,7 +54,7 @@ def _walked(
     queue: Shampoo, cursor: Any, payloads: bool, expect: tuple[int, str] | None, resume: str | None
 ) -> Verified:
     """Walk to the end, page by page, and give the last one."""
-    with shown() as show:
+    with progress() as show:
         page = queue.ops.verify_page(cursor, payloads=payloads, expect=expect)
         while True:
             for difference in page.differences:
@@ -69,10 +68,10 @@ def _walked(
 
 
 def _show(difference: Difference) -> None:
-    if current().json or not streams.is_terminal():
-        streams.document(asdict(difference), finding=True)
+    if current().json or not is_interactive():
+        streams.write_json(asdict(difference), failed=True)
     else:
-        streams.text(printed(cell(f"{difference.entity}: {difference.sentence} ({difference.code})")), finding=True)
+        render.show(render.cell(f"{difference.entity}: {difference.sentence} ({difference.code})"), failed=True)
 
 
 def _expectation(given: str) -> tuple[int, str]:

@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import pytest
 
-from shampoo_queue.cli.program import _status
+from shampoo_queue.cli.app import _status
 from tests.support import servers
 from tests.support.cli import Cli
 from tests.support.servers import Server, free_port

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import click
 import pytest
-
-from shampoo_queue import contract
 from shampoo_queue.cli.call import FROM_INPUT, _beside, command_of
 from shampoo_queue.cli.catalogue import is_whole
-from shampoo_queue.cli.program import COMMANDS, shampoo
 from shampoo_queue.cli.settings import everywhere
+
+from shampoo_queue import contract
+from shampoo_queue.cli.app import COMMANDS, shampoo
 from tests.support.cli import Cli
 
 TOOLS = [pytest.param(tool, id=tool.name) for tool in contract.TOOLS]

@@ -8,10 +8,10 @@ import subprocess
 import sys
 
 import pytest
-
-from shampoo_queue.cli import holding
 from shampoo_queue.cli.fitting import Column, fitted, moment
 from shampoo_queue.cli.terminal import printed
+
+from shampoo_queue.cli import holding
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.storage.codec import format_timestamp
@@ -188,7 +188,7 @@ sys.exit(shampoo_queue.cli.main())
 """
 
 
-@pytest.mark.parametrize("module", ["click", "shampoo_queue.cli.settings", "shampoo_queue.cli.program"])
+@pytest.mark.parametrize("module", ["click", "shampoo_queue.cli.settings", "shampoo_queue.cli.app"])
 def test_an_interrupt_while_the_program_loads_ends_quietly(cli: Cli, module: str) -> None:
     ran = subprocess.run(
         [sys.executable, "-c", INTERRUPTED, module], capture_output=True, env=cli.environment(), timeout=30
@@ -216,7 +216,7 @@ def test_what_was_drained_or_paused_is_resumed_by_its_name(cli: Cli) -> None:
 
 
 def test_a_refusal_in_bulk_keeps_its_status_when_nobody_reads(cli: Cli) -> None:
-    from shampoo_queue.cli.program import _status
+    from shampoo_queue.cli.app import _status
     from shampoo_queue.cli.streams import ReaderGone
 
     assert (_status(ReaderGone(), []), _status(ReaderGone(finding=True), [])) == (0, 1)

@@ -15,7 +15,7 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from shampoo_queue.cli.program import run
+from shampoo_queue.cli.app import run
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.server.serve import Place, bind, url
 from tests.server.conftest import token

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from shampoo_queue.cli.program import shampoo
+from shampoo_queue.cli.app import shampoo
 from tests.conftest import no_redis
 from tests.soak import soak
 from tests.soak.faults import FAULTS

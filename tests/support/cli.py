@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.cli.program import run
+from shampoo_queue.cli.app import run
 from tests.support.queue import Queue
 
 PROGRAM = [sys.executable, "-m", "shampoo_queue.cli"]

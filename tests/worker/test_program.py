@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from shampoo_queue.cli.view import View
+from shampoo_queue.cli.work import WorkerView
 from shampoo_queue.worker import RunningJob, Stats
 from tests.worker.bench import ROOT, Bench, Program, wait_for
 
@@ -136,7 +136,7 @@ def test_the_view_draws_any_state() -> None:
     now = [0.0]
     busy = tuple(RunningJob(f"job-{n:012}", "k\x1b[31m", 1, float(n), 60, 50.0) for n in range(20))
     stats = [Stats(), Stats("working", {"k\x1b[31m": 20}, busy, completed=100, lost=1)]
-    view = View(lambda: stats[0], "module:worker", lambda: now[0])
+    view = WorkerView(lambda: stats[0], "module:worker", lambda: now[0])
     for width in (10, 40, 100):
         console = Console(width=width, record=True, file=open(os.devnull, "w"), force_terminal=True)  # noqa: SIM115
         with console.file:

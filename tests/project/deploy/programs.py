@@ -14,9 +14,9 @@ import click
 import pytest
 from jsonschema import Draft202012Validator  # type: ignore[import-untyped]
 
-from shampoo_queue.cli.program import shampoo
-from shampoo_queue.cli.settings import Settings
-from shampoo_queue.cli.work import find
+from shampoo_queue.cli.app import shampoo
+from shampoo_queue.cli.options import Invocation
+from shampoo_queue.cli.work import load_worker
 from tests.conftest import IN_CI
 from tests.system.interop.install import FOLDER
 
@@ -76,7 +76,7 @@ def check_line(words: list[str]) -> str:
     Raises `click.UsageError`, and `ConfigurationError` when there is no such worker.
     """
     command: click.Command = shampoo
-    context = click.Context(shampoo, info_name="shampoo", obj=Settings(), **shampoo.context_settings)
+    context = click.Context(shampoo, info_name="shampoo", obj=Invocation(), **shampoo.context_settings)
     path = []
     while isinstance(command, click.Group):
         words = command.make_parser(context).parse_args(args=list(words))[1]
@@ -89,5 +89,5 @@ def check_line(words: list[str]) -> str:
         return " ".join(path)
     command.parse_args(context, list(words))
     if path == ["work"]:
-        find(context.params["worker"])
+        load_worker(context.params["target"])
     return " ".join(path)

@@ -23,7 +23,7 @@ import pytest
 from scripts.generate import ROOT
 from scripts.reference import commands as reference
 from shampoo_queue import Shampoo
-from shampoo_queue.cli.program import shampoo
+from shampoo_queue.cli.app import shampoo
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from shampoo_queue.transport.embedded import default_path
 from tests.conftest import IN_CI

@@ -283,7 +283,7 @@ def test_the_queue_is_that_of_the_file_that_names_it(queue: Queue, tmp_path: Pat
 
 LOADED = """
 import sys
-from shampoo_queue.cli.program import run
+from shampoo_queue.cli.app import run
 run(sys.argv[1:])
 loaded = {name.partition(".")[0] for name in sys.modules} & {"mcp", "mcp_types", "starlette", "httpx2"}
 sys.stderr.write(repr(loaded))

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from shampoo_queue.cli.program import COMMANDS
+from shampoo_queue.cli.app import COMMANDS
 from tests.contract.helpers import raw, unchanged
 from tests.support.cli import Cli
 from tests.support.queue import Queue

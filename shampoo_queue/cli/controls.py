@@ -1,0 +1,245 @@
+"""Commands that pause, drain and limit work, and change a profile's settings."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import asdict
+from typing import Any
+
+import click
+from rich.text import Text
+
+from shampoo_queue import Shampoo
+from shampoo_queue.cli import render, streams
+from shampoo_queue.cli.options import Command, Group, current, parse_int
+from shampoo_queue.cli.output import emit, emit_list, is_interactive
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.settings import get_setting
+
+DRAIN_POLL_SECONDS = 1.0
+UNLIMITED = "none"
+
+
+def _select_target(usage: str, **candidates: str | None) -> tuple[str, str]:
+    """Return the name and value of the only candidate that is set."""
+    selected = [(target, name) for target, name in candidates.items() if name is not None]
+    if len(selected) != 1:
+        raise click.UsageError(f"Specify exactly one of {usage}.")
+    return selected[0]
+
+
+@click.command(cls=Command)
+@click.argument("kind", required=False)
+@click.option("--whole-profile", is_flag=True, help="Reject every write to the profile.")
+@click.option("--reason", default="", help="Reason to record in the history. Requires --whole-profile.")
+def pause(kind: str | None, whole_profile: bool, reason: str) -> None:
+    """Pause a job kind or the whole profile.
+
+    Jobs of a paused KIND cannot be claimed, but running ones can still be completed, renewed and released. A paused
+    profile rejects those calls too, so its leases expire.
+    """
+    if whole_profile == (kind is not None):
+        raise click.UsageError("Specify exactly one of KIND, --whole-profile.")
+    if reason and not whole_profile:
+        raise click.UsageError("--reason requires --whole-profile.")
+    with current().connect() as queue:
+        if kind is None:
+            emit({"profile": queue.profile, "paused": True, "changed": queue.ops.pause_profile(reason)}, committed=True)
+        else:
+            emit({"kind": kind, "paused": True, "changed": queue.ops.pause_kind(kind)}, committed=True)
+
+
+@click.command(cls=Command)
+@click.argument("name", required=False)
+@click.option("--kind", metavar="KIND", help="Resume a paused kind.")
+@click.option("--principal", metavar="CLIENT", help="Resume a drained principal.")
+@click.option("--holder", metavar="HOLDER", help="Resume a drained holder.")
+@click.option("--project", metavar="PROJECT", help="Resume a drained project ('' for untagged work).")
+@click.option("--whole-profile", is_flag=True, help="Resume the paused profile.")
+def resume(whole_profile: bool, **candidates: str | None) -> None:
+    """Undo a pause or a drain.
+
+    NAME is the kind, principal, holder or project to resume. Use an option instead if the name is ambiguous.
+    """
+    target, name = _select_target(
+        "NAME, --kind, --principal, --holder, --project, --whole-profile",
+        profile=current().profile if whole_profile else None,
+        **candidates,
+    )
+    with current().connect() as queue:
+        if target == "name":
+            target = _infer_target(queue, name) or target
+        match target:
+            case "name":
+                result = {"changed": False}
+            case "kind":
+                result = {"paused": False, "changed": queue.ops.resume_kind(name)}
+            case "profile":
+                result = {"paused": False, "changed": queue.ops.resume_profile()}
+            case _:
+                result = {"drained": False, "changed": queue.ops.resume(target, name)}
+        emit({target: name, **result}, committed=True)
+
+
+def _list_suspended(queue: Shampoo) -> list[tuple[str, str]]:
+    """Return the type and name of everything that is paused or drained."""
+    return [*(("kind", kind) for kind in queue.ops.paused_kinds()), *queue.ops.drained()]
+
+
+def _infer_target(queue: Shampoo, name: str) -> str | None:
+    if not name:
+        raise InvalidArgument("NAME must not be empty; use --project '' for untagged work")
+    matches = [target for target, suspended in _list_suspended(queue) if suspended == name]
+    if len(matches) > 1:
+        raise InvalidArgument(f"the name is ambiguous: use --{' or --'.join(matches)}")
+    return matches[0] if matches else None
+
+
+@click.command(cls=Command)
+@click.argument("principal", metavar="[CLIENT]", required=False)
+@click.option("--holder", metavar="HOLDER", help="Drain one process, as named by 'shampoo who'.")
+@click.option("--project", metavar="PROJECT", help="Drain a project ('' for untagged work).")
+@click.option("--wait", is_flag=True, help="Wait until the target has no live leases.")
+@click.option("--hand-back", is_flag=True, help="Release the target's claimed jobs immediately.")
+@click.option("--list", "list_only", is_flag=True, help="List everything that is drained or paused.")
+def drain(wait: bool, hand_back: bool, list_only: bool, **candidates: str | None) -> None:
+    """Stop new claims for a principal, holder or project.
+
+    Running jobs continue. With --hand-back they return to the queue, and their former holders get an error on their
+    next call. Undo a drain with 'shampoo resume'.
+    """
+    if list_only:
+        if wait or hand_back or any(name is not None for name in candidates.values()):
+            raise click.UsageError("--list cannot be combined with other arguments.")
+        with current().inspect() as queue:
+            emit_list("targets", [{"type": target, "name": name} for target, name in _list_suspended(queue)])
+        return
+    target, name = _select_target("CLIENT, --holder, --project", **candidates)
+    with current().connect() as queue:
+        result = {target: name, "drained": True, "changed": queue.ops.drain(target, name)}
+        result["handed_back"] = _release_claims(queue, target, name) if hand_back else 0
+        if wait:
+            _wait_for_leases(queue, target, name)
+        held = queue.ops.held_by(target, name)
+        live = sum(claim["status"] == "claimed" for claim in held.claims)
+        result |= {"still_held": live, "expired": len(held.claims) - live, "partial": held.more}
+        emit(result, committed=True)
+
+
+def _release_claims(queue: Shampoo, target: str, name: str) -> int:
+    total = 0
+    while True:
+        claims = queue.ops.held_by(target, name).claims
+        released = sum(queue.ops.hand_back(claim["job_id"], claim["fence"], f"{target} drained") for claim in claims)
+        if not released:
+            return total
+        total += released
+        streams.log(f"released {render.pluralize(total, 'job')}")
+
+
+def _wait_for_leases(queue: Shampoo, target: str, name: str) -> None:
+    previous = ""
+    while True:
+        started_at = time.monotonic()
+        held = queue.ops.held_by(target, name)
+        deadlines = [claim["lease_until"] for claim in held.claims if claim["status"] == "claimed"]
+        if not deadlines:
+            return
+        count = render.pluralize(len(deadlines), "lease") + (" or more" if held.more else "")
+        message = f"waiting for {count}; the last expires at {max(deadlines)} unless renewed (see --hand-back)"
+        if message != previous:
+            streams.log(message)
+            previous = message
+        # Scanning many claims is expensive: spend at most a tenth of the time on it.
+        time.sleep(max(DRAIN_POLL_SECONDS, 10 * (time.monotonic() - started_at)))
+
+
+@click.group(cls=Group)
+def kind() -> None:
+    """Manage concurrency limits for job kinds."""
+
+
+@kind.command("limit")
+@click.argument("kind")
+@click.argument("limit", type=click.IntRange(min=1))
+def kind_limit(kind: str, limit: int) -> None:
+    """Allow at most LIMIT running jobs of KIND in the profile.
+
+    Jobs that are already running are not affected.
+    """
+    with current().connect() as queue:
+        emit({"kind": kind, "limit": limit, "changed": queue.ops.limit_kind(kind, limit)}, committed=True)
+
+
+@kind.command("unlimit")
+@click.argument("kind")
+def kind_unlimit(kind: str) -> None:
+    """Remove the limit on KIND."""
+    with current().connect() as queue:
+        emit({"kind": kind, "changed": queue.ops.limit_kind(kind, None)}, committed=True)
+
+
+@kind.command("list")
+def kind_list() -> None:
+    """List the kinds that have a limit."""
+    with current().connect() as queue:
+        emit_list("kinds", [{"kind": name, "limit": limit} for name, limit in queue.ops.kind_limits().items()])
+
+
+@click.command(cls=Command)
+@click.option("--project", metavar="PROJECT", help="Use this project's settings ('' for untagged work).")
+@click.argument("assignments", nargs=-1, metavar="[NAME=VALUE]...")
+def settings(project: str | None, assignments: tuple[str, ...]) -> None:
+    """Show or change quotas and retention limits.
+
+    VALUE is an integer, 'none' for no limit, or empty to restore the default. Nothing changes unless every assignment
+    is valid. Quotas apply from the next call, and retention limits from the next pruning pass.
+    """
+    changes = _parse_assignments(assignments, for_project=project is not None)
+    with current().connect() as queue:
+        changed = [_apply_setting(queue, project, name, text) for name, text in changes.items()]
+        values = (queue.ops.settings() if project is None else queue.ops.project_settings(project)).values()
+    if not is_interactive():
+        entries = [
+            {key: UNLIMITED if field is None else field for key, field in asdict(value).items()} for value in values
+        ]
+        emit({"settings": entries, "count": len(entries)}, committed=any(changed))
+        return
+    rows = []
+    for value in values:
+        limit = Text(_format_limit(value.value), style="yellow" if value.is_set else "")
+        default = f" (default: {_format_limit(value.default)})" if value.is_set else ""
+        rows.append((value.name, limit, value.unit, value.description + default))
+    table = render.table(("setting", "value", "unit", "description"), rows, numeric={"value"}, flexible={"description"})
+    render.show(table, committed=any(changed))
+
+
+def _parse_assignments(assignments: tuple[str, ...], *, for_project: bool) -> dict[str, str]:
+    changes: dict[str, str] = {}
+    for assignment in assignments:
+        name, equals, text = assignment.partition("=")
+        if not equals:
+            raise click.UsageError("Expected NAME=VALUE. Run 'shampoo settings' to list the names.")
+        if name in changes:
+            raise click.UsageError(f"{name} is assigned twice.")
+        setting = get_setting(name, for_project=for_project)
+        if text:
+            setting.encode(_parse_limit(text))  # raises if the value is invalid
+        changes[name] = text
+    return changes
+
+
+def _apply_setting(queue: Shampoo, project: str | None, name: str, text: str) -> bool:
+    if project is None:
+        return queue.ops.change_setting(name, _parse_limit(text)) if text else queue.ops.reset_setting(name)
+    if text:
+        return queue.ops.change_project_setting(project, name, _parse_limit(text))
+    return queue.ops.reset_project_setting(project, name)
+
+
+def _parse_limit(text: str) -> Any:
+    return None if text == UNLIMITED else parse_int(text)
+
+
+def _format_limit(limit: int | None) -> str:
+    return UNLIMITED if limit is None else f"{limit:,}"

@@ -1,0 +1,96 @@
+"""`shampoo history`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+import click
+from rich.text import Text
+
+from shampoo_queue import Event, Shampoo, contract
+from shampoo_queue.cli import render, streams
+from shampoo_queue.cli.options import Command, current
+from shampoo_queue.cli.output import emit_list, is_interactive
+from shampoo_queue.operations.history import list_events
+
+PAGE_SIZE = contract.limit("history_page")
+DEFAULT_LIMIT = 100
+POLL_SECONDS = 1.0
+EVENT_COLORS = {
+    **dict.fromkeys(("created", "requeued", "resumed"), "cyan"),
+    **dict.fromkeys(("claimed", "reclaimed", "released"), "yellow"),
+    **dict.fromkeys(("completed", "merged", "reviewed"), "green"),
+    **dict.fromkeys(("failed", "disabled", "paused", "drained", "revoked"), "red"),
+}
+
+
+@click.command(cls=Command)
+@click.argument("entity_id", metavar="[ID]", required=False)
+@click.option("--after", metavar="EVENT_ID", help="Start after this event.")
+@click.option("--since", metavar="WHEN", help="Start this long ago (90s, 15m, 2h, 7d) or at an ISO 8601 time.")
+@click.option("--all", "from_start", is_flag=True, help="With --follow, start at the oldest retained event.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 10**12),
+    metavar="N",
+    help=f"Maximum events. Default: {DEFAULT_LIMIT}, or unlimited with --follow.",
+)
+@click.option("--follow", is_flag=True, help="Print new events as they happen.")
+def history(
+    entity_id: str | None, after: str | None, since: str | None, from_start: bool, limit: int | None, follow: bool
+) -> None:
+    """Show or follow the event history.
+
+    Lists the events of the profile, or of the job, lane, principal, quorum or task ID, oldest first. JSON output is a
+    single document, or one event per line with --follow.
+    """
+    if sum([after is not None, since is not None, from_start]) > 1:
+        raise click.UsageError("Specify at most one of --after, --since, --all.")
+    with current().inspect() as queue:
+        if since is not None:
+            after = queue.ops.event_before(since)
+        elif follow and after is None and not from_start:
+            newest = queue.execute(list_events(queue.operator, limit=1)).events
+            after = str(newest[0].id) if newest else None
+        events = iter_events(queue, entity_id, after, follow=follow)
+        if follow:
+            for event in islice(events, limit):
+                print_event(event)
+            return
+        page = list(islice(events, limit or DEFAULT_LIMIT))
+        if is_interactive():
+            for event in page:
+                print_event(event)
+        else:
+            emit_list("events", page)
+        if next(events, None):
+            streams.log(f"more: --after {page[-1].id}")
+
+
+def iter_events(
+    queue: Shampoo, entity_id: str | None = None, after: int | str | None = None, *, follow: bool = False
+) -> Iterator[Event]:
+    """Yield events, oldest first. With `follow`, poll for new ones until stdout is closed."""
+    while True:
+        page = queue.history(entity_id, after, PAGE_SIZE)
+        yield from page
+        if page:
+            after = page[-1].id
+        if len(page) < PAGE_SIZE and (not follow or streams.wait_for_hangup(POLL_SECONDS)):
+            return
+
+
+def print_event(event: Event) -> None:
+    """Print an event as one line of text or JSON."""
+    if not is_interactive():
+        streams.write_json(event)
+        return
+    parts = [f"{event.id} {event.at} {event.event} {event.entity_id}"]
+    if event.to:
+        parts.append(f"{event.from_ or ''} -> {event.to}".lstrip())
+    parts.append(f"by {render.format_caller(event.actor, event.holder)}")
+    parts += [f"{name} {event[name]}" for name in ("project", "attempts", "fence", "reason") if event.get(name)]
+    line = Text(streams.escape(" ".join(parts)))
+    line.highlight_words([event.event], EVENT_COLORS.get(event.event.partition(".")[2], "bold"))
+    render.show(line)

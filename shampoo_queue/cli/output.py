@@ -1,0 +1,107 @@
+"""Results, progress and log lines, in the form that suits the destination: a terminal or another program.
+
+rich is imported on demand, because scripts that only read JSON should not pay for it.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from enum import IntEnum
+from typing import Any, NoReturn
+
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.options import current
+
+PROGRESS_INTERVAL_SECONDS = 5.0
+
+ProgressCallback = Callable[[str, int, int], None]  # label, completed, total
+
+
+class ExitStatus(IntEnum):
+    """The exit statuses of `shampoo`."""
+
+    OK = 0
+    FAILED = 1
+    USAGE = 2
+    UNAVAILABLE = 3
+    INTERRUPTED = 130
+
+
+def exit_now(status: ExitStatus) -> NoReturn:
+    """Exit from any thread, without waiting for the other threads."""
+    streams.flush()
+    os._exit(status)
+
+
+def is_interactive() -> bool:
+    """Return whether to format results for a person instead of printing JSON."""
+    return sys.stdout.isatty() and not current().json
+
+
+def emit(result: Mapping[str, Any], *, committed: bool = False, failed: bool = False) -> None:
+    """Print a command's result. See `streams.write_text` for the flags."""
+    if is_interactive():
+        from shampoo_queue.cli import render
+
+        render.show(*render.layout(result), committed=committed, failed=failed)
+    else:
+        streams.write_json(result, committed=committed, failed=failed)
+
+
+def emit_list(name: str, entries: Sequence[Mapping[str, Any]]) -> None:
+    """Print `{name: entries, "count": n}`, or a table on a terminal."""
+    emit({name: list(entries), "count": len(entries)})
+
+
+@contextmanager
+def progress() -> Iterator[ProgressCallback]:
+    """Yield a callback that reports progress on stderr: a bar on a terminal, an occasional line otherwise."""
+    if sys.stderr.isatty() and not current().json:
+        from shampoo_queue.cli import render
+
+        with render.progress_bar() as update_bar:
+            yield update_bar
+        return
+
+    logged_at = time.monotonic()
+
+    def log_progress(label: str, completed: int, total: int) -> None:
+        nonlocal logged_at
+        if time.monotonic() - logged_at >= PROGRESS_INTERVAL_SECONDS:
+            logged_at = time.monotonic()
+            streams.log(f"{label}: {completed:,} of {max(completed, total):,}")
+
+    yield log_progress
+
+
+class LineHandler(logging.Handler):
+    """Formats each record as a timestamped line plus an indented traceback, and calls `write(*lines)`."""
+
+    def __init__(self, write: Callable[..., None], level: int = logging.NOTSET) -> None:
+        super().__init__(level)
+        self._write = write
+
+    def emit(self, record: logging.LogRecord) -> None:
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(record.created))
+        lines = [f"{timestamp} {record.levelname} {record.getMessage()}"]
+        if record.exc_info:
+            lines += [f"  {line}" for line in logging.Formatter().formatException(record.exc_info).splitlines() if line]
+        self._write(*lines)
+
+
+@contextmanager
+def redirect_logger(logger: logging.Logger, level: int, *handlers: logging.Handler) -> Iterator[None]:
+    """Temporarily send a logger's records to `handlers` and nowhere else."""
+    old_handlers, old_level, old_propagate = logger.handlers, logger.level, logger.propagate
+    logger.handlers, logger.propagate = list(handlers), False
+    logger.setLevel(level)
+    try:
+        yield
+    finally:
+        logger.handlers, logger.propagate = old_handlers, old_propagate
+        logger.setLevel(old_level)

@@ -1,0 +1,182 @@
+"""Terminal tables, bars and value formatting."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import shutil
+import sys
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from typing import Any
+
+from rich.console import Console, Group, RenderableType
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
+from rich.table import Table
+from rich.text import Text
+
+from shampoo_queue.cli import streams
+
+MIN_WIDTH = 10
+MAX_VALUE_LENGTH = 2_000
+MAX_ROWS = 12
+PADDING = (0, 2, 0, 0)
+STATE_COLORS = {
+    **dict.fromkeys(("queued", "open"), "cyan"),
+    **dict.fromkeys(("claimed", "in_progress", "pending"), "yellow"),
+    **dict.fromkeys(("completed", "done", "approved", "merged"), "green"),
+    **dict.fromkeys(("failed", "exhausted", "damaged", "cancelled", "conflicted", "changes_requested"), "red"),
+    "delayed": "blue",
+    "expired": "magenta",
+}
+
+
+def terminal_width() -> int:
+    """Return the number of columns available."""
+    return max(MIN_WIDTH, shutil.get_terminal_size((100, 25)).columns)
+
+
+def make_console(**options: Any) -> Console:
+    """Create a console that prints stored text literally, without interpreting markup."""
+    return Console(highlight=False, markup=False, emoji=False, **options)
+
+
+def show(*parts: RenderableType, committed: bool = False, failed: bool = False, wrap: bool = True) -> None:
+    """Print renderables to stdout. See `streams.write_text` for `committed` and `failed`."""
+    color = sys.stdout.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM", "") not in ("", "dumb")
+    buffer = io.StringIO()
+    console = make_console(
+        file=buffer, width=terminal_width(), force_terminal=color, color_system="standard" if color else None
+    )
+    console.print(Group(*parts), soft_wrap=not wrap)
+    text = "\n".join(line.rstrip() for line in buffer.getvalue().split("\n"))
+    streams.write_text(text, committed=committed, failed=failed)
+
+
+def layout(result: Mapping[str, Any]) -> list[RenderableType]:
+    """Lay out a JSON result. A list becomes a table, or one block per entry if the table would not fit."""
+    if set(result) == {"result", "meta"}:
+        return [*layout(result["result"]), fields(result["meta"])]
+    if "count" not in result:
+        return [fields(result)]
+    name, entries = next((name, value) for name, value in result.items() if isinstance(value, list))
+    footer = pluralize(len(entries), name.removesuffix("s"))
+    if not entries:
+        return [footer]
+    rows = table(list(entries[0]), [entry.values() for entry in entries])
+    if make_console(width=10_000, height=1).measure(rows).maximum <= terminal_width():
+        return [rows, footer]
+    blocks = [fields({key: value for key, value in entry.items() if value != ""}) for entry in entries]
+    return [*(Group(block, "") for block in blocks), footer]
+
+
+def fields(values: Mapping[str, Any]) -> Table:
+    """Build a two-column table of names and values."""
+    grid = Table.grid(padding=PADDING)
+    grid.add_column(style="bold", overflow="fold")
+    grid.add_column(overflow="fold")
+    for name, value in values.items():
+        grid.add_row(streams.escape(name), cell(value))
+    return grid
+
+
+def table(
+    headers: Sequence[str],
+    rows: Iterable[Iterable[Any]],
+    *,
+    numeric: Collection[str] = (),
+    flexible: Collection[str] = (),
+) -> Table:
+    """Build a table. `numeric` columns are right-aligned; `flexible` columns shrink on a narrow terminal."""
+    result = Table(box=None, padding=PADDING, pad_edge=False, header_style="bold", caption_justify="left")
+    for header in headers:
+        result.add_column(header, justify="right" if header in numeric else "left", no_wrap=header not in flexible)
+    for row in rows:
+        result.add_row(*map(cell, row))
+    return result
+
+
+def cell(value: Any) -> Text:
+    """Format a value as escaped text, with one line per item for a list. `Text` is passed through."""
+    if isinstance(value, Text):
+        return value
+    if isinstance(value, list | tuple):
+        return Text("\n".join(streams.escape(str(item)) or '""' for item in value))
+    raw = value if isinstance(value, str) else json.dumps(value)
+    text = streams.escape(raw[:MAX_VALUE_LENGTH])
+    if len(raw) > MAX_VALUE_LENGTH:
+        text += f"... ({len(raw):,} characters; --json shows all)"
+    return Text(text, style=STATE_COLORS.get(text, ""))
+
+
+def bar(fraction: float, width: int, style: str) -> Text:
+    """Draw `fraction` of a bar that is `width` blocks long. Any non-zero value gets at least one block."""
+    blocks = max(1, round(fraction * width)) if fraction else 0
+    return Text(("█" if streams.supports_unicode() else "#") * blocks, style=style)
+
+
+@contextmanager
+def progress_bar() -> Iterator[Callable[[str, int, int], None]]:
+    """Yield a callback that updates a bar on stderr. Other output erases the bar until its next update."""
+    columns = ("{task.description}", BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    display = Progress(
+        *columns, console=make_console(stderr=True), transient=True, redirect_stdout=False, redirect_stderr=False
+    )
+    task = display.add_task("")
+
+    def update(label: str, completed: int, total: int) -> None:
+        display.update(task, description=label, completed=completed, total=max(completed, total))
+        display.start()
+
+    streams.before_write.append(display.live.stop)
+    try:
+        yield update
+    finally:
+        streams.before_write.remove(display.live.stop)
+        display.live.stop()
+
+
+def pluralize(count: int, noun: str) -> str:
+    """Format a count, such as "1 job" or "1,200 jobs"."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def format_project(project: str) -> str:
+    """Format a project name. The empty name means untagged work."""
+    return streams.escape(project) or "(untagged)"
+
+
+def format_caller(client_id: str, holder: str | None) -> str:
+    """Format a principal and its holder, such as "worker (host/12)"."""
+    return streams.escape(f"{client_id} ({holder})" if holder else client_id)
+
+
+def format_bytes(size: float) -> str:
+    """Format a size, such as "1.5 MiB"."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if size < 1024:
+            return f"{size:,.0f} {unit}" if unit == "B" or size >= 100 else f"{size:.1f} {unit}"
+        size /= 1024
+    return f"{size:,.1f} TiB"
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration in its two largest units, such as "2 h 5 min"."""
+    if seconds < 10:
+        return f"{seconds:.1f} s"
+    remaining, parts = int(seconds), []
+    for unit, unit_seconds in (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)):
+        count, remaining = divmod(remaining, unit_seconds)
+        if count:
+            parts.append(f"{count} {unit}")
+    return " ".join(parts[:2])
+
+
+def format_relative(timestamp: str, now: str) -> str:
+    """Format an ISO 8601 timestamp relative to `now`, such as "in 30 s" or "5 min ago"."""
+    if not timestamp:
+        return "-"
+    seconds = (datetime.fromisoformat(timestamp) - datetime.fromisoformat(now)).total_seconds()
+    return f"in {format_duration(seconds)}" if seconds > 0 else f"{format_duration(abs(seconds))} ago"

@@ -1,0 +1,216 @@
+"""`shampoo tools` and `shampoo call`, both generated from the contract's tool table."""
+
+from __future__ import annotations
+
+import json
+import socket
+from functools import partial
+from typing import Any, NoReturn
+
+import click
+
+from shampoo_queue import ToolResult, contract
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.options import BaseCommand, Command, Group, SharedOption, caller_options, current, parse_int
+from shampoo_queue.cli.output import emit, is_interactive
+from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
+
+TOOLS = {tool.name: tool for tool in contract.TOOLS}
+# The potentially large arguments, for which "-" means stdin.
+STDIN_ARGUMENTS = ("payload", "result_ref")
+# JSON escaping can turn one payload byte into six.
+MAX_ARGS_BYTES = 8 * contract.limit("payload")
+
+
+@click.command(cls=Command)
+@click.argument("name", metavar="[TOOL]", required=False)
+@click.option("--text", is_flag=True, help="Print text even if stdout is not a terminal.")
+def tools(name: str | None, text: bool) -> None:
+    """Describe the tools, with their arguments, results and errors.
+
+    The JSON output includes the JSON Schemas.
+    """
+    selected = contract.TOOLS if name is None else (_find_tool(name),)
+    if is_interactive() or (text and not current().json):
+        from shampoo_queue.cli import render
+
+        for tool in selected:
+            render.show(render.fields(_describe_as_text(tool)), "")
+    else:
+        descriptions = [_describe_as_json(tool) for tool in selected]
+        streams.write_json({"tools": descriptions} if name is None else descriptions[0])
+
+
+def _find_tool(name: str) -> contract.Tool:
+    if name not in TOOLS:
+        raise UnknownTool(f"there is no tool {contract.safe_name(name)}")
+    return TOOLS[name]
+
+
+def _describe_as_json(tool: contract.Tool) -> dict[str, Any]:
+    return {
+        "name": tool.name,
+        "access": tool.access,
+        "summary": tool.summary,
+        "arguments": contract.argument_schema(tool.name),
+        "result": contract.result_schema(tool.name),
+        "boundaries": tool.boundaries,
+        "lifecycle": tool.lifecycle,
+        "errors": [*contract.COMMON_ERRORS, *tool.error_codes],
+        "events": list(tool.events),
+        "example": dict(tool.example),
+        "example_result": dict(tool.example_result),
+    }
+
+
+def _describe_as_text(tool: contract.Tool) -> dict[str, Any]:
+    return {
+        tool.name: tool.summary,
+        "access": tool.access,
+        "arguments": [f"{name}: {_describe_argument(tool, name)}" for name in (*tool.required, *tool.optional)],
+        "result": ", ".join(tool.result_keys),
+        "boundaries": tool.boundaries,
+        "lifecycle": tool.lifecycle,
+        "errors": ", ".join((*contract.COMMON_ERRORS, *tool.error_codes)),
+        "events": ", ".join(tool.events) or "none",
+        "example": [json.dumps(tool.example), json.dumps(tool.example_result)],
+    }
+
+
+def _describe_argument(tool: contract.Tool, name: str) -> str:
+    schema = _non_null_schema(tool, name)
+    parts = ["required" if name in tool.required else "optional"]
+    if "enum" in schema:
+        parts.append(" or ".join(schema["enum"]))
+    elif "minimum" in schema:
+        parts.append(f"{schema['minimum']} to {schema['maximum']:,}")
+    elif name in STDIN_ARGUMENTS:
+        parts.append(f"at most {contract.limit(name):,} UTF-8 bytes")
+    elif "maxLength" in schema:
+        parts.append(f"at most {schema['maxLength']:,} characters")
+    if description := tool.arguments.model_fields[name].description:
+        parts.append(description)
+    return "; ".join(parts)
+
+
+def _non_null_schema(tool: contract.Tool, name: str) -> dict[str, Any]:
+    schema: dict[str, Any] = contract.argument_schema(tool.name)["properties"][name]
+    return next((variant for variant in schema.get("anyOf", ()) if variant.get("type") != "null"), schema)
+
+
+class ToolGroup(Group):
+    """Builds a subcommand for each tool. Validation is left to the library, so errors match the other interfaces."""
+
+    def list_commands(self, _context: click.Context) -> list[str]:
+        return list(TOOLS)
+
+    def get_command(self, context: click.Context, cmd_name: str) -> click.Command | None:
+        if context.resilient_parsing and cmd_name not in TOOLS:
+            return None
+        tool = _find_tool(cmd_name)
+        return BaseCommand(
+            tool.name,
+            callback=partial(_call_tool, tool),
+            params=[*(_build_option(tool, name) for name in tool.arguments.model_fields), *_call_options()],
+            help=f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
+        )
+
+
+def _build_option(tool: contract.Tool, name: str) -> click.Option:
+    is_integer = _non_null_schema(tool, name)["type"] == "integer"
+    return click.Option(
+        [f"--{name.replace('_', '-')}", name],
+        type=parse_int if is_integer else str,
+        metavar="NUMBER" if is_integer else "TEXT",
+        help=_describe_argument(tool, name) + (" ('-' reads stdin)" if name in STDIN_ARGUMENTS else ""),
+    )
+
+
+def _call_options() -> list[click.Parameter]:
+    return [
+        *caller_options(default_holder="HOST/cli"),
+        SharedOption("--args", "arguments", metavar="JSON", help="All arguments as one JSON object ('-' reads stdin)."),
+        SharedOption("--request-id", metavar="ID", help="Idempotency key. Retry with the same id and holder."),
+        SharedOption("--fence", metavar="NUMBER", help="Fencing token of the claim to act on."),
+        SharedOption("--meta", is_flag=True, help="Print {result, meta}, with the fence and request id in meta."),
+    ]
+
+
+@click.group(cls=ToolGroup, params=_call_options(), subcommand_metavar="TOOL [ARGS]...")
+def call() -> None:
+    """Call a tool as a principal.
+
+    The result goes to stdout. A claim's fence, and a note if the result was replayed, go to stderr.
+    """
+
+
+def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
+    invocation = current()
+    arguments = _collect_arguments({name: value for name, value in options.items() if value is not None})
+    caller = invocation.require_caller()
+    fence: Any = None if invocation.fence is None else parse_int(invocation.fence)
+    # No process id in the default holder: a retry comes from another process.
+    holder = invocation.holder or f"{socket.gethostname()[:100]}/cli"
+    with invocation.connect() as queue:
+        client = queue.client(caller)
+        try:
+            result = client.call(tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
+        except Unavailable as error:
+            if error.outcome_unknown and tool.writes:
+                error.message += f"; the call may have succeeded: retry with --request-id '{error.request_id}'"
+            raise
+        _print_result(result, committed=tool.writes)
+
+
+def _print_result(result: ToolResult, *, committed: bool) -> None:
+    meta = result.meta
+    if current().meta:
+        fields = {"request_id": meta.request_id, "fence": meta.fence, "replayed": meta.replayed}
+        if meta.durability != "memory":
+            fields["durability"] = meta.durability
+        emit({"result": result, "meta": fields}, committed=committed)
+        return
+    if meta.fence is not None:
+        streams.log(f"fence: {meta.fence}")
+    if meta.replayed:
+        streams.log("replayed: true")
+    emit(result, committed=committed)
+
+
+def _collect_arguments(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the tool's arguments, from either `--args` or the individual options."""
+    if (text := current().arguments) is not None:
+        if options:
+            names = ", ".join(f"--{name.replace('_', '-')}" for name in options)
+            raise click.UsageError(f"--args cannot be combined with {names}.")
+        return _parse_object(streams.read_stdin("--args", MAX_ARGS_BYTES, "utf-8-sig") if text == "-" else text)
+    return {
+        name: streams.read_stdin(name, contract.limit(name)) if value == "-" and name in STDIN_ARGUMENTS else value
+        for name, value in options.items()
+    }
+
+
+def _parse_object(text: str) -> dict[str, Any]:
+    """Parse a JSON object, rejecting the duplicate keys, NaN and Infinity that `json.loads` would accept."""
+    try:
+        value = json.loads(text, object_pairs_hook=_build_object, parse_constant=_reject_constant, parse_int=parse_int)
+    except json.JSONDecodeError as error:
+        raise InvalidArgument(f"--args is not valid JSON: {error}") from None
+    except RecursionError:
+        raise InvalidArgument("--args is nested too deeply") from None
+    if not isinstance(value, dict):
+        raise InvalidArgument("--args must be a JSON object")
+    return value
+
+
+def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    result: dict[str, Any] = {}
+    for key, value in pairs:
+        if key in result:
+            raise InvalidArgument(f"--args has a duplicate key {contract.safe_name(key)}")
+        result[key] = value
+    return result
+
+
+def _reject_constant(constant: str) -> NoReturn:
+    raise InvalidArgument(f"--args is not valid JSON: {constant} is not allowed")
