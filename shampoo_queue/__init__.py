@@ -1,8 +1,8 @@
-"""A distributed work queue on Redis for fleets of executors: nine tools, atomic moves, fenced leases, full history."""
+"""A distributed work queue on Redis, with fenced leases, per-project authorization and a full history."""
 
 from shampoo_queue import contract
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
-from shampoo_queue.contract import Meta, errors
+from shampoo_queue.contract import Meta, ToolResult, errors
 from shampoo_queue.contract.errors import (
     ConfigurationError,
     EngineError,
@@ -15,7 +15,6 @@ from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.operations.history import Event
 from shampoo_queue.operations.registry import Principal, Quorum, Task
 from shampoo_queue.operations.replay import replay
-from shampoo_queue.operations.tools import ToolResult
 from shampoo_queue.version import __version__
 
 __all__ = [

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cache
 
 from shampoo_queue.contract import TOOLS
-from shampoo_queue.operations.tools import INVALID_ID
+from shampoo_queue.operations.arguments import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 

@@ -9,9 +9,8 @@ from typing import Any
 from scripts.reference.tables import code, listed, table
 from shampoo_queue import contract
 from shampoo_queue.admin import reckoning
-from shampoo_queue.contract import errors
+from shampoo_queue.contract import EXTENSIONS, errors
 from shampoo_queue.operations.explain import CLAIM_REASONS, JOB_REASONS
-from shampoo_queue.operations.extensions import EXTENSIONS
 from shampoo_queue.operations.settings import NONE, PROJECT_SETTINGS, SETTINGS, Setting
 from shampoo_queue.storage import keys
 

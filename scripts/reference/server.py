@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from scripts.reference.tables import listed, table
 from shampoo_queue import contract
-from shampoo_queue.operations.extensions import EXTENSIONS
+from shampoo_queue.contract import EXTENSIONS
 from shampoo_queue.server import metrics, openapi
 
 

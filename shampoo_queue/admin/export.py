@@ -12,8 +12,8 @@ from typing import Any
 
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.history import read_event
-from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.replay import StoredEvent, read_entry
 from shampoo_queue.operations.retention import ScannedJob, scan_jobs
 from shampoo_queue.storage import keys

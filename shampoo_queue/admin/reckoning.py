@@ -11,6 +11,7 @@ from itertools import takewhile
 from typing import Any
 
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
+from shampoo_queue.operations.arguments import creation_digest
 from shampoo_queue.operations.replay import (
     LANE_LINKS,
     MAX_RUN_EVENTS,
@@ -23,7 +24,6 @@ from shampoo_queue.operations.replay import (
     parse_checkpoint,
     read_entry,
 )
-from shampoo_queue.operations.tools import creation_digest
 from shampoo_queue.storage.codec import decode_int, decode_text
 
 AT_ONCE = 500  # events read together

@@ -22,7 +22,8 @@ from shampoo_queue.admin.reckoning import (
     parse_checkpoint,
 )
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.arguments import creation_digest
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.replay import (
     FAMILIES,
     LANE_LINKS,
@@ -33,7 +34,6 @@ from shampoo_queue.operations.replay import (
     read_entry,
     replayed_fields,
 )
-from shampoo_queue.operations.tools import creation_digest
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation, RedisRequest, ScriptCall

@@ -24,17 +24,18 @@ from shampoo_queue.contract import (
     LaneMergeResult,
     LaneReviewResult,
     LaneSetStateResult,
+    ToolResult,
 )
 from shampoo_queue.contract.errors import ToolError, Unavailable
-from shampoo_queue.operations import batches, queries, stats
+from shampoo_queue.operations import batches, jobs, lanes, queries, stats, waiting
 from shampoo_queue.operations.batches import JobOutcome
-from shampoo_queue.operations.claims import ClaimOperations, delayed, recover_claim, wait_and_claim
+from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, explain_claim, explain_job
 from shampoo_queue.operations.history import Event, event_before, events_after
 from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.operations.settings import Settings
-from shampoo_queue.operations.tools import Caller, ToolResult
+from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.transport import scripts
 
 
@@ -91,7 +92,6 @@ class AsyncClient:
     def __init__(self, caller: Caller, execute: AsyncExecute) -> None:
         self.caller = caller
         self.execute = execute
-        self._operations = ClaimOperations(caller)
 
     @property
     def client_id(self) -> str:
@@ -127,7 +127,9 @@ class AsyncClient:
         Raises:
             ToolError: The tool does not exist or rejected the call.
         """
-        return await self.execute(self.caller.call(tool, arguments, request_id=request_id, fence=fence, holder=holder))
+        return await self.execute(
+            call_tool(self.caller, tool, arguments, request_id=request_id, fence=fence, holder=holder)
+        )
 
     # The nine tools
 
@@ -158,11 +160,7 @@ class AsyncClient:
             QuotaExceeded: The project or the payload exceeds a limit set by an operator.
         """
         arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
-        return await self.execute(
-            self.caller.typed(
-                JobCreateResult, "job_create", arguments, request_id=request_id, also=delayed(delay_seconds)
-            )
-        )
+        return await self.execute(jobs.create(self.caller, arguments, delay_seconds, request_id))
 
     async def job_claim(
         self, *, kind: str | None = None, lease_seconds: int | None = None, request_id: str | None = None
@@ -180,7 +178,7 @@ class AsyncClient:
             The claim, which is falsy if no job was available.
         """
         arguments = {"kind": kind, "lease_seconds": lease_seconds}
-        return await self.execute(self.caller.typed(JobClaimResult, "job_claim", arguments, request_id=request_id))
+        return await self.execute(jobs.CLAIM.run(self.caller, arguments, request_id=request_id))
 
     async def job_complete(
         self,
@@ -210,9 +208,7 @@ class AsyncClient:
             LeaseExpired: The lease has expired or the fence is stale.
         """
         arguments = {"job_id": job_id, "outcome": outcome, "result_ref": result_ref}
-        return await self.execute(
-            self.caller.typed(JobCompleteResult, "job_complete", arguments, request_id=request_id, fence=fence)
-        )
+        return await self.execute(jobs.COMPLETE.run(self.caller, arguments, request_id=request_id, fence=fence))
 
     async def job_release(
         self, *, job_id: str, request_id: str | None = None, fence: int | None = None
@@ -230,9 +226,7 @@ class AsyncClient:
             LeaseExpired: The fence is stale.
         """
         arguments = {"job_id": job_id}
-        return await self.execute(
-            self.caller.typed(JobReleaseResult, "job_release", arguments, request_id=request_id, fence=fence)
-        )
+        return await self.execute(jobs.RELEASE.run(self.caller, arguments, request_id=request_id, fence=fence))
 
     async def lane_create(
         self,
@@ -278,7 +272,7 @@ class AsyncClient:
             "task_id": task_id,
             "worktree": worktree,
         }
-        return await self.execute(self.caller.typed(LaneCreateResult, "lane_create", arguments, request_id=request_id))
+        return await self.execute(lanes.CREATE.run(self.caller, arguments, request_id=request_id))
 
     async def lane_list(
         self,
@@ -297,7 +291,7 @@ class AsyncClient:
             state: Only lanes in this execution state.
         """
         arguments = {"limit": limit, "project": project, "quorum_id": quorum_id, "state": state}
-        return await self.execute(self.caller.typed(LaneListResult, "lane_list", arguments))
+        return await self.execute(lanes.LIST.run(self.caller, arguments))
 
     async def lane_set_state(self, *, lane_id: str, state: str, request_id: str | None = None) -> LaneSetStateResult:
         """Change a lane's execution state.
@@ -310,9 +304,7 @@ class AsyncClient:
             IllegalLaneTransition: The lane cannot reach `state` from its current state.
         """
         arguments = {"lane_id": lane_id, "state": state}
-        return await self.execute(
-            self.caller.typed(LaneSetStateResult, "lane_set_state", arguments, request_id=request_id)
-        )
+        return await self.execute(lanes.SET_STATE.run(self.caller, arguments, request_id=request_id))
 
     async def lane_review(self, *, lane_id: str, decision: str, request_id: str | None = None) -> LaneReviewResult:
         """Submit a lane for review, or decide a pending review.
@@ -329,7 +321,7 @@ class AsyncClient:
             NothingUnderReview: There is no pending review to decide.
         """
         arguments = {"lane_id": lane_id, "decision": decision}
-        return await self.execute(self.caller.typed(LaneReviewResult, "lane_review", arguments, request_id=request_id))
+        return await self.execute(lanes.REVIEW.run(self.caller, arguments, request_id=request_id))
 
     async def lane_merge(
         self, *, lane_id: str, outcome: str, result_commit: str | None = None, request_id: str | None = None
@@ -349,7 +341,7 @@ class AsyncClient:
             LaneNotMergeable: The outcome's conditions are not met, or the lane is already merged.
         """
         arguments = {"lane_id": lane_id, "outcome": outcome, "result_commit": result_commit}
-        return await self.execute(self.caller.typed(LaneMergeResult, "lane_merge", arguments, request_id=request_id))
+        return await self.execute(lanes.MERGE.run(self.caller, arguments, request_id=request_id))
 
     # Working with a claim
 
@@ -360,11 +352,11 @@ class AsyncClient:
             claim: The caller's current claim.
             lease_seconds: The duration from now, from 1 to 3,600. Defaults to the claim's original duration.
         """
-        return await self.execute(self._operations.renew(claim, lease_seconds=lease_seconds))
+        return await self.execute(jobs.renew(self.caller, claim, lease_seconds))
 
     async def complete(self, claim: JobClaimResult, *, result_ref: str | None = None) -> JobCompleteResult:
         """Mark a job as completed by calling `job_complete` with the claim's fence."""
-        return await self.execute(self._operations.complete(claim, result_ref=result_ref))
+        return await self.execute(jobs.finish(self.caller, claim, "completed", result_ref))
 
     async def fail(
         self, claim: JobClaimResult, *, reason: str = "", result_ref: str | None = None
@@ -376,7 +368,7 @@ class AsyncClient:
             reason: Stored with the job, truncated to 512 characters.
             result_ref: An opaque reference to the job's output.
         """
-        return await self.execute(self._operations.fail(claim, reason=reason, result_ref=result_ref))
+        return await self.execute(jobs.finish(self.caller, claim, "failed", result_ref, reason))
 
     async def release(self, claim: JobClaimResult, *, delay_seconds: float = 0.0, reason: str = "") -> JobReleaseResult:
         """Return a job to the queue by calling `job_release` with the claim's fence.
@@ -386,7 +378,7 @@ class AsyncClient:
             delay_seconds: How long until the job is claimable again, up to a year. Rounded up to a millisecond.
             reason: Recorded in the history, truncated to 512 characters.
         """
-        return await self.execute(self._operations.release(claim, delay_seconds=delay_seconds, reason=reason))
+        return await self.execute(jobs.release(self.caller, claim, delay_seconds, reason))
 
     # Reading and waiting
 
@@ -396,7 +388,7 @@ class AsyncClient:
         Raises:
             JobNotFound: The job is missing or outside the caller's grants.
         """
-        return await self.execute(self._operations.job(job_id))
+        return await self.execute(jobs.get_job(self.caller, job_id))
 
     async def wait(self, job_id: str, *, timeout: float | None = None) -> JobInfo:
         """Poll a job at least once a second until it is completed or failed, and return it.
@@ -405,7 +397,7 @@ class AsyncClient:
             TimeoutError: The job did not finish within `timeout` seconds.
             JobNotFound: The job is missing or outside the caller's grants.
         """
-        return await self.execute(self._operations.wait(job_id, timeout=timeout))
+        return await self.execute(waiting.wait_until_finished(self.caller, job_id, timeout))
 
     async def claim_wait(
         self, kind: str | Sequence[str] | None = None, *, lease_seconds: int | None = None, timeout: float | None = None
@@ -423,7 +415,7 @@ class AsyncClient:
         Returns:
             The claim, which is falsy after a timeout.
         """
-        return await self.execute(self._operations.claim_wait(kind, lease_seconds=lease_seconds, timeout=timeout))
+        return await self.execute(waiting.claim_wait(self.caller, kind, lease_seconds, timeout))
 
     # Batches
 
@@ -439,7 +431,7 @@ class AsyncClient:
         Returns:
             One result or error per job, in order.
         """
-        return await self.execute(self._operations.create_many(jobs))
+        return await self.execute(batches.create_many(self.caller, jobs))
 
     async def claim_many(
         self, count: int, *, kind: str | None = None, lease_seconds: int | None = None
@@ -449,25 +441,26 @@ class AsyncClient:
         All leases start now, so claim only as many jobs as you can work on at once. Errors are raised only if nothing
         was claimed. Claims that missed the requested durability are still returned; check their `durability`.
         """
-        return await self.execute(self._operations.claim_many(count, kind=kind, lease_seconds=lease_seconds))
+        return await self.execute(batches.claim_many(self.caller, count, kind, lease_seconds))
 
     async def renew_many(
         self, claims: Sequence[JobClaimResult], *, lease_seconds: int | None = None
     ) -> list[JobRenewResult | ToolError]:
         """Renew many claims like `renew`, and return one result or error per claim, in order."""
-        return await self.execute(self._operations.renew_many(claims, lease_seconds=lease_seconds))
+        return await self.execute(batches.renew_many(self.caller, claims, lease_seconds))
 
     async def complete_many(
         self, done: Iterable[tuple[JobClaimResult, str | None]]
     ) -> list[JobCompleteResult | ToolError]:
         """Complete `(claim, result_ref)` pairs, and return one result or error per pair, in order."""
-        return await self.execute(self._operations.complete_many(done))
+        return await self.execute(batches.complete_many(self.caller, done))
 
     async def finish_many(
         self, outcomes: Iterable[JobOutcome]
     ) -> list[JobCompleteResult | JobReleaseResult | ToolError]:
         """Complete, fail or release many claims, and return one result or error per outcome, in order."""
-        return await self.execute(self._operations.finish_many(outcomes))
+        results, _ = await self.finish_and_claim(outcomes, 0)
+        return results
 
     async def finish_and_claim(
         self, outcomes: Iterable[JobOutcome], count: int, *, kind: str | None = None, lease_seconds: int | None = None
@@ -479,9 +472,7 @@ class AsyncClient:
         Returns:
             The results of `finish_many` and `claim_many`, as a pair.
         """
-        return await self.execute(
-            self._operations.finish_and_claim(outcomes, count, kind=kind, lease_seconds=lease_seconds)
-        )
+        return await self.execute(batches.finish_and_claim(self.caller, outcomes, count, kind, lease_seconds))
 
     # Building blocks for workers
 
@@ -496,7 +487,7 @@ class AsyncClient:
         Returns:
             Whether a claim is worth trying; false after a timeout.
         """
-        return await self.execute(self._operations.wait_for_work(waiter, kinds, timeout))
+        return await self.execute(waiting.wait_for_work(self.caller, waiter, kinds, timeout))
 
     async def wait_and_claim(
         self,
@@ -518,15 +509,17 @@ class AsyncClient:
         Returns:
             The claim if there is one, and otherwise whether a claim is worth trying.
         """
-        return await self.execute(wait_and_claim(self._operations, waiter, kinds, timeout, lease_seconds, before_send))
+        return await self.execute(
+            waiting.wait_and_claim(self.caller, waiter, kinds, timeout, lease_seconds, before_send)
+        )
 
     async def stop_waiting(self, waiter: str) -> None:
         """Unregister a waiter, and wake it if it is blocked in another thread or task."""
-        await self.execute(self._operations.stop_waiting(waiter))
+        await self.execute(waiting.stop_waiting(self.caller, waiter))
 
     async def recover_claim(self, waiter: str, lease_seconds: int | None, request_id: str) -> JobClaimResult:
         """Resend the claim of a `wait_and_claim` whose outcome is unknown. The result is falsy if it got no job."""
-        return await self.execute(recover_claim(self._operations, waiter, lease_seconds, request_id))
+        return await self.execute(waiting.claim_if_notified(self.caller, waiter, lease_seconds, request_id))
 
     async def recover_claims(self, error: Unavailable) -> list[JobClaimResult]:
         """Resend the `claim_many` or `finish_and_claim` call that failed with `error`, and return its live claims.

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar
 
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage.commands import Operation, T
 
 P = ParamSpec("P")

@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Operation, T
 from shampoo_queue.transport.async_io import AsyncTransport
@@ -50,7 +50,6 @@ class Connection:
         self.operator = Operator(operator or _login_name())
         self.retry_seconds = retry_seconds
         level = DurabilityLevel.read(durability, durability_seconds)
-        self._target = target
         self._route = route(target, profile)
         self._open(level)
 
@@ -120,7 +119,7 @@ class SyncConnection(Connection):
     def _open(self, level: DurabilityLevel) -> None:
         self._transport = SyncTransport(self._route, self.profile, self.retry_seconds, level=level)
         try:
-            self._transport.start(self._target)
+            self._transport.start()
         except BaseException:
             self._transport.close()
             raise
@@ -164,7 +163,6 @@ class AsyncConnection(Connection):
 
     async def execute(self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
-        await self._transport.start(self._target)
         return await self._transport.run(operation)
 
     async def _execute_fully(self, operation: Operation[T]) -> T:
@@ -177,7 +175,7 @@ class AsyncConnection(Connection):
 
     async def __aenter__(self) -> Self:
         try:
-            await self._transport.start(self._target)
+            await self._transport.start()
         except BaseException:
             await self.close()
             raise

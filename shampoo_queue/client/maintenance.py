@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import NotDurable, ShampooError
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.retention import Batch, Retention
 from shampoo_queue.storage.commands import Operation, OperationCancelled, Sleep
 from shampoo_queue.transport.durability import defer_not_durable

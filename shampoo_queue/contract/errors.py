@@ -1,24 +1,14 @@
-"""Every way a call can be refused or fail, named once.
+"""The exceptions of the package.
 
     ShampooError
-    ├── ToolError                     what a tool call can raise: one class a code, closed
-    │   ├── Unauthenticated, Denied, UnknownTool, InvalidArgument
-    │   ├── JobNotFound, JobNotClaimed, LeaseExpired, JobAlreadyTerminal
-    │   ├── LaneNotFound, ProjectMismatch, UnknownLane, QuorumNotOpen, UnknownClient,
-    │   │   TaskNotFound, DependencyNotInQuorum, IllegalLaneTransition, ReviewClosed,
-    │   │   NothingUnderReview, LaneNotMergeable
-    │   ├── RequestIdReused, QuotaExceeded
-    │   └── Unavailable, Internal
-    ├── OperatorError                 what the registry and the operators' moves can raise
-    │   └── UnknownPrincipal, PrincipalExists, UnknownQuorum, UnknownTask, JobNotRequeueable, LimitReached,
-    │       UnknownToken, TokenNotLive
-    ├── DoorError                     what a door refuses before a call reaches a tool
-    │   └── BadRequest, NotFound, MethodNotAllowed, TooLarge, UnsupportedMediaType, RateLimited
-    └── ConfigurationError            a URL, profile or option that cannot be right
-        └── EngineError               the server behind the URL cannot serve: too old, wrong password, away
+    ├── CallError               has a code, a message and an HTTP status
+    │   ├── ToolError           raised by the tools; one subclass per error code of the contract
+    │   ├── OperatorError       raised by `registry` and `ops`
+    │   └── RequestError        raised by the server before a request reaches a tool
+    └── ConfigurationError      an invalid URL, profile or option
+        └── EngineError         the Redis server cannot be used
 
-A script refuses with ``redis.error_reply('CODE')``; the code in capitals is the class below, so the words a
-caller reads stand here and nowhere else.
+Lua scripts return only an error's code, in upper case. The messages are defined here.
 """
 
 from __future__ import annotations
@@ -27,23 +17,26 @@ from typing import Any, ClassVar
 
 
 class ShampooError(Exception):
-    """Whatever this package raises on purpose."""
+    """Base class of the package's exceptions."""
 
 
 class CallError(ShampooError):
-    """A call that was refused or failed.
+    """A call was rejected or failed.
 
-    ``code`` is for programs, ``message`` for people; ``message`` begins with the contract's own words and may
-    go on with a detail. ``request_id`` names the call, ``retryable`` says that the same call may succeed later,
-    ``outcome_unknown`` that it may have been carried out although no answer came: repeat it under the same
-    request id to learn which.
+    Attributes:
+        code: A stable identifier for programs.
+        message: The class's fixed `base_message`, optionally followed by a colon and details.
+        http_status: The status code in the HTTP API.
+        request_id: The call's idempotency key.
+        retryable: Whether the same call may succeed later.
+        outcome_unknown: Whether the call may have taken effect. Repeat it with `request_id` to find out.
     """
 
     code: ClassVar[str]
     base_message: ClassVar[str]
     http_status: ClassVar[int] = 409
     retryable: bool = False
-    # What a script may say beside the code, and what that means.
+    # Maps the keyword that a script can add after the code to an explanation.
     details: ClassVar[dict[str, str]] = {}
 
     def __init__(self, detail: str = "", *, request_id: str | None = None, outcome_unknown: bool = False) -> None:
@@ -52,221 +45,227 @@ class CallError(ShampooError):
         self.outcome_unknown = outcome_unknown
         super().__init__(self.message)
 
-    def __init_subclass__(cls, *, code: str = "", words: str = "", http: int = 409, **kwargs: object) -> None:
+    def __init_subclass__(cls, *, code: str = "", message: str = "", http: int = 409, **kwargs: object) -> None:
         super().__init_subclass__(**kwargs)
         if code:
-            cls.code, cls.base_message, cls.http_status = code, words, http
+            cls.code, cls.base_message, cls.http_status = code, message, http
 
     def __reduce__(self) -> tuple[object, ...]:
         return _rebuild, (type(self), self.message, self.request_id, self.outcome_unknown, self.retryable)
 
 
-def _rebuild(kind: type[CallError], message: str, request_id: str | None, unknown: bool, retryable: bool) -> CallError:
-    """Rebuild a refusal that travelled between processes."""
-    error = kind(request_id=request_id, outcome_unknown=unknown)
+def _rebuild(
+    error_type: type[CallError], message: str, request_id: str | None, unknown: bool, retryable: bool
+) -> CallError:
+    """Reconstruct a pickled or copied error."""
+    error = error_type(request_id=request_id, outcome_unknown=unknown)
     error.message, error.args, error.retryable = message, (message,), retryable
     return error
 
 
 class ToolError(CallError):
-    """A tool call that was refused or failed; every subclass is one code of the contract's closed set."""
+    """A tool call was rejected or failed. Each direct subclass is one error code of the contract."""
 
 
-class Unauthenticated(ToolError, code="unauthenticated", words="unauthenticated", http=401):
-    """The caller is no live principal."""
+class Unauthenticated(ToolError, code="unauthenticated", message="unauthenticated", http=401):
+    """The principal is unknown or disabled, or the token is invalid."""
 
 
-class Denied(ToolError, code="denied", words="outside client scope", http=403):
+class Denied(ToolError, code="denied", message="outside client scope", http=403):
     """The caller lacks the role or the explicit grant."""
 
 
-class UnknownTool(ToolError, code="unknown_tool", words="unknown tool", http=404):
+class UnknownTool(ToolError, code="unknown_tool", message="unknown tool", http=404):
     """No tool has this name."""
 
 
-class InvalidArgument(ToolError, code="invalid_argument", words="invalid argument", http=422):
-    """An argument is missing, unknown, of another type, or outside its limits."""
+class InvalidArgument(ToolError, code="invalid_argument", message="invalid argument", http=422):
+    """An argument is missing, unknown, of the wrong type or out of range."""
 
 
-class JobNotFound(ToolError, code="job_not_found", words="job not found", http=404):
-    """No such job, or one outside the caller's scope: the two read alike."""
+class JobNotFound(ToolError, code="job_not_found", message="job not found", http=404):
+    """The job is missing or outside the caller's grants. The two cases are indistinguishable."""
 
 
-class JobNotClaimed(ToolError, code="job_not_claimed", words="job is not claimed"):
-    """The job is not claimed, or claimed by somebody else."""
+class JobNotClaimed(ToolError, code="job_not_claimed", message="job is not claimed"):
+    """The job is not claimed, or belongs to another principal."""
 
 
-class LeaseExpired(ToolError, code="lease_expired", words="lease expired"):
-    """The lease expired, or the fence belongs to an earlier claim: claim again first."""
+class LeaseExpired(ToolError, code="lease_expired", message="lease expired"):
+    """The lease has expired, or the fence belongs to an earlier claim."""
 
 
-class JobAlreadyTerminal(ToolError, code="job_already_terminal", words="job already terminal"):
-    """The job has ended, with another outcome or under another owner."""
+class JobAlreadyTerminal(ToolError, code="job_already_terminal", message="job already terminal"):
+    """The job has already finished, with a different outcome or owner."""
 
 
-class LaneNotFound(ToolError, code="lane_not_found", words="lane not found", http=404):
+class LaneNotFound(ToolError, code="lane_not_found", message="lane not found", http=404):
     """``job_create`` named a lane that does not exist."""
 
 
-class ProjectMismatch(ToolError, code="project_mismatch", words="project does not match lane"):
+class ProjectMismatch(ToolError, code="project_mismatch", message="project does not match lane"):
     """``job_create`` named a project other than its lane's."""
 
 
-class UnknownLane(ToolError, code="unknown_lane", words="unknown_lane", http=404):
-    """No such lane or quorum, one the caller may not see, or a state that does not exist."""
+class UnknownLane(ToolError, code="unknown_lane", message="unknown_lane", http=404):
+    """The lane or quorum is missing or hidden from the caller, or the requested state does not exist."""
 
 
-class QuorumNotOpen(ToolError, code="quorum_not_open", words="quorum is not open"):
+class QuorumNotOpen(ToolError, code="quorum_not_open", message="quorum is not open"):
     """The quorum is closed to new lanes."""
 
 
-class UnknownClient(ToolError, code="unknown_client", words="unknown client", http=404):
-    """The assignee is no live principal."""
+class UnknownClient(ToolError, code="unknown_client", message="unknown client", http=404):
+    """The assignee is unknown or disabled."""
 
 
-class TaskNotFound(ToolError, code="task_not_found", words="task not found", http=404):
+class TaskNotFound(ToolError, code="task_not_found", message="task not found", http=404):
     """The task does not exist or is closed."""
 
 
 class DependencyNotInQuorum(
-    ToolError, code="dependency_not_in_quorum", words="depends_on must name a lane of the same quorum"
+    ToolError, code="dependency_not_in_quorum", message="depends_on must name a lane of the same quorum"
 ):
-    """The dependency is missing or belongs to another quorum: the two read alike."""
+    """The dependency is missing or belongs to another quorum."""
 
 
-class IllegalLaneTransition(ToolError, code="illegal_lane_transition", words="illegal lane transition"):
-    """The lane cannot go from where it stands to where it was sent."""
+class IllegalLaneTransition(ToolError, code="illegal_lane_transition", message="illegal lane transition"):
+    """The lane cannot reach the requested state from its current state."""
 
 
-class ReviewClosed(ToolError, code="review_closed", words="review closed"):
-    """The review is pending or approved, so nothing can be submitted."""
+class ReviewClosed(ToolError, code="review_closed", message="review closed"):
+    """The lane cannot be submitted because its review is pending or approved."""
 
 
-class NothingUnderReview(ToolError, code="nothing_under_review", words="nothing under review"):
-    """A verdict needs a pending review."""
+class NothingUnderReview(ToolError, code="nothing_under_review", message="nothing under review"):
+    """The lane has no pending review to decide."""
 
 
-class LaneNotMergeable(ToolError, code="lane_not_mergeable", words="lane not mergeable"):
-    """The gate of this merge outcome is not met."""
+class LaneNotMergeable(ToolError, code="lane_not_mergeable", message="lane not mergeable"):
+    """The lane does not meet the conditions for this merge outcome."""
 
 
-class RequestIdReused(ToolError, code="request_id_reused", words="request id was used for another call"):
-    """The request id is remembered for a call that differs from this one."""
+class RequestIdReused(ToolError, code="request_id_reused", message="request id was used for another call"):
+    """The request ID was already used for a different call."""
 
 
-class QuotaExceeded(ToolError, code="quota_exceeded", words="quota exceeded", http=429):
-    """An operator's limit is reached: of the project's jobs without an outcome, of their bytes, or of a payload."""
+class QuotaExceeded(ToolError, code="quota_exceeded", message="quota exceeded", http=429):
+    """The job would exceed a limit on payload size, or on the number or total size of a project's unfinished jobs."""
 
     details: ClassVar[dict[str, str]] = {
-        "jobs": "the project has as many jobs without an outcome as it may",
-        "bytes": "the payloads of the project's jobs without an outcome are as large as they may be together",
-        "payload": "the payload is larger than this profile takes",
+        "jobs": "the project has reached its limit of unfinished jobs",
+        "bytes": "the project has reached its limit on the total payload size of unfinished jobs",
+        "payload": "the payload is larger than this profile allows",
     }
 
 
-class Unavailable(ToolError, code="unavailable", words="queue unavailable", http=503):
-    """Redis is away, read-only, loading, busy, out of memory or moving."""
+class Unavailable(ToolError, code="unavailable", message="queue unavailable", http=503):
+    """Redis is unreachable, read-only, loading, busy, out of memory or migrating, or the profile is paused."""
 
     retryable = True
-    call: Any = None  # of many moves, as it was sent, for `batches.recover_claims`
+    call: Any = None  # The failed batch, for `batches.recover_claims`
 
 
-class Internal(ToolError, code="internal", words="internal error", http=500):
-    """A defect: the caller gets a fixed sentence and an id, the log gets the rest."""
+class NotDurable(Unavailable):
+    """The write was applied, but did not reach the requested durability in time.
+
+    Repeat the call with its request ID to wait again; the write is not applied twice.
+
+    Attributes:
+        result: The value that the call would have returned.
+    """
+
+    written = True
+    result: Any = None
+
+
+class Internal(ToolError, code="internal", message="internal error", http=500):
+    """An unexpected failure. The message has an ID under which the details were logged."""
 
 
 class OperatorError(CallError):
-    """A refusal of the registry or of an operator's move."""
+    """A `registry` or `ops` call was rejected."""
 
 
-class UnknownPrincipal(OperatorError, code="unknown_principal", words="unknown principal", http=404):
+class UnknownPrincipal(OperatorError, code="unknown_principal", message="unknown principal", http=404):
     """No principal has this client_id."""
 
 
-class PrincipalExists(OperatorError, code="principal_exists", words="principal already exists with other facts"):
-    """Adding a principal again must not change it silently: use grant, revoke or set_conductor."""
+class PrincipalExists(
+    OperatorError, code="principal_exists", message="principal already exists with a different role or grants"
+):
+    """The principal exists with a different role or grants. Use `grant`, `revoke` or `set_conductor` to change it."""
 
-    details: ClassVar[dict[str, str]] = {"refused": "`principal grant`, `revoke` and `conductor` change it"}
+    details: ClassVar[dict[str, str]] = {"refused": "use `principal grant`, `revoke` or `conductor` to change it"}
 
 
-class UnknownQuorum(OperatorError, code="unknown_quorum", words="unknown quorum", http=404):
+class UnknownQuorum(OperatorError, code="unknown_quorum", message="unknown quorum", http=404):
     """No quorum has this id."""
 
 
-class UnknownTask(OperatorError, code="unknown_task", words="unknown task", http=404):
+class UnknownTask(OperatorError, code="unknown_task", message="unknown task", http=404):
     """No task has this id, or it was closed and cannot be added again."""
 
 
-class JobNotRequeueable(OperatorError, code="job_not_requeueable", words="job is neither exhausted nor failed"):
+class JobNotRequeueable(OperatorError, code="job_not_requeueable", message="job is neither exhausted nor failed"):
     """Only an exhausted or a failed job can be requeued."""
 
 
-class LimitReached(OperatorError, code="limit_reached", words="limit reached"):
-    """A principal holds 1,000 grants, or a quorum 1,000 participants."""
+class LimitReached(OperatorError, code="limit_reached", message="limit reached"):
+    """A fixed limit was reached, such as 1,000 grants per principal or participants per quorum."""
 
 
-class UnknownToken(OperatorError, code="unknown_token", words="unknown token", http=404):
+class UnknownToken(OperatorError, code="unknown_token", message="unknown token", http=404):
     """No token has this id."""
 
 
-class TokenNotLive(OperatorError, code="token_not_live", words="token is revoked or expired"):
-    """Only a live token can be replaced: issue a new one."""
+class TokenNotLive(OperatorError, code="token_not_live", message="token is revoked or expired"):
+    """A revoked or expired token cannot be rotated. Issue a new one."""
 
 
 class RequestError(CallError):
-    """What a door refuses before a call reaches a tool."""
+    """The server rejected a request before it reached a tool."""
 
 
-class BadRequest(RequestError, code="bad_request", words="bad request", http=400):
-    """The body is no JSON object, or a header cannot be read."""
+class BadRequest(RequestError, code="bad_request", message="bad request", http=400):
+    """The body is not a JSON object, or a header is malformed."""
 
 
-class NotFound(RequestError, code="not_found", words="not found", http=404):
+class NotFound(RequestError, code="not_found", message="not found", http=404):
     """There is no such route."""
 
 
-class MethodNotAllowed(RequestError, code="method_not_allowed", words="method not allowed", http=405):
-    """The route does not take this method."""
+class MethodNotAllowed(RequestError, code="method_not_allowed", message="method not allowed", http=405):
+    """The route does not support this method."""
 
 
-class TooLarge(RequestError, code="too_large", words="too large", http=413):
+class TooLarge(RequestError, code="too_large", message="too large", http=413):
     """The body is larger than 8 MiB."""
 
 
-class UnsupportedMediaType(RequestError, code="unsupported_media_type", words="unsupported media type", http=415):
+class UnsupportedMediaType(RequestError, code="unsupported_media_type", message="unsupported media type", http=415):
     """The body is not sent as application/json."""
 
 
-class RateLimited(RequestError, code="rate_limited", words="rate limited", http=429):
-    """Too many calls of one principal, or too many failed logins from one address: wait a little."""
+class RateLimited(RequestError, code="rate_limited", message="rate limited", http=429):
+    """Too many calls from one principal, or too many failed logins from one address."""
 
     retryable = True
 
 
 class ConfigurationError(ShampooError):
-    """A URL, a profile or an option that cannot be right; the message says how to mend it."""
+    """A URL, profile or option is invalid."""
 
 
 class EngineError(ConfigurationError):
-    """The server behind the URL cannot serve this queue; the message says why, without secrets."""
+    """The Redis server is unreachable, rejects the credentials or is not supported."""
 
 
-def _by_code(base: type[CallError]) -> dict[str, type[CallError]]:
-    return {kind.code: kind for kind in base.__subclasses__()}
+def _index_by_code(base: type[CallError]) -> dict[str, type[CallError]]:
+    return {error_type.code: error_type for error_type in base.__subclasses__()}
 
 
-TOOL_ERRORS: dict[str, type[CallError]] = _by_code(ToolError)
-OPERATOR_ERRORS: dict[str, type[CallError]] = _by_code(OperatorError)
-REQUEST_ERRORS: dict[str, type[CallError]] = _by_code(RequestError)
+TOOL_ERRORS: dict[str, type[CallError]] = _index_by_code(ToolError)
+OPERATOR_ERRORS: dict[str, type[CallError]] = _index_by_code(OperatorError)
+REQUEST_ERRORS: dict[str, type[CallError]] = _index_by_code(RequestError)
 ERRORS_BY_CODE: dict[str, type[CallError]] = TOOL_ERRORS | OPERATOR_ERRORS
-
-
-class NotDurable(Unavailable):
-    """The write stands, but was not as safe in time as was asked. ``result`` is what the call would have given.
-
-    Repeat the call under its request id to wait again: it is answered from memory, and nothing is done twice.
-    """
-
-    retryable = True
-    written = True
-    result: Any = None

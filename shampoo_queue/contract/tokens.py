@@ -1,4 +1,4 @@
-"""Make and read access tokens: ``shp_<id>_<secret><check>``, of which the queue keeps only a digest."""
+"""Generate and parse access tokens, `shp_<id>_<secret><checksum>`. Only a hash of a token is ever stored."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import secrets
 import zlib
 from dataclasses import dataclass
 
-_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-_TOKEN = re.compile(rb"shp_([0-9A-Za-z]{12})_([0-9A-Za-z]{40})([0-9A-Za-z]{6})")
+_BASE62 = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+_TOKEN = re.compile(rb"shp_(?P<id>[0-9A-Za-z]{12})_[0-9A-Za-z]{40}(?P<checksum>[0-9A-Za-z]{6})")
 TOKEN_ID = re.compile(r"[0-9A-Za-z]{12}")
 
-# What a token is good for, and what else that includes.
+# Each token scope, and the scopes that it includes.
 SCOPES: dict[str, tuple[str, ...]] = {
     "tools": ("tools", "tools:read"),
     "tools:read": ("tools:read",),
@@ -24,38 +24,38 @@ SCOPES: dict[str, tuple[str, ...]] = {
 
 @dataclass(frozen=True, slots=True)
 class TokenCredential:
-    """A token that somebody presents: its id, and the digest to hold against the stored one. Never the secret."""
+    """The ID and hash of a presented token. It does not contain the secret."""
 
     token_id: str
     digest: str
 
     def __str__(self) -> str:
-        """Give the form in which a script is told of it, instead of a client_id: no client_id begins with a NUL."""
+        """Encode the credential for a script. The leading NUL distinguishes it from a client ID."""
         return f"\0{self.token_id} {self.digest}"
 
 
 def mint() -> str:
-    """Make a token: 40 random characters of base 62, 238 bits, and a check that tells typing errors by itself."""
-    body = f"shp_{_random(12)}_{_random(40)}"
-    return body + _check(body.encode())
+    """Return a new token with a 238-bit secret and a checksum that detects typos."""
+    body = f"shp_{_random_base62(12)}_{_random_base62(40)}"
+    return body + _checksum(body.encode())
 
 
 def read(token: str | bytes) -> TokenCredential | None:
-    """Read a token as it was presented; None when it cannot be one, whatever bytes it holds."""
+    """Parse an untrusted token. Return `None` if it is malformed or its checksum is wrong."""
     raw = token.encode("utf-8", "replace") if isinstance(token, str) else token
-    found = _TOKEN.fullmatch(raw)
-    if found is None or _check(raw[:-6]) != found[3].decode():
+    match = _TOKEN.fullmatch(raw)
+    if match is None or _checksum(raw[:-6]) != match["checksum"].decode():
         return None
-    return TokenCredential(found[1].decode(), hashlib.sha256(raw).hexdigest())
+    return TokenCredential(match["id"].decode(), hashlib.sha256(raw).hexdigest())
 
 
-def _random(length: int) -> str:
-    return "".join(secrets.choice(_DIGITS) for _ in range(length))
+def _random_base62(length: int) -> str:
+    return "".join(secrets.choice(_BASE62) for _ in range(length))
 
 
-def _check(body: bytes) -> str:
+def _checksum(body: bytes) -> str:
     number, text = zlib.crc32(body), ""
     for _ in range(6):
         number, digit = divmod(number, 62)
-        text = _DIGITS[digit] + text
+        text = _BASE62[digit] + text
     return text

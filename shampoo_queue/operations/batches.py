@@ -1,7 +1,6 @@
-"""Many moves of one caller in few scripts: creating, claiming and ending in batches.
+"""Create, claim and finish many jobs in few script calls.
 
-Each job of a batch is a move of its own all the same: with its own checks, event, fence and request id, and an answer
-or an error in its place. One script makes at most 25 jobs, or ends 25 and claims 25.
+Items are independent: each has its own checks, event, fence and request ID, and its own result or error.
 """
 
 from __future__ import annotations
@@ -10,19 +9,15 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass
 from itertools import chain
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, NamedTuple
 
 from shampoo_queue.contract import (
-    BY_NAME,
     JobClaimResult,
     JobCompleteResult,
     JobCreateResult,
     JobReleaseResult,
+    JobRenewResult,
     Meta,
-    Result,
-    limit,
-    made,
-    validate_arguments,
 )
 from shampoo_queue.contract.errors import (
     InvalidArgument,
@@ -33,34 +28,37 @@ from shampoo_queue.contract.errors import (
     Unavailable,
 )
 from shampoo_queue.contract.script_errors import parse_script_error
-from shampoo_queue.operations.tools import (
+from shampoo_queue.operations.arguments import (
     INVALID_ID,
-    Caller,
     ScriptArgs,
-    Taken,
-    _id,
-    close,
-    created_job,
-    fence_of,
-    milliseconds,
-    noted_as_damaged,
-    short_reason,
+    encode_delay,
+    encode_id,
+    encode_reason,
+    is_integer,
 )
+from shampoo_queue.operations.caller import Caller, CallHeader, close_call
+from shampoo_queue.operations.jobs import CLAIM, COMPLETE, CREATE, log_quarantined, renew, require_fence
+from shampoo_queue.operations.pipelining import gather
+from shampoo_queue.operations.request_ids import Reservation, is_final
+from shampoo_queue.operations.tool_script import Fields, R, Reply, durability_of
 from shampoo_queue.storage.codec import decode_text, format_timestamp
-from shampoo_queue.storage.commands import DurableReply, Operation, ScriptCall, Stream, encoded_size, split_batches
+from shampoo_queue.storage.commands import Effect, Operation, ScriptCall, Stream, encoded_size, split_batches
 
-R = TypeVar("R", bound=Result)
-
-MAX_JOBS_PER_SCRIPT = 25  # jobs that are made, ended or claimed, so that no script holds the server up for long
-_PARTS_OF_A_CLAIM = 6
-_CLAIM, _COMPLETE, _CREATE = BY_NAME["job_claim"], BY_NAME["job_complete"], BY_NAME["job_create"]
+MAX_JOBS_PER_SCRIPT = 25  # Bounds how long one script blocks the server.
+MAX_CLAIMS = 10_000
+_FIELDS_PER_CLAIM = 6
 
 
 @dataclass(frozen=True, slots=True)
 class JobOutcome:
-    """How the holder of a claim lets go of it: ``completed``, ``failed``, or ``released`` for another attempt.
+    """The outcome to record for a claimed job.
 
-    ``result_ref`` goes with the first two, ``reason`` with the last two, ``delay_seconds`` with the last.
+    Attributes:
+        claim: The caller's current claim.
+        outcome: `"completed"`, `"failed"`, or `"released"` for another attempt.
+        result_ref: An opaque reference to the output of a completed or failed job.
+        reason: Why the job failed or was released.
+        delay_seconds: How long until a released job is claimable again.
     """
 
     claim: JobClaimResult
@@ -70,68 +68,165 @@ class JobOutcome:
     delay_seconds: float = 0.0
 
 
+def create_many(caller: Caller, jobs: Iterable[Fields]) -> Operation[list[JobCreateResult | ToolError]]:
+    """Create jobs, and return one result or error per job, in order."""
+    # Copy the input first: if iterating it raises, nothing must have been sent.
+    jobs = [dict(job) if isinstance(job, Mapping) else job for job in jobs]
+    results: dict[int, JobCreateResult | ToolError] = {}
+    batches: list[_Batch] = []
+
+    def build_calls() -> Iterator[ScriptCall]:
+        for items in _encode_in_chunks(jobs, lambda job: _encode_job(caller, job), results):
+            batches.append(_create_batch(caller, items))
+            yield batches[-1].call
+
+    yield from _receive(batches, (yield Stream(build_calls())))
+    for batch in batches:
+        for index, (position, (new_id, *_)) in enumerate(batch.items):
+            # A replay returns the ID of the job that the first attempt created.
+            status = batch.reply[index] if batch.reply else b""
+            job_id = decode_text(status) or new_id
+            results[position] = batch.item_result(index, status, JobCreateResult, job_id=job_id, state="queued")
+    return [results[position] for position in range(len(results))]
+
+
+def claim_many(
+    caller: Caller, count: int, kind: str | None = None, lease_seconds: int | None = None
+) -> Operation[list[JobClaimResult]]:
+    """Claim up to `count` jobs. An error is raised only if nothing was claimed."""
+    _check_count(count, MAX_CLAIMS)
+    claim_arguments = CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
+    claims: list[JobClaimResult] = []
+    while len(claims) < count:
+        batch = _finish_batch(caller, [], claim_arguments, min(MAX_JOBS_PER_SCRIPT, count - len(claims)))
+        yield from _send([batch])
+        if batch.reply is None and not claims:
+            raise batch.claim_error()
+        new_claims = batch.decode_claims()
+        claims += new_claims
+        if not new_claims or not new_claims[-1].meta.more:
+            break
+    return claims
+
+
+def renew_many(
+    caller: Caller, claims: Iterable[JobClaimResult], lease_seconds: int | None = None
+) -> Operation[list[JobRenewResult | ToolError]]:
+    """Renew claims in one pipeline, and return one result or error per claim, in order."""
+    return gather(renew(caller, claim, lease_seconds) for claim in claims)
+
+
+def complete_many(
+    caller: Caller, done: Iterable[tuple[JobClaimResult, str | None]]
+) -> Operation[list[JobCompleteResult | ToolError]]:
+    """Complete `(claim, result_ref)` pairs, and return one result or error per pair, in order."""
+    results, _ = yield from _finish_and_claim(caller, done, _encode_completion, CLAIM.validate({}), 0)
+    return results
+
+
+def finish_and_claim(
+    caller: Caller,
+    outcomes: Iterable[JobOutcome],
+    count: int,
+    kind: str | None = None,
+    lease_seconds: int | None = None,
+) -> Operation[tuple[list[JobCompleteResult | JobReleaseResult | ToolError], list[JobClaimResult]]]:
+    """Record outcomes, then claim up to `count` jobs. Return the outcomes' results and the new claims."""
+    _check_count(count, MAX_JOBS_PER_SCRIPT)
+    claim_arguments = CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
+    return (yield from _finish_and_claim(caller, outcomes, _encode_outcome, claim_arguments, count))
+
+
+def recover_claims(error: Unavailable) -> Operation[list[JobClaimResult]]:
+    """Resend the batch that failed with `error` and return its live claims. Valid within the `replay_library` limit."""
+    batch: _Batch = error.call
+    yield from _send([batch])
+    if batch.reply is None:
+        raise batch.claim_error()
+    return batch.decode_claims()
+
+
+class _Item(NamedTuple):
+    """An encoded job or outcome, and its position in the caller's input."""
+
+    position: int
+    arguments: ScriptArgs
+
+
+class _FinishReply(NamedTuple):
+    """The reply of `jobs_turn.lua`."""
+
+    statuses: list[bytes]  # One per outcome: empty, "idempotent", "replay" or an error.
+    claim_fields: list[bytes]
+    quarantined: bytes
+    remaining: bytes
+    replay_marker: bytes
+
+
 @dataclass(slots=True)
 class _Batch:
-    """One script's worth: its items' places among all, its move, and the request ids that it holds."""
+    """One script call and its result. After a durability timeout it has both a `reply` and an `error`."""
 
-    places: Sequence[int]
-    move: ScriptCall
-    taken: Taken
-    wanted: _Wanted | None = None
-    said: Any = None  # what the script answered, if it did
-    error: ToolError | None = None  # in its place, or beside it
+    items: Sequence[_Item]
+    call: ScriptCall
+    reservation: Reservation  # One request ID per item, followed by one per claim.
+    lease_seconds: int | None = None
+    reply: Reply | None = None
+    error: ToolError | None = None
     durability: str = "memory"
 
-    def hear(self, reply: Any) -> bool:
-        """Take the reply, or the error that came instead; tell whether it is the last, or its owner may ask again."""
+    def store_reply(self, reply: Reply | ToolError) -> None:
+        """Store the script's reply, or the error that the whole call failed with."""
         if isinstance(reply, ToolError):
-            self.said, self.error = (reply.result, reply) if isinstance(reply, NotDurable) else (None, reply)
-        elif isinstance(reply, ShampooError):
-            return False  # it is raised when all were heard
+            self.reply = reply.result if isinstance(reply, NotDurable) else None
+            self.error = reply
         else:
-            self.said, self.error = reply, None
-            self.durability = reply.durability if isinstance(reply, DurableReply) else "memory"
-        return self.error is None or not (self.error.outcome_unknown or isinstance(self.error, NotDurable))
+            self.reply, self.error, self.durability = reply, None, durability_of(reply)
 
-    def outcome(self, n: int, answers: Sequence[bytes], result: type[R], **fields: Any) -> R | ToolError:
-        """Give the result of the nth move, counted from 0, or the error that it met."""
-        known_as = self.taken.of_move(n + 1)
-        if self.said is None:
-            return self._error(known_as)
-        answer = answers[n]
-        if answer == b"idempotent":
+    def item_result(self, index: int, status: bytes, result_type: type[R], **fields: Any) -> R | ToolError:
+        """Return the result or error of one item, given its status in the reply."""
+        request_id = self.reservation.item_id(index)
+        if self.reply is None:
+            return self._copy_error(request_id)
+        if _is_error(status):
+            rejection = parse_script_error(self.call.script, decode_text(status), request_id)
+            assert isinstance(rejection, ToolError)
+            return rejection
+        if status == b"idempotent":
             fields["idempotent"] = True
-        elif b" " in answer:
-            refused = parse_script_error(self.move.script, decode_text(answer), known_as)
-            assert isinstance(refused, ToolError)
-            return refused
-        meta = Meta(known_as, replayed=answer != b"", durability=self.durability)
-        found = made(result, meta, **fields)
+        result = result_type(meta=Meta(request_id, replayed=bool(status), durability=self.durability), **fields)
         if self.error is None:
-            return found
-        short = self._error(known_as)
-        assert isinstance(short, NotDurable)
-        short.result = found
-        return short
+            return result
+        not_durable = self._copy_error(request_id)
+        assert isinstance(not_durable, NotDurable)
+        not_durable.result = result
+        return not_durable
 
-    def claims(self) -> tuple[list[JobClaimResult], bool]:
-        """Give the claims that were won, and whether there may be more."""
-        if self.said is None or self.wanted is None:
-            return [], False
-        _, flat, damaged, more, replayed = self.said
-        aside, more, replayed = noted_as_damaged(damaged), more == b"more", replayed == b"replay"
-        won: list[JobClaimResult] = []
-        last_until, lease_until = b"", ""
-        for at in range(0, len(flat), _PARTS_OF_A_CLAIM):
-            job_id, kind, payload, until, attempts, fence = flat[at : at + _PARTS_OF_A_CLAIM]
-            if until != last_until:
-                last_until, lease_until = until, format_timestamp(int(until))
-            known_as = self.taken.of_move(len(self.places) + len(won) + 1)
-            left = more or at + _PARTS_OF_A_CLAIM < len(flat)
-            won.append(
-                made(
-                    JobClaimResult,
-                    Meta(known_as, int(fence), replayed, aside, self.wanted.lease_seconds, left, self.durability),
+    def decode_claims(self) -> list[JobClaimResult]:
+        """Return the claims in the reply, if there is one."""
+        if self.reply is None:
+            return []
+        reply = _FinishReply._make(self.reply)
+        quarantined = log_quarantined(reply.quarantined)
+        claims: list[JobClaimResult] = []
+        previous_ms, lease_until = b"", ""
+        for start in range(0, len(reply.claim_fields), _FIELDS_PER_CLAIM):
+            end = start + _FIELDS_PER_CLAIM
+            job_id, kind, payload, lease_until_ms, attempts, fence = reply.claim_fields[start:end]
+            if lease_until_ms != previous_ms:  # Usually the same for the whole batch, and slow to format.
+                previous_ms, lease_until = lease_until_ms, format_timestamp(int(lease_until_ms))
+            meta = Meta(
+                request_id=self.reservation.item_id(len(self.items) + len(claims)),
+                fence=int(fence),
+                replayed=reply.replay_marker == b"replay",
+                damaged=() if claims else quarantined,
+                lease_seconds=self.lease_seconds,
+                more=reply.remaining == b"more" or end < len(reply.claim_fields),
+                durability=self.durability,
+            )
+            claims.append(
+                JobClaimResult(
+                    meta=meta,
                     claimed=True,
                     job_id=decode_text(job_id),
                     kind=decode_text(kind),
@@ -140,232 +235,151 @@ class _Batch:
                     attempts=int(attempts),
                 )
             )
-            aside = ()
-        return won, more and bool(won)
+        return claims
 
-    def error_of_claims(self) -> ToolError:
-        """Give the error that came instead of claims, by the request id of the first one."""
-        return self._error(self.taken.of_move(len(self.places) + 1))
+    def claim_error(self) -> ToolError:
+        """Return the call's error, with the request ID of its first claim if it has one."""
+        has_claims = len(self.reservation.numbers) > len(self.items)
+        return self._copy_error(self.reservation.item_id(len(self.items) if has_claims else -1))
 
-    def _error(self, known_as: str) -> ToolError:
+    def _copy_error(self, request_id: str) -> ToolError:
         assert self.error is not None
         error = copy(self.error)
-        error.request_id = known_as
+        error.request_id = request_id
         if isinstance(error, Unavailable):
             error.call = self
         return error
 
 
-class BatchOperations:
-    """The operations behind a client's methods that take many jobs at a time."""
+def _finish_and_claim(
+    caller: Caller, outcomes: Iterable[Any], encode: Callable[[Any], ScriptArgs], claim_arguments: Fields, count: int
+) -> Operation[tuple[list[Any], list[JobClaimResult]]]:
+    results: dict[int, Any] = {}
+    chunks = list(_encode_in_chunks(outcomes, encode, results))
+    if count and not chunks:
+        chunks = [[]]
+    # Only the last call claims, after every outcome has been recorded.
+    batches = [_finish_batch(caller, items, claim_arguments, count if items is chunks[-1] else 0) for items in chunks]
+    yield from _send(batches)
+    claims: list[JobClaimResult] = []
+    for batch in batches:
+        if batch.reply is None and not batch.items:
+            raise batch.claim_error()
+        statuses = _FinishReply._make(batch.reply).statuses if batch.reply else None
+        for index, (position, (job_id, outcome, *_)) in enumerate(batch.items):
+            status = statuses[index] if statuses else b""
+            if outcome == "released":
+                results[position] = batch.item_result(index, status, JobReleaseResult, job_id=job_id, state="queued")
+            else:
+                results[position] = batch.item_result(index, status, JobCompleteResult, job_id=job_id, state=outcome)
+        claims += batch.decode_claims()
+    return [results[position] for position in range(len(results))], claims
 
-    together = MAX_JOBS_PER_SCRIPT
 
-    def __init__(self, caller: Caller) -> None:
-        self._caller = caller
+def _encode_in_chunks(
+    values: Iterable[Any], encode: Callable[[Any], ScriptArgs], results: dict[int, Any]
+) -> Iterator[list[_Item]]:
+    """Lazily encode values into one chunk per script call. Errors for invalid values go into `results`."""
 
-    def create_many(self, jobs: Iterable[Mapping[str, Any]]) -> Operation[list[JobCreateResult | ToolError]]:
-        """Create jobs, each given by the arguments of ``job_create`` and, if wanted, ``delay_seconds``.
-
-        Gives in order each job's result, or the error that it alone met. When the outcome is unknown, ``job_create``
-        can be asked again by the ``request_id`` of each, in their order. `RequestIdReused` then tells of one that was
-        refused, and not made.
-        """
-        # One that cannot be given, or read, must stop the call before the first is sent.
-        jobs = [dict(job) if isinstance(job, Mapping) else job for job in jobs]
-        answers: dict[int, JobCreateResult | ToolError] = {}
-        spelled: dict[int, ScriptArgs] = {}
-        batches: list[_Batch] = []
-
-        def sound() -> Iterator[int]:
-            for place, job in enumerate(jobs):
-                try:
-                    spelled[place] = self._to_create(job)
-                except ToolError as error:
-                    answers[place] = error
-                else:
-                    yield place
-
-        def moves() -> Iterator[ScriptCall]:
-            for places in split_batches(sound(), lambda place: encoded_size(spelled[place]), self.together):
-                batches.append(self._batch("jobs_create", None, places, spelled, 0))
-                yield batches[-1].move
-
-        yield from _hear(batches, (yield Stream(moves())))
-        for batch in batches:
-            for n, place in enumerate(batch.places):
-                job_id = (batch.said and decode_text(batch.said[n])) or spelled[place][0]
-                answers[place] = batch.outcome(n, batch.said, JobCreateResult, job_id=job_id, state="queued")
-        return [answers[n] for n in range(len(jobs))]
-
-    def _to_create(self, job: Any) -> ScriptArgs:
-        if not isinstance(job, Mapping):
-            raise InvalidArgument("a job must be an object of arguments")
-        delay = "0"
-        if "delay_seconds" in job:
-            delay = milliseconds(job["delay_seconds"])
-            job = {name: value for name, value in job.items() if name != "delay_seconds"}
-        given = validate_arguments(_CREATE, job).provided()
-        also = () if delay == "0" else (delay,)
-        return (*created_job(given), delay, self._caller.digest("job_create", given, *also))
-
-    def claim_many(
-        self, count: int, *, kind: str | None = None, lease_seconds: int | None = None
-    ) -> Operation[list[JobClaimResult]]:
-        """Claim up to ``count`` jobs, each under a lease and a fence of its own.
-
-        Raises as ``job_claim`` when no claim succeeded. A claim that was not as safe in time as was asked is given all
-        the same; its ``durability`` tells. The leases begin at about the same time: claim no more than
-        can be worked on at once.
-        """
-        _check_count(count, 10_000)
-        wanted = _Wanted.read(kind, lease_seconds)
-        won: list[JobClaimResult] = []
-        more = True
-        while more and len(won) < count:
-            batch = self._batch("jobs_turn", wanted, (), {}, min(self.together, count - len(won)))
-            yield from _send([batch])
-            if batch.said is None and not won:
-                raise batch.error_of_claims()
-            fresh, more = batch.claims()
-            won += fresh
-        return won
-
-    def finish_many(
-        self, endings: Iterable[JobOutcome]
-    ) -> Operation[list[JobCompleteResult | JobReleaseResult | ToolError]]:
-        """Let go of claims; give in order the result of each, or the error that it alone met."""
-        ended, _ = yield from self.finish_and_claim(endings, 0)
-        return ended
-
-    def complete_many(
-        self, done: Iterable[tuple[JobClaimResult, str | None]]
-    ) -> Operation[list[JobCompleteResult | ToolError]]:
-        """Complete claims, each with its ``result_ref``; give in order the result of each, or the error that it met."""
-        ended, _ = yield from self._turn(done, _to_complete, _Wanted.read(None, None), 0)
-        return ended
-
-    def finish_and_claim(
-        self, endings: Iterable[JobOutcome], count: int, *, kind: str | None = None, lease_seconds: int | None = None
-    ) -> Operation[tuple[list[JobCompleteResult | JobReleaseResult | ToolError], list[JobClaimResult]]]:
-        """Let go of claims and claim up to ``count`` jobs, at most 25, in their place: in one round trip.
-
-        Gives as `finish_many` and `claim_many`. Raises as ``job_claim`` only where there is nothing to end: else the
-        endings tell what went wrong, and there are no claims.
-        """
-        _check_count(count, MAX_JOBS_PER_SCRIPT)
-        return (yield from self._turn(endings, _to_end, _Wanted.read(kind, lease_seconds), count))
-
-    def _turn(
-        self, endings: Iterable[Any], spell: Callable[[Any], ScriptArgs], wanted: _Wanted, count: int
-    ) -> Operation[tuple[list[Any], list[JobClaimResult]]]:
-        answers: dict[int, Any] = {}
-        spelled: dict[int, ScriptArgs] = {}
-        place = -1
-        for place, ending in enumerate(endings):
+    def encode_valid() -> Iterator[_Item]:
+        for position, value in enumerate(values):
             try:
-                spelled[place] = spell(ending)
+                yield _Item(position, encode(value))
             except ToolError as error:
-                answers[place] = error
-        parts = list(split_batches(spelled, lambda place: encoded_size(spelled[place]), self.together)) or (
-            [[]] if count else []
-        )
-        batches = [
-            self._batch("jobs_turn", wanted, places, spelled, count if n == len(parts) else 0)
-            for n, places in enumerate(parts, 1)
-        ]
-        yield from _send(batches)
-        claims: list[JobClaimResult] = []
-        for batch in batches:
-            if batch.said is None and not batch.places:
-                raise batch.error_of_claims()
-            said = batch.said and batch.said[0]
-            for n, place_ in enumerate(batch.places):
-                job_id, outcome = spelled[place_][:2]
-                answers[place_] = (
-                    batch.outcome(n, said, JobReleaseResult, job_id=job_id, state="queued")
-                    if outcome == "released"
-                    else batch.outcome(n, said, JobCompleteResult, job_id=job_id, state=outcome)
-                )
-            claims += batch.claims()[0]
-        return [answers[n] for n in range(place + 1)], claims
+                results[position] = error
 
-    def _batch(
-        self, script: str, wanted: _Wanted | None, places: Sequence[int], spelled: Mapping[int, ScriptArgs], claims: int
-    ) -> _Batch:
-        """Make one script's move; it has a request id for each of its items and claims."""
-        taken = self._caller.take_ids(len(places) + claims)
-        items = tuple(chain.from_iterable(spelled[place] for place in places))
-        counted = (*wanted.spelled, str(claims)) if wanted else ()
-        digest = self._caller.digest("job_claim", wanted.given) if wanted and claims else INVALID_ID
-        return _Batch(places, self._caller.many(script, taken, digest, counted + items), taken, wanted)
+    return split_batches(encode_valid(), lambda item: encoded_size(item.arguments), MAX_JOBS_PER_SCRIPT)
 
 
-def recover_claims(error: Unavailable) -> Operation[list[JobClaimResult]]:
-    """Send a call of many claims that got no answer once more, as it was; give those that are live.
+def _encode_job(caller: Caller, job: Any) -> ScriptArgs:
+    if not isinstance(job, dict):
+        raise InvalidArgument("a job must be a mapping of job_create arguments")
+    delay_ms = encode_delay(job.pop("delay_seconds")) if "delay_seconds" in job else "0"
+    arguments = CREATE.validate(job)
+    digest = CREATE.digest(caller.holder, arguments, extra=() if delay_ms == "0" else (delay_ms,))
+    return (*CREATE.encode(arguments), delay_ms, digest)
 
-    The server must still remember it: see the limit ``replay_library``. Raises as ``job_claim``.
-    """
-    batch: _Batch = error.call
-    yield from _send([batch])
-    if batch.said is None:
-        raise batch.error_of_claims()
-    return batch.claims()[0]
+
+def _encode_outcome(item: Any) -> ScriptArgs:
+    if not isinstance(item, JobOutcome):
+        raise InvalidArgument("outcomes must be JobOutcome objects")
+    fence = require_fence(item.claim)
+    if item.outcome == "released":
+        result_ref, delay_ms = "", encode_delay(item.delay_seconds)
+    else:
+        if item.result_ref is not None or item.outcome not in ("completed", "failed"):
+            COMPLETE.validate({"job_id": "", "outcome": item.outcome, "result_ref": item.result_ref})
+        result_ref, delay_ms = item.result_ref or "", "0"
+    reason = "" if item.outcome == "completed" else encode_reason(item.reason)
+    return (encode_id(item.claim.job_id), item.outcome, str(fence), result_ref, reason, delay_ms)
+
+
+def _encode_completion(pair: Any) -> ScriptArgs:
+    if not isinstance(pair, Sequence) or len(pair) != 2:
+        raise InvalidArgument("each item must be a (claim, result_ref) pair")
+    claim, result_ref = pair
+    return _encode_outcome(JobOutcome(claim, "completed", result_ref))
+
+
+def _create_batch(caller: Caller, items: list[_Item]) -> _Batch:
+    reservation = caller.request_ids.reserve(len(items))
+    header = CallHeader(caller.encode_identity(), caller.holder, reservation.request_id, reservation.slot, INVALID_ID)
+    arguments = (*header, *chain.from_iterable(item.arguments for item in items))
+    return _Batch(
+        items, ScriptCall("jobs_create", arguments, header.request_id, classify=_classify_create), reservation
+    )
+
+
+def _finish_batch(caller: Caller, items: list[_Item], claim_arguments: Fields, count: int) -> _Batch:
+    reservation = caller.request_ids.reserve(len(items) + count)
+    digest = CLAIM.digest(caller.holder, claim_arguments) if count else INVALID_ID
+    header = CallHeader(caller.encode_identity(), caller.holder, reservation.request_id, reservation.slot, digest)
+    outcomes = chain.from_iterable(item.arguments for item in items)
+    arguments = (*header, *CLAIM.encode(claim_arguments), str(count), *outcomes)
+    call = ScriptCall("jobs_turn", arguments, header.request_id, classify=_classify_finish)
+    return _Batch(items, call, reservation, claim_arguments["lease_seconds"])
 
 
 def _send(batches: list[_Batch]) -> Operation[None]:
     if batches:
-        yield from _hear(batches, (yield [batch.move for batch in batches]))
+        yield from _receive(batches, (yield [batch.call for batch in batches]))
 
 
-def _hear(batches: list[_Batch], replies: list[Any]) -> Operation[None]:
-    """Let each batch take its reply; raise what is no refusal when all have theirs."""
-    for batch in [batch for batch, reply in zip(batches, replies, strict=True) if batch.hear(reply)]:
-        if not isinstance(batch.error, Unauthenticated):  # for whom nothing is ever written
-            yield from close(batch.move)
-        batch.taken.give_back()
-    for reply in replies:
+def _receive(batches: list[_Batch], replies: list[Any]) -> Operation[None]:
+    """Store the replies and release the slots of final ones. Then raise any error other than a `ToolError`."""
+    failures = []
+    for batch, reply in zip(batches, replies, strict=True):
         if isinstance(reply, ShampooError) and not isinstance(reply, ToolError):
-            raise reply
+            failures.append(reply)
+            continue
+        batch.store_reply(reply)
+        if batch.error is None or is_final(batch.error):
+            if not isinstance(batch.error, Unauthenticated):
+                yield from close_call(batch.call)
+            batch.reservation.release()
+    if failures:
+        raise failures[0]
 
 
-@dataclass(frozen=True, slots=True)
-class _Wanted:
-    """What is claimed: jobs of a kind, or of any, and for how long."""
-
-    given: Mapping[str, Any]
-    lease_seconds: int
-
-    @classmethod
-    def read(cls, kind: Any, lease_seconds: Any) -> _Wanted:
-        given = validate_arguments(_CLAIM, {"kind": kind, "lease_seconds": lease_seconds}).provided()
-        return cls(given, given.get("lease_seconds", limit("lease_default")))
-
-    @property
-    def spelled(self) -> ScriptArgs:
-        return (self.given.get("kind", ""), str(self.lease_seconds * 1000))
+def _classify_create(statuses: Reply) -> Effect:
+    accepted = [status for status in statuses if not _is_error(status)]
+    if not accepted:
+        return Effect.UNCHANGED
+    return Effect.REPLAYED if any(accepted) else Effect.WRITTEN
 
 
-def _check_count(count: Any, most: int) -> None:
-    if not isinstance(count, int) or isinstance(count, bool) or not 0 <= count <= most:
-        raise InvalidArgument(f"count must be a whole number from 0 to {most:,}")
+def _classify_finish(raw_reply: Reply) -> Effect:
+    reply = _FinishReply._make(raw_reply)
+    if not reply.claim_fields and all(map(_is_error, reply.statuses)):
+        return Effect.UNCHANGED
+    return Effect.REPLAYED if reply.replay_marker == b"replay" or b"idempotent" in reply.statuses else Effect.WRITTEN
 
 
-def _to_end(ending: Any) -> ScriptArgs:
-    if not isinstance(ending, JobOutcome):
-        raise InvalidArgument("endings must be Ending objects")
-    claim, outcome = ending.claim, ending.outcome
-    fence = str(fence_of(claim))
-    if outcome == "released":
-        also = ("", short_reason(ending.reason), milliseconds(ending.delay_seconds))
-    else:
-        if ending.result_ref is not None or outcome not in ("completed", "failed"):
-            validate_arguments(_COMPLETE, {"job_id": "", "outcome": outcome, "result_ref": ending.result_ref})
-        also = (ending.result_ref or "", short_reason(ending.reason) if outcome == "failed" else "", "0")
-    return (_id(claim.job_id), outcome, fence, *also)
+def _is_error(status: bytes) -> bool:
+    """Return whether an item's status is an error, which has the form `CODE detail`."""
+    return b" " in status
 
 
-def _to_complete(pair: Any) -> ScriptArgs:
-    if not isinstance(pair, Sequence) or len(pair) != 2:
-        raise InvalidArgument("what is done must be pairs of a claim and its result_ref")
-    return _to_end(JobOutcome(pair[0], "completed", pair[1]))
+def _check_count(count: Any, maximum: int) -> None:
+    if not is_integer(count) or not 0 <= count <= maximum:
+        raise InvalidArgument(f"count must be a whole number from 0 to {maximum:,}")

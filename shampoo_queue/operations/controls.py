@@ -15,10 +15,10 @@ from shampoo_queue.contract.errors import (
     LeaseExpired,
     Unavailable,
 )
-from shampoo_queue.operations.claims import gather
+from shampoo_queue.operations.arguments import check_name, encode_id, is_unicode
+from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.queries import ClaimList, scan_claims
-from shampoo_queue.operations.registry import Operator, _name
-from shampoo_queue.operations.tools import _id, is_unicode
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
@@ -73,7 +73,7 @@ class Controls:
             JobNotRequeueable: The job is neither exhausted nor failed.
             LeaseExpired: The job was claimed again after ``fence``.
         """
-        yield from self._operator.run_script("job_requeue", _id(job_id), fence=fence)
+        yield from self._operator.run_script("job_requeue", encode_id(job_id), fence=fence)
 
     def cancel(self, job_id: str, reason: str) -> Operation[None]:
         """Mark an unfinished job as failed, with a reason of 1 to 512 characters.
@@ -82,7 +82,7 @@ class Controls:
             JobNotFound: The job does not exist.
             JobAlreadyTerminal: The job has already finished.
         """
-        yield from self._operator.run_script("job_cancel", _id(job_id), _check_reason(reason, min_length=1))
+        yield from self._operator.run_script("job_cancel", encode_id(job_id), _check_reason(reason, min_length=1))
 
     def requeue_many(self, job_ids: Iterable[str]) -> Operation[BulkResult]:
         """Requeue up to 1,000 jobs, each independently of the others.
@@ -104,7 +104,7 @@ class Controls:
     def hand_back(self, job_id: str, fence: int, reason: str = "") -> Operation[bool]:
         """Release a job on its owner's behalf, if ``fence`` still identifies the current claim."""
         try:
-            yield from self._operator.run_script("job_hand_back", _id(job_id), _check_reason(reason), fence=fence)
+            yield from self._operator.run_script("job_hand_back", encode_id(job_id), _check_reason(reason), fence=fence)
         except (JobNotClaimed, LeaseExpired, JobNotFound):
             return False
         return True
@@ -243,4 +243,4 @@ def _check_reason(reason: object, *, min_length: int = 0) -> str:
 def _check_target(target: str, name: str) -> str:
     if target not in DRAINABLE:
         raise InvalidArgument(f"target must be one of {', '.join(DRAINABLE)}")
-    return _name(target, name, empty=target == "project")
+    return check_name(target, name, empty=target == "project")

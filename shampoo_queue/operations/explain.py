@@ -7,10 +7,9 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, TypedDict
 
 from shampoo_queue.contract import limit
+from shampoo_queue.operations.arguments import check_name, encode_id
 from shampoo_queue.operations.queries import Scope, encode_filter, parse_time, read_call, run_query
-from shampoo_queue.operations.registry import _name
 from shampoo_queue.operations.stats import count_projects
-from shampoo_queue.operations.tools import _id
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
@@ -152,7 +151,7 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     Raises:
         JobNotFound: The job is missing or outside the scope.
     """
-    *values, partial, other_reasons = yield from run_query(scope, "job_explain", _id(job_id))
+    *values, partial, other_reasons = yield from run_query(scope, "job_explain", encode_id(job_id))
     fields = map(decode_text, values)
     now, reason, until, since, jobs_ahead, kind_limit, attempts, kind, project, owner, holder, claimable_by = fields
     return JobExplanation(
@@ -184,8 +183,8 @@ def explain_claim(
 
     For operators only: the result can reveal that there are jobs outside the principal's grants.
     """
-    client_id = _name("client_id", client_id)
-    holder = "" if holder is None else _name("holder", holder)
+    client_id = check_name("client_id", client_id)
+    holder = "" if holder is None else check_name("holder", holder)
     reply = yield from _simulate_claim(client_id, holder, encode_filter("kind", kind))
     reason = decode_text(reply.reason)
     if reason == "nothing_queued" and kind is None and reply.wildcard:

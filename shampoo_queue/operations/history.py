@@ -15,9 +15,9 @@ from typing import Any
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations import queries
+from shampoo_queue.operations.arguments import encode_id, is_unicode
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.queries import Scope, clamp, encode_cursor, encode_filter, parse_time, run_query
-from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.tools import _id, is_unicode
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
@@ -102,7 +102,7 @@ def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: 
     Raises:
         JobNotFound: The job is missing or outside the scope.
     """
-    return _follow_chain(scope, "job", _id(job_id), encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE))
+    return _follow_chain(scope, "job", encode_id(job_id), encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE))
 
 
 def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[EventPage]:
@@ -111,7 +111,9 @@ def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit
     Raises:
         UnknownLane: The lane is missing or outside the scope.
     """
-    return _follow_chain(scope, "lane", _id(lane_id), encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE))
+    return _follow_chain(
+        scope, "lane", encode_id(lane_id), encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE)
+    )
 
 
 def _follow_chain(

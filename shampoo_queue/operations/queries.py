@@ -18,8 +18,8 @@ from typing import Any, Generic, TypedDict, TypeVar, cast
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
-from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.tools import Caller, _id, is_unicode
+from shampoo_queue.operations.arguments import encode_id, is_unicode
+from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
@@ -172,7 +172,7 @@ def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[J
         JobNotFound: The job is missing or outside the scope.
     """
     size = clamp("payload_bytes", payload_bytes, contract.limit("payload"), minimum=0)
-    now, row, prefix, length = yield from run_query(scope, "job_get", _id(job_id), str(size))
+    now, row, prefix, length = yield from run_query(scope, "job_get", encode_id(job_id), str(size))
     payload = prefix if isinstance(prefix, bytes) else prefix.encode()
     truncated = len(payload) < int(length)
     return JobDetail(
@@ -297,7 +297,7 @@ def get_lane(scope: Scope, lane_id: str) -> Operation[LaneDetail]:
     Raises:
         UnknownLane: The lane is missing or outside the scope.
     """
-    now, row = yield from run_query(scope, "lane_get", _id(lane_id))
+    now, row = yield from run_query(scope, "lane_get", encode_id(lane_id))
     return LaneDetail(_parse_row(LaneRecord, (lane_id, *row)), parse_time(now))
 
 
@@ -383,7 +383,7 @@ def encode_project_filter(project: object) -> tuple[str, str]:
 
 def _encode_id_filter(name: str, value: object) -> str:
     entity_id = encode_filter(name, value)
-    return _id(entity_id) if entity_id else ""
+    return encode_id(entity_id) if entity_id else ""
 
 
 def _encode_choice(name: str, value: str | None, choices: Sequence[str]) -> str:

@@ -1,40 +1,34 @@
-"""What the tools check against: principals with their grants, quorums with their participants, tasks.
+"""Manage the records that the tools authorize against: principals, tokens, quorums and tasks.
 
-They belong to other parts of SHAMPOO; here operators keep a small registry of them. Every change is one move and
-one event, and holds from the very next call. A change that changes nothing is no event and no error.
+Each change is atomic and recorded in the history. A call that changes nothing succeeds and records no event.
 """
 
 from __future__ import annotations
 
 import re
 import uuid
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from shampoo_queue.contract import limit, tokens
-from shampoo_queue.contract.errors import CallError, Denied, InvalidArgument, NotDurable, UnknownToken
-from shampoo_queue.contract.tokens import TokenCredential
-from shampoo_queue.operations.tools import (
-    _UUID,
-    INVALID_ID,
-    RequestIds,
-    answered,
-    check_fence,
-    creation_digest,
-    default_holder,
-    digest_of,
-    is_unicode,
-    slot_of,
-)
+from shampoo_queue.contract.errors import CallError, InvalidArgument, UnknownToken
+from shampoo_queue.operations.arguments import INVALID_ID, check_name, creation_digest, encode_id, is_integer
+from shampoo_queue.operations.caller import CallHeader, Operator
+from shampoo_queue.operations.request_ids import is_final
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Command, Operation, ScriptCall
+from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp
+from shampoo_queue.storage.commands import Command, Operation, ScriptCall, T
+
+_PAGE_SIZE = 100
+
+# Builds a record from its ID and the fields of its Redis hash.
+Decoder = Callable[[str, dict[str, str]], T]
 
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """A registered caller. ``""`` among the grants is untagged work, ``"*"`` star scope."""
+    """A registered caller. In `grants`, `""` covers untagged work and `"*"` covers every project."""
 
     client_id: str
     live: bool
@@ -45,7 +39,7 @@ class Principal:
 
 @dataclass(frozen=True, slots=True)
 class Quorum:
-    """A quorum over one project."""
+    """A group of principals that work on lanes of one project."""
 
     quorum_id: str
     project: str
@@ -56,7 +50,7 @@ class Quorum:
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """A task that lanes may point at while it is live."""
+    """A task that new lanes can refer to until it is closed."""
 
     task_id: str
     live: bool
@@ -65,7 +59,7 @@ class Task:
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """What the queue keeps of an access token: never the token. An empty ``expires_at`` is never."""
+    """An access token without its secret. `live` means not revoked; an empty `expires_at` means it never expires."""
 
     token_id: str
     client_id: str
@@ -77,7 +71,7 @@ class Token:
 
 @dataclass(frozen=True, slots=True)
 class IssuedToken:
-    """A token just issued. Its text is nowhere else, and not in this object's ``repr``."""
+    """A new access token. `token` is the only copy of the secret, and is left out of the `repr`."""
 
     token: str = field(repr=False)
     token_id: str
@@ -86,312 +80,277 @@ class IssuedToken:
     expires_at: str
 
 
-# A name, and the fields of its hash.
-Entry = tuple[str, dict[str, str]]
-_PAGE = 100
-
-# The operators' moves that hold a presented token against what is stored; the others would take it for a name.
-PRESENTABLE = ("job_requeue", "token_revoke")
-
-
-class Operator:
-    """Who makes operators' moves, and how such a move is spelled: as a tool's, with the operator as its caller.
-
-    An operator behind a door is a token that somebody presents; its principal's grants bind it then.
-    """
-
-    def __init__(self, operator: str | TokenCredential) -> None:
-        self.operator = str(operator) if isinstance(operator, TokenCredential) else _name("operator", operator)
-        self._presented = isinstance(operator, TokenCredential)
-        self._ids = RequestIds()
-
-    def run_script(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
-        """Run one operator's move under a request id of its own."""
-        if self._presented and script not in PRESENTABLE:
-            raise Denied("this move asks for access to Redis, not for a token")
-        taken = self._ids.take()
-        known_as = taken.request_id
-        # Behind a door no process is the holder, as any of a service may carry the call.
-        holder, seen = "" if self._presented else default_holder(), check_fence(fence)
-        beside = (self.operator, holder, known_as, slot_of(known_as), digest_of(script, arguments, seen), seen)
-        try:
-            reply = yield from answered(ScriptCall(script, (*beside, *arguments), known_as))
-        except CallError as error:
-            if not error.outcome_unknown:
-                taken.give_back()
-            raise
-        taken.give_back()
-        return reply
-
-
-def _name(what: str, value: Any, empty: bool = False) -> str:
-    """Check a name that an operator gives: text of at most 128 characters without control characters."""
-    if not isinstance(value, str) or not is_unicode(value):
-        raise InvalidArgument(f"{what} must be text")
-    if not value and not empty:
-        raise InvalidArgument(f"{what} must not be empty")
-    if len(value) > limit("project"):
-        raise InvalidArgument(f"{what} is longer than {limit('project')} characters")
-    if any(c < " " or "\x7f" <= c <= "\x9f" for c in value):
-        raise InvalidArgument(f"{what} must not hold control characters")
-    return value
-
-
-def _names(what: str, values: Iterable[str], most: int, empty: bool = False) -> list[str]:
-    if isinstance(values, str):
-        raise InvalidArgument(f"{what}s must be a list, not one text")
-    checked = sorted({_name(what, value, empty) for value in values})
-    if len(checked) > most:
-        raise InvalidArgument(f"at most {most:,} {what}s")
-    return checked
-
-
-def _token_id(token_id: Any) -> str:
-    return token_id if isinstance(token_id, str) and tokens.TOKEN_ID.fullmatch(token_id) else INVALID_ID
-
-
-def _stay(seconds: Any) -> str:
-    """Spell how long a token lives, in milliseconds; empty for ever."""
-    if seconds is None:
-        return ""
-    most = limit("token_ttl")
-    if isinstance(seconds, bool) or not isinstance(seconds, int) or not 1 <= seconds <= most:
-        raise InvalidArgument(f"expires_seconds must be a whole number from 1 to {most:,}")
-    return str(seconds * 1000)
-
-
-def _quorum_id(quorum_id: Any) -> str:
-    return quorum_id if isinstance(quorum_id, str) and _UUID.fullmatch(quorum_id) else INVALID_ID
-
-
 class RegistryOperations:
-    """Keep principals and their tokens, quorums and tasks.
-
-    Every method raises `OperatorError`, `InvalidArgument` or `Unavailable`.
-    """
+    """The operations behind `Shampoo.registry`."""
 
     def __init__(self, operator: Operator, profile: str) -> None:
         self._operator = operator
         self._profile = profile
 
     def add_principal(self, client_id: str, *, conductor: bool = False, grants: Iterable[str] = ()) -> Operation[bool]:
-        """Register a principal; give whether it is new.
+        """Register a principal and return whether it is new.
 
-        Adding one again with the very same facts changes nothing; with others it raises `PrincipalExists`.
+        Args:
+            client_id: The principal's name, up to 128 characters.
+            conductor: Whether it may create jobs and manage lanes.
+            grants: Up to 1,000 projects. `""` covers untagged work and `"*"` covers every project.
+
+        Raises:
+            PrincipalExists: The principal exists with a different role or different grants.
         """
-        if not isinstance(conductor, bool):
-            raise InvalidArgument("conductor must be true or false")
-        given = _names("grant", grants, limit("grants"), empty=True)
-        reply = yield from self._operator.run_script(
-            "principal_add", _name("client_id", client_id), "1" if conductor else "0", *given
-        )
-        return bool(reply)
+        role = _encode_conductor(conductor)
+        projects = _check_names("grant", grants, limit("grants"), empty=True)
+        return self._change("principal_add", check_name("client_id", client_id), role, *projects)
 
     def grant(self, client_id: str, project: str) -> Operation[bool]:
-        """Grant a project, ``""`` for untagged work, ``"*"`` for star scope; give whether it is new."""
-        name = _name("project", project, empty=True)
-        return bool((yield from self._operator.run_script("principal_grant", _name("client_id", client_id), name)))
+        """Grant a project (`""` for untagged work, `"*"` for all) and return whether the grant is new.
+
+        Raises:
+            UnknownPrincipal: The principal does not exist.
+            LimitReached: The principal already has 1,000 grants.
+        """
+        check_name("project", project, empty=True)
+        return self._change("principal_grant", check_name("client_id", client_id), project)
 
     def revoke(self, client_id: str, project: str) -> Operation[bool]:
-        """Take a grant; give whether it was held."""
-        name = _name("project", project, empty=True)
-        return bool((yield from self._operator.run_script("principal_revoke", _name("client_id", client_id), name)))
+        """Remove a grant and return whether the principal had it."""
+        check_name("project", project, empty=True)
+        return self._change("principal_revoke", check_name("client_id", client_id), project)
 
     def set_conductor(self, client_id: str, conductor: bool = True) -> Operation[bool]:
-        """Give or take the conductor role; give whether that changed anything."""
-        if not isinstance(conductor, bool):
-            raise InvalidArgument("conductor must be true or false")
-        flag = "1" if conductor else "0"
-        return bool(
-            (yield from self._operator.run_script("principal_set_conductor", _name("client_id", client_id), flag))
-        )
+        """Add or remove the conductor role and return whether it changed."""
+        return self._change("principal_set_conductor", check_name("client_id", client_id), _encode_conductor(conductor))
 
     def disable_principal(self, client_id: str) -> Operation[bool]:
-        """Let every call of a principal be refused as unauthenticated; give whether it was live."""
-        return bool((yield from self._state(client_id, "disabled")))
+        """Reject all of a principal's calls as unauthenticated. Return whether it was enabled."""
+        return self._change("principal_set_state", check_name("client_id", client_id), "disabled")
 
     def enable_principal(self, client_id: str) -> Operation[bool]:
-        """Let a disabled principal call again; give whether it was disabled."""
-        return bool((yield from self._state(client_id, "live")))
-
-    def _state(self, client_id: str, state: str) -> Operation[Any]:
-        return self._operator.run_script("principal_set_state", _name("client_id", client_id), state)
+        """Accept a principal's calls again. Return whether it was disabled."""
+        return self._change("principal_set_state", check_name("client_id", client_id), "live")
 
     def principals(self) -> Operation[list[Principal]]:
-        """List every principal, in the order in which they were added."""
-        return [_principal(*entry) for entry in (yield from self._listed("principals"))]
+        """Return all principals, oldest first."""
+        return self._read_all("principals", _decode_principal)
 
     def principals_page(self, after: str | None = None) -> Operation[tuple[list[Principal], str]]:
-        """List at most 100 principals, from a cursor on; give the cursor of the next page too, empty at the end."""
-        found, cursor = yield from self._page("principals", _cursor(after))
-        return [_principal(*entry) for entry in found], cursor
+        """Return up to 100 principals, and the cursor to pass as `after` next. It is empty on the last page."""
+        return self._read_page("principals", _decode_principal, after)
 
     def open_quorum(self, project: str, participants: Iterable[str] = ()) -> Operation[str]:
-        """Open a quorum over a project (``""`` untagged, never ``"*"``) and give its id.
+        """Open a quorum and return its ID.
 
-        Every participant must be a principal, else `UnknownPrincipal`.
+        Args:
+            project: The project of its lanes, or `""` for untagged work.
+            participants: Up to 1,000 client IDs.
+
+        Raises:
+            UnknownPrincipal: A participant does not exist.
         """
-        if _name("project", project, empty=True) == "*":
+        if check_name("project", project, empty=True) == "*":
             raise InvalidArgument("project must not be '*'")
+        client_ids = _check_names("participant", participants, limit("participants"))
         quorum_id = str(uuid.uuid4())
-        given = _names("participant", participants, limit("participants"))
-        yield from self._operator.run_script(
-            "quorum_open", quorum_id, project, creation_digest(quorum_id, project), *given
-        )
+        yield from self._change("quorum_open", quorum_id, project, creation_digest(quorum_id, project), *client_ids)
         return quorum_id
 
     def close_quorum(self, quorum_id: str) -> Operation[bool]:
-        """Close a quorum to new lanes; give whether it was open."""
-        return bool((yield from self._operator.run_script("quorum_close", _quorum_id(quorum_id))))
+        """Close a quorum to new lanes and return whether it was open."""
+        return self._change("quorum_close", encode_id(quorum_id))
 
     def add_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
-        """Let a principal take part in a quorum; give whether that is new."""
-        name = _name("client_id", client_id)
-        return bool((yield from self._operator.run_script("quorum_add_participant", _quorum_id(quorum_id), name)))
+        """Add a principal to a quorum and return whether it is a new participant."""
+        return self._change("quorum_add_participant", encode_id(quorum_id), check_name("client_id", client_id))
 
     def remove_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
-        """Take a principal out of a quorum; give whether it took part."""
-        name = _name("client_id", client_id)
-        return bool((yield from self._operator.run_script("quorum_remove_participant", _quorum_id(quorum_id), name)))
+        """Remove a principal from a quorum and return whether it was a participant."""
+        return self._change("quorum_remove_participant", encode_id(quorum_id), check_name("client_id", client_id))
 
     def quorums(self) -> Operation[list[Quorum]]:
-        """List every quorum, in the order in which they were opened."""
-        found = yield from self._listed("quorums")
-        return [
-            Quorum(
-                name,
-                facts.get("project", ""),
-                facts.get("state") == "open",
-                tuple(
-                    sorted(field.removeprefix("participant:") for field in facts if field.startswith("participant:"))
-                ),
-                decode_timestamp(facts.get("created_at", "")),
-            )
-            for name, facts in found
-        ]
+        """Return all quorums, oldest first."""
+        return self._read_all("quorums", _decode_quorum)
 
     def add_task(self, task_id: str | None = None) -> Operation[str]:
-        """Register a live task and give its id, a new UUID when none is given; a closed one raises `UnknownTask`."""
-        name = str(uuid.uuid4()) if task_id is None else _name("task_id", task_id)
-        yield from self._operator.run_script("task_add", name)
-        return name
+        """Register a task and return its ID, which defaults to a new UUID.
+
+        Raises:
+            UnknownTask: A task with this ID was closed.
+        """
+        task_id = str(uuid.uuid4()) if task_id is None else check_name("task_id", task_id)
+        yield from self._change("task_add", task_id)
+        return task_id
 
     def close_task(self, task_id: str) -> Operation[bool]:
-        """Close a task to new lanes; give whether it was live."""
-        return bool((yield from self._operator.run_script("task_close", _name("task_id", task_id))))
+        """Close a task to new lanes and return whether it was open."""
+        return self._change("task_close", check_name("task_id", task_id))
 
     def tasks(self) -> Operation[list[Task]]:
-        """List every task, in the order in which they were added."""
-        found = yield from self._listed("tasks")
-        return [
-            Task(name, facts.get("state") == "live", decode_timestamp(facts.get("created_at", "")))
-            for name, facts in found
-        ]
+        """Return all tasks, oldest first."""
+        return self._read_all("tasks", _decode_task)
 
     def issue_token(
         self, client_id: str, *, scope: str = "tools", expires_seconds: int | None = None
     ) -> Operation[IssuedToken]:
-        """Issue an access token to a principal; its text is given here and kept nowhere.
+        """Issue an access token. Only its hash is stored, so the token cannot be shown again.
 
-        ``scope`` is what it is good for: ``tools``, ``tools:read``, ``ops:read``, ``ops:write`` or ``metrics``. Roles
-        and grants stay the principal's. It expires after ``expires_seconds``, at most ten years; never when None.
-        Raises `UnknownPrincipal`.
+        Args:
+            client_id: The principal whose role and grants the token has.
+            scope: `tools`, `tools:read`, `ops:read`, `ops:write` or `metrics`.
+            expires_seconds: The token's lifetime, up to ten years. By default it never expires.
+
+        Raises:
+            UnknownPrincipal: The principal does not exist.
         """
         if scope not in tokens.SCOPES:
             raise InvalidArgument(f"scope must be one of {', '.join(tokens.SCOPES)}")
-        return (yield from self._issue(_name("client_id", client_id), scope, _stay(expires_seconds), "", 0))
+        return self._issue(check_name("client_id", client_id), scope, _encode_ttl(expires_seconds))
 
     def rotate_token(
         self, token_id: str, *, overlap_seconds: int = 86_400, expires_seconds: int | None = None
     ) -> Operation[IssuedToken]:
-        """Issue a token in place of a live one, which is good for ``overlap_seconds`` more, or less if it ends sooner.
+        """Replace a token with a new one for the same principal and scope.
 
-        Principal and scope are those of the old one. Raises `UnknownToken` or `TokenNotLive`.
+        Args:
+            token_id: The token to replace.
+            overlap_seconds: How long the old token stays valid, unless it expires sooner.
+            expires_seconds: The new token's lifetime. By default it never expires.
+
+        Raises:
+            UnknownToken: The token does not exist.
+            TokenNotLive: The token is revoked or expired.
         """
-        if isinstance(overlap_seconds, bool) or not isinstance(overlap_seconds, int) or overlap_seconds < 0:
+        if not is_integer(overlap_seconds) or overlap_seconds < 0:
             raise InvalidArgument("overlap_seconds must be a whole number, 0 or more")
-        overlap, stay = min(overlap_seconds, limit("token_ttl")), _stay(expires_seconds)
-        facts = yield Command(
-            ("HMGET", keys.build_key(self._profile, "token", _token_id(token_id)), "client_id", "scope")
-        )
-        if facts[0] is None or facts[1] is None:
+        overlap_ms = min(overlap_seconds, limit("token_ttl")) * 1000
+        ttl_ms = _encode_ttl(expires_seconds)
+        key = keys.build_key(self._profile, "token", _encode_token_id(token_id))
+        client_id, scope = yield Command(("HMGET", key, "client_id", "scope"))
+        if client_id is None or scope is None:
             raise UnknownToken
-        return (yield from self._issue(decode_text(facts[0]), decode_text(facts[1]), stay, token_id, overlap))
+        return (yield from self._issue(decode_text(client_id), decode_text(scope), ttl_ms, token_id, overlap_ms))
 
     def revoke_token(self, token_id: str) -> Operation[bool]:
-        """Revoke a token from the very next call on; give whether it was not revoked before. Raises `UnknownToken`."""
-        return bool((yield from self._operator.run_script("token_revoke", _token_id(token_id))))
+        """Revoke a token immediately. Return false if it was already revoked.
+
+        Raises:
+            UnknownToken: The token does not exist.
+        """
+        return self._change("token_revoke", _encode_token_id(token_id))
 
     def tokens(self) -> Operation[list[Token]]:
-        """List every token that was issued, in that order, by its id. A token that expired is listed as live."""
-        return [_token(*entry) for entry in (yield from self._listed("tokens"))]
+        """Return all tokens, including revoked and expired ones, oldest first."""
+        return self._read_all("tokens", _decode_token)
 
     def tokens_page(self, after: str | None = None) -> Operation[tuple[list[Token], str]]:
-        """List at most 100 tokens, from a cursor on; give the cursor of the next page too, empty at the end."""
-        found, cursor = yield from self._page("tokens", _cursor(after))
-        return [_token(*entry) for entry in found], cursor
+        """Return up to 100 tokens, and the cursor to pass as `after` next. It is empty on the last page."""
+        return self._read_page("tokens", _decode_token, after)
 
-    def _issue(self, client_id: str, scope: str, stay: str, replaces: str, overlap: int) -> Operation[IssuedToken]:
+    def _change(self, script: str, *arguments: str) -> Operation[bool]:
+        """Run a script and return whether it changed anything."""
+        return bool((yield from self._operator.run_script(script, *arguments)))
+
+    def _issue(
+        self, client_id: str, scope: str, ttl_ms: str, replaces: str = "", overlap_ms: int = 0
+    ) -> Operation[IssuedToken]:
         token = tokens.mint()
-        presented = tokens.read(token)
-        assert presented is not None
-        token_id = presented.token_id
-        # The way from the id to the profile comes first: without its record in the profile it leads nowhere.
-        way = keys.build_key(keys.GLOBAL_PROFILE, "token", token_id)
-        yield Command(("SET", way, f"{scope} {self._profile} {client_id}"), outside=True)
+        credential = tokens.read(token)
+        assert credential is not None
+        # The global lookup key is in another hash slot, so the script cannot write it. It goes first because it
+        # grants nothing without the token's record in the profile.
+        lookup_key = keys.build_key(keys.GLOBAL_PROFILE, "token", credential.token_id)
+        yield Command(("SET", lookup_key, f"{scope} {self._profile} {client_id}"), outside=True)
         yield Command(("SADD", keys.build_key(keys.GLOBAL_PROFILE, "profiles"), self._profile), outside=True)
-        facts = (token_id, client_id, scope, presented.digest, stay, replaces, str(overlap * 1000))
+        arguments = (credential.token_id, client_id, scope, credential.digest, ttl_ms, replaces, str(overlap_ms))
         try:
-            reply = yield from self._operator.run_script("token_issue", *facts)
+            expires_at_ms, *_ = yield from self._operator.run_script("token_issue", *arguments)
         except CallError as error:
-            if not error.outcome_unknown and not isinstance(error, NotDurable):
-                yield Command(("DEL", way), outside=True)
+            if is_final(error):
+                yield Command(("DEL", lookup_key), outside=True)
             raise
-        return IssuedToken(token, token_id, client_id, scope, decode_timestamp(decode_text(reply[0])))
+        return IssuedToken(token, credential.token_id, client_id, scope, decode_timestamp(decode_text(expires_at_ms)))
 
-    def _listed(self, which: str) -> Operation[list[Entry]]:
-        """Read every page of one family."""
-        found, cursor = yield from self._page(which, "0")
+    def _read_all(self, collection: str, decode: Decoder[T]) -> Operation[list[T]]:
+        records, cursor = yield from self._read_page(collection, decode, None)
         while cursor:
-            more, cursor = yield from self._page(which, cursor)
-            found += more
-        return found
+            page, cursor = yield from self._read_page(collection, decode, cursor)
+            records += page
+        return records
 
-    def _page(self, which: str, after: str) -> Operation[tuple[list[Entry], str]]:
-        page = yield ScriptCall(
-            "registry_list", (self._operator.operator, "", "", "", "", "", which, after, str(_PAGE))
-        )
-        found = []
-        for _, name, fields in page:
-            flat = [decode_text(field) for field in fields]
-            found.append((decode_text(name), dict(zip(flat[::2], flat[1::2], strict=True))))
-        return found, decode_text(page[-1][0]) if len(page) == _PAGE else ""
-
-
-def _cursor(after: str | None) -> str:
-    if after is None:
-        return "0"
-    if isinstance(after, str) and re.fullmatch("[0-9]{1,18}", after):
-        return after
-    raise InvalidArgument("after must be the cursor of a page")
+    def _read_page(self, collection: str, decode: Decoder[T], after: str | None) -> Operation[tuple[list[T], str]]:
+        if after is not None and not (isinstance(after, str) and re.fullmatch("[0-9]{1,18}", after)):
+            raise InvalidArgument("after must be the cursor returned with the previous page")
+        header = CallHeader(self._operator.operator)
+        rows = yield ScriptCall("registry_list", (*header, collection, after or "0", str(_PAGE_SIZE)))
+        records = [decode(decode_text(name), decode_hash(fields)) for _, name, fields in rows]
+        if len(rows) < _PAGE_SIZE:
+            return records, ""
+        cursor, _, _ = rows[-1]
+        return records, decode_text(cursor)
 
 
-def _principal(name: str, facts: dict[str, str]) -> Principal:
+def _check_names(label: str, values: Iterable[str], maximum: int, empty: bool = False) -> list[str]:
+    if isinstance(values, str):
+        raise InvalidArgument(f"{label}s must be a list, not a string")
+    names = sorted({check_name(label, value, empty) for value in values})
+    if len(names) > maximum:
+        raise InvalidArgument(f"at most {maximum:,} {label}s")
+    return names
+
+
+def _encode_conductor(conductor: Any) -> str:
+    if not isinstance(conductor, bool):
+        raise InvalidArgument("conductor must be true or false")
+    return "1" if conductor else "0"
+
+
+def _encode_token_id(token_id: Any) -> str:
+    return token_id if isinstance(token_id, str) and tokens.TOKEN_ID.fullmatch(token_id) else INVALID_ID
+
+
+def _encode_ttl(seconds: Any) -> str:
+    """Return a token's lifetime in milliseconds, or an empty string if it never expires."""
+    if seconds is None:
+        return ""
+    if not is_integer(seconds) or not 1 <= seconds <= limit("token_ttl"):
+        raise InvalidArgument(f"expires_seconds must be a whole number from 1 to {limit('token_ttl'):,}")
+    return str(seconds * 1000)
+
+
+def _decode_set(fields: dict[str, str], prefix: str) -> tuple[str, ...]:
+    """Return the members of a set that is stored as hash fields with a common prefix."""
+    return tuple(sorted(name.removeprefix(prefix) for name in fields if name.startswith(prefix)))
+
+
+def _decode_principal(client_id: str, fields: dict[str, str]) -> Principal:
     return Principal(
-        name,
-        facts.get("state") == "live",
-        facts.get("conductor") == "1",
-        tuple(sorted(field.removeprefix("grant:") for field in facts if field.startswith("grant:"))),
-        decode_timestamp(facts.get("created_at", "")),
+        client_id=client_id,
+        live=fields.get("state") == "live",
+        conductor=fields.get("conductor") == "1",
+        grants=_decode_set(fields, "grant:"),
+        created_at=decode_timestamp(fields.get("created_at", "")),
     )
 
 
-def _token(name: str, facts: dict[str, str]) -> Token:
+def _decode_quorum(quorum_id: str, fields: dict[str, str]) -> Quorum:
+    return Quorum(
+        quorum_id=quorum_id,
+        project=fields.get("project", ""),
+        open=fields.get("state") == "open",
+        participants=_decode_set(fields, "participant:"),
+        created_at=decode_timestamp(fields.get("created_at", "")),
+    )
+
+
+def _decode_task(task_id: str, fields: dict[str, str]) -> Task:
+    return Task(task_id, live=fields.get("state") == "live", created_at=decode_timestamp(fields.get("created_at", "")))
+
+
+def _decode_token(token_id: str, fields: dict[str, str]) -> Token:
     return Token(
-        name,
-        facts.get("client_id", ""),
-        facts.get("scope", ""),
-        facts.get("state") == "live",
-        decode_timestamp(facts.get("created_at", "")),
-        decode_timestamp(facts.get("expires_at", "")),
+        token_id=token_id,
+        client_id=fields.get("client_id", ""),
+        scope=fields.get("scope", ""),
+        live=fields.get("state") == "live",
+        created_at=decode_timestamp(fields.get("created_at", "")),
+        expires_at=decode_timestamp(fields.get("expires_at", "")),
     )

@@ -17,7 +17,7 @@ from typing import Any
 import orjson
 
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, JOB_STATES, LANE_TRANSITIONS
-from shampoo_queue.operations.tools import creation_digest
+from shampoo_queue.operations.arguments import creation_digest
 from shampoo_queue.storage.codec import decode_int, decode_text
 
 Fields = dict[str, str]

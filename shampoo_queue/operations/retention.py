@@ -13,8 +13,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.queries import read_call
-from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.replay import Chain, Fields, StoredEvent, bound_error, family_of, fold, parse_checkpoint
 from shampoo_queue.operations.settings import SETTINGS
 from shampoo_queue.storage.codec import decode_int, decode_text

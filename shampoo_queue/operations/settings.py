@@ -7,7 +7,8 @@ from typing import Any
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.registry import Operator, _name
+from shampoo_queue.operations.arguments import check_name
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
@@ -123,7 +124,7 @@ class Settings:
 
     def project_settings(self, project: str) -> Operation[dict[str, SettingValue]]:
         """Return a project's quotas, falling back to the profile's."""
-        key = build_key(self._profile, "project", _name("project", project, empty=True))
+        key = build_key(self._profile, "project", check_name("project", project, empty=True))
         overrides = yield Command(("HMGET", key, *PROJECT_SETTINGS))
         inherited = yield from self.settings()
         return {
@@ -140,5 +141,5 @@ class Settings:
         return self._override(project, get_setting(name, for_project=True).name, "")
 
     def _override(self, project: str, name: str, stored: str) -> Operation[bool]:
-        project = _name("project", project, empty=True)
+        project = check_name("project", project, empty=True)
         return bool((yield from self._operator.run_script("project_limit", project, name, stored)))

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, TypedDict
 
 from shampoo_queue.contract.errors import ShampooError
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import DRAINABLE, Controls
 from shampoo_queue.operations.queries import Scope, list_jobs, parse_time, run_query
 from shampoo_queue.operations.rates import Rates, read_rates
-from shampoo_queue.operations.registry import Operator
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, format_timestamp
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key

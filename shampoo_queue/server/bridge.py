@@ -19,7 +19,7 @@ import httpx2
 
 from shampoo_queue import contract
 from shampoo_queue.clock import now
-from shampoo_queue.contract import Meta, Tool, safe_name
+from shampoo_queue.contract import Meta, Tool, ToolResult, safe_name
 from shampoo_queue.contract.errors import (
     ERRORS_BY_CODE,
     REQUEST_ERRORS,
@@ -31,17 +31,11 @@ from shampoo_queue.contract.errors import (
     Unavailable,
     UnknownTool,
 )
-from shampoo_queue.operations import extensions
-from shampoo_queue.operations.tools import (
-    RequestIds,
-    ToolResult,
-    check_fence,
-    check_holder,
-    check_request_id,
-    default_holder,
-)
+from shampoo_queue.operations.arguments import check_fence, check_holder
+from shampoo_queue.operations.caller import default_holder
+from shampoo_queue.operations.request_ids import RequestIds, check_request_id
 
-KNOWN: dict[str, Tool] = {tool.name: tool for tool in (*contract.TOOLS, *extensions.EXTENSIONS)}
+KNOWN: dict[str, Tool] = {tool.name: tool for tool in (*contract.TOOLS, *contract.EXTENSIONS)}
 
 # Seconds. A server remembers the request ids made here for 60, and the last attempt must come before that.
 RETRY_SECONDS = 45.0
@@ -106,17 +100,17 @@ class Remote:
         if tool not in KNOWN:
             await self.prove()
             raise UnknownTool(f"there is no tool {safe_name(tool)}")
-        taken = self._ids.take() if request_id is None else None
+        taken = self._ids.reserve() if request_id is None else None
         known_as = taken.request_id if taken else request_id
         try:
             answer = await self._call(tool, arguments, await self._beside(arguments, known_as, fence, holder))
         except CallError as refusal:
             if taken and not refusal.outcome_unknown:
-                taken.give_back()
+                taken.release()
             refusal.request_id = known_as if isinstance(known_as, str) else None
             raise
         if taken:
-            taken.give_back()
+            taken.release()
         answer.meta = replace(answer.meta, request_id=known_as)
         return answer
 

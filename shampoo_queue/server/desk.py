@@ -17,8 +17,8 @@ from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
 from shampoo_queue.contract import Tool, tokens
 from shampoo_queue.contract.errors import EngineError, RateLimited, Unauthenticated, Unavailable
 from shampoo_queue.contract.tokens import TokenCredential
-from shampoo_queue.operations import extensions
-from shampoo_queue.operations.tools import Caller, RequestIds
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.request_ids import RequestIds
 from shampoo_queue.server.jwt import Claims, Verifier
 from shampoo_queue.server.metrics import Metrics
 from shampoo_queue.server.pace import Failures, Pace
@@ -248,4 +248,4 @@ def _one(step: RedisRequest) -> Operation[Any]:
     return (yield step)
 
 
-_EXTENSIONS = extensions.EXTENSIONS
+_EXTENSIONS = contract.EXTENSIONS

@@ -30,7 +30,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.contract.tokens import SCOPES
-from shampoo_queue.operations.tools import is_unicode
+from shampoo_queue.operations.arguments import is_unicode
 from shampoo_queue.storage import keys
 
 log = logging.getLogger("shampoo_queue.server")

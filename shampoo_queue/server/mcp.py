@@ -20,7 +20,7 @@ from mcp.shared.exceptions import MCPError
 from starlette.requests import Request
 from starlette.routing import Route
 
-from shampoo_queue.contract import Tool
+from shampoo_queue.contract import Tool, ToolResult
 from shampoo_queue.contract.errors import (
     CallError,
     Internal,
@@ -31,7 +31,7 @@ from shampoo_queue.contract.errors import (
     UnknownTool,
     UnsupportedMediaType,
 )
-from shampoo_queue.operations.tools import ToolResult, check_request_id
+from shampoo_queue.operations.request_ids import check_request_id
 from shampoo_queue.server.advertise import INSTRUCTIONS, advertised
 from shampoo_queue.server.answers import (
     BODY_LIMIT,

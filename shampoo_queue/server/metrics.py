@@ -15,10 +15,9 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract import TOOLS
+from shampoo_queue.contract import EXTENSIONS, TOOLS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, REQUEST_ERRORS, ShampooError
-from shampoo_queue.operations.extensions import EXTENSIONS
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.stats import count_jobs
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from shampoo_queue.contract import limit
+from shampoo_queue.contract import ToolResult, limit
 from shampoo_queue.contract.errors import (
     BadRequest,
     CallError,
@@ -24,7 +24,6 @@ from shampoo_queue.contract.errors import (
     TooLarge,
     UnsupportedMediaType,
 )
-from shampoo_queue.operations.tools import ToolResult
 from shampoo_queue.server import answers, openapi
 from shampoo_queue.server.answers import ClientGone, Header, Receive, Scope, Send
 

@@ -16,7 +16,7 @@ from mcp.server.lowlevel import Server
 from mcp.shared.message import ServerMessageMetadata, SessionMessage
 from mcp_types import INVALID_REQUEST
 
-from shampoo_queue.operations.tools import default_holder
+from shampoo_queue.operations.caller import default_holder
 from shampoo_queue.server.answers import BODY_LIMIT
 from shampoo_queue.server.bridge import Remote
 from shampoo_queue.server.desk import Desk

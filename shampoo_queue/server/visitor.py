@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract import BY_NAME, safe_name
+from shampoo_queue.contract import ToolResult, safe_name
 from shampoo_queue.contract.errors import (
     CallError,
     ConfigurationError,
@@ -24,11 +24,11 @@ from shampoo_queue.contract.errors import (
     UnknownTool,
 )
 from shampoo_queue.contract.tokens import SCOPES, TokenCredential
-from shampoo_queue.operations import extensions
-from shampoo_queue.operations.claims import ClaimOperations, new_waiter
+from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.operations.controls import Controls
-from shampoo_queue.operations.registry import Operator, Principal, RegistryOperations, Token
-from shampoo_queue.operations.tools import Caller, ToolResult
+from shampoo_queue.operations.registry import Principal, RegistryOperations, Token
+from shampoo_queue.operations.tools import call_tool
+from shampoo_queue.operations.waiting import new_waiter, wait_for_work
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation, ScriptCall, T
 from shampoo_queue.trace import span
@@ -164,12 +164,12 @@ class Visitor:
             partial(self._desk.pace.spend, self.principal) if not waits else _nothing
         )  # it did when it began to wait
         try:
-            if spec.name not in BY_NAME:
-                answer = await self.run(extensions.operation(self.caller, spec.name, arguments, fence=fence))
+            if spec.extension:
+                answer = await self.run(call_tool(self.caller, spec.name, arguments, fence=fence, extensions=True))
             elif waits:
                 answer = await self._claim_waiting(arguments, now() + wait, beside)
             else:
-                answer = await self.run(self.caller.call(spec.name, arguments, **beside))
+                answer = await self.run(call_tool(self.caller, spec.name, arguments, **beside))
         except InvalidArgument:
             await self.prove()  # arguments are checked before anything is sent
             spend()
@@ -218,13 +218,13 @@ class Visitor:
             if pause:
                 await asyncio.sleep(max(0.0, min(pause, until - now())))
             kind = arguments.get("kind")
-            waiting = ClaimOperations(self.caller).wait_for_work(waiter, (kind,) if kind else (), until - now())
+            waiting = wait_for_work(self.caller, waiter, (kind,) if kind else (), until - now())
             woken = await self.run(waiting)
             pause = min(max(0.01, pause * 2), _LONGEST_PAUSE) if woken else 0.0
 
     async def _claim_to_the_end(self, arguments: Any, beside: dict[str, Any]) -> ToolResult:
         """Claim; when the wait is cut short in this very moment, see all the same what came of it, and tell."""
-        claim = asyncio.ensure_future(self.run(self.caller.call("job_claim", arguments, **beside)))
+        claim = asyncio.ensure_future(self.run(call_tool(self.caller, "job_claim", arguments, **beside)))
         try:
             return await asyncio.shield(claim)
         except asyncio.CancelledError:

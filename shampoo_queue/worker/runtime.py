@@ -22,7 +22,7 @@ from shampoo_queue.client import Shampoo
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
-from shampoo_queue.operations.batches import BatchOperations, JobOutcome
+from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT, JobOutcome
 from shampoo_queue.worker.endings import Endings
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.held import Held, Leases
@@ -280,7 +280,7 @@ class Runtime:
     def _claim_kind(self, kind: Kind, free: int) -> None:
         sent_at, handler = now(), kind.handler
         try:
-            count = min(free, BatchOperations.together)
+            count = min(free, MAX_JOBS_PER_SCRIPT)
             claims = self._endings.send_and_claim(count, handler) if self._endings else None
             if claims is None:
                 claims = kind.client.claim_many(count, kind=handler.kind, lease_seconds=handler.lease_seconds)

@@ -15,7 +15,7 @@ from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
-from shampoo_queue.operations.claims import claiming, new_waiter, recover_claim, wait_and_claim
+from shampoo_queue.operations.waiting import claiming_waiter, new_waiter, wait_and_claim
 from shampoo_queue.worker.outage import Outage
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -111,7 +111,7 @@ class Scout(threading.Thread):
         if not self._claims_for:
             return self._client.wait_for_work(self._waiter, kinds, seconds), None
         waiting = wait_and_claim(
-            self._client._operations, self._waiter, kinds, seconds, self._claims_for, self._note_sending
+            self._client.caller, self._waiter, kinds, seconds, self._claims_for, self._note_sending
         )
         try:
             woken = self._client.execute(waiting)
@@ -126,7 +126,7 @@ class Scout(threading.Thread):
         self._note_sending()
         self._unheard = None
         try:
-            return self._client.execute(recover_claim(self._client._operations, *unheard))
+            return self._client.recover_claim(*unheard)
         except (Unavailable, Internal):
             self._unheard = unheard
             raise
@@ -154,7 +154,7 @@ class Scout(threading.Thread):
                 else:
                     self._waiting, self._claims_for = self._wanted, self._lease_seconds
                     name = new_waiter()  # of each wait, so that no sign of the last one counts
-                    self._waiter = claiming(name, self._waiting) if self._claims_for else name
+                    self._waiter = claiming_waiter(name, self._waiting) if self._claims_for else name
                     return self._waiting
         return ()
 

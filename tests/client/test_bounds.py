@@ -10,7 +10,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import errors, limit
-from shampoo_queue.operations.tools import slot_of
+from shampoo_queue.operations.request_ids import slot_of
 from tests.client.flavours import MEMORY, REDIS7, THREE, ClientMode
 from tests.support.queue import Clock, Queue
 

@@ -16,7 +16,7 @@ import pytest
 from shampoo_queue import AsyncShampoo, Client, Shampoo
 from shampoo_queue.contract import JobClaimResult, errors
 from shampoo_queue.operations.batches import JobOutcome
-from shampoo_queue.operations.claims import new_waiter
+from shampoo_queue.operations.waiting import new_waiter
 from tests.client.flavours import FIVE, REAL, REDIS7, THREE, ClientMode
 from tests.support.proxy import Proxy
 from tests.support.queue import Queue

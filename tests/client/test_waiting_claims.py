@@ -14,7 +14,7 @@ from hiredis import pack_command
 
 from shampoo_queue import AsyncShampoo, Client
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.operations.claims import claiming, new_waiter
+from shampoo_queue.operations.waiting import claiming_waiter, new_waiter
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.transport import scripts
 from tests.client.flavours import REAL, REDIS7, THREE, ClientMode
@@ -145,7 +145,7 @@ class DeadLine:
     """A waiter that registers, sends its sleep and its claim, and never reads or sends again."""
 
     def __init__(self, queue: Queue, seconds: str = "0", *kinds: str) -> None:
-        self.waiter = claiming(new_waiter(), kinds)
+        self.waiter = claiming_waiter(new_waiter(), kinds)
         assert Idle(queue).waits("w", self.waiter, *kinds)
         script = scripts.script("job_claim", queue.lua_folder)
         queue.command("SCRIPT", "LOAD", script.text)

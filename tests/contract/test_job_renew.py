@@ -129,7 +129,7 @@ def test_an_id_that_names_nothing_is_not_found(queue: Queue, clock: Clock, pair:
     claimed = claim(queue, pair)
     for name in (MISSING, *odd_ids(claimed.job_id)):
         other = claimed.model_copy(update={"job_id": name})
-        other._meta = claimed.meta
+        other = other.model_copy(update={"meta": claimed.meta})
         rejected(queue, "job_not_found", pair[1].renew, other)
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.operations.jobs import CLAIM
 from shampoo_queue.storage.commands import Operation
 from tests.contract.helpers import PROJECT, last_event, raw, rejected
 from tests.contract.idle import Idle
@@ -213,7 +214,7 @@ def test_a_star_finds_a_job_behind_thousands_of_projects_with_held_work(queue: Q
                 queue.command("ZADD", queue.key("projects"), clock.now + 3_600_000, moved[1])
 
     moved: list[str] = []
-    claiming = star.caller.typed(JobClaimResult, "job_claim", {})
+    claiming = CLAIM.run(star.caller, {})
     assert queue.shampoo.execute(disturbed(claiming)).job_id == free
     queue.command("ZADD", queue.key("projects"), *moved)
     conductor.job_release(job_id=free)

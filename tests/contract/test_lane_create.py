@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.tools import creation_digest
+from shampoo_queue.operations.arguments import creation_digest
 from tests.contract.helpers import (
     MISSING,
     PROJECT,

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Principal, Quorum, Task
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.tools import creation_digest
+from shampoo_queue.operations.arguments import creation_digest
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import MISSING, PROJECT, lane, last_event, odd_ids, quorum_with, raw, rejected
 from tests.support.queue import Clock, Queue

@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import TOOLS, limit
-from shampoo_queue.operations.tools import slot_of
+from shampoo_queue.operations.request_ids import slot_of
 from tests.contract.helpers import MISSING, PROJECT, lane, quorum_with, rejected
 from tests.support.queue import Clock, Queue
 

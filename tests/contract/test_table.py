@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import AsyncClient, Client, contract
-from shampoo_queue.contract import BY_NAME, TOOLS, argument_schema, result_schema, validate_arguments
+from shampoo_queue.contract import TOOLS, argument_schema, result_schema, validate_arguments
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import MISSING, PROJECT, quorum_with, rejected
 from tests.contract.schema import faults
@@ -81,7 +81,6 @@ def test_the_catalogue_is_read_to_its_end() -> None:
 
 def test_the_table_has_the_tools_of_the_catalogue_in_its_order() -> None:
     assert [(tool.name, tool.access) for tool in TOOLS] == [(page.name, page.access) for page in PAGES.values()]
-    assert list(BY_NAME) == list(PAGES)
     conductors = {tool.name for tool in TOOLS if tool.conductor_only}
     assert conductors == {"job_create", "lane_create", "lane_merge", "lane_set_state"}
     assert {tool.name for tool in TOOLS if not tool.writes} == {"lane_list"}
@@ -196,7 +195,7 @@ def test_every_real_answer_holds_against_its_schema(queue: Queue, clock: Clock) 
         call("lane_review", lane_id=lane_id, decision=decision)
     call("lane_merge", lane_id=lane_id, outcome="merged", result_commit="abc")
     assert call("lane_list")["lanes"][0]["review_state"] == "approved"
-    assert answered == set(BY_NAME)
+    assert answered == set(PAGES)
 
 
 @each_tool
@@ -219,10 +218,10 @@ def test_one_name_runs_through_all_layers(tool: contract.Tool) -> None:
 def test_no_layer_has_a_tool_of_its_own() -> None:
     prefixes = ("job_", "lane_")
     for client in (Client, AsyncClient):
-        assert {name for name in vars(client) if name.startswith(prefixes)} == set(BY_NAME)
+        assert {name for name in vars(client) if name.startswith(prefixes)} == set(PAGES)
     tested = {path.stem[5:] for path in HERE.glob("test_*.py") if path.stem[5:].startswith(prefixes)}
-    assert tested == {*BY_NAME, *BESIDE_THE_TOOLS}
-    assert not BESIDE_THE_TOOLS & BY_NAME.keys()
+    assert tested == {*PAGES, *BESIDE_THE_TOOLS}
+    assert not BESIDE_THE_TOOLS & PAGES.keys()
 
 
 def test_what_the_library_has_beside_the_tools_goes_through_no_door_of_theirs(queue: Queue, clock: Clock) -> None:

@@ -9,8 +9,8 @@ import pytest
 from jsonschema import Draft202012Validator  # type: ignore[import-untyped]
 
 from shampoo_queue import contract
+from shampoo_queue.contract import EXTENSIONS
 from shampoo_queue.contract.errors import REQUEST_ERRORS, TOOL_ERRORS
-from shampoo_queue.operations.extensions import EXTENSIONS
 from shampoo_queue.server import openapi
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue

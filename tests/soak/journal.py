@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, Self
 
 from shampoo_queue.client import Client, Ops, Shampoo
 from shampoo_queue.contract.errors import ShampooError, ToolError
-from shampoo_queue.operations.tools import Caller
+from shampoo_queue.operations.caller import Caller
 from shampoo_queue.storage.commands import Operation, ScriptCall, Step, Stream, T
 
 SCRIPTS = frozenset(

@@ -17,7 +17,7 @@ from typing import Any
 
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, LANE_STATES
 from shampoo_queue.contract.tokens import SCOPES
-from shampoo_queue.operations.tools import creation_digest
+from shampoo_queue.operations.arguments import creation_digest
 from shampoo_queue.storage.keys import KEYS, SCHEMA, prefix
 
 # Key to (type, content, milliseconds to live or -1). Content: dict, list of (member, score) or of (id, fields), text.

@@ -14,7 +14,7 @@ from shampoo_queue.admin.doctor.holding import held, leave, new_lease
 from shampoo_queue.admin.doctor.looking import Drift
 from shampoo_queue.admin.doctor.walk import STAGES, Walk
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage.commands import Operation
 
 __all__ = ["DoctorOperations", "DoctorPage", "Drift"]

@@ -14,7 +14,7 @@ from shampoo_queue.admin.doctor.jobs import read as read_job
 from shampoo_queue.admin.doctor.looking import ANOTHER_TYPE, Check, Drift, Judged, Look, Shown, Write, look_at, readable
 from shampoo_queue.admin.doctor.names import facts, is_number, key
 from shampoo_queue.admin.doctor.told import read_chains
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation

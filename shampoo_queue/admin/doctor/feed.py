@@ -12,7 +12,7 @@ from shampoo_queue.admin.doctor.looking import ANOTHER_TYPE, Check, Drift, Look,
 from shampoo_queue.admin.doctor.names import is_link, is_number, key
 from shampoo_queue.admin.doctor.told import Name, fold_all, hash_key
 from shampoo_queue.contract import EVENT_FIELDS
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.replay import MAX_RUN_EVENTS, Chain, Fields, StoredEvent, family_of, link_of, read_entry
 from shampoo_queue.storage.commands import Operation, ScriptCall
 from shampoo_queue.storage.keys import SCHEMA

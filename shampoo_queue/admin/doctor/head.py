@@ -19,7 +19,7 @@ from shampoo_queue.admin.doctor.looking import (
 )
 from shampoo_queue.admin.doctor.names import is_link, is_number, key
 from shampoo_queue.contract import EVENT_FIELDS
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.replay import StoredEvent, head_at, link_of, read_entry
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, Operation

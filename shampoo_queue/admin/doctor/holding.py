@@ -13,7 +13,7 @@ from typing import Any
 from shampoo_queue.admin.doctor.looking import ANOTHER_TYPE, Look, Shown, look_at
 from shampoo_queue.admin.doctor.names import key
 from shampoo_queue.contract.errors import CallError, ShampooError, ToolError, Unavailable
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.retention import Retention
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation, OperationCancelled, T

@@ -13,8 +13,8 @@ from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.tools import creation_digest, is_unicode
+from shampoo_queue.operations.arguments import creation_digest, is_unicode
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation, ScriptCall
 

@@ -25,7 +25,7 @@ from shampoo_queue.admin.doctor.names import key, score
 from shampoo_queue.admin.doctor.step import SCANNED, Cursor, Stepping, members
 from shampoo_queue.contract import LANE_STATES
 from shampoo_queue.contract.errors import ShampooError
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation, RedisRequest
 

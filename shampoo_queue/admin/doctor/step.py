@@ -17,7 +17,7 @@ from shampoo_queue.admin.doctor.looking import (
     readable,
 )
 from shampoo_queue.admin.doctor.names import is_number, key
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation

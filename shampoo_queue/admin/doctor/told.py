@@ -12,7 +12,7 @@ from shampoo_queue.admin.doctor.jobs import ATTEMPTS, FIELDS, places
 from shampoo_queue.admin.doctor.looking import ANOTHER_TYPE, Check, Drift, Look, Write, as_bytes, is_digest, look_at
 from shampoo_queue.admin.doctor.names import facts as hash_facts
 from shampoo_queue.admin.doctor.names import is_number, key
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.replay import (
     Fields,
     StoredEvent,

@@ -12,6 +12,7 @@ from shampoo_queue.contract import LANE_STATES, limit
 from shampoo_queue.operations import explain, history, queries, stats
 from shampoo_queue.operations.queries import STATUSES
 from shampoo_queue.operations.rates import read_rates
+from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.server.ui import charts, offered
 from shampoo_queue.server.ui.door import Door
 from shampoo_queue.server.ui.health import redis_health
@@ -124,7 +125,7 @@ class Pages:
         for state in states:
             filters = {name: value for name, value in given.items() if value}
             wanted = {**filters, "state": state, "limit": limit("list_max")}
-            lanes = (await visitor.run(visitor.caller.call("lane_list", wanted)))["lanes"]
+            lanes = (await visitor.run(call_tool(visitor.caller, "lane_list", wanted)))["lanes"]
             await self._names.add(visitor, lanes)
             columns.append({"state": state, "lanes": lanes, "full": len(lanes) == limit("list_max")})
         return self._door.show(

@@ -8,7 +8,7 @@ from typing import Any
 from shampoo_queue import Client
 from shampoo_queue.admin.doctor import DoctorOperations, Drift
 from shampoo_queue.admin.verify import VerifyOperations
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage.keys import prefix
 from tests.support.queue import Engine, Queue
 

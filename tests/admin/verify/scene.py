@@ -10,7 +10,7 @@ from typing import Any
 from shampoo_queue import Client
 from shampoo_queue.admin.verify import Difference, Verified, VerifyOperations
 from shampoo_queue.contract import FIELDS_BY_EVENT
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.replay import StoredEvent, fold, link_of, read_entry
 from shampoo_queue.operations.retention import Retention
 from shampoo_queue.storage.commands import Operation, T

@@ -10,7 +10,8 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import EVENT_FIELDS
-from shampoo_queue.operations.batches import BatchOperations, JobOutcome
+from shampoo_queue.operations import batches
+from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.operations.replay import MAX_RUN_EVENTS, Chain, StoredEvent, link_of
 from shampoo_queue.operations.retention import BATCH_SIZE
 from tests.admin.verify.scene import codes, operations, rewrite, run, stored_events, walked
@@ -234,7 +235,7 @@ def test_the_bound_of_a_run_is_the_same_wherever_it_counts() -> None:
 def test_a_script_with_more_events_than_a_run_may_have_begins_another(
     queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(BatchOperations, "together", 2 * MAX_RUN_EVENTS + 1)
+    monkeypatch.setattr(batches, "MAX_JOBS_PER_SCRIPT", 2 * MAX_RUN_EVENTS + 1)
     client = queue.principal("c", "p", conductor=True)
     client.create_many([{"kind": "k", "project": "p"}] * (2 * MAX_RUN_EVENTS + 1))
     assert [len(places) for places in runs_of(stored_events(queue))][-3:] == [MAX_RUN_EVENTS, MAX_RUN_EVENTS, 1]

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.extensions import operation
-from shampoo_queue.operations.tools import Caller
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.tools import call_tool
 from tests.operations.queries.looks import Looks, people
 from tests.support.queue import Queue
 
@@ -97,7 +97,7 @@ def test_the_extension_tools_take_the_same_cursors(queue: Queue, tool: str) -> N
     beside = {"job_id": job_id} if tool == "job_history" else {}
 
     def read(cursor: Any) -> Page:
-        return queue.shampoo.execute(operation(Caller("a"), tool, {"cursor": cursor, **beside}))
+        return queue.shampoo.execute(call_tool(Caller("a"), tool, {"cursor": cursor, **beside}, extensions=True))
 
     for wrong in (*WRONG, *NOT_TEXT):
         with pytest.raises(InvalidArgument):

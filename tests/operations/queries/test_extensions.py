@@ -10,7 +10,7 @@ import jsonschema  # type: ignore[import-untyped]
 import pytest
 
 from shampoo_queue import contract
-from shampoo_queue.contract import argument_schema, result_schema
+from shampoo_queue.contract import EXTENSIONS, argument_schema, result_schema, states
 from shampoo_queue.contract.errors import (
     InvalidArgument,
     JobAlreadyTerminal,
@@ -21,10 +21,9 @@ from shampoo_queue.contract.errors import (
     Unauthenticated,
     UnknownTool,
 )
-from shampoo_queue.operations import extensions
-from shampoo_queue.operations.extensions import EXTENSIONS, operation
+from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.queries import REASONS, STATUSES
-from shampoo_queue.operations.tools import Caller
+from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import people, something_of_everything
@@ -35,7 +34,7 @@ real = pytest.mark.parametrize("engine", REAL, indirect=True)
 
 def call(queue: Queue, who: str, tool: str, arguments: Any = None, **beside: Any) -> Any:
     given = {} if arguments is None else arguments
-    return queue.shampoo.execute(operation(Caller(who), tool, given, **beside))
+    return queue.shampoo.execute(call_tool(Caller(who), tool, given, extensions=True, **beside))
 
 
 def test_the_extensions_are_six_and_none_of_the_nine() -> None:
@@ -48,8 +47,8 @@ def test_the_extensions_are_six_and_none_of_the_nine() -> None:
 
 
 def test_what_a_look_can_answer_is_what_the_schema_allows() -> None:
-    assert typing.get_args(extensions.Status) == STATUSES
-    assert set(typing.get_args(extensions.Reason)) == set(REASONS)
+    assert typing.get_args(states.JobStatus) == STATUSES
+    assert set(typing.get_args(states.ExplainReason)) == set(REASONS)
 
 
 @pytest.mark.parametrize("tool", EXTENSIONS, ids=lambda tool: tool.name)
@@ -80,7 +79,7 @@ def test_every_answer_fits_its_schema(queue: Queue, clock: Clock) -> None:
     schemas = {tool.name: result_schema(tool) for tool in EXTENSIONS}
     for name, answer in found:
         jsonschema.Draft202012Validator(schemas[name]).validate(dict(answer))
-        extensions.BY_NAME[name].result.model_validate(answer)
+        contract.BY_NAME[name].result.model_validate(answer)
     assert renewed == {"job_id": claimed["job_id"], "lease_until": format_timestamp(clock.now + 60_000)}
 
 
@@ -147,7 +146,7 @@ def test_wrong_arguments_are_refused_in_a_sentence_without_them(queue: Queue, to
 @real
 def test_null_and_absent_are_the_same_where_a_thing_is_optional(queue: Queue) -> None:
     queue.create(people(queue)["boss"], 2, project="a")
-    nothing = dict.fromkeys(argument_schema(extensions.BY_NAME["job_list"])["properties"])
+    nothing = dict.fromkeys(argument_schema(contract.BY_NAME["job_list"])["properties"])
     assert call(queue, "a", "job_list", nothing)["jobs"] == call(queue, "a", "job_list")["jobs"] != []
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import limit
+from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.queries import REASONS
-from shampoo_queue.operations.tools import Caller
 from shampoo_queue.storage.codec import format_timestamp
 from tests.conftest import REAL
 from tests.operations.queries.looks import Looks, people, spend

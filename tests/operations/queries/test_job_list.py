@@ -10,8 +10,8 @@ import pytest
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.queries import STATUSES, SightOperations
-from shampoo_queue.operations.registry import Operator
 from tests.conftest import REAL
 from tests.operations.queries.looks import Looks, people, something_of_everything, status, stored
 from tests.support.queue import Clock, Queue

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.queries import SightOperations
 from shampoo_queue.operations.rates import Kept, Tally, last_minutes
-from shampoo_queue.operations.tools import Caller
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 from tests.conftest import REAL

@@ -11,8 +11,7 @@ import pytest
 
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import CallError, JobNotFound, Unauthenticated, UnknownLane
-from shampoo_queue.operations.registry import Operator
-from shampoo_queue.operations.tools import Caller
+from shampoo_queue.operations.caller import Caller, Operator
 from tests.conftest import REAL
 from tests.operations.queries.looks import Looks, people, something_of_everything
 from tests.support.queue import Clock, Queue

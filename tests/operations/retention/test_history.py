@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.replay import fold, read_entry
 from tests.conftest import REAL
 from tests.operations.queries.looks import Looks

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from shampoo_queue.client.maintenance import Maintenance
-from shampoo_queue.operations.registry import Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.retention import EventBatch, Retention
 from shampoo_queue.storage.commands import Operation, T
 from tests.conftest import REAL

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from shampoo_queue.operations.bulk import BulkOperations
-from shampoo_queue.operations.controls import HoldingOperations
-from shampoo_queue.operations.registry import Operator
 from shampoo_queue.operations.see import SeeOperations
+
+from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.controls import HoldingOperations
 from tests.support.queue import Queue
 
 

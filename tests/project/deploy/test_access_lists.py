@@ -20,7 +20,7 @@ from deploy.redis import acl
 from shampoo_queue import Shampoo
 from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract import errors, tokens
-from shampoo_queue.operations.tools import INVALID_ID
+from shampoo_queue.operations.arguments import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_code

@@ -18,8 +18,9 @@ from redis.crc import key_slot
 from shampoo_queue import Client
 from shampoo_queue.contract import errors, tokens
 from shampoo_queue.contract.errors import Unauthenticated
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import Controls
-from shampoo_queue.operations.registry import Operator, RegistryOperations
+from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command
 from shampoo_queue.transport import scripts

@@ -45,7 +45,7 @@ def test_arbitrary_bytes_and_text_are_no_token(presented: bytes | str) -> None:
 
 @given(st.from_regex(FORM, fullmatch=True))
 def test_what_only_looks_like_a_token_is_told_by_its_check(text: str) -> None:
-    assert tokens.read(text) is None or text[57:] == tokens._check(text[:57].encode())
+    assert tokens.read(text) is None or text[57:] == tokens._checksum(text[:57].encode())
 
 
 @given(minted, places, st.characters(codec="utf-8"))

@@ -234,7 +234,7 @@ def test_a_defect_shows_nothing_of_itself(
     def broken(*_: Any, **__: Any) -> Any:
         raise RuntimeError(planted)
 
-    monkeypatch.setattr("shampoo_queue.operations.tools.Caller.call", broken)
+    monkeypatch.setattr("shampoo_queue.operations.tool_script.ToolScript.call", broken)
     for era in ERAS:
         answered = poster.create('{"kind":"k"}', era)
         assert error(answered) == "internal"

@@ -15,8 +15,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.contract import TOOLS
-from shampoo_queue.operations.extensions import EXTENSIONS
+from shampoo_queue.contract import EXTENSIONS, TOOLS
 from shampoo_queue.server.answers import BODY_LIMIT
 from tests.server.mcp.serving import EMBEDDED, PROGRAM
 from tests.support.queue import Queue

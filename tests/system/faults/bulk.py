@@ -7,7 +7,7 @@ from typing import Any
 
 from redis import Redis
 
-from shampoo_queue.operations.tools import creation_digest
+from shampoo_queue.operations.arguments import creation_digest
 from shampoo_queue.storage.keys import prefix
 from tests.support import audit
 from tests.support.proxy import Address

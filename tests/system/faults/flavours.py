@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from shampoo_queue import AsyncClient, AsyncShampoo, Client, Shampoo
-from shampoo_queue.operations.tools import ToolResult
+from shampoo_queue.contract import ToolResult
 from tests.support.queue import Queue
 
 

@@ -9,7 +9,8 @@ import pytest
 
 from shampoo_queue import ToolError
 from shampoo_queue.contract.errors import NotDurable, Unavailable
-from shampoo_queue.operations.batches import BatchOperations, JobOutcome
+from shampoo_queue.operations import batches
+from shampoo_queue.operations.batches import JobOutcome
 from tests.conftest import REAL
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
@@ -32,7 +33,7 @@ hurt = pytest.mark.parametrize(
 @pytest.fixture(autouse=True)
 def together(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a batch of forty travel in four scripts."""
-    monkeypatch.setattr(BatchOperations, "together", COUNT // 4)
+    monkeypatch.setattr(batches, "MAX_JOBS_PER_SCRIPT", COUNT // 4)
 
 
 @pytest.fixture
@@ -85,7 +86,7 @@ def test_creations_cut_while_others_are_on_their_way_make_each_job_once(
     kind: Kind, stage: Stage, proxy: Proxy, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Scripts are sent before those ahead of them have answered."""
-    monkeypatch.setattr(BatchOperations, "together", 2)
+    monkeypatch.setattr(batches, "MAX_JOBS_PER_SCRIPT", 2)
     mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind, nth=13)
     created = mode.library("c", "create_many", jobs())
@@ -101,7 +102,7 @@ def test_one_broken_connection_costs_a_long_batch_no_more_than_that(
     stage: Stage, proxy: Proxy, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was not sent yet goes on over another connection, and not one by one until the time is over."""
-    monkeypatch.setattr(BatchOperations, "together", 1)
+    monkeypatch.setattr(batches, "MAX_JOBS_PER_SCRIPT", 1)
     mode = connect(stage.queue, proxy.url, retry_seconds=1.0)
     cut = proxy.plan(Kind.LOSE_REPLY, nth=5)
     created = mode.library("c", "create_many", jobs(600))

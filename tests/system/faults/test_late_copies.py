@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue import ToolError
 from shampoo_queue.contract.errors import Unauthenticated
-from shampoo_queue.operations.tools import created_job
+from shampoo_queue.operations.jobs import CREATE
 from tests.conftest import REAL
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Queue
@@ -104,7 +104,7 @@ def test_a_late_copy_finds_that_its_call_is_over_beside_the_answers_of_an_earlie
 def test_a_late_closing_leaves_what_a_later_call_came_to(queue: Queue) -> None:
     """It would let a late copy of that one take it for an earlier one's, and act."""
     queue.principal("c", "p", conductor=True)
-    assert sent(queue, "jobs_create", 2, *created_job({"kind": "k", "project": "p"}), "0", "-") == [b""]
+    assert sent(queue, "jobs_create", 2, *CREATE.encode({"kind": "k", "project": "p"}), "0", "-") == [b""]
     facts = queue.contents()
     sent(queue, "call_close", 1)
     assert queue.contents() == facts
@@ -134,7 +134,7 @@ def test_what_a_closed_call_came_to_can_still_be_asked_for(
 def test_each_job_of_a_repeated_batch_can_be_asked_for(queue: Queue) -> None:
     """One that was refused at first is made by the repeat, when the other stands."""
     queue.principal("c", "p", conductor=True)
-    jobs = [created_job({"kind": "k", "project": "p", "payload": payload}) for payload in ("long", "")]
+    jobs = [CREATE.encode({"kind": "k", "project": "p", "payload": payload}) for payload in ("long", "")]
     together = [part for job in jobs for part in (*job, "0", "-")]
     queue.shampoo.ops.change_setting("payload_max", 3)
     assert sent(queue, "jobs_create", 2, *together) == [b"QUOTA_EXCEEDED payload", b""]

@@ -59,7 +59,7 @@ LIBRARYS_MOVES = {"job_create": _create, "job_renew": _renew, "job_release": _re
 
 def _ending(end: Mapping[str, Any]) -> JobOutcome:
     claim = JobClaimResult(claimed=True, job_id=end["job_id"])
-    claim._meta = Meta(fence=end["fence"])
+    claim = claim.model_copy(update={"meta": Meta(fence=end["fence"])})
     return JobOutcome(claim, end["outcome"], reason=end.get("reason", ""), delay_seconds=end.get("delay", 0) / 1000)
 
 
@@ -112,7 +112,7 @@ class Pair:
     def library(self, who: str, move: str, facts: Mapping[str, Any], fence: int | None = None) -> Any:
         """Make a move of the library on both, with a claim in hand that has this fence."""
         claim = JobClaimResult(claimed=True, job_id=facts.get("job_id", ""))
-        claim._meta = Meta(fence=fence)
+        claim = claim.model_copy(update={"meta": Meta(fence=fence)})
 
         def real() -> Any:
             client = self.queue.shampoo.client(who, holder="h")

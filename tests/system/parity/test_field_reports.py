@@ -107,7 +107,7 @@ def test_every_success_matches_its_schema_and_every_refusal_is_one(opened: Open,
         else:
             assert heard.message
             assert heard.result is None
-    assert shapes.keys() == contract.BY_NAME.keys()
+    assert shapes.keys() == {tool.name for tool in contract.TOOLS}
     assert {len(shape) for shape in shapes["job_claim"]} == {1, 6}
     assert {"idempotent" in shape for shape in shapes["job_complete"]} == {True, False}
     empty = door.call("w", "lane_list", '{"state":"none"}')

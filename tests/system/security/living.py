@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from shampoo_queue.operations.tools import Caller
+from shampoo_queue.operations.caller import Caller
 from tests.support.cli import Cli, CliResult
 from tests.support.queue import Queue
 

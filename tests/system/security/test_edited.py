@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.contract import TOOLS
+from shampoo_queue.contract import EXTENSIONS, TOOLS
 from shampoo_queue.contract.errors import CallError, ToolError
-from shampoo_queue.operations.extensions import EXTENSIONS, operation
-from shampoo_queue.operations.tools import Caller
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.storage.keys import prefix
 from tests.admin.doctor.scene import Scene
 from tests.support.cli import Cli
@@ -62,7 +62,7 @@ class Edited:
     def _heard(self, client_id: str, tool: str, given: dict[str, Any], extension: bool) -> str:
         try:
             if extension:
-                self.stage.shampoo.execute(operation(Caller(client_id), tool, given, fence=1))
+                self.stage.shampoo.execute(call_tool(Caller(client_id), tool, given, fence=1, extensions=True))
             else:
                 self.stage.shampoo.client(client_id).call(tool, given)
         except CallError as error:

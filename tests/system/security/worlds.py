@@ -21,7 +21,7 @@ import httpx2
 
 from shampoo_queue import Client
 from shampoo_queue.contract.errors import QuotaExceeded
-from shampoo_queue.operations.tools import Caller
+from shampoo_queue.operations.caller import Caller
 from tests.support.audit import PASSING
 from tests.support.queue import Clock
 from tests.system.parity.doors import Beside, Door, Heard, Http

@@ -1,0 +1,51 @@
+"""The numeric limits of the queue, shared by argument validation, the Lua scripts and the documentation."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """A limit, with its unit and a description of what it applies to."""
+
+    value: int
+    unit: str
+    meaning: str
+
+
+LIMITS: dict[str, Limit] = {
+    "kind": Limit(64, "characters", "a job's kind"),
+    "project": Limit(128, "characters", "a project, a client_id, a holder, a result_commit"),
+    "link": Limit(128, "characters", "job_create's lane_id, depends_on, task_id, assignee_client_id"),
+    "git_location": Limit(512, "characters", "repo, branch, base_ref, worktree"),
+    "request_id": Limit(128, "visible ASCII characters", "a request id"),
+    "result_ref": Limit(2_048, "UTF-8 bytes", "a result_ref"),
+    "payload": Limit(1_048_576, "UTF-8 bytes", "a payload"),
+    "lease_min": Limit(1, "seconds", "the shortest lease"),
+    "lease_default": Limit(300, "seconds", "the default lease"),
+    "lease_max": Limit(3_600, "seconds", "the longest lease"),
+    "list_default": Limit(50, "entries", "the default page size of lane_list"),
+    "list_max": Limit(100, "entries", "the largest page of lane_list"),
+    "attempts": Limit(5, "claims", "attempts of one job"),
+    "grants": Limit(1_000, "grants", "grants of one principal"),
+    "participants": Limit(1_000, "principals", "participants of one quorum"),
+    "star_projects": Limit(64, "projects", "projects one claim considers under a * grant, longest waiting first"),
+    "history_page": Limit(1_000, "events", "one page of history"),
+    "replay_library": Limit(60_000, "milliseconds", "retention of generated request IDs"),
+    "replay_caller": Limit(600_000, "milliseconds", "retention of request IDs chosen by the caller"),
+    "replay_bucket": Limit(32, "results", "caller-chosen request IDs in each of a principal's 4,096 buckets"),
+    "token_ttl": Limit(315_360_000, "seconds", "the longest lifetime of an expiring token"),
+    "reason": Limit(512, "characters", "a reason in history"),
+    "delay": Limit(31_536_000, "seconds", "the longest delay of a job"),
+    "limited_kinds": Limit(50, "kinds", "kinds with a concurrency limit"),
+    "drained": Limit(100, "names", "drained principals, holders and projects"),
+    "waiter_kinds": Limit(16, "kinds", "kinds per waiter; a waiter with more is woken for any kind"),
+    "wait_poll": Limit(8_000, "milliseconds", "the longest interval between a waiter's polls"),
+    "waiter_ttl": Limit(60_000, "milliseconds", "the lifetime of a waiter's registration unless renewed"),
+}
+
+
+def limit(name: str) -> int:
+    """Return the value of a limit."""
+    return LIMITS[name].value

@@ -1,0 +1,299 @@
+"""The result models of the tools. Timestamps are ISO 8601 strings in UTC, taken from the Redis server's clock."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from pydantic import BaseModel, ConfigDict, Field, SkipValidation
+from pydantic.json_schema import SkipJsonSchema
+
+from shampoo_queue.contract.states import ExplainReason, JobStatus
+
+
+@dataclass(frozen=True, slots=True)
+class Meta:
+    """Metadata about a call, returned alongside its result.
+
+    Attributes:
+        request_id: The call's idempotency key.
+        fence: The claim's fencing token.
+        replayed: Whether this is the stored result of an earlier call.
+        damaged: The IDs of corrupt jobs that the claim quarantined.
+        lease_seconds: The claim's lease duration.
+        more: False if the claim took the last available job.
+        durability: The level confirmed for the write: `memory`, `fsynced` or `replicated:N`.
+    """
+
+    request_id: str | None = None
+    fence: int | None = None
+    replayed: bool = False
+    damaged: tuple[str, ...] = ()
+    lease_seconds: int | None = None
+    more: bool = True
+    durability: str = "memory"
+
+
+class ToolResult(dict[str, Any]):
+    """A tool's JSON result as a dict, with its metadata in the `meta` attribute."""
+
+    meta: Meta = Meta()
+
+
+class _Model(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
+
+
+class Result(_Model):
+    """Base class of the result models. `meta` is not part of the JSON result."""
+
+    # An excluded field rather than a private attribute, which would triple the cost of building a result.
+    meta: SkipJsonSchema[SkipValidation[Meta]] = Field(default=Meta(), exclude=True, repr=False)
+
+    @property
+    def replayed(self) -> bool:
+        """Whether this is the stored result of an earlier call."""
+        return self.meta.replayed
+
+    @property
+    def request_id(self) -> str | None:
+        """The call's idempotency key."""
+        return self.meta.request_id
+
+    @property
+    def durability(self) -> str:
+        """The level confirmed for the write: `memory`, `fsynced` or `replicated:N`."""
+        return self.meta.durability
+
+
+class JobClaimResult(Result):
+    """A claimed job. If no job was available, the object is falsy and its other fields are empty."""
+
+    claimed: bool
+    job_id: str = ""
+    kind: str = ""
+    payload: str = ""
+    lease_until: str = ""
+    attempts: int = 0
+
+    def __bool__(self) -> bool:
+        return self.claimed
+
+    @property
+    def fence(self) -> int | None:
+        """The fencing token. Pass it to `job_complete` or `job_release` so a late call cannot affect a newer claim."""
+        return self.meta.fence
+
+
+class JobCompleteResult(Result):
+    """A finished job. `idempotent` is set if it already had this outcome."""
+
+    job_id: str
+    state: Literal["completed", "failed"]
+    idempotent: bool = False
+
+
+class JobCreateResult(Result):
+    """A new job."""
+
+    job_id: str
+    state: Literal["queued"]
+
+
+class JobReleaseResult(Result):
+    """A job that was returned to the queue."""
+
+    job_id: str
+    state: Literal["queued"]
+
+
+class LaneCreateResult(Result):
+    """A new lane, with the project it inherited from its quorum."""
+
+    lane_id: str
+    project: str
+    state: Literal["open"]
+
+
+class LaneEntry(_Model):
+    """A lane in a listing. Unset fields are empty strings."""
+
+    lane_id: str
+    quorum_id: str
+    project: str
+    state: str
+    review_state: str
+    merge_state: str
+    assignee: str
+    task_id: str
+    result_commit: str
+    created_at: str
+    changed_at: str
+
+
+class LaneListResult(Result):
+    """A page of lanes, newest first."""
+
+    lanes: list[LaneEntry]
+    count: int
+
+
+class LaneMergeResult(Result):
+    """A lane's new merge state."""
+
+    lane_id: str
+    merge_state: Literal["merged", "conflicted", "skipped"]
+
+
+class LaneReviewResult(Result):
+    """A lane's new review state."""
+
+    lane_id: str
+    review_state: Literal["pending", "approved", "changes_requested"]
+
+
+class LaneSetStateResult(Result):
+    """A lane's new execution state."""
+
+    lane_id: str
+    state: Literal["open", "in_progress", "done", "failed", "cancelled"]
+
+
+# Extension tools
+
+
+class JobRenewResult(Result):
+    """A lease's new expiry time."""
+
+    job_id: str
+    lease_until: str
+
+
+class JobInfo(Result):
+    """A job's current state. Unset fields are empty strings.
+
+    Attributes:
+        reason: Why the job failed.
+        due_at: When a delayed job becomes claimable.
+    """
+
+    job_id: str
+    kind: str
+    project: str
+    lane_id: str
+    state: Literal["queued", "claimed", "completed", "failed"]
+    attempts: int
+    result_ref: str
+    reason: str
+    created_at: str
+    changed_at: str
+    due_at: str
+
+    @property
+    def ended(self) -> bool:
+        """Whether the job is completed or failed."""
+        return self.state in ("completed", "failed")
+
+
+class JobEntry(_Model):
+    """A job in a listing. Unset fields are empty strings."""
+
+    job_id: str
+    status: JobStatus
+    kind: str
+    project: str
+    lane_id: str
+    state: str
+    owner: str
+    holder: str
+    attempts: int
+    fence: int
+    lease_until: str
+    due_at: str
+    created_at: str
+    changed_at: str
+    result_ref: str
+    reason: str
+    event: int
+
+
+class EventEntry(_Model):
+    """An event in a job's history. Unset fields are omitted."""
+
+    id: int
+    event: str
+    entity_id: str
+    actor: str
+    at: str
+    project: str | None = None
+    holder: str | None = None
+    from_: str | None = Field(None, alias="from")
+    to: str | None = None
+    attempts: int | None = None
+    fence: int | None = None
+    request_id: str | None = None
+    reason: str | None = None
+    digest: str | None = None
+
+
+class Counts(_Model):
+    """The number of unfinished jobs in each status."""
+
+    queued: int
+    claimed: int
+    delayed: int
+    expired: int
+    exhausted: int
+    oldest_since: str
+    oldest_seconds: float
+
+
+class KindCounts(Counts):
+    """The counts for one kind, and its concurrency limit."""
+
+    kind: str
+    limit: int | None
+    paused: bool
+
+
+class JobListResult(Result):
+    """A page of jobs. `cursor` is empty on the last page."""
+
+    jobs: list[JobEntry]
+    cursor: str
+    now: str
+
+
+class JobHistoryResult(Result):
+    """A page of events. `cursor` is empty on the last page."""
+
+    events: list[EventEntry]
+    cursor: str
+    now: str
+
+
+class QueueStatusResult(Result):
+    """Counts of unfinished jobs. If `partial` is set, they may be too low."""
+
+    kinds: list[KindCounts]
+    total: Counts
+    partial: bool
+    damaged: int | None
+    now: str
+
+
+class JobExplainResult(Result):
+    """Whether the caller could claim a job, and why."""
+
+    job_id: str
+    claimable: bool
+    reason: ExplainReason
+    message: str
+    until: str
+    since: str
+    jobs_ahead: int
+    kind: str
+    kind_limit: int | None
+    attempts: int
+    attempts_max: int
+    now: str

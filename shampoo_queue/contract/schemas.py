@@ -1,0 +1,55 @@
+"""JSON Schemas for the arguments and results of the tools."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any
+
+from pydantic import BaseModel
+
+from shampoo_queue.contract.results import JobClaimResult, JobCompleteResult
+from shampoo_queue.contract.tools import BY_NAME, Tool
+
+
+def argument_schema(tool: Tool | str) -> dict[str, Any]:
+    """Return the schema of a tool's arguments. Optional arguments accept `null`."""
+    return _build_schema((BY_NAME[tool] if isinstance(tool, str) else tool).arguments)
+
+
+def result_schema(tool: Tool | str) -> dict[str, Any]:
+    """Return the schema of a tool's result."""
+    return _build_schema((BY_NAME[tool] if isinstance(tool, str) else tool).result)
+
+
+@cache
+def _build_schema(model: type[BaseModel]) -> dict[str, Any]:
+    schema: dict[str, Any] = _simplify(model.model_json_schema())
+    if model is JobClaimResult:
+        keys = list(schema["properties"])
+        claimed = schema | {"properties": schema["properties"] | {"claimed": {"const": True}}, "required": keys}
+        empty = {
+            "type": "object",
+            "properties": {"claimed": {"const": False}},
+            "required": ["claimed"],
+            "additionalProperties": False,
+        }
+        return {"type": "object", "oneOf": [claimed, empty]}
+    if model is JobCompleteResult:
+        schema["properties"]["idempotent"] = {"const": True}
+    return schema
+
+
+def _simplify(schema: Any) -> Any:
+    """Remove the titles, defaults and class docstrings that pydantic adds."""
+    if isinstance(schema, list):
+        return [_simplify(item) for item in schema]
+    if not isinstance(schema, dict):
+        return schema
+    dropped = {"title", "default"} | ({"description"} if schema.get("type") == "object" else set())
+    return {
+        key: {name: _simplify(part) for name, part in value.items()}
+        if key in ("properties", "$defs")
+        else _simplify(value)
+        for key, value in schema.items()
+        if key not in dropped
+    }

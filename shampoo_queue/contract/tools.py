@@ -1,0 +1,419 @@
+"""The tool table. The CLI commands, HTTP routes, MCP tools and their documentation are derived from it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from shampoo_queue.contract import arguments, results
+from shampoo_queue.contract.arguments import Arguments
+from shampoo_queue.contract.results import Result
+
+# Any tool can fail with these, so `Tool.error_codes` omits them.
+COMMON_ERRORS = ("unauthenticated", "invalid_argument", "unavailable", "internal")
+
+
+@dataclass(frozen=True)
+class Tool:
+    """The definition of a tool. MCP agents read `summary`, `boundaries` and `lifecycle` as its description.
+
+    Attributes:
+        access: The specification's access label, such as "Write · Conductor only".
+        boundaries: Who may call the tool, and on which records.
+        lifecycle: The state changes it makes.
+        error_codes: Its errors other than `COMMON_ERRORS`, in the order they are checked.
+        events: The events it can record.
+        extension: Whether it is an opt-in addition to the nine tools of the specification.
+    """
+
+    name: str
+    access: str
+    summary: str
+    arguments: type[Arguments]
+    result: type[Result]
+    boundaries: str
+    lifecycle: str
+    error_codes: tuple[str, ...]
+    events: tuple[str, ...]
+    example: Mapping[str, Any]
+    example_result: Mapping[str, Any]
+    extension: bool = False
+
+    @property
+    def writes(self) -> bool:
+        """Whether the tool can change stored data."""
+        return self.access.startswith("Write")
+
+    @property
+    def conductor_only(self) -> bool:
+        """Whether every call requires the conductor role."""
+        return self.access.endswith("Conductor only")
+
+    @cached_property
+    def argument_names(self) -> frozenset[str]:
+        """The names of all arguments."""
+        return frozenset(self.arguments.model_fields)
+
+    @property
+    def required(self) -> tuple[str, ...]:
+        """The names of the required arguments."""
+        return tuple(name for name, field in self.arguments.model_fields.items() if field.is_required())
+
+    @property
+    def optional(self) -> tuple[str, ...]:
+        """The names of the optional arguments."""
+        return tuple(name for name, field in self.arguments.model_fields.items() if not field.is_required())
+
+    @property
+    def result_keys(self) -> tuple[str, ...]:
+        """The keys of the JSON result."""
+        return tuple(name for name, field in self.result.model_fields.items() if not field.exclude)
+
+
+_UUID = "<uuid>"
+_TIMESTAMP = "<iso-8601>"
+_COUNTS = {
+    "queued": 3,
+    "claimed": 1,
+    "delayed": 0,
+    "expired": 0,
+    "exhausted": 0,
+    "oldest_since": _TIMESTAMP,
+    "oldest_seconds": 1.5,
+}
+_WITHIN_GRANTS = "A job outside the caller's grants is reported as not found."
+_READ_ONLY = "Read-only; no event is recorded."
+
+ALL_TOOLS: tuple[Tool, ...] = (
+    Tool(
+        name="job_claim",
+        access="Write · Advanced",
+        summary="Claim one available job under an exclusive lease.",
+        arguments=arguments.JobClaimArguments,
+        result=results.JobClaimResult,
+        boundaries="Only jobs in projects covered by the caller's grants are considered. If there is none, the result "
+        "is claimed:false, whether or not other projects have jobs. A job that has used its 5 attempts is skipped.",
+        lifecycle="A job that is queued, or whose lease has expired, becomes claimed by the caller. Its attempt count "
+        "goes up by one and it gets a higher fence (fencing token). Call job_complete or job_release before "
+        "lease_until. Taking over an expired lease also records job.reclaimed, naming the previous owner.",
+        error_codes=("request_id_reused",),
+        events=("job.claimed", "job.reclaimed"),
+        example={"kind": "delivery", "lease_seconds": 300},
+        example_result={
+            "attempts": 1,
+            "claimed": True,
+            "job_id": _UUID,
+            "kind": "delivery",
+            "lease_until": _TIMESTAMP,
+            "payload": "{}",
+        },
+    ),
+    Tool(
+        name="job_complete",
+        access="Write · Advanced",
+        summary="Mark a claimed job as completed or failed, with an optional reference to its output.",
+        arguments=arguments.JobCompleteArguments,
+        result=results.JobCompleteResult,
+        boundaries="The owner needs an unexpired lease. A conductor may complete any claimed job within its grants, "
+        "regardless of the lease. A job outside the caller's grants is reported as not found.",
+        lifecycle="A claimed job becomes completed or failed and is not retried; to retry it, use job_release "
+        "instead. Repeating the same outcome returns idempotent:true and changes nothing. The job's lane is not "
+        "affected.",
+        error_codes=("request_id_reused", "job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired"),
+        events=("job.completed", "job.failed"),
+        example={"job_id": _UUID, "outcome": "completed", "result_ref": "verdict:<uuid>"},
+        example_result={"job_id": _UUID, "state": "completed"},
+    ),
+    Tool(
+        name="job_create",
+        access="Write · Conductor only",
+        summary="Create a durable job for an executor or the pump to claim.",
+        arguments=arguments.JobCreateArguments,
+        result=results.JobCreateResult,
+        boundaries="Requires the conductor role and an explicit grant for the job's project; a * grant is not enough. "
+        "Untagged jobs need the empty grant, and * is not a valid project. A job in a lane inherits the lane's "
+        "project.",
+        lifecycle="The job starts as queued, with no owner.",
+        error_codes=("denied", "request_id_reused", "lane_not_found", "project_mismatch", "quota_exceeded"),
+        events=("job.created",),
+        example={"kind": "delivery", "payload": '{"uri":"example"}', "project": "shared-ops"},
+        example_result={"job_id": _UUID, "state": "queued"},
+    ),
+    Tool(
+        name="job_release",
+        access="Write · Advanced",
+        summary="Return a claimed job to the queue so that it can be claimed again.",
+        arguments=arguments.JobReleaseArguments,
+        result=results.JobReleaseResult,
+        boundaries="For the job's owner or a conductor. The owner may release after its lease has expired, unless the "
+        "job has been claimed again. A job outside the caller's grants is reported as not found.",
+        lifecycle="A claimed job becomes queued. Its owner and lease are cleared; its attempt count is kept.",
+        error_codes=("request_id_reused", "job_not_found", "job_not_claimed", "lease_expired"),
+        events=("job.released",),
+        example={"job_id": _UUID},
+        example_result={"job_id": _UUID, "state": "queued"},
+    ),
+    Tool(
+        name="lane_create",
+        access="Write · Conductor only",
+        summary="Create a lane, a reviewable stream of work, in an open quorum.",
+        arguments=arguments.LaneCreateArguments,
+        result=results.LaneCreateResult,
+        boundaries="Requires the conductor role and an explicit grant for the quorum's project; a * grant is not "
+        "enough. A quorum that is missing or outside the caller's grants is reported as unknown_lane.",
+        lifecycle="The lane starts as open, with no review or merge state, and permanently inherits the quorum's "
+        "project. The assignee, task and dependency are checked only at creation.",
+        error_codes=(
+            "denied",
+            "request_id_reused",
+            "unknown_lane",
+            "quorum_not_open",
+            "unknown_client",
+            "task_not_found",
+            "dependency_not_in_quorum",
+        ),
+        events=("lane.created",),
+        example={"assignee_client_id": "worker-1", "branch": "feat-x", "quorum_id": _UUID, "repo": "saphira-memory"},
+        example_result={"lane_id": _UUID, "project": "shared-ops", "state": "open"},
+    ),
+    Tool(
+        name="lane_list",
+        access="Read · Advanced",
+        summary="List the lanes visible to the caller, newest first.",
+        arguments=arguments.LaneListArguments,
+        result=results.LaneListResult,
+        boundaries="Conductors and principals with a * grant see every lane in the profile. Others need a grant for "
+        "the project and must participate in the quorum. Hidden lanes do not count toward the limit.",
+        lifecycle=_READ_ONLY,
+        error_codes=(),
+        events=(),
+        example={"limit": 20, "quorum_id": _UUID},
+        example_result={
+            "count": 1,
+            "lanes": [
+                {
+                    "assignee": "worker-1",
+                    "changed_at": _TIMESTAMP,
+                    "created_at": _TIMESTAMP,
+                    "lane_id": _UUID,
+                    "merge_state": "",
+                    "project": "shared-ops",
+                    "quorum_id": _UUID,
+                    "result_commit": "",
+                    "review_state": "",
+                    "state": "open",
+                    "task_id": "",
+                }
+            ],
+        },
+    ),
+    Tool(
+        name="lane_merge",
+        access="Write · Conductor only",
+        summary="Record the outcome of merging a lane, without running the merge.",
+        arguments=arguments.LaneMergeArguments,
+        result=results.LaneMergeResult,
+        boundaries="Conductors only. merged requires a lane that is done and approved, and a result_commit. "
+        "conflicted requires in_progress or done. skipped requires any state except done. merged is final.",
+        lifecycle="Sets merge_state, and result_commit if provided. The execution and review states do not change.",
+        error_codes=("denied", "request_id_reused", "unknown_lane", "lane_not_mergeable"),
+        events=("lane.merged",),
+        example={"lane_id": _UUID, "outcome": "merged", "result_commit": "abc123"},
+        example_result={"lane_id": _UUID, "merge_state": "merged"},
+    ),
+    Tool(
+        name="lane_review",
+        access="Write · Advanced",
+        summary="Submit a lane for review, approve it, or request changes.",
+        arguments=arguments.LaneReviewArguments,
+        result=results.LaneReviewResult,
+        boundaries="approve and request-changes require the conductor role, which is checked before the lane is read. "
+        "submit is allowed for a conductor, or for the assignee if the lane is visible to it.",
+        lifecycle="submit changes review_state from empty or changes_requested to pending. approve and "
+        "request-changes change it from pending to approved or changes_requested. The execution state does not "
+        "change.",
+        error_codes=("denied", "request_id_reused", "unknown_lane", "review_closed", "nothing_under_review"),
+        events=("lane.reviewed",),
+        example={"decision": "approve", "lane_id": _UUID},
+        example_result={"lane_id": _UUID, "review_state": "approved"},
+    ),
+    Tool(
+        name="lane_set_state",
+        access="Write · Conductor only",
+        summary="Change a lane's execution state.",
+        arguments=arguments.LaneSetStateArguments,
+        result=results.LaneSetStateResult,
+        boundaries="Conductors only. A missing lane and an unknown state are both reported as unknown_lane.",
+        lifecycle="Allowed transitions: open to in_progress; in_progress to done or failed; open or in_progress to "
+        "cancelled. done, failed and cancelled are final.",
+        error_codes=("denied", "request_id_reused", "unknown_lane", "illegal_lane_transition"),
+        events=("lane.state_changed",),
+        example={"lane_id": _UUID, "state": "in_progress"},
+        example_result={"lane_id": _UUID, "state": "in_progress"},
+    ),
+    Tool(
+        name="job_renew",
+        extension=True,
+        access="Write · Advanced",
+        summary="Renew the lease on a claimed job.",
+        arguments=arguments.JobRenewArguments,
+        result=results.JobRenewResult,
+        boundaries="Only for the owner of an unexpired lease. The claim's fence is required, as call metadata rather "
+        "than as an argument. A job outside the caller's grants is reported as not found.",
+        lifecycle="The lease expires lease_seconds from now, which can also shorten it. No event is recorded.",
+        error_codes=("job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired"),
+        events=(),
+        example={"job_id": _UUID, "lease_seconds": 300},
+        example_result={"job_id": _UUID, "lease_until": _TIMESTAMP},
+    ),
+    Tool(
+        name="job_get",
+        extension=True,
+        access="Read · Basic",
+        summary="Return a job's current state.",
+        arguments=arguments.JobGetArguments,
+        result=results.JobInfo,
+        boundaries=_WITHIN_GRANTS,
+        lifecycle=_READ_ONLY,
+        error_codes=("job_not_found",),
+        events=(),
+        example={"job_id": _UUID},
+        example_result={
+            "job_id": _UUID,
+            "kind": "delivery",
+            "project": "shared-ops",
+            "lane_id": "",
+            "state": "completed",
+            "attempts": 1,
+            "result_ref": "verdict:<uuid>",
+            "reason": "",
+            "created_at": _TIMESTAMP,
+            "changed_at": _TIMESTAMP,
+            "due_at": "",
+        },
+    ),
+    Tool(
+        name="job_list",
+        extension=True,
+        access="Read · Basic",
+        summary="List jobs, most recently changed first.",
+        arguments=arguments.JobListArguments,
+        result=results.JobListResult,
+        boundaries="Only jobs within the caller's grants. A short page is not necessarily the last: pass the returned "
+        "cursor until it is empty. A cursor reveals the number of events in the profile.",
+        lifecycle=_READ_ONLY,
+        error_codes=(),
+        events=(),
+        example={"status": "exhausted", "limit": 20},
+        example_result={
+            "jobs": [
+                {
+                    "job_id": _UUID,
+                    "status": "exhausted",
+                    "kind": "delivery",
+                    "project": "shared-ops",
+                    "lane_id": "",
+                    "state": "claimed",
+                    "owner": "worker-1",
+                    "holder": "host-1/4711",
+                    "attempts": 5,
+                    "fence": 1_800_000_000_000,
+                    "lease_until": _TIMESTAMP,
+                    "due_at": "",
+                    "created_at": _TIMESTAMP,
+                    "changed_at": _TIMESTAMP,
+                    "result_ref": "",
+                    "reason": "",
+                    "event": 4_711,
+                }
+            ],
+            "cursor": "",
+            "now": _TIMESTAMP,
+        },
+    ),
+    Tool(
+        name="job_history",
+        extension=True,
+        access="Read · Basic",
+        summary="List a job's events, newest first.",
+        arguments=arguments.JobHistoryArguments,
+        result=results.JobHistoryResult,
+        boundaries=_WITHIN_GRANTS,
+        lifecycle=_READ_ONLY,
+        error_codes=("job_not_found",),
+        events=(),
+        example={"job_id": _UUID},
+        example_result={
+            "events": [
+                {
+                    "id": 7,
+                    "event": "job.created",
+                    "entity_id": _UUID,
+                    "project": "shared-ops",
+                    "actor": "conductor-1",
+                    "holder": "host-1/4711",
+                    "at": _TIMESTAMP,
+                    "to": "queued",
+                    "request_id": "create-7",
+                    "digest": "<32 hex digits>",
+                }
+            ],
+            "cursor": "",
+            "now": _TIMESTAMP,
+        },
+    ),
+    Tool(
+        name="queue_status",
+        extension=True,
+        access="Read · Basic",
+        summary="Count unfinished jobs by kind.",
+        arguments=arguments.QueueStatusArguments,
+        result=results.QueueStatusResult,
+        boundaries="Only jobs within the caller's grants. If partial is true, a scan limit was reached and the counts "
+        "may be too low. damaged is null unless the caller's grants cover every project.",
+        lifecycle=_READ_ONLY,
+        error_codes=(),
+        events=(),
+        example={},
+        example_result={
+            "kinds": [{"kind": "delivery", **_COUNTS, "limit": None, "paused": False}],
+            "total": _COUNTS,
+            "partial": False,
+            "damaged": None,
+            "now": _TIMESTAMP,
+        },
+    ),
+    Tool(
+        name="job_explain",
+        extension=True,
+        access="Read · Basic",
+        summary="Explain whether the caller could claim a job now, and if not, why.",
+        arguments=arguments.JobExplainArguments,
+        result=results.JobExplainResult,
+        boundaries=_WITHIN_GRANTS,
+        lifecycle=_READ_ONLY,
+        error_codes=("job_not_found",),
+        events=(),
+        example={"job_id": _UUID},
+        example_result={
+            "job_id": _UUID,
+            "claimable": False,
+            "reason": "delayed",
+            "message": "It is not due yet.",
+            "until": _TIMESTAMP,
+            "since": "",
+            "jobs_ahead": 0,
+            "kind": "delivery",
+            "kind_limit": None,
+            "attempts": 1,
+            "attempts_max": 5,
+            "now": _TIMESTAMP,
+        },
+    ),
+)
+
+TOOLS = tuple(tool for tool in ALL_TOOLS if not tool.extension)
+EXTENSIONS = tuple(tool for tool in ALL_TOOLS if tool.extension)
+BY_NAME = {tool.name: tool for tool in ALL_TOOLS}

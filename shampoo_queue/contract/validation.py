@@ -1,0 +1,73 @@
+"""Validate tool arguments and word the errors."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from pydantic import ValidationError
+
+from shampoo_queue.contract.arguments import Arguments
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.limits import limit
+from shampoo_queue.contract.tools import Tool
+
+
+def validate_arguments(tool: Tool, arguments: Any) -> Arguments:
+    """Validate a call's arguments without reading any stored data.
+
+    Raises:
+        InvalidArgument: The message names the argument and the rule, but never repeats the value.
+    """
+    if not isinstance(arguments, Mapping):
+        raise InvalidArgument("arguments must be an object")
+    if unknown := [name for name in arguments if name not in tool.argument_names]:
+        raise InvalidArgument(f"{tool.name} takes no argument {safe_name(unknown[0])}")
+    try:
+        return tool.arguments.model_validate(arguments)
+    except ValidationError as error:
+        raise InvalidArgument(_describe_error(tool, error)) from None
+
+
+def safe_name(name: object) -> str:
+    """Quote an untrusted name for an error message: printable ASCII only, truncated to 40 characters."""
+    text = name if isinstance(name, str) else type(name).__name__
+    printable = "".join(c if " " <= c <= "~" and c not in "\"'`\\" else "?" for c in text[:40])
+    return f"'{printable}{'…' if len(text) > 40 else ''}'"
+
+
+def _describe_error(tool: Tool, error: ValidationError) -> str:
+    """Return the message for the first invalid argument."""
+    first = error.errors(include_url=False, include_input=True)[0]
+    name = str(first["loc"][0])
+    context = first.get("ctx", {})
+    match first["type"]:
+        case "missing":
+            return f"{name} is required"
+        case _ if first["input"] is None:
+            return f"{name} is required"
+        case "string_type":
+            return f"{name} must be a string"
+        case "string_unicode":
+            return f"{name} must be valid Unicode text"
+        case "string_too_short":
+            hint = "" if name in tool.required else "; omit it instead"
+            return f"{name} must not be empty{hint}"
+        case "string_too_long" if name in ("payload", "result_ref"):  # These limits are documented in bytes.
+            return f"{name} is larger than {limit(name):,} UTF-8 bytes"
+        case "string_too_long":
+            return f"{name} is longer than {context['max_length']:,} characters"
+        case "string_pattern_mismatch" if first["input"] == "*":
+            return f"{name} must not be '*'"
+        case "string_pattern_mismatch":
+            return f"{name} must not hold control characters"
+        case "int_type":
+            return f"{name} must be a whole number"
+        case "greater_than_equal" | "less_than_equal":
+            return f"{name} must be from {limit('lease_min')} to {limit('lease_max')}"
+        case "literal_error":
+            return f"{name} must be {context['expected']}"
+        case "too_many_bytes":
+            return f"{name} {first['msg']}"
+        case other:  # pragma: no cover - the current models produce no other error type
+            return f"{name} is not acceptable ({other})"

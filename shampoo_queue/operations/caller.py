@@ -1,0 +1,145 @@
+"""The identities that run scripts: a `Caller` is a principal limited by its grants, an `Operator` is not."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import CallError, Denied, Unauthenticated
+from shampoo_queue.contract.tokens import TokenCredential
+from shampoo_queue.operations.arguments import check_fence, check_holder, check_name, is_unicode
+from shampoo_queue.operations.request_ids import RequestIds, call_digest, is_final
+from shampoo_queue.storage.commands import Effect, Operation, ScriptCall, always_unchanged, always_written
+
+# Operator scripts that verify a token. The others would accept any token as if it were an operator's name.
+TOKEN_SCRIPTS = ("job_requeue", "token_revoke")
+
+_PID_SUFFIX_LENGTH = 12
+
+
+class CallHeader(NamedTuple):
+    """The leading arguments of every script."""
+
+    identity: str
+    holder: str = ""
+    request_id: str = ""
+    slot: str = ""
+    digest: str = ""
+    fence: str = ""
+
+
+class Caller:
+    """A principal and the process that acts for it.
+
+    Args:
+        client_id: The principal's ID, or a `TokenCredential`, which each script verifies as part of the call.
+        holder: The name of this process in the history. Defaults to `host/pid`.
+        ids: A source of request IDs to share with other callers.
+    """
+
+    def __init__(self, client_id: Any, holder: str | None = None, ids: RequestIds | None = None) -> None:
+        self.client_id = client_id
+        self.request_ids = ids or RequestIds()
+        self._custom_holder = None if holder is None else check_holder(holder)
+        self._cached_holder = (os.getpid(), default_holder() if holder is None else holder)
+
+    @property
+    def holder(self) -> str:
+        """The name of this process. A forked child gets a different name from its parent."""
+        pid, holder = self._cached_holder
+        if pid != os.getpid():
+            pid = os.getpid()
+            if self._custom_holder is None:
+                holder = default_holder()
+            else:
+                holder = f"{self._custom_holder[: limit('project') - _PID_SUFFIX_LENGTH]}+{pid}"
+            self._cached_holder = (pid, holder)
+        return holder
+
+    def encode_identity(self) -> str:
+        """Return the client ID or token as a script argument.
+
+        Raises:
+            Unauthenticated: No principal could have this client ID.
+        """
+        client_id = self.client_id
+        if isinstance(client_id, TokenCredential):
+            return str(client_id)
+        if not isinstance(client_id, str) or len(client_id) > limit("project") or not is_unicode(client_id):
+            raise Unauthenticated
+        if client_id.startswith("\0"):  # Scripts would read it as a token.
+            raise Unauthenticated
+        return client_id
+
+    def run_script(
+        self, script: str, *arguments: str, fence: int | None = None, classify: Callable[[Any], Effect] = always_written
+    ) -> Operation[Any]:
+        """Run a script that is safe to repeat without a request ID, and return its raw reply."""
+        header = CallHeader(self.encode_identity(), self.holder, fence=check_fence(fence))
+        return (yield ScriptCall(script, (*header, *arguments), classify=classify))
+
+
+class Operator:
+    """The identity behind registry changes and operator controls.
+
+    Args:
+        operator: A name for the history, for an operator with direct access to Redis. Or a token presented to the
+            server, which is limited to `TOKEN_SCRIPTS` and to its principal's grants.
+    """
+
+    def __init__(self, operator: str | TokenCredential) -> None:
+        self._uses_token = isinstance(operator, TokenCredential)
+        self.operator = str(operator) if self._uses_token else check_name("operator", operator)
+        self._request_ids = RequestIds()
+
+    def run_script(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
+        """Run a script under a new request ID, and return its raw reply."""
+        if self._uses_token and script not in TOKEN_SCRIPTS:
+            raise Denied("this operation needs direct access to Redis and cannot be run with a token")
+        # Any server process may handle a token's request, so none of them is recorded as the holder.
+        holder = "" if self._uses_token else default_holder()
+        encoded_fence = check_fence(fence)
+        digest = call_digest(script, arguments, encoded_fence)
+        with self._request_ids.reserve() as reservation:
+            header = CallHeader(self.operator, holder, reservation.request_id, reservation.slot, digest, encoded_fence)
+            return (yield from send_and_close(ScriptCall(script, (*header, *arguments), header.request_id)))
+
+
+def default_holder() -> str:
+    """Return `host/pid` for this process."""
+    return f"{socket.gethostname()[:100]}/{os.getpid()}"
+
+
+def send_call(call: ScriptCall) -> Operation[Any]:
+    """Send a script call and return its reply."""
+    return (yield call)
+
+
+def send_and_close(call: ScriptCall, send: Callable[[ScriptCall], Operation[Any]] = send_call) -> Operation[Any]:
+    """Send a call that has a generated request ID, and close the ID once the result is final."""
+    try:
+        reply = yield from send(call)
+    except CallError as error:
+        if is_final(error) and not isinstance(error, Unauthenticated):
+            yield from close_call(call)
+        raise
+    yield from close_call(call)
+    return reply
+
+
+def close_call(call: ScriptCall) -> Operation[None]:
+    """Stop a delayed copy of a retried call from taking effect.
+
+    An attempt that got no reply may still be in the network. If the retry stored no idempotency record, because it was
+    rejected or claimed nothing, that copy would run as a new call. Closing is best effort: the result is valid anyway.
+    """
+    if not call.unanswered:
+        return
+    header = CallHeader._make(call.arguments[: len(CallHeader._fields)])
+    if header.slot:
+        with suppress(CallError):
+            yield ScriptCall("call_close", header, call.request_id, classify=always_unchanged)

@@ -1,0 +1,100 @@
+"""Encode the arguments and decode the replies of the five lane tools."""
+
+from __future__ import annotations
+
+import uuid
+from typing import Any
+
+from shampoo_queue.contract import (
+    LANE_STATES,
+    LaneCreateResult,
+    LaneEntry,
+    LaneListResult,
+    LaneMergeResult,
+    LaneReviewResult,
+    LaneSetStateResult,
+    limit,
+)
+from shampoo_queue.operations.arguments import INVALID_ID, ScriptArgs, creation_digest, encode_id
+from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript
+from shampoo_queue.storage.codec import decode_text, decode_timestamp
+from shampoo_queue.storage.commands import Effect
+
+
+class _Create(ToolScript[LaneCreateResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        fields = (
+            str(uuid.uuid4()),
+            encode_id(arguments["quorum_id"]),
+            arguments.get("assignee_client_id", ""),
+            arguments.get("task_id", ""),
+            encode_id(arguments["depends_on"]) if "depends_on" in arguments else "",
+            *(arguments.get(name, "") for name in ("repo", "branch", "base_ref", "worktree")),
+        )
+        return (*fields, creation_digest(*fields))
+
+    def classify(self, reply: Reply) -> Effect:
+        # Checking the last value would misread a project that is named "replay".
+        _lane_id, _project, *replay_marker = reply
+        return Effect.REPLAYED if replay_marker else Effect.WRITTEN
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        lane_id, project, *_ = map(decode_text, reply)
+        return {"lane_id": lane_id, "project": project, "state": "open"}
+
+
+class _List(ToolScript[LaneListResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        # Each filter is a name (empty if unused) and a value. An impossible value is replaced by one that no lane has.
+        project, state = arguments.get("project", ""), arguments.get("state", "")
+        return (
+            "quorum_id" if "quorum_id" in arguments else "",
+            encode_id(arguments.get("quorum_id")),
+            "project" if "project" in arguments else "",
+            project if len(project) <= limit("project") else "*",
+            "state" if "state" in arguments else "",
+            state if state in LANE_STATES else "",
+            str(arguments.get("limit", limit("list_default"))),
+        )
+
+    def classify(self, reply: Reply) -> Effect:
+        return Effect.UNCHANGED
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        lanes = [dict(zip(LaneEntry.model_fields, map(decode_text, row), strict=True)) for row in reply]
+        for lane in lanes:
+            lane |= {name: decode_timestamp(lane[name]) for name in ("created_at", "changed_at")}
+        return {"lanes": lanes, "count": len(lanes)}
+
+
+class _SetState(ToolScript[LaneSetStateResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        state = arguments["state"]
+        return (encode_id(arguments["lane_id"]), state if state in LANE_STATES else INVALID_ID)
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        return {"lane_id": arguments["lane_id"], "state": decode_text(reply[0])}
+
+
+class _Review(ToolScript[LaneReviewResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (encode_id(arguments["lane_id"]), arguments["decision"])
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        return {"lane_id": arguments["lane_id"], "review_state": decode_text(reply[0])}
+
+
+class _Merge(ToolScript[LaneMergeResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (encode_id(arguments["lane_id"]), arguments["outcome"], arguments.get("result_commit", ""))
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        return {"lane_id": arguments["lane_id"], "merge_state": decode_text(reply[0])}
+
+
+CREATE = _Create("lane_create", LaneCreateResult)
+LIST = _List("lane_list", LaneListResult)
+SET_STATE = _SetState("lane_set_state", LaneSetStateResult)
+REVIEW = _Review("lane_review", LaneReviewResult)
+MERGE = _Merge("lane_merge", LaneMergeResult)
+SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, LIST, SET_STATE, REVIEW, MERGE)

@@ -1,0 +1,115 @@
+"""Request IDs, the idempotency keys that make it safe to retry a write.
+
+A generated ID has the form `~series.slot.number`. A slot serves one call at a time, and the server keeps only the
+latest result per slot, so its memory grows with concurrency rather than with traffic. The number always increases,
+which lets the server reject a delayed copy of an older call. IDs chosen by the caller are hashed into buckets instead.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import os
+import re
+import secrets
+import threading
+from dataclasses import dataclass
+from typing import Any, Self
+
+import orjson
+
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import CallError, InvalidArgument, NotDurable
+
+_REQUEST_ID = re.compile(rf"[\x21-\x7e]{{1,{limit('request_id')}}}")
+_GENERATED_ID = re.compile(r"~(?P<slot>[A-Za-z0-9_-]{12}\.\d{1,9})\.\d{1,15}")
+_BUCKETS = 4_096
+
+
+class _Series:
+    """The counters of one process."""
+
+    def __init__(self) -> None:
+        self.pid = os.getpid()
+        self.name = secrets.token_urlsafe(9)
+        self.lock = threading.Lock()
+        self.last_number = 0
+        self.slot_numbers = itertools.count()
+        self.free_slots: list[str] = []
+
+
+@dataclass(slots=True)
+class Reservation:
+    """A slot and consecutive request IDs, one per item of a call.
+
+    As a context manager it releases the slot once the call has a final result. Otherwise the slot is never reused,
+    because the next call would overwrite the record that a retry needs.
+    """
+
+    slot: str
+    numbers: range
+    series: _Series
+
+    @property
+    def request_id(self) -> str:
+        """The ID of the whole call, which is that of its last item."""
+        return self.item_id(-1)
+
+    def item_id(self, index: int) -> str:
+        """Return the request ID of one item."""
+        return f"~{self.slot}.{self.numbers[index]}"
+
+    def release(self) -> None:
+        """Make the slot available to another call."""
+        self.series.free_slots.append(self.slot)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: object, error: BaseException | None, traceback: object) -> None:
+        if error is None or is_final(error):
+            self.release()
+
+
+class RequestIds:
+    """A source of request IDs that is safe to use across threads and forks."""
+
+    def __init__(self) -> None:
+        self._series = _Series()
+
+    def reserve(self, count: int = 1) -> Reservation:
+        """Reserve a free slot and `count` new IDs."""
+        series = self._series
+        if series.pid != os.getpid():
+            # Threads of a forked child may race here. Each then uses its own series, so IDs stay unique.
+            series = self._series = _Series()
+        with series.lock:
+            slot = series.free_slots.pop() if series.free_slots else f"{series.name}.{next(series.slot_numbers)}"
+            first = series.last_number + 1
+            series.last_number += count
+        return Reservation(slot, range(first, first + count), series)
+
+
+def is_final(error: BaseException) -> bool:
+    """Return whether an error is a definite rejection, so that its request ID will not be needed for a retry."""
+    return isinstance(error, CallError) and not error.outcome_unknown and not isinstance(error, NotDurable)
+
+
+def check_request_id(request_id: Any) -> str:
+    """Validate and return a request ID chosen by the caller."""
+    if isinstance(request_id, str) and _REQUEST_ID.fullmatch(request_id):
+        return request_id
+    raise InvalidArgument(f"request_id must be 1 to {limit('request_id')} visible ASCII characters")
+
+
+def slot_of(request_id: str) -> str:
+    """Return the slot or bucket in which the server stores the result for a request ID."""
+    if match := _GENERATED_ID.fullmatch(request_id):
+        return match["slot"]
+    bucket = int.from_bytes(hashlib.blake2b(request_id.encode(), digest_size=4).digest()) % _BUCKETS
+    return f"ids-{bucket:03x}"
+
+
+def call_digest(*parts: Any) -> str:
+    """Hash a call, so that the server can distinguish a retry from a different call with the same request ID."""
+    return hashlib.blake2b(orjson.dumps(parts, option=orjson.OPT_SORT_KEYS), digest_size=12).hexdigest()

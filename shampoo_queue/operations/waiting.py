@@ -1,0 +1,221 @@
+"""Wait for a job to become claimable, or to finish.
+
+An idle caller registers as a waiter and blocks with BLPOP on its own list. A script that makes a job claimable pushes a
+notification to one waiter. Delays and leases expire without any script running, so waiters also poll at an interval
+that the server chooses.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import secrets
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
+from shampoo_queue.contract.errors import InvalidArgument, ToolError
+from shampoo_queue.operations import jobs
+from shampoo_queue.operations.arguments import is_number, is_unicode
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.pipelining import gather
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, always_unchanged
+
+# Blocks for at most the given seconds. Returns a claim, or whether a notification arrived.
+Block = Callable[[float], Operation[JobClaimResult | bool]]
+
+_MIN_BACKOFF_SECONDS = 0.01
+_MAX_BACKOFF_SECONDS = 1.0
+_CLAIMING_PREFIX = "+"  # Also known to _waiter.lua.
+
+# Special values of the `ttl_ms` argument of job_wait.lua.
+_KEEP_REGISTRATION = ""
+_UNREGISTER = "0"
+_UNREGISTER_AND_WAKE = "-1"
+
+
+def new_waiter() -> str:
+    """Return a new random waiter ID."""
+    return secrets.token_urlsafe(9)
+
+
+def claiming_waiter(waiter: str, kinds: Sequence[str]) -> str:
+    """Mark a waiter ID as having a claim pipelined after its BLPOP.
+
+    The ID is returned unchanged if `kinds` exceeds the limit. Such a waiter is woken for any kind, so it must not
+    claim the job it was woken for unseen.
+    """
+    return _CLAIMING_PREFIX + waiter if len(kinds) <= limit("waiter_kinds") else waiter
+
+
+def claim_wait(
+    caller: Caller, kind: str | Sequence[str] | None, lease_seconds: int | None, timeout: float | None
+) -> Operation[JobClaimResult]:
+    """Claim a job, waiting up to `timeout` seconds for one. The result is falsy after a timeout."""
+    kinds = _parse_kinds(kind)
+    deadline = _deadline_after(timeout)
+    waiter = claiming_waiter(new_waiter(), kinds)
+    backoff = 0.0
+    while True:
+        for candidate in kinds or (None,):
+            claim = yield from jobs.CLAIM.run(caller, {"kind": candidate, "lease_seconds": lease_seconds})
+            if claim.claimed:
+                return claim
+        if time.monotonic() >= deadline:
+            return claim
+        if backoff:
+            yield Sleep(max(0.0, min(backoff, deadline - time.monotonic())))
+        woken = yield from wait_and_claim(caller, waiter, kinds, deadline - time.monotonic(), lease_seconds)
+        if isinstance(woken, JobClaimResult):
+            return woken
+        # The job that caused the wake-up may be gone or of another kind. Back off to avoid a busy loop.
+        backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
+
+
+def wait_for_work(caller: Caller, waiter: str, kinds: Sequence[str], timeout: float) -> Operation[bool]:
+    """Wait until a job of these kinds (any, if empty) may be claimable. Return false after `timeout` seconds."""
+    _check_waiter(waiter)
+    _check_kinds(kinds)
+    return bool((yield from _wait(caller, waiter, kinds, timeout, partial(_pop_notification, waiter))))
+
+
+def wait_and_claim(
+    caller: Caller,
+    waiter: str,
+    kinds: Sequence[str],
+    timeout: float,
+    lease_seconds: int | None,
+    before_send: Callable[[], object] = lambda: None,
+) -> Operation[JobClaimResult | bool]:
+    """Wait like `wait_for_work`, with a claim pipelined after each BLPOP to save a round trip.
+
+    The claim takes a job only if this waiter was notified, so a waiter that has crashed holds at most one job.
+
+    Returns:
+        The claim if there is one, and otherwise whether a claim is worth trying.
+    """
+    if not waiter.startswith(_CLAIMING_PREFIX):
+        return (yield from wait_for_work(caller, waiter, kinds, timeout))
+
+    def pop_and_claim(request_id: str, seconds: float) -> Operation[JobClaimResult | bool]:
+        before_send()
+        pipeline: list[Operation[JobClaimResult | bool]] = [
+            _pop_notification(waiter, seconds),
+            claim_if_notified(caller, waiter, lease_seconds, request_id),
+        ]
+        notified, claim = yield from gather(pipeline)
+        for result in (claim, notified):  # A successful claim counts even if the BLPOP failed.
+            if isinstance(result, ToolError):
+                raise result
+            if result:
+                return result
+        return False
+
+    # All claims of the wait share a request ID. If one succeeds on an abandoned connection, the next one replays it.
+    with caller.request_ids.reserve() as reservation:
+        return (yield from _wait(caller, waiter, kinds, timeout, partial(pop_and_claim, reservation.request_id)))
+
+
+def claim_if_notified(
+    caller: Caller, waiter: str, lease_seconds: int | None, request_id: str
+) -> Operation[JobClaimResult]:
+    """Claim the job a waiter was notified of, or replay the claim already made with this request ID."""
+    return jobs.CLAIM.run(caller, {"lease_seconds": lease_seconds}, request_id=request_id, extra=(waiter,))
+
+
+def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
+    """Unregister a waiter and wake it if it is blocked."""
+    _check_waiter(waiter)
+    yield from _update_waiter(caller, waiter, _UNREGISTER_AND_WAKE)
+
+
+def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> Operation[JobInfo]:
+    """Poll a job until it is completed or failed. Raise `TimeoutError` after `timeout` seconds."""
+    deadline = _deadline_after(timeout)
+    backoff = _MIN_BACKOFF_SECONDS
+    while True:
+        job = yield from jobs.get_job(caller, job_id)
+        if job.ended:
+            return job
+        remaining = deadline - time.monotonic()
+        if remaining <= 0:
+            raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds")
+        yield Sleep(min(backoff, remaining))
+        backoff = min(backoff * 1.5, _MAX_BACKOFF_SECONDS)
+
+
+def _wait(
+    caller: Caller, waiter: str, kinds: Sequence[str], timeout: float, block: Block
+) -> Operation[JobClaimResult | bool]:
+    """Keep a waiter registered, and alternate between polling and blocking until there is work or time runs out."""
+    if not 0 < len(kinds) <= limit("waiter_kinds"):
+        kinds = ("",)  # Any kind.
+    deadline = _deadline_after(timeout)
+    register_at = -math.inf
+    try:
+        while (now := time.monotonic()) < deadline:
+            ttl_ms = _KEEP_REGISTRATION
+            if now >= register_at:
+                ttl_ms = str(limit("waiter_ttl"))
+                register_at = now + limit("waiter_ttl") / 1000 * random.uniform(0.6, 0.8)
+            delay_ms, *_ = yield from _update_waiter(caller, waiter, ttl_ms, *kinds)
+            if decode_text(delay_ms) == "now":
+                return True
+            # Count from the reply, not the request, so that the next poll is never too early for a delayed job.
+            poll_at = min(deadline, time.monotonic() + _poll_seconds(int(delay_ms)))
+            while (remaining := poll_at - time.monotonic()) > 0:
+                if woken := (yield from block(remaining)):
+                    return woken
+        yield from _update_waiter(caller, waiter, _UNREGISTER)
+    except OperationCancelled:
+        yield from _update_waiter(caller, waiter, _UNREGISTER)
+        raise
+    return False
+
+
+def _poll_seconds(delay_ms: int) -> float:
+    """Add jitter to a routine poll, so that waiters spread out. A shorter delay is a job's due time and stays exact."""
+    jitter = random.uniform(0.85, 1.0) if delay_ms >= limit("wait_poll") else 1.0
+    return delay_ms / 1000 * jitter
+
+
+def _update_waiter(caller: Caller, waiter: str, ttl_ms: str, *kinds: str) -> Operation[Any]:
+    return caller.run_script("job_wait", waiter, ttl_ms, *kinds, classify=always_unchanged)
+
+
+def _pop_notification(waiter: str, seconds: float) -> Operation[bool]:
+    return bool((yield BlockingPop("wake", waiter, seconds)))
+
+
+def _deadline_after(timeout: Any) -> float:
+    if timeout is None:
+        return math.inf
+    if not is_number(timeout):
+        raise InvalidArgument("timeout must be a number of seconds")
+    return time.monotonic() + timeout
+
+
+def _parse_kinds(kind: Any) -> tuple[str, ...]:
+    if kind is None:
+        return ()
+    if isinstance(kind, str):
+        return (kind,)
+    if not isinstance(kind, Sequence) or not kind:
+        raise InvalidArgument("kind must be a string, a non-empty list of strings, or None for any kind")
+    _check_kinds(kind)
+    return tuple(kind)
+
+
+def _check_kinds(kinds: Sequence[Any]) -> None:
+    for kind in kinds:
+        if not isinstance(kind, str):  # The tool would accept None, as "any kind".
+            raise InvalidArgument("each kind must be a string")
+        jobs.CLAIM.validate({"kind": kind})
+
+
+def _check_waiter(waiter: Any) -> None:
+    if not isinstance(waiter, str) or not is_unicode(waiter):
+        raise InvalidArgument("waiter must be an ID from new_waiter()")
