@@ -1,7 +1,10 @@
 """Fixtures for the command line tests."""
 
+from __future__ import annotations
+
 import pytest
 
+from tests.cli.helpers import add_exhausted_job, add_jobs
 from tests.support.cli import Cli
 from tests.support.queue import Queue
 
@@ -12,3 +15,13 @@ def cli(queue: Queue) -> Cli:
     queue.principal("c", "p", conductor=True)
     queue.principal("w", "p")
     return Cli(queue)
+
+
+@pytest.fixture
+def populated(cli: Cli) -> Cli:
+    """Twelve queued jobs of kind `k`, plus one claimed and one exhausted job of kind `l`."""
+    add_exhausted_job(cli, "l")
+    add_jobs(cli, kind="l")
+    assert cli.queue.shampoo.client("w", holder="host/1").job_claim(kind="l")
+    add_jobs(cli, 12, payload="x")
+    return cli

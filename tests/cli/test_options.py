@@ -1,165 +1,227 @@
-"""What the line accepts: every tool's options are the contract's arguments, and usage is refused as usage."""
+"""Global options, environment variables and connection errors."""
 
 from __future__ import annotations
 
-import click
+import base64
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import quote
+
 import pytest
-from shampoo_queue.cli.call import FROM_INPUT, _beside, command_of
-from shampoo_queue.cli.catalogue import is_whole
-from shampoo_queue.cli.settings import everywhere
 
-from shampoo_queue import contract
-from shampoo_queue.cli.app import COMMANDS, shampoo
+from tests.cli.helpers import add_jobs
+from tests.support import servers
 from tests.support.cli import Cli
+from tests.support.servers import Server, free_port
 
-TOOLS = [pytest.param(tool, id=tool.name) for tool in contract.TOOLS]
-REQUIRED = [(tool, name) for tool in contract.TOOLS for name in tool.required]
-
-
-@pytest.mark.parametrize("tool", TOOLS)
-def test_a_tools_options_are_its_arguments_and_what_travels_beside_them(tool: contract.Tool) -> None:
-    always = {option.name for option in (*_beside(hidden=True), *everywhere(hidden=True))}
-    found = {param.name for param in command_of(tool).params}
-    assert found - always == set(tool.arguments.model_fields)
-    assert always < found
-    assert not always & set(tool.arguments.model_fields)
+SECRET = "s3cr€t/päss@wörd"
+QUOTED_SECRET = quote(SECRET, safe="")
+SECRET_FRAGMENTS = [base64.b64encode(SECRET.encode()).decode(), "s3cr", "wörd", QUOTED_SECRET[-12:]]
+UNREACHABLE_DURABILITY = {"SHAMPOO_DURABILITY": "replicated:1", "SHAMPOO_DURABILITY_SECONDS": "0.01"}
 
 
-@pytest.mark.parametrize("tool", TOOLS)
-def test_a_tools_options_are_spelled_with_hyphens_and_never_required(tool: contract.Tool) -> None:
-    for param in command_of(tool).params:
-        if param.name in tool.arguments.model_fields:
-            assert param.opts == [f"--{param.name.replace('_', '-')}"]
-            assert not param.required
+@pytest.fixture(scope="module")
+def unsafe(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A password-protected server with eviction and without persistence."""
+    options = ("--requirepass", SECRET, "--maxmemory-policy", "allkeys-lru")
+    with Server(servers.valkey(), tmp_path_factory.mktemp("unsafe"), *options) as server:
+        yield server
 
 
-@pytest.mark.parametrize("tool", TOOLS)
-def test_a_tools_numbers_are_the_schemas_integers(tool: contract.Tool) -> None:
-    numbers = {name for name in tool.arguments.model_fields if is_whole(tool, name)}
-    assert numbers == {"job_claim": {"lease_seconds"}, "lane_list": {"limit"}}.get(tool.name, set())
+@pytest.mark.parametrize("position", range(4))
+def test_global_options_override_the_environment_in_any_position(cli: Cli, position: int) -> None:
+    arguments = ["call", "job_claim", "--kind=k"]
+    arguments[position:position] = ["--url", cli.env["SHAMPOO_URL"], "--profile", cli.env["SHAMPOO_PROFILE"], "--json"]
+    wrong_env = {"SHAMPOO_URL": "redis://127.0.0.1:1/0", "SHAMPOO_PROFILE": "elsewhere", "SHAMPOO_CLIENT": "w"}
+    assert cli.done(*arguments, env=wrong_env) == {"claimed": False}
 
 
-def test_the_arguments_that_standard_input_may_hold_are_the_two_counted_in_bytes() -> None:
-    assert set(FROM_INPUT) == {"payload", "result_ref"}
-
-
-def test_call_offers_the_contracts_tools_in_its_order() -> None:
-    context = click.Context(shampoo)
-    call = shampoo.get_command(context, "call")
-    assert isinstance(call, click.Group)
-    assert call.list_commands(context) == [tool.name for tool in contract.TOOLS]
-
-
-@pytest.mark.parametrize("name", COMMANDS)
-def test_every_command_explains_itself(cli: Cli, name: str) -> None:
-    ended = cli.run(name, "--help")
-    assert ended.status == 0
-    assert ended.out.startswith(f"Usage: shampoo {name} ".encode())
-    assert ended.err == ""
-
-
-@pytest.mark.parametrize("tool", TOOLS)
-def test_the_help_of_a_tool_names_every_argument(cli: Cli, tool: contract.Tool) -> None:
-    shown = cli.run("call", tool.name, "--help").out.decode()
-    assert all(f"--{name.replace('_', '-')} " in shown for name in tool.arguments.model_fields)
-    assert tool.summary.split()[0] in shown
-
-
-def test_options_with_underscores_are_the_same_options(cli: Cli) -> None:
-    cli.queue.create(cli.queue.shampoo.client("c"), project="p")
-    claim = cli.done("call", "job_claim", "--as", "w", "--lease_seconds", "60", "--request_id=r1")
-    released = cli.done("call", "job_release", "--as", "w", "--job_id", claim["job_id"])
-    assert released == {"job_id": claim["job_id"], "state": "queued"}
-
-
-@pytest.mark.parametrize("place", range(4))
-def test_the_options_of_the_line_stand_anywhere(cli: Cli, place: int) -> None:
-    words = ["call", "job_claim", "--kind=k"]
-    words[place:place] = ["--url", cli.env["SHAMPOO_URL"], "--profile", cli.env["SHAMPOO_PROFILE"], "--json"]
-    nowhere = {"SHAMPOO_URL": "redis://127.0.0.1:1/0", "SHAMPOO_PROFILE": "elsewhere", "SHAMPOO_CLIENT": "w"}
-    assert cli.done(*words, env=nowhere) == {"claimed": False}
-
-
-def test_the_caller_may_be_named_before_the_tool(cli: Cli) -> None:
-    assert cli.done("call", "--as", "w", "job_claim") == {"claimed": False}
-
-
-def test_of_an_option_given_twice_the_last_counts(cli: Cli) -> None:
+def test_last_value_of_a_repeated_option_wins(cli: Cli) -> None:
     assert cli.run("--profile", "elsewhere", "call", "--as", "w", "job_claim").error == "1 unauthenticated"
     profile = cli.env["SHAMPOO_PROFILE"]
     assert cli.done("--profile", "elsewhere", "call", "--as", "w", "job_claim", "--profile", profile)
 
 
-def test_the_caller_comes_from_the_environment_unless_the_line_names_one(cli: Cli) -> None:
+def test_underscores_work_in_option_names(cli: Cli) -> None:
+    add_jobs(cli)
+    claim = cli.done("call", "job_claim", "--as", "w", "--lease_seconds", "60", "--request_id=r1")
+    released = cli.done("call", "job_release", "--as", "w", "--job_id", claim["job_id"])
+    assert released == {"job_id": claim["job_id"], "state": "queued"}
+
+
+def test_as_overrides_shampoo_client(cli: Cli) -> None:
     env = {"SHAMPOO_CLIENT": "w"}
     assert cli.done("call", "job_claim", env=env) == {"claimed": False}
     assert cli.run("call", "job_claim", "--as", "nobody", env=env).error == "1 unauthenticated"
+    assert cli.run("call", "--as", "nobody", "job_claim", env=env).error == "1 unauthenticated"
 
 
 @pytest.mark.parametrize("env", [{}, {"SHAMPOO_CLIENT": ""}])
-def test_a_call_without_a_caller_is_wrong_usage(cli: Cli, env: dict[str, str]) -> None:
-    ended = cli.run("call", "job_claim", env=env)
-    assert (ended.status, ended.out) == (2, b"")
-    assert "Missing option '--as' (or set SHAMPOO_CLIENT)" in ended.err
+def test_call_requires_a_caller(cli: Cli, env: dict[str, str]) -> None:
+    result = cli.run("call", "job_claim", env=env)
+    assert (result.status, result.out) == (2, b"")
+    assert "Missing option '--as' (or set SHAMPOO_CLIENT)" in result.err
+
+
+@pytest.mark.parametrize("position", [0, 1, 3])
+def test_operator_is_recorded(cli: Cli, position: int) -> None:
+    line = ["task", "add", "t"]
+    line[position:position] = ["--operator", "ops@night"]
+    cli.done(*line)
+    assert [event.actor for event in cli.queue.shampoo.history("t")] == ["ops@night"]
+
+
+def test_operator_defaults_to_the_user_name(cli: Cli) -> None:
+    cli.done("task", "add", "t", env={"SHAMPOO_OPERATOR": "", "LOGNAME": "ada"})
+    assert [event.actor for event in cli.queue.shampoo.history("t")] == ["ada"]
+
+
+def test_url_file_overrides_the_environment_but_not_the_option(cli: Cli, tmp_path: Path) -> None:
+    file, url = tmp_path / "url", cli.env["SHAMPOO_URL"]
+    cli.env |= {"SHAMPOO_URL": "invalid", "SHAMPOO_URL_FILE": str(file)}
+    assert cli.done("principal", "list", "--url", url)["count"] == 2
+    assert "cannot read SHAMPOO_URL_FILE" in cli.run("principal", "list").err
+    file.write_text("\n")
+    assert "first line" in cli.run("principal", "list").err
+    file.write_text(f"{url}\nignored\n")
+    assert cli.done("principal", "list")["count"] == 2
 
 
 @pytest.mark.parametrize(
     "line",
     [
-        "",
-        "call",
-        "nonsense",
-        "--nonsense",
-        "call job_claim --nonsense 1",
-        "call job_claim surplus --as w",
-        "call job_create --as",
-        "principal conductor w perhaps",
-        "principal grant w",
-        "job cancel some-id",
-        "demo --workers 1",
-        "history --after",
+        "job cancel --kind EMPTY --reason x",
+        "job requeue --exhausted --kind EMPTY",
+        "job list --kind EMPTY",
+        "job list --lane EMPTY",
+        "job list --owner EMPTY",
+        "job list --status EMPTY",
+        "lane list --quorum-id EMPTY",
+        "lane list --assignee EMPTY",
+        "lane list --state EMPTY",
+        "explain --claim w --kind EMPTY",
+        "explain --claim w --holder EMPTY",
+        "explain --claim EMPTY",
+        "history EMPTY",
+        "history --since EMPTY",
+        "history --after EMPTY",
+        "pause EMPTY",
+        "resume EMPTY",
+        "drain EMPTY",
+        "drain --holder EMPTY",
+        "kind limit EMPTY 1",
     ],
 )
-def test_wrong_usage_ends_with_status_2_and_nothing_on_standard_output(cli: Cli, line: str) -> None:
-    ended = cli.run(*line.split())
-    assert (ended.status, ended.out) == (2, b"")
-    assert ended.err.startswith(("Usage: shampoo", "Error: "))
-    assert "Traceback" not in ended.err
+def test_empty_value_is_rejected_instead_of_ignored(cli: Cli, line: str) -> None:
+    add_jobs(cli)
+    before = cli.queue.contents()
+    result = cli.run(*("" if word == "EMPTY" else word for word in line.split()))
+    assert result.error == "2 invalid_argument", result.err
+    assert "invalid argument" not in result.err
+    assert cli.queue.contents() == before
 
 
-@pytest.mark.parametrize("name", ["nope", "job-claim", "JOB_CLAIM", "job_claim ", "", "\udcff", "ä" * 100])
-def test_an_unknown_tool_is_refused_in_the_contracts_words(cli: Cli, name: str) -> None:
-    for words in (["call", name], ["call", name, "--as", "w", "--kind", "k"], ["tools", name]):
-        ended = cli.run(*words)
-        assert ended.error == "1 unknown_tool"
-        assert ended.err.startswith("unknown_tool: unknown tool: ")
-        assert ended.err.isascii() or "…" in ended.err
+@pytest.mark.parametrize(
+    "line", ["status", "who", "job list", "lane list", "explain --claim w", "history", "drain --list"]
+)
+def test_unused_profile_prints_a_warning(cli: Cli, line: str) -> None:
+    profile = f"{cli.queue.profile[:50]}-not"
+    result = cli.run(*line.split(), "--profile", profile)
+    assert (result.status, result.err) == (0, f"warning: profile {profile} has no events yet\n")
+    assert json.loads(result.out)
+    assert cli.run(*line.split()).err == ""
 
 
-@pytest.mark.parametrize("tool, name", REQUIRED, ids=lambda value: getattr(value, "name", value))
-def test_a_missing_argument_is_refused_by_the_contract(cli: Cli, tool: contract.Tool, name: str) -> None:
-    given = [word for other in tool.required if other != name for word in (f"--{other.replace('_', '-')}", "x")]
-    ended = cli.run("call", tool.name, "--as", "w", *given)
-    assert ended.error == "1 invalid_argument"
-    assert ended.err == f"invalid_argument: invalid argument: {name} is required\n"
+def test_claim_is_printed_when_durability_is_not_reached(cli: Cli) -> None:
+    add_jobs(cli)
+    result = cli.run("call", "job_claim", "--as", "w", "--meta", env=UNREACHABLE_DURABILITY)
+    assert (result.status, result.json["result"]["claimed"]) == (3, True)
+    assert result.json["meta"]["fence"] > 0
+    assert "not replicated:1" in result.err
 
 
-def test_the_version_is_one_line(cli: Cli) -> None:
-    ended = cli.run("--version")
-    assert ended.out.startswith(b"shampoo ")
-    assert ended.out.count(b"\n") == 1
+def test_operator_results_are_printed_when_durability_is_not_reached(cli: Cli) -> None:
+    cli.env |= UNREACHABLE_DURABILITY
+    issued = cli.run("--json", "token", "issue", "w")
+    rotated = cli.run("--json", "token", "rotate", issued.json["token_id"])
+    paused, opened = cli.run("pause", "k"), cli.run("quorum", "open", "p")
+    assert {issued.status, rotated.status, paused.status, opened.status} == {3}
+    assert rotated.json["token"].startswith("shp_")
+    assert paused.json["changed"] is True
+    assert opened.json["quorum_id"] == cli.queue.shampoo.registry.quorums()[0].quorum_id
 
 
-def test_no_command_takes_an_option_of_the_line_for_its_own() -> None:
-    context = click.Context(shampoo)
-    for name in COMMANDS:
-        command = shampoo.get_command(context, name)
-        assert command is not None
-        names = [param.name for param in command.params]
-        assert len(names) == len(set(names))
+@pytest.mark.parametrize(
+    "url",
+    [
+        "",
+        "localhost",
+        "http://localhost",
+        "redis://localhost:port",
+        "redis://localhost:99999",
+        "redis://localhost/0?socket_timeout=soon",
+        "redis://localhost/0?nonsense=1",
+        "redis+sentinel://localhost",
+        "redis+sentinel://localhost/service/x",
+        "redis+sentinel://localhost/service?socket_timeout",
+        "redis+sentinel://localhost:99999/service",
+        "redis+cluster://localhost?socket_timeout=soon",
+        "redis+cluster://[::1",
+        "redis+cluster://",
+    ],
+)
+def test_malformed_url_is_a_configuration_error(cli: Cli, url: str) -> None:
+    assert cli.run("principal", "list", "--url", url).error == "2 configuration"
 
 
-def test_completion_offers_the_tools(cli: Cli) -> None:
-    env = {"_SHAMPOO_COMPLETE": "bash_complete", "COMP_WORDS": "shampoo call job_c", "COMP_CWORD": "2"}
-    offered = cli.run(env=env).out.decode().split()
-    assert offered == ["plain,job_claim", "plain,job_complete", "plain,job_create"]
+def test_unsafe_server_settings_are_warnings(cli: Cli, unsafe: Server) -> None:
+    result = cli.run("task", "list", "--url", unsafe.url)
+    assert (result.status, result.json) == (0, {"tasks": [], "count": 0})
+    assert len(result.err.splitlines()) == 2
+    assert all(line.startswith("warning: redis://***@127.0.0.1:") for line in result.err.splitlines())
+    assert not any(secret in result.err for secret in SECRET_FRAGMENTS)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "redis://:{secret}x@{unsafe}/0",
+        "redis://user:{secret}@{unsafe}/0",
+        "redis://{unsafe}/0?password={secret}x",
+        "redis://:{secret}@{unreachable}/0",
+        "rediss://{unreachable}/0?ssl_password={secret}",
+        "redis+sentinel://:{secret}@{unreachable}/service",
+        "redis+sentinel://{unreachable}/service?sentinel_password={secret}",
+        "redis+cluster://:{secret}@{unreachable}",
+        "redis://:{secret}@{unreachable}/0?socket_timeout=soon",
+        "redis+cluster://:{secret}@{unreachable}?socket_timeout=soon",
+        "redis://:{secret}@[{unreachable}",
+        "redis+cluster://:{secret}@[{unreachable}",
+        "redis://user:s3cr/wörd@{unreachable}",
+        "redis://user:two wörds s3cr@{unreachable}",
+        "http://:{secret}@{unreachable}",
+        "redis://{unreachable}/0?db=1&pasword={secret}",
+        "redis+cluster://{unreachable}?pw={secret}&x={secret}",
+    ],
+)
+def test_errors_never_reveal_url_secrets(cli: Cli, unsafe: Server, url: str) -> None:
+    url = url.format(secret=QUOTED_SECRET, unsafe=f"127.0.0.1:{unsafe.port}", unreachable=f"127.0.0.1:{free_port()}")
+    for arguments in (["task", "list"], [url]):
+        result = cli.run(*arguments, "--url", url)
+        output = result.err + result.out.decode()
+        assert not any(secret in output for secret in SECRET_FRAGMENTS), output
+        assert result.status in (2, 3), output
+        assert "Traceback" not in output
+
+
+def test_errors_keep_harmless_url_options(cli: Cli) -> None:
+    result = cli.run("task", "list", "--url", "redis://h/0?password=s3cret&socket_timeout=soon")
+    assert "redis://h/0?password=***&socket_timeout=soon" in result.err
+
+
+def test_wrong_password_error_names_the_host(cli: Cli, unsafe: Server) -> None:
+    result = cli.run("task", "list", "--url", f"redis://:wrong@127.0.0.1:{unsafe.port}/0")
+    assert result.error == "3 unavailable"
+    assert f"127.0.0.1:{unsafe.port}" in result.err
+    assert "password" in result.err

@@ -43,9 +43,19 @@ class CliResult:
         return f"{self.status} {match[1]}"
 
 
-class _FakeTerminal(io.BytesIO):
+class _FakeStream(io.BytesIO):
+    def __init__(self, tty: bool, errno: int = 0) -> None:
+        super().__init__()
+        self._tty = tty
+        self._errno = errno
+
     def isatty(self) -> bool:
-        return True
+        return self._tty
+
+    def write(self, data: Any) -> int:
+        if self._errno:
+            raise OSError(self._errno, os.strerror(self._errno))
+        return super().write(data)
 
 
 class Cli:
@@ -62,9 +72,13 @@ class Cli:
         env: Mapping[str, str | None] | None = None,
         tty: bool = False,
         encoding: str = "utf-8",
+        stdout_errno: int = 0,
     ) -> CliResult:
-        """Run a command in this process. None in `env` unsets a variable; `tty` makes the output a terminal."""
-        out, err = (_FakeTerminal() if tty else io.BytesIO() for _ in range(2))
+        """Run a command in this process.
+
+        None in `env` unsets a variable. `tty` makes the output a terminal. `stdout_errno` makes writes to stdout fail.
+        """
+        out, err = _FakeStream(tty, stdout_errno), _FakeStream(tty)
         inherited = dict.fromkeys(name for name in os.environ if name.startswith("SHAMPOO_"))
         with pytest.MonkeyPatch.context() as patch:
             for name, value in {**inherited, **self.env, **(env or {})}.items():

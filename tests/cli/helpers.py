@@ -1,0 +1,30 @@
+"""Helpers shared by the command line tests."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from typing import Any
+
+from tests.support.cli import Cli
+
+UNKNOWN_ID = str(uuid.UUID(int=0))
+CREATE = ["call", "job_create", "--as", "c", "--kind", "k", "--project", "p"]
+
+
+def add_jobs(cli: Cli, count: int = 1, **arguments: Any) -> list[str]:
+    """Create jobs in project `p` through the library."""
+    return cli.queue.create(cli.queue.shampoo.client("c"), count, project="p", **arguments)
+
+
+def add_exhausted_job(cli: Cli, kind: str) -> None:
+    """Create a job and use up its attempts."""
+    add_jobs(cli, kind=kind)
+    worker = cli.queue.shampoo.client("w")
+    while claim := worker.job_claim(kind=kind):
+        worker.job_release(job_id=claim.job_id)
+
+
+def json_lines(output: bytes) -> list[Any]:
+    """Parse JSON Lines."""
+    return [json.loads(line) for line in output.splitlines()]

@@ -1,0 +1,195 @@
+"""Help, start-up, error messages and exit statuses."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import click
+import pytest
+
+from shampoo_queue.cli.app import shampoo
+from shampoo_queue.client import Ops
+from tests.cli.helpers import UNKNOWN_ID, add_jobs
+from tests.support.cli import Cli
+
+
+def walk(command: click.Command, *path: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
+    yield path, command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            child = command.get_command(context, name)
+            assert child
+            yield from walk(child, *path, name)
+
+
+@pytest.mark.parametrize("columns", ["50", "80"])
+def test_help_is_complete_and_never_truncated(cli: Cli, columns: str) -> None:
+    pages = {}
+    for path, command in walk(shampoo):
+        result = cli.run(*path, "--help", env={"COLUMNS": columns})
+        assert (result.status, result.err) == (0, "")
+        pages[path] = "".join(result.out.decode().split())
+        assert command.help, path
+        summary = "".join(command.help.split("\n\n")[0].split())
+        assert summary in pages[path[:-1]], path
+        assert all(param.help for param in command.params if isinstance(param, click.Option)), path
+        flags = [flag for param in command.params for flag in param.opts]
+        assert len(flags) == len(set(flags)), path
+    assert {("call", "job_claim"), ("token", "rotate")} < pages.keys()
+
+
+def test_root_help_groups_the_commands(cli: Cli) -> None:
+    text = cli.run("--help").out.decode()
+    assert "\nInspect:\n  status " in text
+    assert "\nRun a service:\n  work " in text
+
+
+def test_piped_call_skips_heavy_imports(cli: Cli) -> None:
+    result = cli.process("call", "job_claim", "--as", "w", env={"PYTHONPROFILEIMPORTTIME": "1"})
+    imported = {line.rpartition("|")[2].strip() for line in result.err.splitlines()}
+    assert result.json == {"claimed": False}
+    assert "click" in imported
+    assert not imported & {"rich", "starlette", "mcp", "shampoo_queue.worker"}
+
+
+def test_installed_script_prints_the_version() -> None:
+    output = subprocess.check_output([Path(sys.executable).with_name("shampoo"), "--version"], text=True)
+    assert re.fullmatch(r"shampoo \d+\.\d+\S*\n", output)
+
+
+def test_shell_completion_offers_tools(cli: Cli) -> None:
+    env = {"_SHAMPOO_COMPLETE": "bash_complete", "COMP_WORDS": "shampoo call job_c", "COMP_CWORD": "2"}
+    offered = cli.run(env=env).out.decode().split()
+    assert offered == ["plain,job_claim", "plain,job_complete", "plain,job_create"]
+
+
+@pytest.mark.parametrize(
+    ("line", "hint"),
+    [
+        ("", "Usage: shampoo"),
+        ("nonsense", "No such command"),
+        ("call job_claim --nonsense 1", "No such option"),
+        ("call job_create --as c --args {} --lane_id=", "cannot be combined with --lane-id"),
+        ("demo --workers 1", "--workers"),
+        ("pause", "KIND, --whole-profile"),
+        ("pause k --reason why", "--reason requires"),
+        ("drain", "CLIENT, --holder, --project"),
+        ("drain w --list", "--list cannot"),
+        ("kind limit k 0", "range"),
+        ("settings keep_jobs", "Expected NAME=VALUE"),
+        ("settings keep_jobs=5 keep_jobs=6", "twice"),
+        ("history --after 1 --all", "at most one"),
+        ("history --after 1 --since 1h", "at most one"),
+        ("history --limit 0", "--limit"),
+        ("top --every abc", "--every"),
+        ("top --count 0", "--count"),
+        ("token issue w --scope everything", "tools:read"),
+        ("explain", "exactly one"),
+        ("explain ID --claim w", "exactly one"),
+        ("explain ID --kind k", "require --claim"),
+        ("job requeue", "exactly one"),
+        ("job requeue ID --exhausted", "exactly one"),
+        ("job requeue ID --kind k", "require --exhausted"),
+        ("job cancel --reason x", "exactly one"),
+        ("job cancel ID --kind k --reason x", "exactly one"),
+        ("job cancel ID --project p --reason x", "requires --kind"),
+        ("job list --all --limit 5", "--all cannot"),
+    ],
+)
+def test_usage_error_exits_2_and_writes_nothing(cli: Cli, line: str, hint: str) -> None:
+    before = cli.queue.contents()
+    result = cli.run(*line.split())
+    assert (result.status, result.out) == (2, b"")
+    assert hint in result.err
+    assert cli.queue.contents() == before
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("call job_create --as w --kind k --project p", "1 denied"),
+        ("call job_claim --as \udcff", "1 unauthenticated"),
+        ("call job_claim --as=", "1 unauthenticated"),
+        ("call job_create --as c", "1 invalid_argument"),
+        ("call job_create --as c --kind caf\udce9", "1 invalid_argument"),
+        ("call job_claim --as w --kind=", "1 invalid_argument"),
+        ("call job_claim --as w --request-id=", "1 invalid_argument"),
+        ("call job_release --as w --job-id x --fence=", "1 invalid_argument"),
+        ("call job_release --as w --job-id x --fence 1.0", "1 invalid_argument"),
+        ("principal add c", "1 principal_exists"),
+        ("principal add \udcff", "2 invalid_argument"),
+        ("principal list --operator \udcff", "2 invalid_argument"),
+        ("token revoke \udcff", "1 unknown_token"),
+        ("token issue w --expires 999999999999d", "2 invalid_argument"),
+        ("kind limit k 1000001", "2 invalid_argument"),
+        (f"job show {UNKNOWN_ID}", "1 job_not_found"),
+        (f"lane show {UNKNOWN_ID}", "1 unknown_lane"),
+        (f"explain {UNKNOWN_ID}", "1 job_not_found"),
+        ("job show \udcff", "1 job_not_found"),
+        ("job cancel --kind k --reason=", "2 invalid_argument"),
+        ("job list --status bogus", "2 invalid_argument"),
+        ("job list --cursor x", "2 invalid_argument"),
+        ("history --since bogus", "2 invalid_argument"),
+        ("history --after -1", "2 invalid_argument"),
+        ("history \udcff", "2 invalid_argument"),
+        ("settings keep_jobs=5 keep_history=many", "2 invalid_argument"),
+        ("settings keep_jobs=5 bogus=", "2 invalid_argument"),
+        ("settings --project p max_jobs=5 keep_jobs=5", "2 invalid_argument"),
+        ("task list --profile=", "2 configuration"),
+        ("task list --profile \udcff", "2 configuration"),
+        ("task list --url unix:///nowhere/redis.sock", "3 unavailable"),
+        ("task list --url embedded:///dev/null/x", "3 unavailable"),
+    ],
+)
+def test_rejection_is_one_line_and_writes_nothing(cli: Cli, line: str, error: str) -> None:
+    add_jobs(cli)
+    before = cli.queue.contents()
+    assert cli.run(*line.split()).error == error
+    assert cli.queue.contents() == before
+
+
+@pytest.mark.parametrize(
+    ("error", "name"), [(KeyError("secret"), "KeyError"), (OSError(28, "No space", "secret"), r"OSError \(No space\)")]
+)
+def test_bug_reports_its_location_but_not_its_message(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch, error: Exception, name: str
+) -> None:
+    monkeypatch.setattr(Ops, "expire", Mock(side_effect=error))
+    result = cli.run("expire")
+    assert result.status == 1
+    assert re.fullmatch(rf"internal: internal error: {name} at (\w+\.py:\d+(, )?)+\n", result.err)
+
+
+def test_script_error_reports_the_lua_line(cli: Cli) -> None:
+    cli.queue.command("SET", cli.queue.key("principal", "broken"), "not a hash")
+    result = cli.run("call", "job_claim", "--as", "broken")
+    cli.queue.command("DEL", cli.queue.key("principal", "broken"))
+    assert result.error == "1 internal"
+    assert re.search(r"\w+\.lua:\d+", result.err)
+
+
+def test_quarantined_job_is_a_warning(cli: Cli) -> None:
+    job_id = add_jobs(cli)[0]
+    key = cli.queue.key("job", job_id)
+    cli.queue.command("HSET", key, "attempts", "many")
+    result = cli.run("call", "job_claim", "--as", "w")
+    cli.queue.command("HSET", key, "attempts", "0")
+    cli.done("expire")
+    assert (result.status, result.json) == (0, {"claimed": False})
+    assert re.fullmatch(rf"warning: job {job_id} .*\n", result.err)
+
+
+def test_multiline_server_error_is_printed_on_one_line(cli: Cli, tmp_path: Path) -> None:
+    folder = tmp_path / "queue"
+    (folder / "appendonlydir").mkdir(parents=True)
+    (folder / "appendonlydir" / "appendonly.aof.manifest").write_text("nonsense\n")
+    folder.chmod(0o700)
+    result = cli.run("task", "list", "--url", f"embedded://{folder}")
+    assert result.error == "3 unavailable"
+    assert "damaged" in result.err

@@ -1,0 +1,84 @@
+"""The pause, drain, resume, kind and settings commands."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+from tests.cli.helpers import add_jobs
+from tests.support.cli import Cli, on_terminal, plain
+from tests.support.queue import Clock
+
+
+def test_kind_limit_commands(cli: Cli) -> None:
+    assert cli.done("kind", "limit", "render", "2") == {"kind": "render", "limit": 2, "changed": True}
+    assert not cli.done("kind", "limit", "render", "2")["changed"]
+    assert cli.done("kind", "limit", "a b:%", "1")["changed"]
+    assert cli.done("kind", "list") == {
+        "kinds": [{"kind": "a b:%", "limit": 1}, {"kind": "render", "limit": 2}],
+        "count": 2,
+    }
+    assert cli.done("kind", "unlimit", "render") == {"kind": "render", "changed": True}
+    assert not cli.done("kind", "unlimit", "render")["changed"]
+    assert [kind["kind"] for kind in cli.done("kind", "list")["kinds"]] == ["a b:%"]
+
+
+def test_settings_are_changed_and_reset(cli: Cli) -> None:
+    cli.done("settings", "keep_jobs=5", "keep_history=none")
+    data = {row["name"]: row["value"] for row in cli.done("settings", "keep_jobs=")["settings"]}
+    assert (data["keep_jobs"], data["keep_history"]) == (100_000, "none")
+    output = plain(on_terminal(cli, "settings", columns=60)).splitlines()
+    assert output[0].split()[:2] == ["setting", "value"] and max(map(len, output)) <= 60
+    assert any(line.startswith("payload_max") and "1,048,576" in line for line in output)
+
+
+def test_project_settings_are_changed_and_reset(cli: Cli) -> None:
+    for assignment, expected in (("max_jobs=5", 5), ("max_jobs=", "none")):
+        settings = cli.done("settings", "--project", "p", assignment)["settings"]
+        assert {row["name"]: row["value"] for row in settings}["max_jobs"] == expected
+
+
+def test_resume_infers_the_target_from_its_name(cli: Cli) -> None:
+    cli.done("drain", "w")
+    assert cli.done("resume", "w") == {"principal": "w", "drained": False, "changed": True}
+    cli.done("pause", "w")
+    assert cli.done("resume", "w") == {"kind": "w", "paused": False, "changed": True}
+    assert cli.done("resume", "w") == {"name": "w", "changed": False}
+    cli.done("drain", "w")
+    cli.done("pause", "w")
+    rejected = cli.run("resume", "w")
+    assert (rejected.status, "--kind or --principal" in rejected.err) == (2, True)
+    assert cli.done("resume", "--principal", "w")["changed"] is True
+    assert cli.done("resume", "w")["changed"] is True
+
+
+def test_pause_and_resume_the_whole_profile(cli: Cli) -> None:
+    assert cli.done("pause", "--whole-profile", "--reason", "upgrade")["changed"]
+    assert "PAUSED, all writes are rejected: upgrade" in on_terminal(cli, "status")
+    assert cli.done("resume", "--whole-profile") == {"profile": cli.queue.profile, "paused": False, "changed": True}
+
+
+def test_drain_list(cli: Cli) -> None:
+    cli.done("pause", "k")
+    cli.done("drain", "--project", "")
+    assert cli.done("drain", "--list")["targets"] == [{"type": "kind", "name": "k"}, {"type": "project", "name": ""}]
+
+
+def test_drain_does_not_wait_for_expired_leases_but_hands_them_back(cli: Cli, clock: Clock) -> None:
+    add_jobs(cli)
+    cli.done("call", "job_claim", "--as", "w", "--holder", "h", "--lease-seconds", "60")
+    assert cli.done("drain", "--holder", "h")["still_held"] == 1
+    clock.advance(61)
+    waited = cli.run("drain", "--holder", "h", "--wait")
+    assert (waited.err, waited.json["still_held"], waited.json["expired"]) == ("", 0, 1)
+    released = cli.done("drain", "--holder", "h", "--hand-back")
+    assert (released["handed_back"], released["expired"]) == (1, 0)
+
+
+def test_drain_wait_reports_the_lease_once(cli: Cli, clock: Clock) -> None:
+    add_jobs(cli)
+    claim = cli.done("call", "job_claim", "--as", "w", "--lease-seconds", "3")
+    with patch("shampoo_queue.cli.controls.time", sleep=clock.advance, monotonic=lambda: 0):
+        result = cli.run("drain", "w", "--wait")
+    (line,) = result.err.splitlines()
+    assert line.startswith(f"waiting for 1 lease; the last expires at {claim['lease_until']}")
+    assert result.json["still_held"] == 0

@@ -1,0 +1,222 @@
+"""The job, lane, explain and expire commands."""
+
+from __future__ import annotations
+
+import re
+from unittest.mock import patch
+
+import pytest
+
+from shampoo_queue.client import Ops
+from shampoo_queue.contract import limit
+from shampoo_queue.operations.controls import BulkResult
+from shampoo_queue.operations.explain import CLAIM_REASONS
+from tests.cli.helpers import add_exhausted_job, add_jobs, json_lines
+from tests.support.cli import Cli, on_terminal, plain
+
+
+def test_job_list_filters_and_pages(populated: Cli) -> None:
+    complete = populated.done("job", "list")
+    assert (complete["count"], len(complete["jobs"]), complete["cursor"]) == (14, 14, "")
+    assert [job["kind"] for job in populated.done("job", "list", "--kind", "l")["jobs"]] == ["l", "l"]
+    assert populated.done("job", "list", "--project", "")["jobs"] == []
+    data, cursor = [], "-"
+    while cursor:
+        page = populated.done("job", "list", "--limit", "5", *(["--cursor", cursor] if cursor != "-" else []))
+        data += page["jobs"]
+        cursor = page["cursor"]
+    assert data == complete["jobs"]
+    assert json_lines(populated.run("job", "list", "--all").out) == complete["jobs"]
+    output = plain(on_terminal(populated, "job", "list", "--limit", "3", columns=120))
+    assert output.splitlines()[-1] == "3 jobs"
+    assert output.count(" queued ") == 3
+
+
+def test_empty_project_selects_untagged_work(cli: Cli) -> None:
+    add_jobs(cli)
+    assert cli.done("job", "list", "--project", "")["count"] == 0
+    assert cli.done("job", "cancel", "--kind", "k", "--project", "", "--reason", "x") == {
+        "cancelled": 0,
+        "rejected": {},
+    }
+
+
+def test_job_list_fits_80_columns(cli: Cli) -> None:
+    job_id = add_jobs(cli, kind="render")[0]
+    output = plain(on_terminal(cli, "job", "list", columns=80))
+    assert job_id in output and "render" in output and "queued" in output
+    assert max(map(len, output.splitlines())) <= 80
+
+
+def test_job_show(cli: Cli) -> None:
+    job_id = add_jobs(cli, payload="päy\nload")[0]
+    cli.queue.shampoo.client("w").job_claim()
+    output = cli.done("job", "show", job_id)
+    expected = {"job_id": job_id, "kind": "k", "project": "p", "state": "claimed", "owner": "w", "attempts": 1}
+    assert output.items() >= expected.items()
+    assert "payload" not in output
+    assert cli.done("job", "show", job_id, "--payload") == {**output, "payload": "päy\nload"}
+
+
+def test_job_show_with_history(populated: Cli) -> None:
+    job_id = populated.done("job", "list", "--status", "claimed", "--owner", "w")["jobs"][0]["job_id"]
+    output = populated.done("job", "show", job_id, "--history")
+    assert [event["event"] for event in output["history"]] == ["job.created", "job.claimed"]
+    assert "history" not in populated.done("job", "show", job_id)
+    text = plain(on_terminal(populated, "job", "show", job_id, "--history", columns=200))
+    assert re.search(r"^status +claimed *$", text, re.MULTILINE) and "job.claimed" in text
+
+
+def test_list_and_show_report_both_state_and_status(cli: Cli) -> None:
+    job_id = add_jobs(cli)[0]
+    worker = cli.queue.shampoo.client("w")
+    for _ in range(limit("attempts")):
+        claim = worker.job_claim()
+        worker.job_release(job_id=job_id, fence=claim.meta.fence)
+    (listed,) = cli.done("job", "list", "--status", "exhausted")["jobs"]
+    output = cli.done("job", "show", job_id)
+    assert {(job["status"], job["state"]) for job in (listed, output)} == {("exhausted", "queued")}
+    assert cli.done("job", "list", "--status", "queued")["jobs"] == []
+
+
+@pytest.mark.parametrize(
+    "field, value",
+    [
+        ("attempts", b"many"),
+        ("seq", b"x"),
+        ("state", b"lost"),
+        ("lease_until", b"9" * 30),
+        ("created_at", "²".encode()),
+        ("kind", b"\xff"),
+    ],
+)
+def test_job_show_tolerates_corrupt_fields(cli: Cli, field: str, value: bytes) -> None:
+    job_id = add_jobs(cli)[0]
+    key = cli.queue.key("job", job_id)
+    cli.queue.command("COPY", key, cli.queue.key("test-clock"))  # a key that the audit ignores
+    cli.queue.command("HSET", key, field, value)  # type: ignore[arg-type]
+    result = cli.run("job", "show", job_id)
+    cli.queue.command("RENAME", cli.queue.key("test-clock"), key)
+    assert result.status == 0, result.err
+    assert (result.json["job_id"], result.json["project"]) == (job_id, "p")
+
+
+def test_lane_list_and_show(cli: Cli) -> None:
+    quorum_id = cli.queue.shampoo.registry.open_quorum("p")
+    conductor = cli.queue.shampoo.client("c")
+    lanes = [conductor.lane_create(quorum_id=quorum_id).lane_id for _ in range(3)]
+    conductor.lane_set_state(lane_id=lanes[1], state="cancelled")
+    data = cli.done("lane", "list")
+    assert [lane["lane_id"] for lane in data["lanes"]] == lanes[::-1]
+    assert [lane["lane_id"] for lane in cli.done("lane", "list", "--state", "cancelled")["lanes"]] == [lanes[1]]
+    assert cli.done("lane", "list", "--quorum-id", quorum_id, "--project", "q")["lanes"] == []
+    output = cli.done("lane", "show", lanes[1], "--history")
+    assert (output["lane_id"], output["state"]) == (lanes[1], "cancelled")
+    assert [event["event"] for event in output["history"]] == ["lane.created", "lane.state_changed"]
+
+
+def test_cancel_and_requeue_one_job(cli: Cli) -> None:
+    job_id = add_jobs(cli)[0]
+    assert cli.run("job", "requeue", job_id).error == "1 job_not_requeueable"
+    assert cli.done("job", "cancel", job_id, "--reason", "no\nlonger") == {"job_id": job_id, "state": "failed"}
+    assert cli.done("job", "show", job_id)["reason"] == "no\nlonger"
+    assert cli.run("job", "cancel", job_id, "--reason", "again").error == "1 job_already_terminal"
+    assert cli.done("job", "requeue", job_id) == {"job_id": job_id, "state": "queued"}
+    assert cli.queue.events(job_id) == ["job.created", "job.failed", "job.requeued"]
+
+
+def test_requeue_exhausted(populated: Cli) -> None:
+    add_exhausted_job(populated, "m")
+    assert populated.done("job", "requeue", "--exhausted", "--kind", "m") == {"requeued": 1, "rejected": {}}
+    assert [job["kind"] for job in populated.done("job", "list", "--status", "exhausted")["jobs"]] == ["l"]
+    assert populated.done("job", "requeue", "--exhausted") == {"requeued": 1, "rejected": {}}
+    assert populated.done("job", "requeue", "--exhausted") == {"requeued": 0, "rejected": {}}
+    assert populated.queue.events().count("job.requeued") == 2
+
+
+def test_requeue_failed(populated: Cli) -> None:
+    worker = populated.queue.shampoo.client("w")
+    failed = add_jobs(populated, 2, kind="m")
+    for claim in worker.claim_many(2, kind="m"):
+        worker.fail(claim)
+    assert populated.done("job", "requeue", "--failed", "--kind", "m") == {"requeued": 2, "rejected": {}}
+    assert populated.done("job", "requeue", "--failed", "--kind", "m") == {"requeued": 0, "rejected": {}}
+    assert {claim.job_id for claim in worker.claim_many(9, kind="m")} == set(failed)
+
+
+def test_cancel_a_kind(populated: Cli) -> None:
+    add_jobs(populated, 120, kind="k")
+    assert populated.done("job", "cancel", "--kind", "k", "--project", "q", "--reason", "none") == {
+        "cancelled": 0,
+        "rejected": {},
+    }
+    assert populated.done("job", "cancel", "--kind", "k", "--reason", "spring clean") == {
+        "cancelled": 132,
+        "rejected": {},
+    }
+    data = populated.done("job", "list", "--kind", "k", "--limit", "200")["jobs"]
+    assert {(job["status"], job["reason"]) for job in data} == {("failed", "spring clean")} and len(data) == 132
+    assert {job["status"] for job in populated.done("job", "list", "--kind", "l")["jobs"]} == {"claimed", "exhausted"}
+    failed = [event for event in populated.queue.shampoo.history(limit=1000) if event.event == "job.failed"]
+    assert {event.actor for event in failed} == {"operator"} and len(failed) == 132
+
+
+def test_cancel_a_kind_includes_jobs_that_change_during_the_scan(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    conductor, worker = cli.queue.shampoo.client("c"), cli.queue.shampoo.client("w", holder="h")
+    conductor.create_many([{"kind": "k", "project": "p"}] * 250)
+    cancel_many = Ops.cancel_many
+
+    def cancel_during_claims(ops: Ops, job_ids: list[str], reason: str) -> BulkResult:
+        done = cancel_many(ops, job_ids, reason)
+        if len(done.succeeded) > 10 and (claim := worker.job_claim()):
+            worker.release(claim)
+        return done
+
+    monkeypatch.setattr(Ops, "cancel_many", cancel_during_claims)
+    assert cli.done("job", "cancel", "--kind", "k", "--reason", "a bad batch") == {"cancelled": 250, "rejected": {}}
+
+
+def test_bulk_rejections_are_counted_and_fail_the_command(cli: Cli) -> None:
+    first, _ = add_jobs(cli, 2)
+    cancel_many = Ops.cancel_many
+
+    def lose_race(ops: Ops, job_ids: list[str], reason: str) -> BulkResult:
+        cancel_many(ops, [first], "another operator")
+        return cancel_many(ops, job_ids, reason)
+
+    with patch.object(Ops, "cancel_many", lose_race):
+        result = cli.run("job", "cancel", "--kind", "k", "--reason", "x")
+    assert (result.status, result.json) == (1, {"cancelled": 1, "rejected": {"job_already_terminal": 1}})
+
+
+def test_expire_restores_missing_index_entries(cli: Cli) -> None:
+    job_id = add_jobs(cli)[0]
+    for index in ("ready", "kinds", "projects", "projects_of"):
+        parts = {"ready": ("p", "k"), "kinds": ("p",), "projects": (), "projects_of": ("k",)}[index]
+        cli.queue.command("DEL", cli.queue.key(index, *parts))
+    assert cli.done("expire") == {"expired": 0, "exhausted": 0, "reindexed": 1, "damaged": []}
+    assert cli.done("call", "job_claim", "--as", "w")["job_id"] == job_id
+
+
+@pytest.mark.usefixtures("clock")
+def test_explain_a_job(populated: Cli) -> None:
+    job_id = populated.done("job", "list", "--status", "exhausted")["jobs"][0]["job_id"]
+    data = populated.done("explain", job_id)
+    assert (data["claimable"], data["reason"], data["attempts"]) == (False, "exhausted", limit("attempts"))
+    claimed = populated.done("job", "list", "--status", "claimed", "--owner", "w")["jobs"][0]["job_id"]
+    output = plain(on_terminal(populated, "explain", claimed))
+    assert re.search(r"^until 20\S+Z, in 5 min$", output, re.MULTILINE) and "held by w (host/1)" in output
+    queued = populated.done("job", "list", "--status", "queued")["jobs"][0]["job_id"]
+    assert "with 11 ahead of it" in on_terminal(populated, "explain", queued)
+
+
+@pytest.mark.usefixtures("clock")
+def test_explain_a_claim(populated: Cli) -> None:
+    data = populated.done("explain", "--claim", "w", "--kind", "l")
+    assert (data["reason"], data["message"]) == ("all_leased", CLAIM_REASONS["all_leased"])
+    assert populated.done("explain", "--claim", "w", "--holder", "h")["claimable"]
+    populated.done("drain", "--holder", "h")
+    assert populated.done("explain", "--claim", "w", "--holder", "h")["reason"] == "holder_drained"
+    output = plain(on_terminal(populated, "explain", "--claim", "w", "--kind", "l"))
+    assert re.search(r"^not claimable: all_leased$", output, re.MULTILINE)
+    assert re.search(r"^p +l +0 +1 +all_leased +in 5 min$", output, re.MULTILINE)

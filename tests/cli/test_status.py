@@ -1,0 +1,78 @@
+"""The status, top and who commands."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.cli.helpers import add_jobs, json_lines
+from tests.support.cli import Cli, on_terminal, plain
+
+
+def test_status_json(populated: Cli) -> None:
+    data = populated.done("status")
+    counted = {name: data["jobs"][name] for name in ("queued", "claimed", "exhausted", "delayed", "expired")}
+    assert counted == {"queued": 12, "claimed": 1, "exhausted": 1, "delayed": 0, "expired": 0}
+    assert [row["kind"] for row in data["kinds"]] == ["k", "l"]
+    assert data["projects"] == [{"project": "p", "jobs": 14, "bytes": 12, "drained": False}]
+    assert (data["partial"], data["profile"]) == (False, populated.queue.profile)
+    assert data["engine"]["name"] == "valkey" and data["replication"]["role"] == "master"
+
+
+def test_top_prints_one_json_line_per_refresh(populated: Cli) -> None:
+    result = populated.run("top", "--count", "2", "--every", "0.2")
+    assert result.status == 0, result.err
+    first, second = json_lines(result.out)
+    assert first["jobs"] == second["jobs"] and first["now"] <= second["now"]
+    assert [(row["client_id"], row["holder"]) for row in second["holders"]] == [("w", "host/1")]
+
+
+def test_who_lists_holders(populated: Cli) -> None:
+    data = populated.done("who")
+    (row,) = data["holders"]
+    assert (row["client_id"], row["holder"], row["claimed"], row["expired"], row["kinds"]) == (
+        "w",
+        "host/1",
+        1,
+        0,
+        ["l"],
+    )
+    assert (data["count"], data["more"]) == (1, False)
+    assert row["earliest_lease_until"] > data["now"]
+
+
+@pytest.mark.usefixtures("clock")
+def test_top_on_a_terminal(populated: Cli) -> None:
+    populated.done("pause", "l")
+    colored = on_terminal(populated, "top", "--count", "1", columns=120)
+    output = plain(colored)
+    assert colored != output
+    assert re.search(r"^12 queued +0 delayed +1 claimed +0 expired +1 exhausted", output, re.MULTILINE)
+    assert re.search(r"^paused kinds: l *$", output, re.MULTILINE)
+    assert re.search(r"^k +█+ +12 ", output, re.MULTILINE)
+    assert re.search(r"^l .* paused *$", output, re.MULTILINE)
+    assert re.search(r"^w \(host/1\) +1 +0 +in 5 min", output, re.MULTILINE)
+
+
+def test_empty_profile_on_an_ascii_terminal(cli: Cli) -> None:
+    output = cli.run("status", tty=True, encoding="ascii").out
+    assert b"0 queued" in output
+    assert b"_____" in output
+    assert on_terminal(cli, "who") == "no claimed jobs\n"
+
+
+def test_long_tables_say_how_many_rows_are_omitted(cli: Cli) -> None:
+    for number in range(14):
+        add_jobs(cli, kind=f"k{number}")
+    assert "and 2 more" in on_terminal(cli, "status")
+
+
+@pytest.mark.parametrize("columns", [60, 80, 120])
+def test_long_names_shrink_before_numbers(cli: Cli, columns: int) -> None:
+    add_jobs(cli, 12, kind="k" * 64)
+    cli.queue.shampoo.client("w", holder="h" * 60).job_claim()
+    text = plain(on_terminal(cli, "status", columns=columns) + on_terminal(cli, "who", columns=columns))
+    assert max(map(len, text.splitlines())) <= columns
+    assert re.search(r"^k.* 11 +- +1 ", text, re.MULTILINE)
+    assert re.search(r"^w .* 1 +0 +in ", text, re.MULTILINE)
