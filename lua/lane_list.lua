@@ -12,7 +12,7 @@
 -- Pieces:  clock, call, token, newest
 local has_quorum, quorum_id, has_project, project, has_state, state, limit =
   ARGV[7] == 'quorum_id', ARGV[8], ARGV[9] == 'project', ARGV[10], ARGV[11] == 'state', ARGV[12], tonumber(ARGV[13])
-local operator = ARGV[14] == 'operator' and not presented
+local operator = ARGV[14] == 'operator'
 local below = operator and ARGV[15] ~= '' and ARGV[15]
 local FACTS = { 'quorum_id', 'project', 'state', 'review_state', 'merge_state', 'assignee', 'task_id',
   'result_commit', 'created_at', 'changed_at' }
@@ -21,6 +21,7 @@ local TOGETHER = 1000 -- numbers that one command gives
 
 -- check
 local principal = redis.call('HMGET', key_principal(client_id), 'state', 'conductor', 'grant:*')
+if operator and presented then return refuse('UNAUTHENTICATED') end
 if not operator and principal[1] ~= 'live' then return refuse('UNAUTHENTICATED') end
 local sees_all = operator or principal[2] == '1' or principal[3]
 

@@ -15,7 +15,7 @@ from shampoo_queue.contract.errors import (
     LeaseExpired,
     Unavailable,
 )
-from shampoo_queue.operations.arguments import check_name, encode_id, is_unicode
+from shampoo_queue.operations.arguments import check_name, encode_id, is_integer, is_unicode
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.queries import ClaimList, scan_claims
@@ -138,7 +138,7 @@ class Controls:
         Raises:
             LimitReached: 50 kinds are already limited or paused.
         """
-        if limit is not None and (type(limit) is not int or not 1 <= limit <= _MAX_CONCURRENCY):
+        if limit is not None and (not is_integer(limit) or not 1 <= limit <= _MAX_CONCURRENCY):
             raise InvalidArgument(f"limit must be an integer from 1 to {_MAX_CONCURRENCY:,}")
         return self._change("kind_limit", _check_kind(kind), str(limit or ""))
 

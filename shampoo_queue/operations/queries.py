@@ -14,19 +14,20 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypedDict, TypeVar, cast
+from typing import Any, Generic, TypedDict, TypeVar, cast, get_args
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
-from shampoo_queue.operations.arguments import encode_id, is_unicode
-from shampoo_queue.operations.caller import Caller, Operator
+from shampoo_queue.contract.states import JobStatus
+from shampoo_queue.operations.arguments import encode_id, is_integer, is_unicode
+from shampoo_queue.operations.caller import Caller, CallHeader, Operator
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
 T = TypeVar("T")
 Scope = Caller | Operator
 
-STATUSES = ("queued", "delayed", "claimed", "expired", "exhausted", "completed", "failed", "damaged")
+STATUSES: tuple[str, ...] = get_args(JobStatus)
 """A job's status is derived from its stored state, due time, lease and attempts."""
 
 PAGE_SECONDS = 1.0
@@ -159,7 +160,7 @@ def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
 
 def read_call(actor: str, script: str, *arguments: str, holder: str = "") -> ScriptCall:
     """Build a call to a read-only script, which needs no idempotency fields or fencing token."""
-    return ScriptCall(script, (actor, holder, "", "", "", "", *arguments))
+    return ScriptCall(script, (*CallHeader(actor, holder), *arguments))
 
 
 # Jobs
@@ -405,6 +406,6 @@ def encode_cursor(cursor: object) -> str:
 
 def clamp(name: str, value: object, maximum: int, *, minimum: int = 1) -> int:
     """Validate an integer argument and clamp it to a range."""
-    if isinstance(value, bool) or not isinstance(value, int):
+    if not is_integer(value):
         raise InvalidArgument(f"{name} must be an integer")
     return max(minimum, min(value, maximum))

@@ -7,7 +7,7 @@ from typing import Any
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.arguments import check_name
+from shampoo_queue.operations.arguments import check_name, is_integer
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
@@ -45,7 +45,7 @@ class Setting:
         """Return the stored form of a value, or raise `InvalidArgument` if it is out of range."""
         if value is None and not self.bounded:
             return NONE
-        if isinstance(value, bool) or not isinstance(value, int) or not self.minimum <= value <= self.maximum:
+        if not is_integer(value) or not self.minimum <= value <= self.maximum:
             message = f"{self.name} must be a whole number of {self.unit} from {self.minimum:,} to {self.maximum:,}"
             raise InvalidArgument(message if self.bounded else f"{message}, or none for no limit")
         return str(value)

@@ -12,7 +12,7 @@ from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import DRAINABLE, Controls
 from shampoo_queue.operations.queries import Scope, list_jobs, parse_time, run_query
 from shampoo_queue.operations.rates import Rates, read_rates
-from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, format_timestamp
+from shampoo_queue.storage.codec import decode_hash, decode_info, decode_int, decode_text, format_timestamp
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.version import __version__
@@ -241,11 +241,6 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     )
 
 
-def parse_info(reply: Any) -> dict[str, str]:
-    """Parse a raw INFO reply."""
-    return dict(line.split(":", 1) for line in decode_text(reply).splitlines() if ":" in line)
-
-
 def _read_controls(controls: Controls, stored: Mapping[str, str]) -> Operation[dict[str, Any]]:
     drained: dict[str, list[str]] = {f"{target}s": [] for target in DRAINABLE}
     for target, name in (yield from controls.drained()):
@@ -265,7 +260,7 @@ def _inspect_server(operator: Operator, profile: str) -> Operation[tuple[dict[st
     has_info, has_config, has_memory_usage = supported or (False, False, False)
     info: dict[str, str] = {}
     if has_info:
-        info |= parse_info((yield from _try_command("INFO")) or "")
+        info |= decode_info((yield from _try_command("INFO")) or b"")
     if has_config:
         info |= decode_hash((yield from _try_command("CONFIG", "GET", "save", "appendfsync", "maxmemory-policy")) or [])
     jobs = (yield from list_jobs(operator, limit=_MEMORY_SAMPLE_SIZE)).entries if has_memory_usage else ()

@@ -11,9 +11,16 @@ import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
 from tests.conftest import REAL
-from tests.operations.retention.pruning import Ended, job_ids, keep, lines, prune_jobs, trim
 from tests.support.cli import PROGRAM, Cli
 from tests.support.queue import Queue
+from tests.support.retention import (
+    JobFactory,
+    parse_json_lines,
+    prune_jobs,
+    set_retention,
+    stored_job_ids,
+    trim_history,
+)
 from tests.support.servers import wait_until
 from tests.system.faults.bulk import Bulk
 from tests.system.faults.conftest import address
@@ -23,12 +30,12 @@ real = pytest.mark.parametrize("engine", REAL, indirect=True)
 
 @real
 def test_jobs_and_history_are_exported_whole(queue: Queue) -> None:
-    ended = Ended(queue)
-    done = ended.end(2, payload="é\x00\n{")
+    ended = JobFactory(queue)
+    done = ended.finish(2, payload="é\x00\n{")
     (waiting,) = ended.create(payload="")
     exported = Cli(queue).run("export")
     assert exported.status == 0
-    found = lines(exported.out)
+    found = parse_json_lines(exported.out)
     jobs = {line["job_id"]: line for line in found if "job_id" in line}
     assert jobs.keys() == {*done, waiting}
     for job_id in done:
@@ -45,13 +52,13 @@ def test_jobs_and_history_are_exported_whole(queue: Queue) -> None:
 
 @real
 def test_a_part_or_what_is_after_a_cursor_is_exported_alone(queue: Queue) -> None:
-    ended = Ended(queue)
-    ended.end(3)
+    ended = JobFactory(queue)
+    ended.finish(3)
     cli = Cli(queue)
-    jobs, history = lines(cli.run("export", "jobs").out), lines(cli.run("export", "history").out)
-    assert lines(cli.run("export").out) == jobs + history
-    assert lines(cli.run("export", "--after", jobs[1]["cursor"]).out) == jobs[2:] + history
-    assert lines(cli.run("export", "--after", history[3]["cursor"]).out) == history[4:]
+    jobs, history = parse_json_lines(cli.run("export", "jobs").out), parse_json_lines(cli.run("export", "history").out)
+    assert parse_json_lines(cli.run("export").out) == jobs + history
+    assert parse_json_lines(cli.run("export", "--after", jobs[1]["cursor"]).out) == jobs[2:] + history
+    assert parse_json_lines(cli.run("export", "--after", history[3]["cursor"]).out) == history[4:]
     assert "invalid_argument: " in cli.run("export", "jobs", "--after", "history:3").err
     assert "invalid_argument: " in cli.run("export", "--after", "7").err
     with pytest.raises(InvalidArgument):
@@ -60,21 +67,21 @@ def test_a_part_or_what_is_after_a_cursor_is_exported_alone(queue: Queue) -> Non
 
 @real
 def test_trimmed_and_pruned_queues_are_exported_as_they_are(queue: Queue) -> None:
-    ended = Ended(queue)
-    ended.end(6)
+    ended = JobFactory(queue)
+    ended.finish(6)
     alive = ended.create(2)
-    keep(queue, keep_history=5)
-    trim(queue)
-    keep(queue, keep_jobs=2)
+    set_retention(queue, keep_history=5)
+    trim_history(queue)
+    set_retention(queue, keep_jobs=2)
     prune_jobs(queue)
-    found = lines(Cli(queue).run("export").out)
-    assert {line["job_id"] for line in found if "job_id" in line} == job_ids(queue) >= set(alive)
+    found = parse_json_lines(Cli(queue).run("export").out)
+    assert {line["job_id"] for line in found if "job_id" in line} == stored_job_ids(queue) >= set(alive)
     assert len([line for line in found if "event" in line]) == queue.command("XLEN", queue.key("history"))
 
 
 @real
 def test_a_job_that_moves_meanwhile_is_told_again_where_it_stands(queue: Queue) -> None:
-    ended = Ended(queue)
+    ended = JobFactory(queue)
     first, second = ended.create(2)
     page = queue.shampoo.ops.export_page("jobs:0")
     assert [line["job_id"] for line in page.lines] == [first, second]
@@ -108,7 +115,7 @@ def test_a_copy_that_was_killed_goes_on_and_has_every_line_once(queue: Queue, tm
     ids = bulk.create(3_000, "k", "p")
     out = tmp_path / "copy"
     export_all_but_broken(queue, out)
-    found = lines(out.read_bytes())
+    found = parse_json_lines(out.read_bytes())
     assert Counter(line["job_id"] for line in found if "job_id" in line) == Counter(ids)
     events = [line["id"] for line in found if "event" in line]
     assert events == list(range(1, len(events) + 1))

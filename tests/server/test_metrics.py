@@ -15,10 +15,9 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.server.metrics import LARGEST_KINDS, STATUSES, Metrics
 from tests.conftest import REAL
-from tests.operations.queries.looks import people, something_of_everything
-from tests.operations.queries.programs import promtool
-from tests.operations.queries.test_queue_status import reckoned
+from tests.support.programs import require
 from tests.support.queue import Clock, Queue
+from tests.support.sample_jobs import add_principals, create_sample_jobs, expected_counts
 from tests.support.servers import free_port
 
 real = pytest.mark.parametrize("engine", REAL, indirect=True)
@@ -53,14 +52,14 @@ def one(text: bytes, name: str, **labels: str) -> float:
 
 
 def test_the_counts_are_those_of_the_queue(queue: Queue, clock: Clock) -> None:
-    something_of_everything(queue, clock)
+    create_sample_jobs(queue, clock)
     text = asyncio.run(scrape(Metrics(), queue))
     assert one(text, "shampoo_up") == 1
     told: dict[str, dict[str, float]] = {}
     for labels, value in named(text, "shampoo_jobs"):
         assert labels["profile"] == queue.profile
         told.setdefault(labels["kind"], {})[labels["status"]] = value
-    assert told == reckoned(queue, clock.now)
+    assert told == expected_counts(queue, clock.now)
     assert one(text, "shampoo_oldest_queued_seconds", profile=queue.profile, kind="k") > 0
     assert one(text, "shampoo_damaged_jobs", profile=queue.profile) == 0
     assert one(text, "shampoo_counts_partial", profile=queue.profile) == 0
@@ -69,7 +68,7 @@ def test_the_counts_are_those_of_the_queue(queue: Queue, clock: Clock) -> None:
 
 @real
 def test_the_server_tells_of_itself(queue: Queue) -> None:
-    people(queue)
+    add_principals(queue)
     text = asyncio.run(scrape(Metrics(), queue))
     assert one(text, "shampoo_redis_memory_used_bytes") > 100_000
     assert one(text, "shampoo_redis_memory_max_bytes") == 0
@@ -80,7 +79,7 @@ def test_the_server_tells_of_itself(queue: Queue) -> None:
 
 @real
 def test_only_the_largest_kinds_have_a_name(queue: Queue) -> None:
-    boss = people(queue)["boss"]
+    boss = add_principals(queue)["boss"]
     for n in range(LARGEST_KINDS + 5):
         queue.create(boss, 2 if n < LARGEST_KINDS - 1 else 1, kind=f"kind-{n:02}", project="a")
     queue.create(boss, 5, kind="other", project="a")
@@ -136,7 +135,7 @@ def test_a_server_that_is_away_is_down_and_no_error() -> None:
 
 @real
 def test_many_scrapes_at_once_read_the_queue_once(queue: Queue) -> None:
-    people(queue)
+    add_principals(queue)
 
     async def scraped() -> None:
         opened, metrics = AsyncShampoo.connect(queue.engine.url, profile=queue.profile), Metrics()
@@ -154,11 +153,13 @@ def test_many_scrapes_at_once_read_the_queue_once(queue: Queue) -> None:
 
 
 def test_promtool_has_nothing_to_say(queue: Queue, clock: Clock) -> None:
-    something_of_everything(queue, clock)
+    create_sample_jobs(queue, clock)
     metrics = Metrics()
     for tool in TOOLS:
         metrics.tool_call(tool.name, "mcp", "ok", 0.01)
     text = asyncio.run(scrape(metrics, queue))
-    checked: Any = subprocess.run([promtool(), "check", "metrics"], input=text, capture_output=True, check=False)
+    checked: Any = subprocess.run(
+        [require("promtool"), "check", "metrics"], input=text, capture_output=True, check=False
+    )
     assert (checked.returncode, checked.stdout, checked.stderr) == (0, b"", b"")
     assert {labels["status"] for labels, _ in named(text, "shampoo_jobs")} == set(STATUSES)

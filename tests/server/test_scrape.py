@@ -9,10 +9,10 @@ import pytest
 
 from shampoo_queue.server.guard import Rules
 from tests.conftest import REAL
-from tests.operations.queries.looks import people
-from tests.operations.queries.test_metrics import named, one, samples
+from tests.server.test_metrics import named, one, samples
 from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
+from tests.support.sample_jobs import add_principals
 from tests.support.servers import Server, valkey
 
 real = pytest.mark.parametrize("engine", REAL, indirect=True)
@@ -43,7 +43,7 @@ def other(queue: Queue) -> Iterator[Queue]:
 
 def filled(queue: Queue, kind: str, count: int) -> str:
     """Create jobs of a kind; give a token for the metrics."""
-    queue.create(people(queue)["boss"], count, kind=kind, project="a")
+    queue.create(add_principals(queue)["boss"], count, kind=kind, project="a")
     return queue.shampoo.registry.issue_token("star", scope="metrics").token
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.operations import queries as sight
-from tests.operations.queries.looks import spend
 from tests.soak import settling, soak
+from tests.support.sample_jobs import exhaust_job
 
 
 def test_a_job_without_attempts_is_ended_behind_thousands_that_ended_since(
@@ -24,7 +24,7 @@ def test_a_job_without_attempts_is_ended_behind_thousands_that_ended_since(
         boss, worker = shampoo.client("boss-1"), shampoo.client("w1")
         job: dict[str, Any] = {"kind": "many", "project": "p"}
         boss.job_create(**job)
-        exhausted = spend(worker, "many", None)
+        exhausted = exhaust_job(worker, "many", None)
         boss.create_many([job] * 1_000)
         assert settling.drained(url, "soak", tmp_path / "last.journal") == []
         assert boss.job(exhausted).state == "failed"

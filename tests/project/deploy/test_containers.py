@@ -15,8 +15,8 @@ import pytest
 from redis import Redis
 from redis.exceptions import RedisError
 
-from tests.operations.queries.programs import promtool
 from tests.project.deploy.programs import DEPLOY, TOP, check_line, documents, packaged, run
+from tests.support.programs import require
 from tests.support.queue import Queue
 from tests.support.servers import HOST, free_port, valkey, wait_until
 
@@ -159,7 +159,7 @@ def test_promtool_accepts_the_configuration_of_prometheus(tmp_path: Path) -> Non
     (tmp_path / "token").write_text("shp_x")
     text = (DEPLOY / "compose" / "prometheus.yml").read_text("utf-8")
     (tmp_path / "prometheus.yml").write_text(text.replace("/run/secrets/metrics_token", str(tmp_path / "token")))
-    code, said = run(promtool(), "check", "config", tmp_path / "prometheus.yml")
+    code, said = run(require("promtool"), "check", "config", tmp_path / "prometheus.yml")
     assert code == 0, said
 
 

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from shampoo_queue.server.guard import Rules
-from tests.operations.queries.programs import promtool
-from tests.operations.queries.test_deploy import expressions
 from tests.project.deploy.programs import DEPLOY, check_line, documents, packaged, program, run, validate
+from tests.project.deploy.test_monitoring import expressions
 from tests.support.http_server import RunningServer
+from tests.support.programs import require
 from tests.support.queue import Queue
 
 MANIFESTS = DEPLOY / "kubernetes"
@@ -158,7 +158,7 @@ def test_the_scaler_tells_an_empty_queue_from_one_that_nobody_could_read(
     asked = {"expr": trigger["query"], "eval_time": "2m", "exp_samples": expected}
     test = {"interval": "1m", "input_series": scraped, "promql_expr_test": [asked]}
     (tmp_path / "test.yml").write_text(json.dumps({"tests": [test]}), "utf-8")
-    assert run(promtool(), "test", "rules", "test.yml", folder=tmp_path)[0] == 0
+    assert run(require("promtool"), "test", "rules", "test.yml", folder=tmp_path)[0] == 0
 
 
 @pytest.mark.parametrize("engine", ["redis7"], indirect=True)

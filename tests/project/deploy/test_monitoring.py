@@ -20,11 +20,11 @@ import pytest
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.server.metrics import Metrics
 from tests.conftest import REAL
-from tests.operations.queries.looks import people, something_of_everything, spend
-from tests.operations.queries.programs import prometheus, promtool
-from tests.operations.queries.test_metrics import scrape
+from tests.server.test_metrics import scrape
 from tests.support.http_server import RunningServer
+from tests.support.programs import require
 from tests.support.queue import Clock, Queue
+from tests.support.sample_jobs import add_principals, create_sample_jobs, exhaust_job
 from tests.support.servers import free_port
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
@@ -41,7 +41,7 @@ def run(*command: str | Path, folder: Path = DEPLOY / "prometheus") -> tuple[int
 
 def everything(queue: Queue, clock: Clock) -> bytes:
     """Give metrics in which every family has a sample."""
-    something_of_everything(queue, clock)
+    create_sample_jobs(queue, clock)
     metrics = Metrics()
     for tool in TOOLS:
         metrics.tool_call(tool.name, "http", "ok", 0.01)
@@ -57,15 +57,15 @@ def expressions() -> Iterator[str]:
 
 
 def test_promtool_accepts_rules_and_configuration(tmp_path: Path) -> None:
-    assert run(promtool(), "check", "rules", RULES)[0] == 0
+    assert run(require("promtool"), "check", "rules", RULES)[0] == 0
     shutil.copytree(DEPLOY / "prometheus", tmp_path, dirs_exist_ok=True)
     (tmp_path / "shampoo.token").write_text("shp_x")
-    code, said = run(promtool(), "check", "config", "prometheus.yml", folder=tmp_path)
+    code, said = run(require("promtool"), "check", "config", "prometheus.yml", folder=tmp_path)
     assert code == 0 and "11 rules found" in said, said
 
 
 def test_every_alert_fires_when_it_should_and_only_then() -> None:
-    code, said = run(promtool(), "test", "rules", "shampoo.rules.test.yml")
+    code, said = run(require("promtool"), "test", "rules", "shampoo.rules.test.yml")
     assert code == 0 and "SUCCESS" in said, said
     alerts = re.findall(r"- alert: (\w+)", RULES.read_text("utf-8"))
     tested = (DEPLOY / "prometheus" / "shampoo.rules.test.yml").read_text("utf-8")
@@ -80,7 +80,7 @@ def test_a_fault_in_a_rule_is_found_by_its_tests(tmp_path: Path, old: str, new: 
     rules = tmp_path / RULES.name
     assert old in rules.read_text("utf-8")
     rules.write_text(rules.read_text("utf-8").replace(old, new), "utf-8")
-    assert run(promtool(), "test", "rules", "shampoo.rules.test.yml", folder=tmp_path)[0] != 0
+    assert run(require("promtool"), "test", "rules", "shampoo.rules.test.yml", folder=tmp_path)[0] != 0
 
 
 @real
@@ -132,7 +132,7 @@ def scraping(folder: Path, target: int, token: str) -> Iterator[str]:
     options = ("--storage.tsdb.path", str(folder / "data"), "--web.listen-address", f"127.0.0.1:{port}")
     with (folder / "log").open("wb") as log:
         process = subprocess.Popen(
-            [prometheus(), "--config.file", str(configuration), *options], stdout=log, stderr=log
+            [require("prometheus"), "--config.file", str(configuration), *options], stdout=log, stderr=log
         )
         try:
             yield f"http://127.0.0.1:{port}/api/v1"
@@ -154,9 +154,9 @@ def ask(url: str, enough: Callable[[list[Any]], bool]) -> list[Any]:
 
 @real
 def test_a_real_prometheus_scrapes_a_real_server(queue: Queue, tmp_path: Path) -> None:
-    called = people(queue)
+    called = add_principals(queue)
     queue.create(called["boss"], kind="exhausted", project="a")
-    spend(called["a"], "exhausted", None)
+    exhaust_job(called["a"], "exhausted", None)
     queue.create(called["boss"], kind="exhausted", project="a")
     queue.create(called["boss"], 3, kind="k", project="a")
     called["a"].job_claim(kind="k", lease_seconds=1)
@@ -196,4 +196,4 @@ def test_every_expression_parses(expression: str, tmp_path: Path) -> None:
     quoted = json.dumps(" ".join(expression.split()))
     rule = tmp_path / "one.yml"
     rule.write_text(f"groups: [{{name: g, rules: [{{record: 'a:b', expr: {quoted}}}]}}]\n", "utf-8")
-    assert run(promtool(), "check", "rules", rule)[0] == 0
+    assert run(require("promtool"), "check", "rules", rule)[0] == 0

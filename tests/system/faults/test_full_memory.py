@@ -9,9 +9,8 @@ import pytest
 
 from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import JobNotFound, Unavailable
-from tests.operations.retention.pruning import Ended, keep, prune_jobs, trim
 from tests.support.queue import Queue
-from tests.support.retention import Pruner
+from tests.support.retention import JobFactory, Pruner, prune_jobs, set_retention, trim_history
 from tests.support.servers import Server, wait_until
 from tests.system.faults.bulk import Bulk
 from tests.system.faults.conftest import Open, Start, address
@@ -28,7 +27,7 @@ def used(server: Server) -> int:
     return int(server.call("INFO", "memory")["used_memory"])
 
 
-def fill(ended: Ended, payload: str) -> list[str]:
+def fill(ended: JobFactory, payload: str) -> list[str]:
     """Create jobs until the server takes no more; give the ids of those that were taken."""
     created: list[str] = []
     refused: list[Unavailable] = []
@@ -50,8 +49,8 @@ def test_a_queue_that_fills_its_server_drains_to_nothing_and_takes_work_again(
 ) -> None:
     """Field report 17: creations are refused by name; every other move goes on until the backlog is zero."""
     queue = opened(server.url)
-    ended = Ended(queue)
-    ended.end()  # every script is loaded
+    ended = JobFactory(queue)
+    ended.finish()  # every script is loaded
     server.call("CONFIG", "SET", "maxmemory", used(server) + (8 * MIB if payload > 1_000 else MIB // 2))
     created = fill(ended, "x" * payload)
     assert len(created) > 300
@@ -74,9 +73,9 @@ def test_a_queue_that_fills_its_server_drains_to_nothing_and_takes_work_again(
     assert queue.shampoo.ops.expire().reindexed == 0
     assert not queue.problems()
     full = used(server)
-    keep(queue, keep_jobs=0, keep_history=100)
+    set_retention(queue, keep_jobs=0, keep_history=100)
     assert prune_jobs(queue) == len(created) + 1
-    trim(queue)
+    trim_history(queue)
     wait_until(lambda: used(server) < full - len(created) * payload * 3 // 4, "the memory is free")
     assert len(ended.create(10, payload="x" * payload)) == 10
     with pytest.raises(JobNotFound):
@@ -85,8 +84,8 @@ def test_a_queue_that_fills_its_server_drains_to_nothing_and_takes_work_again(
 
 def test_the_maintenance_makes_room_on_a_full_server(server: Server, opened: Open) -> None:
     queue = opened(server.url)
-    ended = Ended(queue)
-    keep(queue, keep_jobs=5)
+    ended = JobFactory(queue)
+    set_retention(queue, keep_jobs=5)
     server.call("CONFIG", "SET", "maxmemory", used(server) + 4 * MIB)
     for _ in fill(ended, "x" * 16_384):
         ended.worker.job_complete(job_id=ended.worker.job_claim().job_id or "", outcome="completed")
@@ -120,7 +119,7 @@ def purge_among(server: Server, queue: Queue, size: int) -> None:
     server.call("CONFIG", "SET", "slowlog-log-slower-than", 200)
     server.call("CONFIG", "SET", "slowlog-max-len", 100_000)
     server.call("SLOWLOG", "RESET")
-    keep(queue, keep_jobs=0, keep_history=500)
+    set_retention(queue, keep_jobs=0, keep_history=500)
     begun, claims, more = time.monotonic(), list[float](), True
     bulk.create(50, "k", "p", size)
     while more:
@@ -132,7 +131,7 @@ def purge_among(server: Server, queue: Queue, size: int) -> None:
             at = time.monotonic()
             bulk.claim(1, "w", "k")
             claims.append(time.monotonic() - at)
-    events = trim(queue)
+    events = trim_history(queue)
     seconds = time.monotonic() - begun
     longest = longest_script(server)
     print(
@@ -160,20 +159,20 @@ def test_three_hundred_thousand_finished_jobs_are_purged_in_short_runs(start: St
 
 def retain(server: Server, queue: Queue, size: int) -> None:
     """Put many jobs through, half with large payloads, and hold keys and bytes before and after retention."""
-    ended = Ended(queue)
-    ended.end(5)
+    ended = JobFactory(queue)
+    ended.finish(5)
     before, keys = used(server), int(server.call("DBSIZE"))
     alive = set(ended.create(3, payload="x" * 65_536, kind="other"))
     alive.add(ended.worker.job_claim(kind="other").job_id or "")
     for _ in range(size // 2):
-        ended.end(payload="x" * 65_536)
-        ended.end()
+        ended.finish(payload="x" * 65_536)
+        ended.finish()
     grown, more_keys = used(server) - before, int(server.call("DBSIZE")) - keys
     assert grown > size * 32_768
     assert more_keys > size
-    keep(queue, keep_jobs=100, keep_jobs_bytes=MIB, keep_history=200)
+    set_retention(queue, keep_jobs=100, keep_jobs_bytes=MIB, keep_history=200)
     prune_jobs(queue)
-    trim(queue)
+    trim_history(queue)
     wait_until(lambda: used(server) - before < 4 * MIB, "the memory is free")
     left = int(server.call("DBSIZE"))
     print(

@@ -13,7 +13,7 @@ import pytest
 
 from shampoo_queue.cli import streams
 from shampoo_queue.server.metrics import Metrics
-from tests.operations.queries.test_metrics import named, scrape
+from tests.server.test_metrics import named, scrape
 from tests.support.cli import TERMINAL_ESCAPES, Cli, plain
 from tests.support.queue import Queue
 from tests.system.security.living import live, read

@@ -1,1 +1,0 @@
-"""Looking at a queue in somebody's name."""

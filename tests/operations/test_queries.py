@@ -1,0 +1,327 @@
+"""Reading and listing jobs, claims and lanes."""
+
+import random
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+import pytest
+
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations import queries
+from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.history import job_history, lane_history, list_events
+from shampoo_queue.operations.queries import (
+    STATUSES,
+    JobRecord,
+    get_job,
+    list_claims,
+    list_jobs,
+    list_lanes,
+)
+from shampoo_queue.operations.stats import count_jobs
+from shampoo_queue.storage.codec import format_timestamp
+from shampoo_queue.storage.commands import Operation
+from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs, read_pages
+from tests.support.queue import Clock, Queue
+from tests.support.sample_jobs import (
+    PROJECTS,
+    add_principals,
+    create_sample_jobs,
+    expected_status,
+    stored_jobs,
+)
+
+
+def ids(jobs: Iterable[JobRecord]) -> list[str]:
+    return [job["job_id"] for job in jobs]
+
+
+# Jobs
+
+
+def test_get_job_returns_every_field(queue: Queue, clock: Clock) -> None:
+    clients = add_principals(queue)
+    (job_id,) = queue.create(clients["boss"], project="a")
+    clock.advance(5)
+    claim = clients["a"].job_claim(lease_seconds=60)
+    detail = queue.shampoo.execute(get_job(PROJECT_A, job_id))
+    assert detail.job == {
+        "job_id": job_id,
+        "status": "claimed",
+        "kind": "k",
+        "project": "a",
+        "lane_id": "",
+        "state": "claimed",
+        "owner": "a",
+        "holder": "h",
+        "attempts": 1,
+        "fence": claim.fence,
+        "lease_until": format_timestamp(clock.now + 60_000),
+        "due_at": "",
+        "created_at": format_timestamp(clock.now - 5_000),
+        "changed_at": format_timestamp(clock.now),
+        "result_ref": "",
+        "reason": "",
+        "event": queue.shampoo.history()[-1].id,
+    }
+    assert detail.now == format_timestamp(clock.now)
+    assert queue.shampoo.ops.job(job_id) == detail.job
+
+
+def test_ops_returns_nothing_for_a_missing_job_or_lane(queue: Queue) -> None:
+    ops = queue.shampoo.ops
+    assert (ops.job(MISSING_ID), ops.payload(MISSING_ID), ops.lane(MISSING_ID)) == (None, "", None)
+
+
+@pytest.mark.parametrize(("size", "payload", "truncated"), [(0, "", True), (3, "ä", True), (10**9, "äää", False)])
+def test_payload_is_truncated_between_characters(queue: Queue, size: int, payload: str, truncated: bool) -> None:
+    (job_id,) = queue.create(add_principals(queue)["boss"], project="a", payload="äää")
+    detail = queue.shampoo.execute(get_job(PROJECT_A, job_id, payload_bytes=size))
+    assert (detail.payload, detail.payload_bytes, detail.truncated) == (payload, 6, truncated)
+
+
+@pytest.mark.parametrize(("field", "value"), [("seq", "x"), ("attempts", "-"), ("fence", "1.5"), ("state", "odd")])
+def test_corrupt_job_has_status_damaged(unaudited: Queue, field: str, value: str) -> None:
+    clients, shampoo = add_principals(unaudited), unaudited.shampoo
+    (job_id,) = unaudited.create(clients["boss"], project="a")
+    unaudited.command("HSET", unaudited.key("job", job_id), field, value)
+    assert not clients["a"].job_claim()
+    assert ids(shampoo.ops.jobs(status="damaged").entries) == [job_id]
+    assert shampoo.ops.explain(job_id).reason == "damaged"
+    assert shampoo.execute(count_jobs(WILDCARD)).damaged == 1
+    assert shampoo.execute(count_jobs(PROJECT_A)).damaged is None
+
+
+def test_job_filters_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
+    create_sample_jobs(queue, clock)
+    stored = {job_id: job | {"status": expected_status(job, clock.now)} for job_id, job in stored_jobs(queue).items()}
+    assert {job["status"] for job in stored.values()} == set(STATUSES) - {"damaged"}
+    newest_first = sorted(stored, key=lambda job_id: -int(stored[job_id]["last_event"]))
+    cases: list[dict[str, str]] = [
+        {},
+        *({"status": status} for status in STATUSES),
+        {"kind": "k"},
+        {"kind": "none"},
+        {"project": "a"},
+        {"project": ""},
+        {"project": "a", "kind": "l", "status": "expired"},
+        {"owner": "all"},
+        {"owner": "one-b", "status": "exhausted"},
+        {"lane_id": "not an ID"},
+    ]
+    for filters in cases:
+        jobs = read_pages(queue.shampoo.ops.jobs, limit=7, **filters)
+        assert ids(jobs) == [job_id for job_id in newest_first if filters.items() <= stored[job_id].items()], filters
+        assert all(job["status"] == stored[job["job_id"]]["status"] for job in jobs)
+
+
+def test_jobs_of_a_lane_are_listed_in_creation_order(queue: Queue) -> None:
+    clients = add_principals(queue)
+    conductor, registry = clients["boss"], queue.shampoo.registry
+    lane_id, hidden_lane = (conductor.lane_create(quorum_id=registry.open_quorum(project)).lane_id for project in "ab")
+    created = []
+    for kind in "klklklk":
+        created += queue.create(conductor, kind=kind, lane_id=lane_id)
+        queue.create(conductor, lane_id=hidden_lane)
+    claim = clients["a"].job_claim(kind="k")
+    for size in (1, 3, 7, 100):
+        assert ids(all_jobs(queue, PROJECT_A, limit=size, lane_id=lane_id)) == created[::-1]
+        assert ids(all_jobs(queue, PROJECT_A, limit=size, lane_id=lane_id, kind="l")) == created[5::-2]
+    assert ids(all_jobs(queue, PROJECT_A, lane_id=lane_id, status="claimed")) == [claim.job_id]
+    assert all_jobs(queue, PROJECT_A, lane_id=hidden_lane) == []
+
+
+def test_search_returns_a_short_page_at_its_deadline(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queries, "PAGE_SECONDS", 0)
+    conductor = add_principals(queue)["boss"]
+    rare = queue.create(conductor, kind="rare", project="a")
+    conductor.create_many([{"kind": "k", "project": "a"}] * 600)
+    page = queue.shampoo.ops.jobs(kind="rare")
+    assert not page.entries and page.cursor
+    assert ids(read_pages(queue.shampoo.ops.jobs, kind="rare")) == rare
+    assert len(queue.shampoo.history(limit=500)) == 500  # Has no cursor, so it must not stop early.
+
+
+def test_paging_has_no_gaps_or_duplicates_while_jobs_change(queue: Queue) -> None:
+    rng, clients = random.Random(0), add_principals(queue)
+    unchanged = queue.create(clients["boss"], 30, kind="l", project="a")
+    changing = queue.create(clients["boss"], 30, project="a")
+
+    def read_and_change(cursor: str | None) -> queries.Page[JobRecord]:
+        page = queue.shampoo.ops.jobs(limit=rng.randint(1, 10), cursor=cursor)
+        for claim in clients["a"].claim_many(rng.randint(1, 6), kind="k"):
+            clients["a"].release(claim)
+        queue.create(clients["boss"], kind="new", project="a")
+        return page
+
+    listed = ids(read_pages(read_and_change))
+    assert len(listed) == len(set(listed))
+    assert set(unchanged) <= set(listed) <= {*unchanged, *changing}
+
+
+def test_last_page_has_no_cursor_and_limit_is_clamped(queue: Queue) -> None:
+    add_principals(queue)["boss"].create_many([{"kind": "k", "project": "a"}] * 101)
+    first = queue.shampoo.ops.jobs(limit=10**9)
+    last = queue.shampoo.ops.jobs(limit=0, cursor=first.cursor)
+    assert (len(first.entries), len(last.entries), last.cursor) == (100, 1, "")
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("status", "open"),
+        ("status", ""),
+        ("kind", 3),
+        ("kind", ""),
+        ("kind", "x" * 129),
+        ("lane_id", ""),
+        ("owner", "\ud800"),
+        ("project", True),
+        ("limit", "3"),
+        ("limit", True),
+    ],
+)
+def test_invalid_filter_is_rejected(name: str, value: Any) -> None:
+    with pytest.raises(InvalidArgument, match=name):
+        next(list_jobs(WILDCARD, **{name: value}))
+
+
+def test_malformed_cursor_is_rejected_before_any_request() -> None:
+    cursors = (
+        "-1",
+        "+1",
+        " 1",
+        "1\n",
+        "٣",
+        "²",
+        "1_0",
+        "1-0",
+        "1e3",
+        "(1",
+        "+",
+        "$",
+        "\0",
+        "\ud800",
+        "9" * 19,
+        0,
+        b"1",
+    )
+    readers: list[Callable[..., Operation[Any]]] = [
+        partial(list_jobs, WILDCARD),
+        partial(list_lanes, Operator("operator")),
+        partial(list_events, WILDCARD),
+        partial(job_history, WILDCARD, MISSING_ID),
+        partial(lane_history, WILDCARD, MISSING_ID),
+    ]
+    for read in readers:
+        for cursor in cursors:
+            with pytest.raises(InvalidArgument, match="invalid cursor"):
+                next(read(cursor=cursor))
+
+
+@pytest.mark.parametrize(("cursor", "expected"), [("", 1), ("0", 0), ("000", 0), ("9" * 18, 1)])
+def test_cursor_outside_the_history_is_not_an_error(queue: Queue, cursor: str, expected: int) -> None:
+    conductor, ops, run = add_principals(queue)["boss"], queue.shampoo.ops, queue.shampoo.execute
+    lane_id = conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("a")).lane_id
+    (job_id,) = queue.create(conductor, lane_id=lane_id)
+    assert len(ops.jobs(cursor=cursor).entries) == expected
+    assert len(ops.jobs(cursor=cursor, lane_id=lane_id).entries) == expected
+    assert len(ops.lanes(cursor=cursor).entries) == expected
+    assert len(run(list_events(PROJECT_A, cursor=cursor)).events) == expected
+    assert len(run(job_history(PROJECT_A, job_id, cursor=cursor)).events) == (0 if cursor else 1)
+
+
+# Claims
+
+
+def test_claims_are_ordered_by_lease_expiry(queue: Queue, clock: Clock) -> None:
+    create_sample_jobs(queue, clock)
+    stored = stored_jobs(queue)
+    leases = sorted((int(job["lease_until"]), job_id) for job_id, job in stored.items() if job["state"] == "claimed")
+    expired = [job_id for until, job_id in leases if until <= clock.now]
+    live = [job_id for until, job_id in leases if until > clock.now]
+
+    def listed(**filters: Any) -> tuple[list[str], bool]:
+        result = queue.shampoo.execute(list_claims(WILDCARD, **filters))
+        return ids(result.claims), result.more
+
+    assert listed() == (expired + live, False)
+    assert listed(status="claimed") == (live, False)
+    assert listed(status="expired") == (expired, False)
+    assert listed(limit=3) == (expired[:3], True)
+    assert listed(kind="l") == ([job_id for job_id in expired + live if stored[job_id]["kind"] == "l"], False)
+
+
+def test_own_claims_are_found_behind_hidden_claims_and_queued_jobs(unaudited: Queue) -> None:
+    clients, run = add_principals(unaudited), unaudited.shampoo.execute
+    clients["boss"].create_many([{"kind": "k", "project": "b"}] * 1_050)
+    assert len(clients["star"].claim_many(1_050, lease_seconds=600)) == 1_050
+    clients["boss"].create_many([{"kind": "k", "project": "a"}] * 1_050)
+    claim = clients["a"].job_claim(lease_seconds=3_600)
+    for status, more in (("claimed", False), (None, True)):
+        result = run(list_claims(PROJECT_A, status=status))
+        assert (ids(result.claims), result.more) == ([claim.job_id], more)
+
+
+def test_claim_list_stops_where_its_order_becomes_uncertain(queue: Queue) -> None:
+    """With 100 kinds, ten claims of each are read, so later leases cannot be placed after the tenth."""
+    clients, run = add_principals(queue), queue.shampoo.execute
+    queue.create(clients["boss"], 20, project="a")
+    earliest = [clients["a"].job_claim(lease_seconds=600 + n).job_id for n in range(20)]
+    clients["boss"].create_many({"kind": f"k{n}", "project": "a"} for n in range(99))
+    clients["a"].claim_many(99, lease_seconds=3_600)
+    for scope in (WILDCARD, PROJECT_A):
+        result = run(list_claims(scope))
+        assert (ids(result.claims), result.more) == (earliest[:10], True)
+        assert ids(run(list_claims(scope, kind="k")).claims) == earliest
+    assert queue.shampoo.ops.holders().holders[0]["claimed"] == 119
+
+
+def test_holders_summarize_claims_by_process(queue: Queue, clock: Clock) -> None:
+    conductor = add_principals(queue)["boss"]
+    for holder, kind, lease in (("idle", "k", 5), ("busy", "k", 5), ("busy", "l", 90), ("busy", "k", 60)):
+        (job_id,) = queue.create(conductor, kind=kind, project="a")
+        queue.shampoo.client("a", holder=holder).job_claim(lease_seconds=lease)
+    clock.advance(10)
+    result = queue.shampoo.ops.holders()
+    busy, idle = result.holders
+    assert busy == {
+        "client_id": "a",
+        "holder": "busy",
+        "claimed": 2,
+        "expired": 1,
+        "kinds": ["k", "l"],
+        "earliest_lease_until": format_timestamp(clock.now + 50_000),
+        "earliest_job_id": job_id,
+    }
+    assert (idle["claimed"], idle["expired"], idle["earliest_job_id"]) == (0, 1, "")
+    assert not result.more
+
+
+# Lanes
+
+
+def test_lanes_are_filtered_and_paged_newest_first(queue: Queue) -> None:
+    conductor = add_principals(queue)["boss"]
+    quorums = {project: queue.shampoo.registry.open_quorum(project) for project in PROJECTS}
+    lanes = {}
+    for n in range(130):
+        project, state = PROJECTS[n % 3], ("open", "in_progress", "cancelled")[n // 3 % 3]
+        assignee = "star" if n % 50 else "all"
+        lane_id = conductor.lane_create(quorum_id=quorums[project], assignee_client_id=assignee).lane_id
+        if state != "open":
+            conductor.lane_set_state(lane_id=lane_id, state=state)
+        lanes[lane_id] = {"project": project, "state": state, "quorum_id": quorums[project], "assignee": assignee}
+    cases: list[dict[str, str]] = [
+        {},
+        {"project": ""},
+        {"state": "cancelled", "quorum_id": quorums["a"]},
+        {"assignee": "all"},
+    ]
+    for filters in cases:
+        expected = [lane_id for lane_id in reversed(lanes) if filters.items() <= lanes[lane_id].items()]
+        for size in (7, 100):
+            assert [lane["lane_id"] for lane in read_pages(queue.shampoo.ops.lanes, limit=size, **filters)] == expected
+    with pytest.raises(InvalidArgument):
+        queue.shampoo.ops.lanes(state="unknown")

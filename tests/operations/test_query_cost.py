@@ -1,0 +1,99 @@
+"""The work one query script does on the server stays bounded as the queue grows."""
+
+import re
+from functools import partial
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from shampoo_queue.operations.explain import explain_claim, explain_job
+from shampoo_queue.operations.history import event_before, job_history, list_events
+from shampoo_queue.operations.queries import (
+    get_job,
+    list_claims,
+    list_holders,
+    list_jobs,
+)
+from shampoo_queue.operations.rates import read_rates
+from shampoo_queue.operations.stats import count_jobs
+from shampoo_queue.storage.commands import Operation
+from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
+from tests.support.queue import Queue
+from tests.support.sample_jobs import (
+    add_principals,
+    exhaust_job,
+)
+
+
+def commands_per_call(queue: Queue, operation: Operation[Any]) -> list[int]:
+    """Run a query and return how many data reads each of its script calls made."""
+
+    def total() -> int:
+        stats = queue.command("INFO", "commandstats").decode()
+        return sum(map(int, re.findall(r"^cmdstat_[hzx]\w+:calls=(\d+)", stats, re.MULTILINE)))
+
+    totals = [total()]
+    queue.shampoo.execute(after_each_step(operation, lambda _: totals.append(total())))
+    return [after - before for before, after in pairwise(totals)]
+
+
+def assert_cost(queue: Queue, operation: Operation[Any], *, calls: int = 1, commands: int) -> None:
+    costs = commands_per_call(queue, operation)
+    assert len(costs) <= calls
+    assert 0 < max(costs) <= commands
+
+
+def test_deep_queue(unaudited: Queue) -> None:
+    clients, check = add_principals(unaudited), partial(assert_cost, unaudited)
+    lane_id = clients["boss"].lane_create(quorum_id=unaudited.shampoo.registry.open_quorum("a")).lane_id
+    (job_id,) = unaudited.create(clients["boss"], lane_id=lane_id)
+    clients["boss"].create_many([{"kind": "k", "project": "b"}] * 3_000)
+    unaudited.principal("other", "b").claim_many(50)
+
+    check(list_jobs(WILDCARD), commands=270)
+    check(list_jobs(PROJECT_A), calls=7, commands=30)
+    check(list_jobs(WILDCARD, owner="nobody"), calls=22, commands=270)
+    check(list_jobs(WILDCARD, lane_id=lane_id), commands=10)
+    check(list_events(PROJECT_A), calls=7, commands=30)
+    check(list_events(WILDCARD, limit=1_000), calls=5, commands=10)
+    check(read_rates(WILDCARD), calls=10, commands=600)
+    check(event_before(unaudited.shampoo.operator, "1s"), commands=20)
+    for scope in (WILDCARD, PROJECT_A):
+        check(count_jobs(scope), commands=100)
+        check(list_claims(scope), commands=200)
+        check(explain_job(scope, job_id), commands=20)
+        check(get_job(scope, job_id), commands=10)
+        check(job_history(scope, job_id), commands=10)
+
+
+@pytest.mark.parametrize("projects", [80, pytest.param(700, marks=pytest.mark.slow)])
+def test_wide_queue(unaudited: Queue, projects: int) -> None:
+    names, ops, check = [f"p{n}" for n in range(projects)], unaudited.shampoo.ops, partial(assert_cost, unaudited)
+    conductor = unaudited.principal("boss", *names, conductor=True)
+    for project in names:
+        conductor.create_many({"kind": f"k{n}", "project": project} for n in range(30))
+    claim, *_ = unaudited.principal("star", "*").claim_many(50)
+
+    check(count_jobs(WILDCARD, thorough=True), calls=20, commands=3_500)
+    check(list_holders(unaudited.shampoo.operator), calls=2, commands=500)
+    check(explain_job(unaudited.shampoo.operator, claim.job_id), commands=20)
+    check(explain_claim(unaudited.profile, "star"), commands=9_000)
+    check(explain_claim(unaudited.profile, "star", "k1"), commands=9_000)
+
+    status, jobs = ops.status(), projects * 30
+    assert status.partial is (jobs > 20_000)
+    assert status.partial or (status.jobs["queued"], status.jobs["claimed"]) == (jobs - 50, 50)
+    assert sum(row["jobs"] for row in status.projects) == jobs
+    assert ops.status(thorough=False).partial
+
+
+def test_job_with_a_long_history(queue: Queue) -> None:
+    clients = add_principals(queue)
+    (job_id,) = queue.create(clients["boss"], project="a")
+    for _ in range(20):
+        exhaust_job(clients["a"], "k", None)
+        queue.shampoo.ops.requeue(job_id)
+    assert len(queue.shampoo.history(job_id, limit=1_000)) == 221
+    assert_cost(queue, job_history(PROJECT_A, job_id, limit=1_000), calls=2, commands=210)
+    assert_cost(queue, list_jobs(WILDCARD, owner="nobody"), commands=20)

@@ -1,0 +1,195 @@
+"""Job counts and the status report."""
+
+import random
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import pytest
+
+from shampoo_queue.contract import limit
+from shampoo_queue.operations.batches import JobOutcome
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.queries import (
+    list_claims,
+)
+from shampoo_queue.operations.stats import count_jobs
+from shampoo_queue.storage.codec import format_timestamp
+from tests.operations.helpers import PROJECT_A, WILDCARD
+from tests.support.queue import Clock, Queue
+from tests.support.sample_jobs import (
+    PROJECTS,
+    UNFINISHED,
+    add_principals,
+    create_sample_jobs,
+    exhaust_job,
+    expected_counts,
+    expected_status,
+    stored_jobs,
+)
+
+
+def by_kind(rows: Iterable[Mapping[str, Any]]) -> dict[str, dict[str, int]]:
+    return {row["kind"]: {status: row[status] for status in UNFINISHED} for row in rows}
+
+
+def test_counts_match_the_stored_jobs_in_every_scope(queue: Queue, clock: Clock) -> None:
+    create_sample_jobs(queue, clock)
+    for client_id, projects in (("star", PROJECTS), ("all", PROJECTS), ("a", ("a",)), ("one-b", ("b",))):
+        counts = queue.shampoo.execute(count_jobs(Caller(client_id)))
+        assert by_kind(counts.kinds) == expected_counts(queue, clock.now, projects), client_id
+        assert not counts.partial
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_counts_stay_correct_under_random_operations(queue: Queue, clock: Clock, seed: int) -> None:
+    rng, clients = random.Random(seed), add_principals(queue)
+    queue.shampoo.ops.limit_kind("k", 3)
+    for step in range(150):
+        match rng.randrange(6):
+            case 0 | 1:
+                delay = rng.choice([0, 0, 20])
+                clients["boss"].job_create(kind=rng.choice("kl"), project=rng.choice(PROJECTS), delay_seconds=delay)
+            case 2 | 3:
+                claim = clients["all"].job_claim(lease_seconds=rng.choice([1, 30]))
+                if claim and rng.random() < 0.6:
+                    clients["all"].release(claim, delay_seconds=rng.choice([0, 10]))
+            case 4:
+                if claim := clients["star"].job_claim():
+                    clients["star"].complete(claim)
+            case 5:
+                clock.advance(rng.choice([0.5, 5, 15]))
+        if step % 30 == 29:
+            expected = expected_counts(queue, clock.now)
+            for scope in (WILDCARD, Caller("all")):
+                assert by_kind(queue.shampoo.execute(count_jobs(scope)).kinds) == expected
+
+
+def test_oldest_job_ignores_delayed_and_claimed_jobs(queue: Queue, clock: Clock) -> None:
+    clients, started_at = add_principals(queue), format_timestamp(clock.now)
+    queue.create(clients["boss"], project="a")
+    clock.advance(100)
+    queue.create(clients["boss"], kind="l", project="b")
+    queue.create(clients["boss"], kind="m", project="a", delay_seconds=50)
+    clock.advance(20)
+    status = queue.shampoo.ops.status()
+    assert {row["kind"]: row["oldest_seconds"] for row in status.kinds} == {"k": 120, "l": 20, "m": 0}
+    assert (status.oldest_since, status.oldest_seconds) == (started_at, 120)
+    clients["a"].job_claim()
+    assert queue.shampoo.execute(count_jobs(PROJECT_A)).total["oldest_since"] == ""
+
+
+def test_kind_with_only_a_last_attempt_is_counted(queue: Queue, clock: Clock) -> None:
+    clients, ops = add_principals(queue), queue.shampoo.ops
+    queue.create(clients["boss"], project="a")
+    exhaust_job(clients["a"], "k", 60)
+    ops.limit_kind("k", 3)
+    assert [(row["claimed"], row["exhausted"], row["limit"]) for row in ops.status().kinds] == [(1, 0, 3)]
+    clock.advance(60)
+    assert [(row["claimed"], row["exhausted"]) for row in ops.status().kinds] == [(0, 1)]
+
+
+def test_deep_queue_is_partial_only_without_a_wildcard(unaudited: Queue) -> None:
+    clients = add_principals(unaudited)
+    clients["boss"].create_many([{"kind": "k", "project": "a"}] * 600)
+    clients["a"].claim_many(5)
+    for scope in (WILDCARD, PROJECT_A):
+        counts = unaudited.shampoo.execute(count_jobs(scope))
+        assert (counts.total["queued"], counts.total["claimed"], counts.partial) == (595, 5, scope is PROJECT_A)
+
+
+def test_over_500_exhausted_jobs_are_partial(unaudited: Queue) -> None:
+    clients, run = add_principals(unaudited), unaudited.shampoo.execute
+    clients["boss"].create_many([{"kind": "k", "project": "a"}] * 502)
+    for _ in range(limit("attempts")):
+        clients["a"].finish_many([JobOutcome(claim, "released") for claim in clients["a"].claim_many(502)])
+    for scope in (WILDCARD, PROJECT_A):
+        counts = run(count_jobs(scope))
+        assert (counts.total["exhausted"], counts.partial) == (500, True)
+        assert run(list_claims(scope)).more
+
+
+@pytest.mark.parametrize("field", ["project", "kind"])
+def test_over_1000_pairs_need_a_thorough_count(unaudited: Queue, field: str) -> None:
+    def count(client_id: str, thorough: bool = False) -> tuple[int, bool]:
+        counts = unaudited.shampoo.execute(count_jobs(Caller(client_id), thorough=thorough))
+        return counts.total["queued"], counts.partial
+
+    *jobs, last = ({"kind": "k", "project": "p", field: f"name{n}"} for n in range(1_001))
+    unaudited.principal("star", "*")
+    unaudited.principal("first", *{job["project"] for job in jobs}, conductor=True).create_many(jobs)
+    assert count("star") == count("first") == (1_000, False)
+    unaudited.principal("second", last["project"], conductor=True).create_many([last])
+    assert count("star") == (1_000, True)
+    assert count("star", thorough=True) == (1_001, False)
+
+
+@pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
+def test_status_totals_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
+    assert not queue.shampoo.ops.profile_exists()
+    create_sample_jobs(queue, clock)
+    assert queue.shampoo.ops.profile_exists()
+    status = queue.shampoo.ops.status()
+    unfinished = [job for job in stored_jobs(queue).values() if job["state"] in ("queued", "claimed")]
+    expected = Counter(expected_status(job, clock.now) for job in unfinished)
+    assert status.jobs == {**expected, "damaged": 0, "finished": 12}
+    assert {row["project"]: row["jobs"] for row in status.projects} == Counter(job["project"] for job in unfinished)
+    assert (status.partial, status.now) == (False, format_timestamp(clock.now))
+
+
+def test_status_lists_active_controls(queue: Queue) -> None:
+    queue.create(add_principals(queue)["boss"], project="a", payload="1234")
+    ops = queue.shampoo.ops
+    ops.pause_kind("k")
+    ops.limit_kind("l", 2)
+    for target, name in (("project", "a"), ("project", ""), ("holder", "h/1"), ("principal", "all")):
+        ops.drain(target, name)
+    ops.change_setting("max_jobs", 9)
+    ops.change_setting("max_bytes", None)
+    ops.pause_profile("upgrade")
+    status = ops.status()
+    assert status.controls == {
+        "paused": "upgrade",
+        "paused_kinds": ["k"],
+        "limited_kinds": {"l": 2},
+        "drained": {"principals": ["all"], "holders": ["h/1"], "projects": ["", "a"]},
+        "quotas": {"max_jobs": 9},
+    }
+    assert status.projects == ({"project": "a", "jobs": 1, "bytes": 4, "drained": True},)
+    assert [(row["kind"], row["paused"]) for row in status.kinds] == [("k", True)]
+
+
+def test_status_reports_throughput(queue: Queue, clock: Clock) -> None:
+    clients = add_principals(queue)
+    queue.create(clients["boss"], 3, project="a")
+    clock.advance(61)
+    queue.create(clients["boss"], project="b")
+    clients["a"].complete(clients["a"].job_claim())
+    throughput = queue.shampoo.ops.status().throughput
+    assert throughput["minute"].items() >= {"created": 3, "claimed": 0, "completed": 0, "exact": True}.items()
+    assert throughput["hour"].items() >= {"created": 4, "claimed": 1, "completed": 1}.items()
+    assert [minute["created"] for minute in throughput["minutes"][-3:]] == [0, 3, 1]
+
+
+@pytest.mark.parametrize(("engine", "name"), [("embedded", "valkey"), ("redis7", "redis")], indirect=["engine"])
+def test_status_describes_the_server(queue: Queue, name: str) -> None:
+    (job_id,) = queue.create(add_principals(queue)["boss"], project="a", payload="x" * 5_000)
+    status = queue.shampoo.ops.status()
+    assert status.engine["name"] == name
+    assert f"{name}_version:{status.engine['version']}" in queue.command("INFO").decode()
+    assert status.persistence["aof"] is (name == "valkey")
+    assert status.replication == {"role": "master", "replicas": 0, "link": None}
+    sizes = [queue.command("MEMORY", "USAGE", queue.key(family, job_id)) for family in ("job", "payload")]
+    assert (status.memory["bytes_per_job"], status.memory["eviction"]) == (sum(sizes), "noeviction")
+    assert status.history["newest"] == status.history["events"] == len(queue.shampoo.history())
+
+
+def test_status_works_when_server_commands_are_denied(queue: Queue) -> None:
+    queue.create(add_principals(queue)["boss"], project="a")
+    queue.command("ACL", "SETUSER", "default", "-config", "-memory", "-info")
+    try:
+        status = queue.shampoo.ops.status()
+    finally:
+        queue.command("ACL", "SETUSER", "default", "+@all")
+    assert {status.persistence["appendfsync"], status.memory["bytes_per_job"], status.engine["name"]} == {None}
+    assert status.jobs["queued"] == 1
