@@ -94,7 +94,7 @@ KEYS = (
     Key("replay", "string", ("slot", "client_id"), "idempotency records: results by request ID; has a TTL"),
 )
 
-# What belongs to no profile, because it is what leads to one. No profile can be called so.
+# Keys that are read before the profile is known. "-" is not a valid profile name.
 GLOBAL_PROFILE = "-"
 GLOBAL_KEYS = (
     Key("token", "string", ("token_id",), "a token's scope, profile and client ID, separated by spaces; immutable"),

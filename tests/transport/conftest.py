@@ -1,37 +1,57 @@
-"""The library's two flavours, and servers that a test may stop, pause and start again."""
+"""A server that each test may stop or reconfigure, and clients for both drivers."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
-from tests.client.flavours import FLAVOURS, ClientMode
+from tests.client.flavours import ClientMode
+from tests.support.proxy import Proxy
 from tests.support.queue import Engine, Queue
-from tests.support.servers import Server, redis, valkey
+from tests.support.servers import HOST, Server, valkey
+from tests.transport.helpers import StartServer
 
 
-@pytest.fixture(params=FLAVOURS)
+@pytest.fixture(params=["sync", "async"])
 def mode(request: pytest.FixtureRequest) -> Iterator[ClientMode]:
-    """Blocking, then asyncio."""
-    opened = ClientMode(request.param)
-    yield opened
-    opened.close()
+    """Run a test once per I/O driver."""
+    with closing(ClientMode(request.param)) as mode:
+        yield mode
 
 
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[Server]:
-    """A server of the test's own, which keeps its data over a restart."""
-    with Server(redis() or valkey(), tmp_path, "--appendonly", "yes", "--appendfsync", "always") as started:
-        yield started
+def start_server(tmp_path: Path) -> Iterator[StartServer]:
+    """A function that starts a server with extra options. The server is killed after the test."""
+    with ExitStack() as cleanup:
+
+        def start(*options: str, binary: str | None = None, server_class: type[Server] = Server) -> Server:
+            server = server_class(binary or valkey(), tmp_path, *options)
+            server.start()
+            cleanup.callback(server.kill)
+            return server
+
+        yield start
 
 
 @pytest.fixture
-def own(server: Server) -> Iterator[Queue]:
-    """A fresh, audited profile on the test's own server."""
-    opened = Queue(Engine("own", server.url, lambda: None))
-    yield opened
-    found = opened.problems()
-    opened.close()
-    assert not found, "\n".join(found)
+def server(start_server: StartServer) -> Server:
+    """A server for this test alone, which keeps its data across restarts."""
+    return start_server("--appendonly", "yes", "--appendfsync", "always")
+
+
+@pytest.fixture
+def proxy(server: Server) -> Iterator[Proxy]:
+    with Proxy((HOST, server.port)) as proxy:
+        yield proxy
+
+
+@pytest.fixture
+def private_queue(server: Server) -> Iterator[Queue]:
+    """An audited profile on that server, with a conductor named "c"."""
+    with closing(Queue(Engine("private", server.url, lambda: None))) as queue:
+        queue.principal("c", "", conductor=True)
+        yield queue
+        assert queue.problems() == []

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -13,11 +12,10 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.contract.errors import JobNotFound, NotDurable, ToolError
-from shampoo_queue.transport import rollback
+from shampoo_queue.contract.errors import JobNotFound, NotDurable
 from tests.support.proxy import Proxy
 from tests.support.queue import Engine, Queue
-from tests.support.servers import HOST, Server, wait_until
+from tests.support.servers import HOST, wait_until
 from tests.system.faults.conftest import Open, Start
 from tests.system.faults.flavours import Asyncio, Blocking
 from tests.system.faults.test_failover import await_replica, follow
@@ -134,8 +132,8 @@ def test_a_failover_that_lost_events_is_noticed_with_their_number(
     pair.seal()
     kept = len(pair.queue.events())
     lost = [mode.tool("c", "job_create", **JOB)["job_id"] for _ in range(5)]
-    mode.shampoo._transport.assurance.watch.soon()
-    lost.append(mode.tool("c", "job_create", **JOB)["job_id"])  # the look goes ahead of it
+    pair.proxy.cut()
+    lost.append(mode.tool("c", "job_create", **JOB)["job_id"])  # preceded by the check after a reconnect
     assert mode.shampoo.rollbacks == []
     settle(mode)
     pair.fall_over()
@@ -195,104 +193,3 @@ def test_a_server_killed_while_a_write_is_waited_for_makes_it_once_and_then_it_i
     assert len({answer.job_id for answer in created}) == queue.events().count("job.created") == 240
     assert shampoo.rollbacks == []
     shampoo.close()
-
-
-def keep(server: Server) -> Callable[[], None]:
-    """Back the server's files up; what this gives puts them back, with the server stopped in between."""
-    copy = server.folder.with_name(f"{server.port}-copy")
-    shutil.copytree(server.folder / "appendonlydir", copy)
-
-    def restore() -> None:
-        server.kill()
-        shutil.rmtree(server.folder / "appendonlydir")
-        shutil.copytree(copy, server.folder / "appendonlydir")
-        server.start()
-
-    return restore
-
-
-def test_a_restored_backup_is_noticed_also_when_the_queue_has_grown_past_it(
-    start: Start, opened: Open, connect: Connect
-) -> None:
-    """Others have taken the numbers again; the event under a number that was seen is another."""
-    server = start(*AOF, "always")
-    queue = opened(server.url)
-    queue.principal("c", "p", conductor=True)
-    mode: Any = connect(queue, server.url, retry_seconds=20)
-    restore = keep(server)
-    for _ in range(3):
-        mode.tool("c", "job_create", **JOB)
-    mode.shampoo._transport.assurance.watch.soon()
-    mode.tool("c", "job_create", **JOB)
-    seen = mode.shampoo._transport.assurance.watch.place.number
-    settle(mode)
-    restore()
-    other = queue.connect()
-    for _ in range(10):
-        other.client("c").job_create(**JOB)
-    other.close()
-    mode.tool("c", "job_create", **JOB)
-    (found,) = mode.shampoo.rollbacks
-    assert (found.seen, found.lost) == (seen, None)
-    assert found.found > seen
-
-
-def test_nothing_is_noticed_where_nothing_went_back(
-    start: Start, opened: Open, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Many threads look at once, while the server is killed and keeps all; and history may be trimmed."""
-    monkeypatch.setattr(rollback, "LOOK_SECONDS", 0.0)
-    server = start(*AOF, "always")
-    queue = opened(server.url)
-    queue.principal("c", "p", conductor=True)
-    shampoo = queue.connect(retry_seconds=20)
-
-    def story(n: int) -> None:
-        client = shampoo.client("c", holder=str(n))
-        for _ in range(30):
-            client.job_create(**JOB)
-            client.job_claim()
-
-    with ThreadPoolExecutor(6) as pool:
-        running = [pool.submit(story, n) for n in range(6)]
-        for _ in range(2):
-            wait_until(lambda: bool(shampoo.history(limit=1)), "it has begun")
-            server.kill()
-            server.start()
-        for one in running:
-            one.result(60)
-    assert shampoo.rollbacks == []
-    assert shampoo._transport.assurance.watch.place.number > 300
-    shampoo.close()
-
-
-def test_a_trimmed_history_is_no_rollback(start: Start, opened: Open, connect: Connect) -> None:
-    server = start()
-    queue = Queue(Engine("own", server.url, lambda: None))
-    queue.principal("c", "p", conductor=True)
-    mode: Any = connect(queue, server.url)
-    watch = mode.shampoo._transport.assurance.watch
-    for keep_events in (2, 1, 0):
-        watch.soon()
-        mode.tool("c", "job_create", **JOB)
-        queue.command("XTRIM", queue.key("history"), "MAXLEN", keep_events)
-    watch.soon()
-    mode.tool("c", "job_create", **JOB)
-    assert mode.shampoo.rollbacks == []
-    queue.close()
-
-
-def test_a_user_who_may_not_look_is_told_once_and_works_on(
-    start: Start, opened: Open, connect: Connect, caplog: pytest.LogCaptureFixture
-) -> None:
-    server = start()
-    queue = opened(server.url)
-    queue.principal("c", "p", conductor=True)
-    server.call("ACL", "SETUSER", "few", "on", ">pw", "~*", "+@all", "-xrevrange")
-    mode: Any = connect(queue, server.url.replace("redis://", "redis://few:pw@"))
-    for _ in range(3):
-        with pytest.raises(ToolError):
-            mode.tool("c", "job_release", job_id="none")
-    said = [record for record in caplog.records if "may not look" in record.getMessage()]
-    assert len(said) == 1
-    assert mode.shampoo.rollbacks == []

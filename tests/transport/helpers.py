@@ -1,0 +1,48 @@
+"""Helpers shared by the transport tests."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from tests.support.servers import HOST, Server, wait_until
+
+StartServer = Callable[..., Server]
+
+
+def run_one_job(shampoo: Any) -> None:
+    """Check a connection by taking a job through its life cycle."""
+    shampoo.registry.add_principal("c", conductor=True, grants=[""])
+    client = shampoo.client("c")
+    job_id = client.job_create(kind="check", payload="héllo").job_id
+    claim = client.job_claim(kind="check")
+    assert (claim.job_id, claim.payload) == (job_id, "héllo")
+    assert client.complete(claim).state == "completed"
+
+
+def count_commands(server: Server, name: str) -> int:
+    """Return how often the server has run a command."""
+    return int(server.call("INFO", "commandstats").get(f"cmdstat_{name}", {}).get("calls", 0))
+
+
+def count_connections(server: Server) -> int:
+    """Return the number of open client connections."""
+    return int(server.call("INFO", "clients")["connected_clients"])
+
+
+def drop_connections(server: Server) -> None:
+    """Close every client connection from the server's side."""
+    server.call("CLIENT", "KILL", "TYPE", "normal")
+
+
+def replicate(replica: Server, primary_port: int) -> None:
+    """Make a server a replica and wait for its first sync."""
+    replica.call("REPLICAOF", HOST, primary_port)
+    wait_until(lambda: replica.call("INFO", "replication")["master_link_status"] == "up", "the replica has synced")
+
+
+async def spin(iterations: int = 20) -> None:
+    """Let the event loop run other tasks and notice closed sockets."""
+    for _ in range(iterations):
+        await asyncio.sleep(0)

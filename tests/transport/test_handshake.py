@@ -1,0 +1,81 @@
+"""The checks of a server's version and settings."""
+
+from __future__ import annotations
+
+import pytest
+
+from shampoo_queue import EngineError, Shampoo
+from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.transport.handshake import check_server
+from tests.client.flavours import ClientMode
+from tests.support.programs import require
+from tests.support.servers import HOST, Server, valkey, wait_until
+from tests.transport.helpers import (
+    StartServer,
+    count_connections,
+    run_one_job,
+)
+
+
+@pytest.mark.parametrize(
+    "info", [{}, {"redis_version": "6.2.14"}, {"redis_version": "7.2.4", "valkey_version": "7.2.8"}]
+)
+def test_old_server_is_rejected(info: dict[str, str]) -> None:
+    with pytest.raises(EngineError, match=r"too old: Redis 7\.0 or Valkey 8"):
+        check_server("server", info, {})
+
+
+@pytest.mark.parametrize(
+    ("info", "settings", "expected"),
+    [
+        ({}, {}, None),
+        ({"redis_version": "10.0.0"}, {}, None),
+        ({"valkey_version": "8.0.0-rc2"}, {}, None),
+        ({"aof_enabled": "0"}, {}, None),
+        ({"aof_enabled": "0"}, {"save": "3600 1"}, None),
+        ({"aof_enabled": "1"}, {"save": ""}, None),
+        ({"aof_enabled": "0"}, {"save": ""}, "keeps nothing on disk"),
+        ({}, {"maxmemory-policy": "volatile-ttl"}, "maxmemory-policy volatile-ttl"),
+        ({"role": "slave"}, {}, "is a replica"),
+    ],
+)
+def test_warnings(info: dict[str, str], settings: dict[str, str], expected: str | None) -> None:
+    warnings = check_server("server", {"redis_version": "7.0.0"} | info, settings)
+    if expected:
+        (warning,) = warnings
+        assert expected in warning
+    else:
+        assert warnings == []
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_warnings_of_a_real_server_are_logged_once(
+    start_server: StartServer, caplog: pytest.LogCaptureFixture, protocol: int
+) -> None:
+    server = start_server("--maxmemory-policy", "allkeys-lfu")
+    with Shampoo.connect(f"{server.url}?protocol={protocol}") as shampoo:
+        eviction, persistence = shampoo.warnings
+    assert "allkeys-lfu" in eviction
+    assert "nothing on disk" in persistence
+    assert caplog.messages == [eviction, persistence]
+
+
+def test_failed_handshake_closes_its_connection(server: Server, mode: ClientMode) -> None:
+    server.call("HSET", "shampoo:{p}:profile", "schema", 999)
+    with pytest.raises(EngineError, match="schema 999"):
+        mode.connect(server.url, profile="p")
+    wait_until(lambda: count_connections(server) == 1, "only the counting connection is left")
+
+
+@pytest.mark.parametrize("product", ["valkey", "redis"])
+def test_user_restricted_to_one_profile(start_server: StartServer, product: str) -> None:
+    server = start_server(binary=valkey() if product == "valkey" else require("redis-server"))
+    commands = ("+evalsha", "+script|load", "+time", "+@read", "+@write", "-@dangerous", "+info")
+    server.call("ACL", "SETUSER", "user", "on", ">pw", "~shampoo:{p}:*", *commands)
+    url = f"redis://user:pw@{HOST}:{server.port}"
+    with Shampoo.connect(url, profile="p") as shampoo:
+        run_one_job(shampoo)
+        assert shampoo.warnings == []
+    with Shampoo.connect(url, profile="q") as shampoo, pytest.raises(Unavailable, match="lacks a permission"):
+        run_one_job(shampoo)
+    assert server.call("KEYS", "shampoo:{q}:*") == []

@@ -1,0 +1,186 @@
+"""TLS and passwords reach every server of a standalone, Sentinel or Cluster deployment."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from shampoo_queue import EngineError, Shampoo
+from tests.client.flavours import ClientMode
+from tests.support.programs import require
+from tests.support.servers import HOST, Cluster, Server, free_port, valkey, wait_until
+from tests.transport.helpers import (
+    StartServer,
+    replicate,
+    run_one_job,
+)
+
+pytestmark = pytest.mark.integration
+
+
+class Sentinel(Server):
+    defaults = ()
+    mode = ("--sentinel",)
+
+
+class Certificates:
+    """A certificate authority and the certificates "valid", "expired" and "other-host"."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.trust = f"ssl_ca_certs={folder}/ca.pem"
+        new_key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
+        self._openssl(f"req -x509 {new_key} -keyout ca.key -out ca.pem -subj /CN=ca -addext keyUsage=keyCertSign")
+        self._openssl(f"req {new_key} -keyout leaf.key -out csr -subj /CN=leaf")
+        for name, address, days in (("valid", HOST, 2), ("expired", HOST, -1), ("other-host", "192.0.2.1", 2)):
+            (folder / "ext").write_text(f"subjectAltName=IP:{address}")
+            self._openssl(f"x509 -req -in csr -out {name}.pem -CA ca.pem -CAkey ca.key -days {days} -extfile ext")
+
+    def server_options(self, port: int, name: str = "valid") -> list[str]:
+        """Return the options that make a server accept TLS on a port."""
+        settings = {
+            "port": port,
+            "cert-file": self.folder / f"{name}.pem",
+            "key-file": self.folder / "leaf.key",
+            "ca-cert-file": self.folder / "ca.pem",
+            "auth-clients": "no",
+            "replication": "yes",
+        }
+        return [word for setting, value in settings.items() for word in (f"--tls-{setting}", str(value))]
+
+    def _openssl(self, arguments: str) -> None:
+        subprocess.run([require("openssl"), *arguments.split()], cwd=self.folder, check=True, capture_output=True)
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
+    return Certificates(tmp_path_factory.mktemp("certificates"))
+
+
+StartTls = Callable[..., tuple[Server, int]]
+
+
+@pytest.fixture
+def start_tls(start_server: StartServer, certificates: Certificates) -> StartTls:
+    """A function that starts Redis and returns it with its TLS port. The embedded Valkey has no TLS."""
+
+    def start(*options: str, certificate: str = "valid", server_class: type[Server] = Server) -> tuple[Server, int]:
+        port = free_port()
+        tls = certificates.server_options(port, certificate)
+        return start_server(*tls, *options, binary=require("redis-server"), server_class=server_class), port
+
+    return start
+
+
+def monitor(port: int) -> tuple[str, ...]:
+    return ("--sentinel", "monitor", "service", HOST, str(port), "1")
+
+
+@pytest.fixture(params=["direct", "through sentinel"])
+def tls_url(request: pytest.FixtureRequest, start_tls: StartTls) -> Callable[..., str]:
+    """A function that returns the URL of a new deployment, whose first hop presents the named certificate."""
+
+    def deploy(certificate: str, *options: str) -> str:
+        if request.param == "direct":
+            _, port = start_tls(*options, certificate=certificate)
+            return f"rediss://{HOST}:{port}"
+        _, primary_port = start_tls(*options)
+        _, port = start_tls(*options, *monitor(primary_port), certificate=certificate, server_class=Sentinel)
+        return f"rediss+sentinel://{HOST}:{port}/service"
+
+    return deploy
+
+
+def test_tls_requires_a_trusted_authority(
+    tls_url: Callable[..., str], certificates: Certificates, mode: ClientMode
+) -> None:
+    url = tls_url("valid")
+    run_one_job(mode.connect(f"{url}?{certificates.trust}"))
+    with pytest.raises(EngineError, match="certificate verify failed"):
+        mode.connect(url)
+    with pytest.raises(EngineError, match=r"/missing\.pem"):
+        mode.connect(f"{url}?ssl_ca_certs=/missing.pem")
+
+
+@pytest.mark.parametrize(("name", "reason"), [("expired", "has expired"), ("other-host", "mismatch")])
+def test_invalid_certificate_is_rejected_unless_verification_is_off(
+    tls_url: Callable[..., str], certificates: Certificates, mode: ClientMode, name: str, reason: str
+) -> None:
+    url = tls_url(name)
+    with pytest.raises(EngineError, match=reason):
+        mode.connect(f"{url}?{certificates.trust}")
+    mode.connect(f"{url}?ssl_cert_reqs=none&ssl_check_hostname=false")
+
+
+def test_client_certificate(tls_url: Callable[..., str], certificates: Certificates, mode: ClientMode) -> None:
+    url = f"{tls_url('valid', '--tls-auth-clients', 'yes')}?{certificates.trust}"
+    mode.connect(f"{url}&ssl_certfile={certificates.folder}/valid.pem&ssl_keyfile={certificates.folder}/leaf.key")
+    with pytest.raises(EngineError, match=r"^cannot reach"):
+        mode.connect(url)
+
+
+def test_no_fallback_between_tls_and_plain_text(start_tls: StartTls, certificates: Certificates) -> None:
+    server, tls_port = start_tls()
+    for url in (f"redis://{HOST}:{tls_port}?db=0", f"rediss://{HOST}:{server.port}?{certificates.trust}"):
+        with pytest.raises(EngineError, match=r"^cannot reach"):
+            Shampoo.connect(f"{url}&socket_timeout=0.3&socket_connect_timeout=0.3")
+
+
+@pytest.mark.parametrize(
+    ("password", "query"), [("data", ""), ("other", "?sentinel_password=other"), ("", "?sentinel_password=")]
+)
+def test_sentinel_passwords(start_server: StartServer, password: str, query: str) -> None:
+    primary = start_server("--requirepass", "data")
+    auth = ("--requirepass", password) if password else ()
+    sentinel = start_server(
+        *auth, *monitor(primary.port), "--sentinel", "auth-pass", "service", "data", server_class=Sentinel
+    )
+    url = f"redis+sentinel://:data@{HOST}:{sentinel.port}/service{query}"
+    with Shampoo.connect(url) as shampoo:
+        run_one_job(shampoo)
+    with pytest.raises(EngineError, match="rejected the user name or password"):
+        Shampoo.connect(url.replace("data", "wrong"))
+    with pytest.raises(EngineError, match="No master found for 'unknown'"):
+        Shampoo.connect(url.replace("service", "unknown"))
+
+
+@pytest.mark.slow
+def test_tls_and_passwords_apply_after_a_failover(
+    start_tls: StartTls, certificates: Certificates, mode: ClientMode
+) -> None:
+    auth = ("--requirepass", "data", "--masterauth", "data")
+    primary, primary_port = start_tls(*auth)
+    replica, replica_port = start_tls(*auth)
+    replicate(replica, primary_port)
+    options = ("--requirepass", "other", *monitor(primary_port), "--sentinel", "auth-pass", "service", "data")
+    sentinel, port = start_tls(*options, server_class=Sentinel)
+    url = f"rediss+sentinel://:data@{HOST}:{port}/service?sentinel_password=other&{certificates.trust}"
+    shampoo = mode.connect(url, retry_seconds=30)
+    run_one_job(shampoo)
+    wait_until(lambda: bool(sentinel.call("SENTINEL", "FAILOVER", "service")), "the failover starts")
+    wait_until(lambda: sentinel.call("INFO")["master0"]["address"] == f"{HOST}:{replica_port}", "the failover ends")
+    primary.kill()
+    run_one_job(shampoo)
+    assert shampoo.rollbacks == []
+
+
+def test_cluster_routes_profile_and_global_keys_from_any_seed(tmp_path: Path) -> None:
+    with Cluster(valkey(), tmp_path, "--requirepass", "pw", "--masterauth", "pw") as cluster:
+        for node, profile in zip(cluster.nodes, "abc", strict=True):  # these profiles hash to three different nodes
+            url = f"redis+cluster://:pw@{HOST}:1,{HOST}:{node.port}"
+            with Shampoo.connect(url, profile=profile, retry_seconds=0) as shampoo:
+                run_one_job(shampoo)
+                shampoo.registry.issue_token("c")
+        assert all(node.call("DBSIZE") for node in cluster.nodes)
+
+
+@pytest.mark.slow
+def test_cluster_over_tls(start_tls: StartTls, certificates: Certificates, mode: ClientMode) -> None:
+    node, port = start_tls("--cluster-enabled", "yes", "--tls-cluster", "yes")
+    node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    run_one_job(mode.connect(f"rediss+cluster://{HOST}:{port}?{certificates.trust}", retry_seconds=45))
+    with pytest.raises(EngineError, match="certificate verify failed"):
+        mode.connect(f"rediss+cluster://{HOST}:{port}")
