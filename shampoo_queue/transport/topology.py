@@ -207,6 +207,17 @@ def _get_memory_server(name: str) -> Any:
     return memory_servers[name]
 
 
+def _find_memory_server(pool: Any) -> Any:
+    """Return the server behind a fakeredis client's pool."""
+    import fakeredis
+
+    options = pool.connection_kwargs
+    if options.get("server"):
+        return options["server"]
+    key = pool.connection_class(**options).server_key  # building a connection registers its default server
+    return fakeredis.FakeServer.get_server(key, version=(7,), server_type="redis")
+
+
 def _add_sha1hex(server: Any) -> None:
     """Add ``redis.sha1hex`` to a fakeredis server, which lacks it and has no public way to extend its Lua."""
     import fakeredis
@@ -226,8 +237,8 @@ class ClientRoute(Route):
         self._pool: Any = client.connection_pool
         self._asynchronous = isinstance(client, redis.asyncio.Redis)
         self.in_memory = self._pool.connection_class.__module__.startswith("fakeredis")
-        if self.in_memory and (server := self._pool.connection_kwargs.get("server")):
-            _add_sha1hex(server)
+        if self.in_memory:
+            _add_sha1hex(_find_memory_server(self._pool))
         super().__init__(type(client).__name__)
 
     def create_pool(self, node: Node, *, asynchronous: bool) -> Any:

@@ -170,7 +170,7 @@ def test_unused_handle_creates_nothing_and_stays_closed(folder: Path) -> None:
         handle.ensure()
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_racing_processes_start_one_server(folder: Path, server: EmbeddedServer, peer: Callable[..., Peer]) -> None:
     peers = [peer() for _ in range(4)]
     for round_number in (1, 2):
@@ -352,7 +352,7 @@ def test_shutdown_is_graceful_when_the_starter_blocks_signals(folder: Path, peer
 
 
 @pytest.mark.parametrize("removed", [["valkey.sock"], ["valkey.sock", "server.lock"]])
-@pytest.mark.integration
+@pytest.mark.slow
 def test_deleted_socket_or_lock_does_not_start_a_second_server(
     folder: Path, server: EmbeddedServer, peer: Callable[..., Peer], removed: list[str]
 ) -> None:

@@ -41,7 +41,7 @@ def test_concurrent_calls_share_a_few_connections(shampoo: AsyncShampoo, server:
 
 
 def test_error_affects_only_its_own_call(shampoo: AsyncShampoo) -> None:
-    async def main() -> list[Any]:
+    async def main() -> Any:
         async with shampoo:
             client = shampoo.client("c")
             calls = [client.job_create(kind="k"), client.job_release(job_id="none"), client.job_create(kind="k")]
