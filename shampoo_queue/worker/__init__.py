@@ -1,4 +1,4 @@
-"""Run functions as the executors of a queue's jobs: leases are kept, outcomes sent, losses noticed in time.
+"""Run Python functions as job handlers, with lease renewal, retries and graceful shutdown.
 
     worker = Worker()
 
@@ -6,12 +6,13 @@
     async def thumbnail(job: Job) -> str | None:
         ...
 
-``shampoo work MODULE:worker --as CLIENT`` runs it, or ``worker.run(shampoo, client_id)``. The log's name is
-``shampoo_queue.worker``. A worker sees the queue through the facade, like any other program.
+Start it with ``shampoo work MODULE:worker --as CLIENT`` or ``worker.run(shampoo, client_id)``. It logs to
+``shampoo_queue.worker``. For the internals, start with `shampoo_queue.worker.dispatcher`.
 """
 
+from shampoo_queue.worker.hooks import JobResult
 from shampoo_queue.worker.job import Fail, Job, Lost, Release
-from shampoo_queue.worker.observe import JobResult, RunningJob, Stats
+from shampoo_queue.worker.telemetry import RunningJob, Stats
 from shampoo_queue.worker.worker import Worker
 
 __all__ = ["Fail", "Job", "JobResult", "Lost", "Release", "RunningJob", "Stats", "Worker"]

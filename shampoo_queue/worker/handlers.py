@@ -1,4 +1,4 @@
-"""Hold what a worker was told about one kind of job, checked where it was said."""
+"""The validated settings of one handler."""
 
 from __future__ import annotations
 
@@ -12,82 +12,73 @@ from shampoo_queue import contract
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 RunsIn = Literal["async", "thread", "process"]
-Function = Callable[..., Any]
 
-CONCURRENCY = 8
-BACKOFF_SECONDS = (1.0, 2.0, 4.0, 8.0)
 JITTER = 0.2
-_MOST_SECONDS = round(contract.limit("delay") / (1 + JITTER))
+MAX_CONCURRENCY = 10_000
+MAX_SECONDS = round(contract.limit("delay") / (1 + JITTER))
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(slots=True, eq=False)
 class Handler:
-    """A function for one kind of job, and how to run it. Lengths are in seconds."""
+    """A handler function and its options; see `Worker.handles`. Raises `ConfigurationError` if any is invalid."""
 
     kind: str
-    function: Function
+    function: Callable[..., Any]
     runs_in: RunsIn
     concurrency: int
     lease_seconds: int
     time_limit: float | None
     attempts: int
-    backoff: tuple[float, ...]
+    backoff: Sequence[float]
 
-    def backoff_after(self, attempt: int) -> float:
-        """Give the seconds to wait after the failure of this attempt, with jitter; the last step repeats."""
+    def __post_init__(self) -> None:
+        try:
+            self._check_options()
+            self._check_function()
+        except InvalidArgument as error:
+            raise ConfigurationError(f"handler for {contract.safe_name(self.kind)}: {error.message}") from None
+        self.backoff = tuple(self.backoff)
+
+    def retry_delay(self, attempt: int) -> float:
+        """Return the seconds to wait after the given attempt (counted from 1) has failed."""
         if not self.backoff:
             return 0.0
         return self.backoff[min(attempt, len(self.backoff)) - 1] * uniform(1 - JITTER, 1 + JITTER)
 
+    def _check_options(self) -> None:
+        if not (isinstance(self.kind, str) and self.kind):
+            raise InvalidArgument("kind must be a non-empty string")
+        arguments = {"kind": self.kind, "lease_seconds": self.lease_seconds}
+        contract.validate_arguments(contract.BY_NAME["job_claim"], arguments)
+        _check_count("concurrency", self.concurrency, MAX_CONCURRENCY)
+        _check_count("attempts", self.attempts, contract.limit("attempts"))
+        if self.time_limit is not None and not (_is_duration(self.time_limit) and self.time_limit > 0):
+            raise InvalidArgument("time_limit must be a positive number of seconds")
+        backoff: object = self.backoff
+        if isinstance(backoff, str) or not isinstance(backoff, Sequence) or not all(map(_is_duration, backoff)):
+            raise InvalidArgument(f"backoff must be a list of seconds from 0 to {MAX_SECONDS:,}")
 
-def handler_of(
-    function: Function,
-    kind: str,
-    runs_in: RunsIn | None,
-    concurrency: int,
-    lease_seconds: int,
-    time_limit: float | None,
-    attempts: int,
-    backoff: Sequence[float],
-) -> Handler:
-    """Check everything that can be wrong with a handler now, or raise `ConfigurationError`."""
-    name = f"handler of {contract.safe_name(kind)}"
-    if not (isinstance(kind, str) and kind):
-        raise ConfigurationError(f"{name}: a handler is for one kind")
-    try:
-        contract.validate_arguments(contract.BY_NAME["job_claim"], {"kind": kind, "lease_seconds": lease_seconds})
-    except InvalidArgument as error:
-        raise ConfigurationError(f"{name}: {error.message}") from None
-    if not callable(function):
-        raise ConfigurationError(f"{name}: a handler is a function")
-    is_async = inspect.iscoroutinefunction(function)
-    if runs_in is None:
-        runs_in = "async" if is_async else "thread"
-    if not isinstance(runs_in, str) or runs_in not in ("async", "thread", "process"):
-        raise ConfigurationError(f"{name}: runs_in must be async, thread or process")
-    if is_async != (runs_in == "async"):
-        raise ConfigurationError(f"{name}: runs_in={runs_in!r} needs {'async def' if runs_in == 'async' else 'def'}")
-    if runs_in == "process" and not _importable(function):
-        raise ConfigurationError(f"{name}: runs_in='process' needs a function at the top level of a module")
-    _number(name, "concurrency", concurrency, 1, 10_000)
-    _number(name, "attempts", attempts, 1, contract.limit("attempts"))
-    if time_limit is not None and not (_is_seconds(time_limit) and time_limit > 0):
-        raise ConfigurationError(f"{name}: time_limit must be more than 0 seconds")
-    if isinstance(backoff, str) or not isinstance(backoff, Sequence) or not all(map(_is_seconds, backoff)):
-        raise ConfigurationError(f"{name}: backoff must be seconds from 0 to {_MOST_SECONDS:,}, in a list")
-    return Handler(kind, function, runs_in, concurrency, lease_seconds, time_limit, attempts, tuple(backoff))
+    def _check_function(self) -> None:
+        if not callable(self.function):
+            raise InvalidArgument("the handler must be callable")
+        if self.runs_in not in ("async", "thread", "process"):
+            raise InvalidArgument("runs_in must be async, thread or process")
+        needs_async = self.runs_in == "async"
+        if inspect.iscoroutinefunction(self.function) != needs_async:
+            raise InvalidArgument(f"runs_in={self.runs_in!r} needs {'async def' if needs_async else 'def'}")
+        if self.runs_in == "process" and not _is_importable(self.function):
+            raise InvalidArgument("runs_in='process' needs a function at the top level of a module")
 
 
-def _number(name: str, what: str, number: Any, least: int, most: int) -> None:
-    if not isinstance(number, int) or isinstance(number, bool) or not least <= number <= most:
-        raise ConfigurationError(f"{name}: {what} must be a whole number from {least} to {most}")
+def _check_count(name: str, value: object, maximum: int) -> None:
+    if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= maximum:
+        raise InvalidArgument(f"{name} must be an integer from 1 to {maximum}")
 
 
-def _is_seconds(length: Any) -> bool:
-    """Whether a value is a length of time that a job can be delayed."""
-    return isinstance(length, int | float) and not isinstance(length, bool) and 0 <= length <= _MOST_SECONDS
+def _is_duration(value: object) -> bool:
+    return isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value <= MAX_SECONDS
 
 
-def _importable(function: Function) -> bool:
-    qualified = getattr(function, "__qualname__", "<")
-    return "<" not in qualified and bool(getattr(function, "__module__", None))
+def _is_importable(function: object) -> bool:
+    name = getattr(function, "__qualname__", "<unnamed>")  # "<" also marks <lambda> and <locals>
+    return "<" not in name and bool(getattr(function, "__module__", None))

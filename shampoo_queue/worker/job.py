@@ -1,18 +1,16 @@
-"""What a handler sees: the job it works on, and the ways to end it other than by returning or raising."""
+"""The handler's side of the API: `Job` and the exceptions that decide its outcome."""
 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
+from shampoo_queue.client import Client
 from shampoo_queue.contract import limit
-
-if TYPE_CHECKING:
-    from shampoo_queue.client import Client
 
 
 class Fail(Exception):
-    """Raise in a handler to end the job as failed at once, with this reason, whatever attempts are left."""
+    """Raise in a handler to fail the job without retrying. ``reason`` is stored with the job."""
 
     def __init__(self, reason: str = "") -> None:
         super().__init__(reason)
@@ -20,28 +18,33 @@ class Fail(Exception):
 
 
 class Release(Exception):
-    """Raise in a handler to give the job back: claimable now, or after ``delay`` seconds.
+    """Raise in a handler to return the job to the queue. This uses an attempt; on the last one the job fails.
 
-    ``delay`` is in seconds, from 0 to a year, else ValueError. The attempt counts. A job that has no attempt left can
-    be claimed by nobody, so it fails instead.
+    Args:
+        delay: Seconds until the job can be claimed again, up to one year.
+        reason: Recorded in the job's history.
+
+    Raises:
+        ValueError: The delay is invalid.
     """
 
     def __init__(self, delay: float = 0.0, reason: str = "") -> None:
         if isinstance(delay, bool) or not isinstance(delay, int | float) or not 0 <= delay <= limit("delay"):
-            raise ValueError(f"a delay is a number of seconds from 0 to {limit('delay'):,}")
+            raise ValueError(f"delay must be a number of seconds from 0 to {limit('delay'):,}")
         super().__init__(reason)
-        self.delay, self.reason = delay, reason
+        self.delay = delay
+        self.reason = reason
 
 
 class Lost(Exception):
-    """The job is no longer this handler's: its lease was lost, its time is over, or the worker gives it back.
+    """The handler must stop: it lost the lease, exceeded its time limit, or outlasted the shutdown grace period.
 
-    `Job.check` and `Job.acheck` raise it. Let it pass: whatever the handler returns or raises then is dropped.
+    Raised by `Job.check` and `Job.acheck`. Let it propagate.
     """
 
 
-class Link(Protocol):
-    """How a job asks the worker about itself."""
+class WorkerLink(Protocol):
+    """Connects a job to the worker that holds its lease. The members back those of `Job`."""
 
     @property
     def lost(self) -> bool: ...
@@ -54,14 +57,14 @@ class Link(Protocol):
     async def acheck(self) -> None: ...
 
 
-class Unbound:
-    """The link of a job that no worker runs, as in a unit test of a handler: never lost, without a queue."""
+class DetachedLink:
+    """The link of a job built by hand: it has no client and is never lost."""
 
     lost = False
 
     @property
     def client(self) -> Client:
-        raise RuntimeError("here is no client: a handler in a process opens the queue for itself")
+        raise RuntimeError("job.client is available only in thread and async handlers: use Shampoo.connect() instead")
 
     def check(self) -> None:
         return
@@ -71,10 +74,15 @@ class Unbound:
 
 
 class Job:
-    """One claimed job. ``attempts`` counts its claims, this one too; ``fence`` numbers this very claim.
+    """A claimed job. To unit test a handler without a queue, build one by hand: ``Job(payload="{}")``.
 
-    A receiver of side effects that remembers the highest fence it has seen can refuse an older claim's. To try a
-    handler without a queue, make a job by hand: ``Job(payload="{}")`` is never lost.
+    Attributes:
+        job_id: The job's ID.
+        kind: The job's kind.
+        payload: The payload, exactly as submitted.
+        attempts: How often the job has been claimed, including this time.
+        fence: A fencing token that increases with each claim. A downstream system can store the highest value it
+            has seen and reject writes from earlier claims.
     """
 
     __slots__ = ("_link", "attempts", "fence", "job_id", "kind", "payload")
@@ -87,39 +95,45 @@ class Job:
         payload: str = "",
         attempts: int = 1,
         fence: int | None = None,
-        link: Link | None = None,
+        link: WorkerLink | None = None,
     ) -> None:
-        self.job_id, self.kind, self.payload, self.attempts, self.fence = job_id, kind, payload, attempts, fence
-        self._link: Link = link or Unbound()
+        self.job_id = job_id
+        self.kind = kind
+        self.payload = payload
+        self.attempts = attempts
+        self.fence = fence
+        self._link: WorkerLink = link or DetachedLink()
 
     def __repr__(self) -> str:
-        return f"Job({self.job_id!r}, kind={self.kind!r}, attempts={self.attempts})"  # never the payload
+        return f"Job({self.job_id!r}, kind={self.kind!r}, attempts={self.attempts})"  # payloads may be sensitive
 
     def json(self) -> Any:
-        """Read the payload as JSON. One that is none fails the job at once: another attempt would read the same."""
+        """Parse the payload as JSON. Raises `Fail` if it is invalid, because a retry would not help."""
         try:
             return json.loads(self.payload)
         except (ValueError, RecursionError) as error:
-            raise Fail(f"the payload is no JSON: {error}") from None
+            raise Fail(f"the payload is not valid JSON: {error}") from None
 
     @property
     def client(self) -> Client:
-        """The worker's own client, for instance to create the jobs that follow. Blocking; not in processes."""
+        """The worker's synchronous client, for example to create follow-up jobs. Not available in processes."""
         return self._link.client
 
     @property
     def lost(self) -> bool:
-        """Tell whether the worker already knows that the handler must stop. Costs nothing, asks nobody."""
+        """Whether the handler should stop. This reads a local flag, so it is cheap to poll."""
         return self._link.lost
 
     def check(self) -> None:
-        """Ask the queue whether the job is still ours, just before a side effect, and renew its lease.
+        """Confirm with Redis that this worker still owns the job, and renew the lease. Call it before a side effect.
 
-        For handlers in threads and processes; blocks for one round trip. Raises `Lost`, or `Unavailable` when the
-        queue does not answer. On an event loop it raises RuntimeError: await `acheck` there.
+        Raises:
+            Lost: The handler must stop.
+            Unavailable: Redis did not reply, so ownership is unconfirmed.
+            RuntimeError: Called on an event loop; use `acheck` there.
         """
         self._link.check()
 
     async def acheck(self) -> None:
-        """Do what `check` does without holding up the event loop; for async handlers."""
+        """Like `check`, for async handlers."""
         await self._link.acheck()

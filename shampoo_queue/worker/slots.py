@@ -1,166 +1,113 @@
-"""Run handlers: in threads, or on an event loop. Each run ends in one call of ``over``, however it ended."""
+"""Concurrency accounting: which kinds have free slots, and which may have jobs to claim."""
 
 from __future__ import annotations
 
-import asyncio
-import os
-import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from functools import partial
-from queue import SimpleQueue
-from typing import Protocol
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 
+from shampoo_queue.client import Client
+from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.worker.fetcher import Kinds
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.held import Held
-from shampoo_queue.worker.observe import Spans
-from shampoo_queue.worker.outcome import Verdict, of_call, raised, returned
+from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.pools import Pool
 
-Over = Callable[[Held, Verdict], None]
-Call = Callable[[Held], Verdict]
-
-
-class Slots(Protocol):
-    """The places of one handler. The dispatcher never starts more than its concurrency."""
-
-    def start(self, batch: Sequence[Held]) -> None:
-        """Start handlers, without waiting."""
-
-    def interrupt(self, held: Held) -> None:
-        """Cancel or kill a handler that was told to stop; a thread can only be told."""
-
-    def close(self) -> None:
-        """Let go of what runs no handler."""
+# Time spent in the long poll is deducted from a prefetched lease, so short leases are not prefetched.
+MIN_PREFETCH_LEASE_SECONDS = 30
 
 
-def end_fork(pid: int) -> None:
-    """End a copy of this process that a handler forked and let return: it has no part in the worker."""
-    if os.getpid() != pid:
-        os._exit(0)
+@dataclass(slots=True, eq=False)
+class KindState:
+    """The runtime state of one job kind. ``empty`` means that the last claim found no more jobs."""
+
+    handler: Handler
+    pool: Pool
+    client: Client
+    busy: int = 0
+    empty: bool = False
 
 
-class ThreadSlots:
-    """Threads, started when first needed and kept. They are daemons: one that never returns holds up no exit.
+class Slots:
+    """Tracks running jobs against the per-kind and worker-wide limits. Only the dispatcher thread modifies it."""
 
-    A thread that takes a job calls another to the next, and on its return takes what still lies there: so quick
-    handlers keep few threads awake, and a slow one holds up nothing.
-    """
+    def __init__(self, kinds: Iterable[KindState], max_running: int | None) -> None:
+        self.kinds = {kind.handler.kind: kind for kind in kinds}
+        self.running: dict[Lease, KindState] = {}
+        self.empty_wakeups = 0  # since the last successful claim
+        self._max_running = max_running
+        self._round_robin = deque(self.kinds.values())
+        self._needs_recheck = True
 
-    def __init__(self, handler: Handler, over: Over, spans: Spans) -> None:
-        self._handler, self._over, self._spans = handler, over, spans
-        self._work: deque[Held] = deque()
-        self._calls: SimpleQueue[bool] = SimpleQueue()  # each wakes a thread: to the work, or to its end
-        self._called = False  # whether a call is on its way
-        self._lock = threading.Lock()
-        self._busy = 0
-        self._threads: list[threading.Thread] = []
+    def available(self, kind: KindState) -> int:
+        """Return how many more jobs of a kind may start."""
+        free = kind.handler.concurrency - kind.busy
+        return free if self._max_running is None else min(free, self._max_running - len(self.running))
 
-    def start(self, batch: Sequence[Held]) -> None:
-        with self._lock:
-            self._busy += len(batch)
-            fresh = [self._thread(n) for n in range(len(self._threads), min(self._busy, self._handler.concurrency))]
-            self._threads += fresh
-        for thread in fresh:
-            thread.start()
-        self._work.extend(batch)
-        self._call_one()
+    def acquire(self, lease: Lease, kind: KindState) -> None:
+        """Count a job as running."""
+        self.running[lease] = kind
+        kind.busy += 1
 
-    def interrupt(self, held: Held) -> None:
-        """Do nothing more: ``job.lost`` and ``job.check()`` tell."""
+    def release(self, lease: Lease) -> bool:
+        """Free a job's slot. Returns False if it was already freed because the handler was abandoned."""
+        kind = self.running.pop(lease, None)
+        if kind is None:
+            return False
+        kind.busy -= 1
+        self._needs_recheck = True
+        return True
 
-    def close(self) -> None:
-        for _ in self._threads:
-            self._calls.put(False)
-        for thread in self._threads:
-            thread.join(0 if self._busy else 5)
+    def claimable_kinds(self) -> Iterator[KindState]:
+        """Iterate over the kinds that have free slots and may have jobs, starting with a different one each time."""
+        self._round_robin.rotate(-1)
+        return filter(self._can_claim, self._round_robin)
 
-    def _thread(self, number: int) -> threading.Thread:
-        return threading.Thread(target=self._serve, name=f"{self._handler.kind}-{number}", daemon=True)
+    def can_claim_any(self) -> bool:
+        """Return whether any kind has a free slot and may have jobs."""
+        return any(map(self._can_claim, self._round_robin))
 
-    def _call_one(self) -> None:
-        if not self._called:
-            self._called = True
-            self._calls.put(True)
+    def idle_kinds(self) -> Kinds:
+        """Return the kinds that have free slots but no jobs."""
+        return tuple(sorted(name for name, kind in self.kinds.items() if kind.empty and self.available(kind) > 0))
 
-    def _serve(self) -> None:
-        with self._caller() as call:
-            while self._calls.get():
-                self._called = False  # first: work that comes too late for this look brings a call of its own
-                self._work_off(call)
+    def prefetch_lease_seconds(self, kinds: Kinds) -> int | None:
+        """Return the lease with which the fetcher may claim one job of these kinds, or None if it must not.
 
-    def _work_off(self, call: Call) -> None:
-        pid = os.getpid()
-        while self._work:
-            try:
-                held = self._work.popleft()
-            except IndexError:  # another thread was quicker
-                return
-            if self._work:
-                self._call_one()
-            try:
-                verdict = call(held)
-            except BaseException as error:  # a place must not be lost to whatever a handler brings about
-                verdict = raised(error)
-            end_fork(pid)
-            with self._lock:
-                self._busy -= 1
-            self._over(held, verdict)
+        The kinds must share one lease duration, and the dispatcher must not be about to fill the slot itself.
+        """
+        durations = {self.kinds[name].handler.lease_seconds for name in kinds}
+        if len(durations) != 1 or self.can_claim_any():
+            return None
+        (seconds,) = durations
+        return seconds if seconds >= MIN_PREFETCH_LEASE_SECONDS else None
 
-    @contextmanager
-    def _caller(self) -> Iterator[Call]:
-        """Give what one thread calls for each job."""
-        yield self._call
+    def record_claim(self, kind: KindState, claim: JobClaimResult) -> None:
+        """Record a successful claim, which also reports whether more jobs are waiting."""
+        if claim.meta.more:
+            kind.empty = False
+        self.empty_wakeups = 0
+        self._needs_recheck = True
 
-    def _call(self, held: Held) -> Verdict:
-        if held.told:
-            return Verdict("raised", reason=held.why)
-        held.begin()
-        with self._spans.inside(held):
-            return of_call(self._handler.function, held.shown())
+    def record_wakeup(self, kinds: Kinds) -> None:
+        """Mark kinds as worth claiming. The wake-up counts as empty until a claim succeeds."""
+        self.empty_wakeups += 1
+        for name in kinds:
+            self.kinds[name].empty = False
 
+    def confirm_drained(self) -> bool:
+        """Return whether a burst run is finished.
 
-class AsyncSlots:
-    """Tasks of one event loop, started in batches from outside."""
+        A handler may have created jobs of any kind, so after any activity all kinds are claimed once more first.
+        """
+        if self.running or not all(kind.empty for kind in self._round_robin):
+            return False
+        if not self._needs_recheck:
+            return True
+        self._needs_recheck = False
+        for kind in self._round_robin:
+            kind.empty = False
+        return False
 
-    def __init__(self, handler: Handler, over: Over, spans: Spans, loop: asyncio.AbstractEventLoop) -> None:
-        self._handler, self._over, self._spans, self._loop = handler, over, spans, loop
-        self._tasks: dict[Held, asyncio.Task[Verdict]] = {}
-
-    def start(self, batch: Sequence[Held]) -> None:
-        for held in batch:
-            held.begin()
-        self._loop.call_soon_threadsafe(self._begin, batch)
-
-    def interrupt(self, held: Held) -> None:
-        with suppress(RuntimeError):  # the loop is closed, and all its tasks with it
-            self._loop.call_soon_threadsafe(self._cancel, held)
-
-    def close(self) -> None:
-        """Leave the loop to its owner."""
-
-    def _begin(self, batch: Sequence[Held]) -> None:
-        for held in batch:
-            task = self._tasks[held] = self._loop.create_task(self._run(held))
-            task.add_done_callback(partial(self._done, held))
-
-    def _cancel(self, held: Held) -> None:
-        if task := self._tasks.get(held):
-            task.cancel()
-
-    async def _run(self, held: Held) -> Verdict:
-        pid = os.getpid()
-        if held.told:
-            return Verdict("raised", reason=held.why)
-        try:
-            with self._spans.inside(held):
-                return returned(await self._handler.function(held.shown()))
-        except BaseException as error:
-            return raised(error)
-        finally:
-            end_fork(pid)
-
-    def _done(self, held: Held, task: asyncio.Task[Verdict]) -> None:
-        """Take the outcome; a task that was cancelled before its first step has none of its own."""
-        del self._tasks[held]
-        self._over(held, raised(asyncio.CancelledError()) if task.cancelled() else task.result())
+    def _can_claim(self, kind: KindState) -> bool:
+        return not kind.empty and self.available(kind) > 0

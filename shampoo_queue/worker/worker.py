@@ -1,101 +1,117 @@
-"""Say which function does which kind of job, and run them."""
+"""The public `Worker`: register handlers and hooks, then run them."""
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import signal
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, TypeVar
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.worker.handlers import BACKOFF_SECONDS, CONCURRENCY, Handler, RunsIn, handler_of
+from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
+from shampoo_queue.worker.handlers import Handler, RunsIn
+from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.job import Job
-from shampoo_queue.worker.observe import Hooks, JobResult, Stats
-from shampoo_queue.worker.runtime import Options, Runtime
-from shampoo_queue.worker.surroundings import attentive, event_loop, stopped_by_signals
+from shampoo_queue.worker.leases import short_switch_interval
+from shampoo_queue.worker.pools.tasks import event_loop
+from shampoo_queue.worker.shutdown import stop_on_signals
+from shampoo_queue.worker.telemetry import Stats
 
-F = TypeVar("F", bound=Callable[..., Any])
-C = TypeVar("C", bound=Callable[[Job], Any])
-D = TypeVar("D", bound=Callable[[Job, JobResult], Any])
+HandlerFunction = TypeVar("HandlerFunction", bound=Callable[..., Any])
+JobHook = TypeVar("JobHook", bound=Callable[[Job], Any])
+ResultHook = TypeVar("ResultHook", bound=Callable[[Job, JobResult], Any])
 
 CLOSE_SECONDS = 2.0
 
 
 class Worker:
-    """Handlers by kind, and the hooks beside them. One worker runs once at a time."""
+    """A set of job handlers and hooks. It can be run repeatedly, but not concurrently.
+
+    Args:
+        concurrency: Maximum number of running jobs across all kinds, on top of each handler's own limit.
+        grace_seconds: How long running handlers may continue after a stop request.
+
+    Raises:
+        ConfigurationError: An argument is out of range.
+    """
 
     def __init__(self, *, concurrency: int | None = None, grace_seconds: float = 30.0) -> None:
-        """Make a worker without handlers.
-
-        ``concurrency`` bounds the jobs of all kinds together, beside each handler's own bound. ``grace_seconds`` is
-        what running handlers get when the worker is asked to stop.
-        """
-        _check(concurrency, grace_seconds)
-        self._concurrency, self._grace_seconds = concurrency, grace_seconds
+        _check_limits(concurrency, grace_seconds)
+        self._concurrency = concurrency
+        self._grace_seconds = grace_seconds
         self._handlers: dict[str, Handler] = {}
         self._hooks = Hooks()
-        self._runtime: Runtime | None = None
-        self._last = Stats()
-        self._starting = threading.RLock()  # a signal may come in between and ask to stop
-        self._stopped_early = False
-
-    # What to do ----------------------------------------------------------------------------------------------
+        self._dispatcher: Dispatcher | None = None
+        self._last_stats = Stats()
+        self._lock = threading.RLock()  # reentrant, because a signal handler may call `stop`
+        self._stop_pending = False
 
     def handles(
         self,
         kind: str,
         *,
         runs_in: RunsIn | None = None,
-        concurrency: int = CONCURRENCY,
+        concurrency: int = 8,
         lease_seconds: int = limit("lease_default"),
         time_limit: float | None = None,
         attempts: int = limit("attempts"),
-        backoff: Sequence[float] = BACKOFF_SECONDS,
-    ) -> Callable[[F], F]:
-        """Register a function for a kind, and give it back as it is.
+        backoff: Sequence[float] = (1.0, 2.0, 4.0, 8.0),
+    ) -> Callable[[HandlerFunction], HandlerFunction]:
+        """Return a decorator that registers a function, unchanged, as the handler for a job kind.
 
-        It is called with a `Job`. Returning text (the ``result_ref``, at most 2,048 UTF-8 bytes) or None completes
-        the job; raising releases it for another attempt after ``backoff[n]`` seconds with jitter, and fails it after
-        ``attempts``; `Fail` and `Release` say it outright.
+        The handler receives a `Job`. Returning None or a string (the ``result_ref``, at most 2,048 UTF-8 bytes)
+        completes the job. `Fail` fails it, `Release` requeues it, and any other exception schedules a retry.
 
-        ``runs_in`` is ``"async"`` (the usual for ``async def``), ``"thread"`` (for ``def``) or ``"process"``: a child
-        process, killed when the job is lost. At most ``concurrency`` run at once. The lease of ``lease_seconds`` is
-        renewed for as long as the handler runs. After ``time_limit`` seconds a handler counts as having raised, and is
-        cancelled or killed; a thread can only be told, and keeps its place until it returns, as does an async handler
-        that swallows its cancellation.
+        Args:
+            kind: The job kind.
+            runs_in: ``"async"`` (the default for ``async def``), ``"thread"`` (the default for ``def``) or
+                ``"process"``, a child process that is killed if the job is lost.
+            concurrency: Maximum number of running jobs of this kind.
+            lease_seconds: Lease duration. The lease is renewed for as long as the handler runs.
+            time_limit: Seconds after which the handler counts as having raised, and is cancelled or killed. A thread,
+                or a task that ignores cancellation, sees `Job.lost` and keeps its slot until it returns.
+            attempts: The attempt on which an exception fails the job instead of retrying it.
+            backoff: Seconds before each retry, with 20% jitter. The last value repeats.
 
-        Raises `ConfigurationError`, also for a kind that has a handler.
+        Raises:
+            ConfigurationError: An argument is invalid, or the kind already has a handler.
         """
 
-        def register(function: F) -> F:
-            handler = handler_of(function, kind, runs_in, concurrency, lease_seconds, time_limit, attempts, backoff)
+        def register(function: HandlerFunction) -> HandlerFunction:
+            pool = runs_in
+            if pool is None:
+                pool = "async" if inspect.iscoroutinefunction(function) else "thread"
+            handler = Handler(kind, function, pool, concurrency, lease_seconds, time_limit, attempts, backoff)
             if kind in self._handlers:
-                raise ConfigurationError(f"kind {safe_name(kind)} has a handler already")
+                raise ConfigurationError(f"kind {safe_name(kind)} already has a handler")
             self._handlers[kind] = handler
             return function
 
         return register
 
-    def on_claim(self, hook: C) -> C:
-        """Call a function with each `Job` that goes to a handler. Hooks run in a thread of their own, in order."""
-        self._hooks.on_claim.append(_plain(hook))
+    def on_claim(self, hook: JobHook) -> JobHook:
+        """Register ``hook(job)`` for every job passed to a handler.
+
+        All hooks are plain functions. They run in order on one background thread, and their exceptions are logged.
+        """
+        self._hooks.on_claim.append(_require_sync(hook))
         return hook
 
-    def on_done(self, hook: D) -> D:
-        """Call a function with each `Job` and how it `JobResult`, once the queue knows."""
-        self._hooks.on_done.append(_plain(hook))
+    def on_done(self, hook: ResultHook) -> ResultHook:
+        """Register ``hook(job, result)``, called with a `JobResult` once the queue has recorded it."""
+        self._hooks.on_done.append(_require_sync(hook))
         return hook
 
-    def on_lost(self, hook: C) -> C:
-        """Call a function, once, with each `Job` that ceased to be ours before it could end."""
-        self._hooks.on_lost.append(_plain(hook))
+    def on_lost(self, hook: JobHook) -> JobHook:
+        """Register ``hook(job)``, called once if a job is cancelled or its lease expires before it finishes."""
+        self._hooks.on_lost.append(_require_sync(hook))
         return hook
-
-    # Running -------------------------------------------------------------------------------------------------
 
     def run(
         self,
@@ -109,35 +125,39 @@ class Worker:
         signals: bool = True,
         on_stuck: Callable[[Stats], None] | None = None,
     ) -> Stats:
-        """Work as a principal until stopped, and tell what was done. Async handlers run in the calling thread.
+        """Process jobs until stopped, and return the final statistics.
 
-        ``burst`` ends when no claimable work is left. In the main thread SIGTERM, SIGHUP and SIGINT ask to stop, and a
-        second one to stop at once, unless ``signals`` is false. An async handler that blocks the loop for good keeps
-        this from returning after the stop: ``on_stuck`` is called then, from another thread. While the queue is away a
-        stop can take as long as a call is repeated (``retry_seconds``).
+        Async handlers run on a new event loop in the calling thread. Process handlers import the main script again,
+        so call this under ``if __name__ == "__main__":``.
 
-        A script whose handlers run in processes calls this under ``if __name__ == "__main__":``, as the processes
-        import the script.
+        Args:
+            shampoo: The queue.
+            client_id: The principal that claims the jobs.
+            holder: This process's name in the history. Defaults to host and pid.
+            concurrency: Overrides the constructor's value.
+            burst: Return as soon as no job is running or claimable.
+            grace_seconds: Overrides the constructor's value.
+            signals: In the main thread, stop on SIGTERM, SIGINT or SIGHUP. A second signal skips the grace period.
+            on_stuck: Called from another thread if the worker has stopped but this method cannot return, because an
+                async handler is blocking the event loop.
 
-        Raises `ToolError` when the queue refuses the principal, `ConfigurationError` without handlers.
+        Raises:
+            ConfigurationError: The worker has no handlers or is already running.
+            ToolError: The queue rejects the principal.
         """
-        options = self._options(client_id, holder, concurrency, burst, grace_seconds)
+        options = self._build_options(client_id, holder, concurrency, burst, grace_seconds)
         if any(handler.runs_in == "async" for handler in self._handlers.values()):
             with event_loop() as loop:
-                return loop.run_until_complete(self._work(shampoo, options, signals, on_stuck))
-        over = threading.Event()
-        runtime = self._begin(shampoo, options, None, over.set)
-        with stopped_by_signals(runtime, signals) as came, attentive:
-            runtime.start()
+                return loop.run_until_complete(self._run_on_loop(shampoo, options, signals, on_stuck))
+        exited = threading.Event()
+        with self._running(shampoo, options, signals, None, exited.set) as dispatcher:
             try:
-                over.wait()
+                exited.wait()
             except BaseException:
-                runtime.stop(at_once=True)
-                over.wait(CLOSE_SECONDS)
+                dispatcher.stop(force=True)
+                exited.wait(CLOSE_SECONDS)
                 raise
-            finally:
-                self._end(runtime, came)
-        return self._ended(runtime)
+        return self._last_stats
 
     async def run_async(
         self,
@@ -150,100 +170,102 @@ class Worker:
         grace_seconds: float | None = None,
         signals: bool = False,
     ) -> Stats:
-        """Work as `run` does, with the async handlers on the running loop. Cancelling it stops the worker at once."""
-        options = self._options(client_id, holder, concurrency, burst, grace_seconds)
-        return await self._work(shampoo, options, signals, None)
+        """Like `run`, with async handlers on the current event loop. Cancellation stops without a grace period."""
+        options = self._build_options(client_id, holder, concurrency, burst, grace_seconds)
+        return await self._run_on_loop(shampoo, options, signals, None)
 
     def stop(self, *, now: bool = False) -> None:
-        """Ask the worker to stop: no new claims, the grace time for what runs; or none. From any thread.
+        """Request a shutdown, from any thread, without waiting for it.
 
-        A stop that comes while nothing runs counts for the next run, which then ends at once.
+        The worker stops claiming, and releases the jobs still running after the grace period. While Redis is
+        unreachable this can take up to the client's ``retry_seconds`` longer. If the worker is not running, the
+        request applies to its next run.
+
+        Args:
+            now: Skip the grace period.
         """
-        with self._starting:
-            if self._runtime is None:
-                self._stopped_early = True
+        with self._lock:
+            if self._dispatcher is None:
+                self._stop_pending = True
             else:
-                self._runtime.stop(at_once=now)
+                self._dispatcher.stop(force=now)
 
     def stats(self) -> Stats:
-        """Take a picture of what goes on, or of how the last run ended."""
-        runtime = self._runtime
-        return runtime.stats() if runtime else self._last
+        """Return a snapshot of the current run, or the final statistics of the last one."""
+        dispatcher = self._dispatcher
+        return dispatcher.stats() if dispatcher else self._last_stats
 
-    async def _work(
-        self, shampoo: Shampoo, options: Options, signals: bool, on_stuck: Callable[[Stats], None] | None
+    async def _run_on_loop(
+        self, shampoo: Shampoo, options: RunOptions, signals: bool, on_stuck: Callable[[Stats], None] | None
     ) -> Stats:
         loop = asyncio.get_running_loop()
-        over, seen = asyncio.Event(), threading.Event()
+        exited = asyncio.Event()
+        loop_responded = threading.Event()
 
-        def tell() -> None:
-            loop.call_soon_threadsafe(_both, over.set, seen.set)
-            if on_stuck and not seen.wait(CLOSE_SECONDS):
-                on_stuck(replace(runtime.stats(), abandoned=max(1, runtime.stats().abandoned)))
+        def on_exit() -> None:
+            loop.call_soon_threadsafe(loop_responded.set)
+            loop.call_soon_threadsafe(exited.set)
+            if on_stuck and not loop_responded.wait(CLOSE_SECONDS):
+                stats = self.stats()
+                on_stuck(replace(stats, abandoned=max(1, stats.abandoned)))
 
-        runtime = self._begin(shampoo, options, loop, tell)
-        with stopped_by_signals(runtime, signals) as came, attentive:
-            runtime.start()
+        with self._running(shampoo, options, signals, loop, on_exit) as dispatcher:
             try:
-                await over.wait()
+                await exited.wait()
             except asyncio.CancelledError:
-                runtime.stop(at_once=True)
-                await over.wait()
+                dispatcher.stop(force=True)
+                await exited.wait()
                 raise
-            finally:
-                self._end(runtime, came)
-        return self._ended(runtime)
+        return self._last_stats
 
-    def _options(
+    def _build_options(
         self, client_id: str, holder: str | None, concurrency: int | None, burst: bool, grace_seconds: float | None
-    ) -> Options:
+    ) -> RunOptions:
         concurrency = self._concurrency if concurrency is None else concurrency
         grace_seconds = self._grace_seconds if grace_seconds is None else grace_seconds
-        _check(concurrency, grace_seconds)
+        _check_limits(concurrency, grace_seconds)
         if not self._handlers:
             raise ConfigurationError("this worker has no handlers: decorate a function with @worker.handles(kind)")
-        return Options(client_id, holder, concurrency, burst, grace_seconds)
+        return RunOptions(client_id, holder, concurrency, burst, grace_seconds)
 
-    def _begin(
+    @contextmanager
+    def _running(
         self,
         shampoo: Shampoo,
-        options: Options,
+        options: RunOptions,
+        signals: bool,
         loop: asyncio.AbstractEventLoop | None,
-        over: Callable[[], None],
-    ) -> Runtime:
-        with self._starting:
-            if self._runtime is not None:
-                raise ConfigurationError("this worker is running already")
-            runtime = self._runtime = Runtime(shampoo, self._handlers.values(), self._hooks, options, loop, over)
-            if self._stopped_early:
-                self._stopped_early = False
-                runtime.stop()
-        return runtime
-
-    def _end(self, runtime: Runtime, came: list[int]) -> None:
-        interrupted = len(came) > 1 and came[-1] == signal.SIGINT
-        self._last = replace(runtime.stats(), state="stopped", interrupted=interrupted)
-        self._runtime = None
-
-    def _ended(self, runtime: Runtime) -> Stats:
-        if runtime.fatal is not None:
-            raise runtime.fatal
-        return self._last
-
-
-def _both(*acts: Callable[[], None]) -> None:
-    for act in acts:
-        act()
+        on_exit: Callable[[], None],
+    ) -> Iterator[Dispatcher]:
+        """Start a dispatcher for the block to wait on. Afterwards save its statistics and raise its error, if any."""
+        with self._lock:
+            if self._dispatcher is not None:
+                raise ConfigurationError("this worker is already running")
+            dispatcher = Dispatcher(shampoo, self._handlers.values(), self._hooks, options, loop, on_exit)
+            self._dispatcher = dispatcher
+            if self._stop_pending:
+                self._stop_pending = False
+                dispatcher.stop()
+        with stop_on_signals(dispatcher.stop, enabled=signals) as received, short_switch_interval:
+            dispatcher.start()
+            try:
+                yield dispatcher
+            finally:
+                interrupted = len(received) > 1 and received[-1] == signal.SIGINT
+                self._last_stats = replace(dispatcher.stats(), state="stopped", interrupted=interrupted)
+                self._dispatcher = None
+        if dispatcher.error is not None:
+            raise dispatcher.error
 
 
-def _check(concurrency: int | None, grace_seconds: float) -> None:
+def _check_limits(concurrency: int | None, grace_seconds: float) -> None:
     if concurrency is not None and concurrency < 1:
         raise ConfigurationError("concurrency must be at least 1")
-    if not grace_seconds >= 0:
-        raise ConfigurationError("grace_seconds must be a number of seconds from 0")
+    if not grace_seconds >= 0:  # also rejects NaN
+        raise ConfigurationError("grace_seconds must be at least 0")
 
 
-def _plain(hook: F) -> F:
-    if asyncio.iscoroutinefunction(hook):
+def _require_sync(hook: Callable[..., Any]) -> Callable[..., Any]:
+    if inspect.iscoroutinefunction(hook):
         raise ConfigurationError(f"hook {hook.__qualname__} must be a plain function, not async")
     return hook

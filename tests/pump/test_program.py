@@ -88,7 +88,7 @@ def test_without_leave_this_machine_is_not_reached_and_without_secrets_that_is_s
         (["--secrets", "TWICE"], "configuration: invalid secrets file: duplicate key in a JSON object"),
         (["--lease", "0"], "Usage: "),
         (["--concurrency", "0"], "Usage: "),
-        (["--kind", ""], "configuration: handler of ''"),
+        (["--kind", ""], "configuration: handler for ''"),
     ],
 )
 def test_what_is_wrong_is_said_in_one_line_at_the_start(

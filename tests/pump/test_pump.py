@@ -14,8 +14,7 @@ import pytest
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.pump import Limits
 from shampoo_queue.transport import scripts
-from shampoo_queue.worker.held import Held
-from shampoo_queue.worker.runtime import Runtime
+from shampoo_queue.worker import Job
 from tests.conftest import REAL
 from tests.pump.queue import QUICK_PATIENCE, Sender, pump, pumping
 from tests.pump.sink import Sink, after, silence
@@ -41,14 +40,14 @@ def test_two_pumps_side_by_side_make_each_delivery_once(queue: Queue) -> None:
 
 
 def test_a_queue_that_is_away_costs_no_job_its_last_attempt(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    check, away = Runtime.check, iter([True, True])
+    acheck, outage = Job.acheck, iter([True, True])
 
-    def checked(self: Runtime, held: Held) -> None:
-        if next(away, False):
+    async def flaky_acheck(job: Job) -> None:
+        if next(outage, False):
             raise Unavailable("the connection failed")
-        check(self, held)
+        await acheck(job)
 
-    monkeypatch.setattr(Runtime, "check", checked)
+    monkeypatch.setattr(Job, "acheck", flaky_acheck)
     with Sink() as sink:
         sender = Sender(queue)
         job_id = sender.create(sink.on("/ok", 200))

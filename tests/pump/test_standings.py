@@ -27,7 +27,7 @@ BEHAVIOURS: dict[str, tuple[list[Behaviour | int], str, int]] = {
     "/410": ([410], "http:410", 1),
     "/425": ([425, 200], "http:200", 2),
     "/429": ([429, status(429, ["Retry-After: 0"]), status(429, ["Retry-After: -5"]), 200], "http:200", 4),
-    "/500": ([500], "no attempt left: http:500", 5),
+    "/500": ([500], "no attempts left: http:500", 5),
     "/500-then-400": ([500, 500, 400], "http:400", 3),
     "/503": ([status(503, ["Retry-After: soon"]), 204], "http:204", 2),
     "/silence": ([silence, silence, 200], "http:200", 3),
@@ -81,4 +81,4 @@ def test_nobody_listening_is_tried_five_times(queue: Queue) -> None:
     sender = Sender(queue)
     with nobody() as uri, pumping(queue, pump()):
         end = sender.ended(sender.create(uri))
-    assert (end.state, end.reason, end.attempts) == ("failed", "no attempt left: network: connection failed", 5)
+    assert (end.state, end.reason, end.attempts) == ("failed", "no attempts left: network: connection failed", 5)

@@ -1,25 +1,35 @@
-"""A bench: a fresh profile with a conductor ``c`` and an executor ``w``, who both hold ``p``."""
+"""Fixtures for the worker tests."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from pathlib import Path
+
 import pytest
 
-from tests.conftest import _start
-from tests.support.queue import Engine, Queue
-from tests.worker.bench import Bench
-
-
-@pytest.fixture(params=["embedded"])
-def engine(
-    request: pytest.FixtureRequest, engines: dict[str, Engine], tmp_path_factory: pytest.TempPathFactory
-) -> Engine:
-    """The embedded server unless a test asks for others: what the runtime is made of is not the server's."""
-    name: str = request.param
-    if name not in engines:
-        engines[name] = _start(name, tmp_path_factory.mktemp(name))
-    return engines[name]
+from shampoo_queue.worker import dispatcher, fetcher, leases, results, shutdown, telemetry
+from tests.support.queue import Queue
+from tests.worker.handlers import Gate
+from tests.worker.helpers import Harness, WorkerClock
 
 
 @pytest.fixture
-def bench(queue: Queue) -> Bench:
-    return Bench(queue)
+def harness(queue: Queue) -> Harness:
+    return Harness(queue)
+
+
+@pytest.fixture
+def gate(tmp_path: Path) -> Iterator[Gate]:
+    gate = Gate(str(tmp_path / "gate"))
+    yield gate
+    gate.open()
+
+
+@pytest.fixture
+def worker_clock(monkeypatch: pytest.MonkeyPatch) -> WorkerClock:
+    """Replace the worker's local clock, and make its timers notice a jump promptly."""
+    clock = WorkerClock()
+    for module in (dispatcher, fetcher, leases, results, shutdown, telemetry):
+        monkeypatch.setattr(module, "now", clock.now)
+    monkeypatch.setattr(leases, "MAX_SLEEP_SECONDS", 0.01)
+    return clock

@@ -1,6 +1,6 @@
-"""Handlers that do what their payload says, importable by child processes and by ``shampoo work``.
+"""Scripted handlers that child processes and ``shampoo work`` can import.
 
-A payload is a JSON list: the act, then its arguments.
+A payload is a JSON list: the name of an action, followed by its arguments.
 """
 
 from __future__ import annotations
@@ -12,166 +12,142 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
-from shampoo_queue.worker import Fail, Job, Lost, Release, Worker
+from shampoo_queue.worker import Fail, Job, Release, Worker
+from tests.support.servers import wait_until
 
 
-class Unspeakable(Exception):
-    """Its text cannot be read."""
-
+class Unprintable(Exception):
     def __str__(self) -> str:
-        raise RuntimeError("no words")
+        raise RuntimeError
 
 
-TEXTS: dict[str, Any] = {
-    "nul": ValueError("a\0b"),
-    "megabyte": ValueError("x" * 2**20),
-    "surrogate": ValueError("a\udcffb"),
-    "ansi": ValueError("\x1b[31mred\r\n\x07"),
-    "bytes": ValueError(b"\xff\xfe"),
-    "unspeakable": Unspeakable(),
-    "empty": ValueError(),
+class _NamelessType(type):
+    @property
+    def __name__(cls) -> str:  # type: ignore[override]
+        raise RuntimeError
+
+
+class Nameless(Exception, metaclass=_NamelessType):
+    pass
+
+
+ERRORS: dict[str, Callable[[], BaseException]] = {
+    "empty": ValueError,
+    "nul": lambda: ValueError("a\0b"),
+    "megabyte": lambda: ValueError("x" * 2**20),
+    "surrogate": lambda: ValueError("a\udcffb"),
+    "ansi": lambda: ValueError("\x1b[31mred\r\n\x07"),
+    "bytes": lambda: ValueError(b"\xff\xfe"),
+    "unprintable": Unprintable,
+    "nameless": Nameless,
+    "exit": lambda: SystemExit(3),
+    "interrupt": KeyboardInterrupt,
 }
 
 
-def compute(seconds: float) -> None:
-    """Keep the interpreter busy."""
-    until = time.monotonic() + seconds
-    while time.monotonic() < until:
-        sum(range(1000))
+class Gate:
+    """Holds handlers until the test opens it. It uses files, so it works across processes."""
 
+    def __init__(self, path: str) -> None:
+        self.path = path
 
-def note(path: str, line: str) -> None:
-    """Leave a line where the test finds it, whatever becomes of this process."""
-    with Path(path).open("a") as file:
-        file.write(f"{line}\n")
+    def arrive(self, pid: int | None = None) -> None:
+        with Path(self.path).open("a") as file:
+            file.write(f"{pid or os.getpid()}\n")
 
+    def await_arrival(self, count: int = 1) -> list[int]:
+        """Wait for handlers to reach the gate, and return their process IDs."""
+        path = Path(self.path)
+        wait_until(lambda: path.read_text().count("\n") >= count, "the handlers have started", 60)
+        return [int(pid) for pid in path.read_text().split()]
 
-def _release(delay: float, reason: str) -> None:
-    raise Release(delay=delay, reason=reason)
+    def open(self) -> None:
+        Path(f"{self.path}.open").touch()
+
+    def is_open(self) -> bool:
+        return Path(f"{self.path}.open").exists()
 
 
 def _raise(error: BaseException) -> None:
     raise error
 
 
-def _until_lost(job: Job, path: str) -> None:
-    """Work until the queue says that the job is lost."""
-    note(path, "began")
-    try:
-        while not job.lost:
-            time.sleep(0.02)
-        note(path, "told")
-        job.check()
-    except Lost as lost:
-        note(path, f"lost: {lost}")
-        raise
+def _block(path: str, job: Job | None = None) -> None:
+    """Wait at a gate. Given a job, raise `Lost` when asked to stop."""
+    gate = Gate(path)
+    gate.arrive()
+    while not gate.is_open():
+        if job and job.lost:
+            job.check()
+        time.sleep(0.01)
 
 
-def _check(job: Job, path: str) -> str:
-    job.check()
-    note(path, "checked")
-    return "checked"
+def _compute(seconds: float) -> None:
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        sum(range(1000))
 
 
-def _grandchild(path: str, seconds: float) -> None:
-    code = f"import time; time.sleep({seconds}); open({path!r}, 'a').write('grandchild\\n')"
-    subprocess.Popen([sys.executable, "-c", code])
-    time.sleep(30)
+def _run_subprocess(path: str) -> None:
+    with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(100)"]) as process:
+        Gate(path).arrive(process.pid)
 
 
-def _fork(job: Job, way: str) -> str:
-    """Fork a copy that returns from the handler, like a child that forgot to leave."""
-    pid = os.fork()
-    if pid == 0:
-        if way == "return":
-            return "from the copy"
-        if way == "check":
-            job.client.job(job.job_id)
-            os._exit(0)
-        time.sleep(60)
-    if way == "terminate":
-        time.sleep(0.2)  # Python forgets what arrives in the midst of a fork
-        os.kill(pid, signal.SIGTERM)
-    _, status = os.waitpid(pid, 0)
-    return f"copy: {os.waitstatus_to_exitcode(status)}"
+def _fork(job: Job, child_action: str) -> str:
+    """Fork, and return the child's exit code."""
+    if pid := os.fork():
+        return str(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+    if child_action == "query":
+        os._exit(0 if job.client.job(job.job_id).state == "claimed" else 1)
+    if child_action == "sigterm":
+        signal.raise_signal(signal.SIGTERM)
+    return "returned in the fork"
 
 
-def _note_and_sleep(path: str, line: str, seconds: float) -> None:
-    note(path, line)
-    time.sleep(seconds)
-
-
-def act(job: Job) -> Any:
-    """Do as the payload says."""
-    what, *given = job.json()
-    acts: dict[str, Callable[[], Any]] = {
-        "return": lambda: given[0],
-        "count": lambda: len(given[0]),
-        "raise": lambda: _raise(TEXTS[given[0]]),
-        "raise until": lambda: f"attempt {job.attempts}" if job.attempts >= given[0] else _raise(ValueError("not yet")),
-        "leave": lambda: sys.exit(given[0]),
-        "interrupt": lambda: _raise(KeyboardInterrupt()),
-        "fail": lambda: _raise(Fail(given[0])),
-        "release": lambda: _release(*given),
-        "release once": lambda: "done" if job.attempts > 1 else _release(*given),
-        "exit": lambda: os._exit(given[0]),
-        "kill": lambda: os.kill(os.getpid(), given[0]),
-        "sleep": lambda: time.sleep(given[0]),
-        "compute": lambda: compute(given[0]),
-        "until lost": lambda: _until_lost(job, *given),
-        "check": lambda: _check(job, *given),
+def handle(job: Job) -> Any:
+    action, *args = job.json() or ("return", None)
+    actions: dict[str, Callable[[], Any]] = {
+        "return": lambda: args[0],
+        "raise": lambda: _raise(ERRORS[args[0]]()),
+        "fail": lambda: _raise(Fail(args[0])),
+        "release": lambda: _raise(Release(*args)),
+        "exit": lambda: os._exit(*args),
+        "kill": lambda: signal.raise_signal(*args),
+        "sleep": lambda: time.sleep(*args),
+        "compute": lambda: _compute(*args),
+        "wait": lambda: _block(args[0], job),
+        "block": lambda: _block(*args),
+        "check": job.check,
         "pid": lambda: str(os.getpid()),
-        "note": lambda: note(*given),
-        "grandchild": lambda: _grandchild(*given),
-        "fork": lambda: _fork(job, *given),
-        "note and sleep once": lambda: _note_and_sleep(given[0], job.job_id, 60 if job.attempts == 1 else 0),
-        "note and sleep": lambda: _note_and_sleep(given[0], job.job_id, given[1]),
+        "subprocess": lambda: _run_subprocess(*args),
+        "fork": lambda: _fork(job, *args),
     }
-    return acts[what]()
+    return actions[action]()
 
 
-async def act_async(job: Job) -> Any:
-    """Do as the payload says, on the event loop; a sleep that is awaited where the act is one of waiting."""
-    what, *given = job.json()
-    if what == "until lost":
-        note(given[0], "began")
-        try:
-            await asyncio.sleep(60)
-        except asyncio.CancelledError:
-            note(given[0], "told")
-            note(given[0], f"lost: {job.lost}")
-            raise
-    if what == "check":
-        await job.acheck()
-        note(given[0], "checked")
-        return "checked"
-    if what == "await":
-        return await asyncio.sleep(given[0])
-    if what == "stubborn":
-        note(given[0], "began")
-        while True:
-            try:
-                await asyncio.sleep(60)
-            except asyncio.CancelledError:
-                continue
-    return act(job)
+async def handle_async(job: Job) -> Any:
+    match job.json():
+        case ["wait" | "ignore cancellation" as action, path]:
+            gate = Gate(path)
+            gate.arrive()
+            while not gate.is_open():
+                with nullcontext() if action == "wait" else suppress(asyncio.CancelledError):
+                    await asyncio.sleep(0.01)
+            return None
+        case ["acheck"]:
+            return await job.acheck()
+    return handle(job)
 
 
-def unready(_job: Job) -> None:
-    """Be a handler that a process cannot run: see `Worker.handles`."""
-
-
-# For `shampoo work` ----------------------------------------------------------------------------------------------
-
+# For `shampoo work`: one kind per pool.
+LEASE_SECONDS = int(os.environ.get("TEST_LEASE_SECONDS", "300"))
 worker = Worker()
-worker.handles("thread", lease_seconds=1, concurrency=4)(act)
-worker.handles("async", lease_seconds=1, concurrency=4)(act_async)
-worker.handles("process", lease_seconds=1, concurrency=1, runs_in="process")(act)
+worker.handles("thread", lease_seconds=LEASE_SECONDS)(handle)
+worker.handles("async", lease_seconds=LEASE_SECONDS)(handle_async)
+worker.handles("process", lease_seconds=LEASE_SECONDS, concurrency=1, runs_in="process")(handle)
 
-threads = Worker()
-threads.handles("thread", lease_seconds=1, concurrency=4)(act)
-
-nothing = Worker()
+empty_worker = Worker()

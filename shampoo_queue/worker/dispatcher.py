@@ -1,0 +1,402 @@
+"""The worker's main loop: claim jobs, start handlers, send results.
+
+The dispatcher thread owns the slot counts and the pending results. Other threads post callbacks to its inbox:
+
+- pools, when a handler finishes;
+- the fetcher, when jobs may be available;
+- the lease renewer and the deadline monitor, when a job is lost or times out.
+
+Each batch is whatever accumulated during the previous round trip. Nothing waits for a batch to fill.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from queue import Empty, SimpleQueue
+from typing import NamedTuple
+
+from shampoo_queue import systemd
+from shampoo_queue.client import Shampoo
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult, limit
+from shampoo_queue.contract.errors import Internal, ToolError, Unavailable
+from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
+from shampoo_queue.worker.backoff import OutageBackoff
+from shampoo_queue.worker.fetcher import Fetcher, Kinds
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.hooks import HookRunner, Hooks
+from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.leases import DeadlineMonitor, Lease, LeaseLink, LeaseRenewer, LeaseSet
+from shampoo_queue.worker.pools import Pool
+from shampoo_queue.worker.pools.processes import ProcessPool
+from shampoo_queue.worker.pools.tasks import TaskPool
+from shampoo_queue.worker.pools.threads import ThreadPool
+from shampoo_queue.worker.results import HandlerResult, ResultSender
+from shampoo_queue.worker.shutdown import Phase, Shutdown
+from shampoo_queue.worker.slots import KindState, Slots
+from shampoo_queue.worker.telemetry import Stats, Tracer, describe_lease
+
+log = logging.getLogger("shampoo_queue.worker")
+
+TICK_SECONDS = 1.0
+JOIN_SECONDS = 1.0
+HUNG_SECONDS = 60.0  # longer than the 45 seconds for which a single call may be retried
+
+
+@dataclass(frozen=True, slots=True)
+class RunOptions:
+    """The settings of one run; see `Worker.run`."""
+
+    client_id: str
+    holder: str | None
+    concurrency: int | None
+    burst: bool
+    grace_seconds: float
+
+
+class _UnconfirmedClaim(NamedTuple):
+    error: Unavailable
+    kind: KindState
+    sent_at: float
+
+
+class Dispatcher:
+    """One run of a worker. Calls ``on_exit`` when it is over; ``error`` is then the exception that ended it, if any."""
+
+    def __init__(
+        self,
+        shampoo: Shampoo,
+        handlers: Iterable[Handler],
+        hooks: Hooks,
+        options: RunOptions,
+        loop: asyncio.AbstractEventLoop | None,
+        on_exit: Callable[[], None],
+    ) -> None:
+        self.error: BaseException | None = None
+        self._burst = options.burst
+        self._on_exit = on_exit
+        new_client = partial(shampoo.client, options.client_id, holder=options.holder)
+        self._client = new_client()
+
+        self._inbox: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self._finished: deque[tuple[Lease, HandlerResult]] = deque()
+        self._collect_posted = False
+        self._prefetched: deque[tuple[Lease, KindState]] = deque()  # started by the fetcher, not yet in `_slots`
+        self._unconfirmed: deque[_UnconfirmedClaim] = deque()
+        # A resent claim, including its retries, must arrive while Redis still has the request ID.
+        self._recovery_seconds = limit("replay_library") / 1000 - shampoo.retry_seconds - 1
+        self._next_claim_at = -inf
+        self._iterated_at = now()
+        self._watchdog_seconds = systemd.watchdog_seconds()
+        self._ready = self._warmed_up = False
+        self._abandoned = 0
+
+        self._tracer = Tracer()
+        self._hooks = HookRunner(hooks)
+        self._shutdown = Shutdown(options.grace_seconds)
+        self._outage = OutageBackoff(on_recovery=lambda: self._inbox.put(self._clear_backoff))
+        self._results = ResultSender(self._client, self._outage, self._tracer, self._hooks)
+        self._fetcher = Fetcher(self._client, self._on_wakeup, self._outage)
+        self._leases = LeaseSet()
+        self._renewer = LeaseRenewer(self._leases, self._client, self._on_lost, self._outage)
+        self._deadlines = DeadlineMonitor(self._leases, self._on_lost, self._on_timeout, self._ping_watchdog)
+        kinds = [KindState(handler, self._create_pool(handler, loop), new_client()) for handler in handlers]
+        self._slots = Slots(kinds, options.concurrency)
+
+    def _create_pool(self, handler: Handler, loop: asyncio.AbstractEventLoop | None) -> Pool:
+        if handler.runs_in == "async":
+            assert loop is not None
+            return TaskPool(handler, self._on_finished, self._tracer, loop)
+        pool_class = ProcessPool if handler.runs_in == "process" else ThreadPool
+        return pool_class(handler, self._on_finished, self._tracer)
+
+    # Called from any thread
+
+    def start(self) -> None:
+        """Start the dispatcher thread and its helpers."""
+        for thread in (self._hooks, self._fetcher, self._renewer, self._deadlines):
+            thread.start()
+        threading.Thread(target=self._run, name="shampoo-dispatcher", daemon=True).start()
+
+    def stop(self, force: bool = False) -> None:
+        """Request a shutdown; ``force`` skips the grace period. Safe to call from a signal handler."""
+        self._shutdown.request(force)
+        self._inbox.put(lambda: None)
+
+    def stats(self) -> Stats:
+        """Return a snapshot of this run."""
+        state = "stopping" if self._shutdown.requested else "reconnecting" if self._outage.active else "working"
+        slots = {name: kind.handler.concurrency for name, kind in self._slots.kinds.items()}
+        running = tuple(map(describe_lease, list(self._slots.running)))
+        return Stats(state, slots, running, abandoned=self._abandoned, **self._results.counts)
+
+    def _on_finished(self, lease: Lease, result: HandlerResult) -> None:
+        self._finished.append((lease, result))
+        if not self._collect_posted:
+            self._collect_posted = True
+            self._inbox.put(self._collect_finished)
+
+    def _on_lost(self, lease: Lease, reason: str) -> None:
+        if self._settle(lease):
+            self._interrupt(lease, reason)
+            self._inbox.put(partial(self._results.report_lost, lease, reason))
+
+    def _on_timeout(self, lease: Lease) -> None:
+        if self._settle(lease):
+            reason = f"time limit of {lease.handler.time_limit:g} s exceeded"
+            self._interrupt(lease, reason)
+            self._inbox.put(partial(self._results.add, lease, HandlerResult("retry", reason=reason)))
+
+    def _on_wakeup(self, kinds: Kinds, claim: JobClaimResult | None, sent_at: float) -> None:
+        if claim is None:
+            self._inbox.put(partial(self._slots.record_wakeup, kinds))
+        else:
+            self._start_prefetched(claim, sent_at)
+        self._inbox.put(self._fetcher.acknowledge)
+
+    def _start_prefetched(self, claim: JobClaimResult, sent_at: float) -> None:
+        """Start a job directly from the fetcher's thread where possible, saving a thread switch."""
+        kind = self._slots.kinds[claim.kind]
+        lease = Lease(claim, kind.handler, sent_at, self._deadlines.schedule)
+        if not self._warmed_up or not self._can_start(lease, kind):
+            self._inbox.put(partial(self._accept_claims, kind, [claim], sent_at))
+            return
+        self._create_job(lease, kind)
+        self._prefetched.append((lease, kind))  # before the handler can finish
+        self._leases.update([lease])
+        kind.pool.start([lease])
+        self._schedule_timers(lease)
+        self._inbox.put(self._adopt_prefetched)
+
+    def _can_start(self, lease: Lease, kind: KindState) -> bool:
+        return not self._shutdown.requested and lease.expires_at > now() and self._slots.available(kind) > 0
+
+    def _create_job(self, lease: Lease, kind: KindState) -> None:
+        claim = lease.claim
+        link = LeaseLink(lease, kind.client, self._renewer)
+        lease.job = Job(
+            claim.job_id, kind=claim.kind, payload=claim.payload, attempts=claim.attempts, fence=claim.fence, link=link
+        )
+        self._tracer.start_span(lease)
+        self._hooks.notify_claimed(lease.job)
+
+    def _schedule_timers(self, lease: Lease) -> None:
+        self._renewer.watch(lease)
+        self._deadlines.schedule(lease.expires_at)
+
+    def _settle(self, lease: Lease) -> bool:
+        """Stop renewing a lease, and return whether the caller gets to decide the job's outcome."""
+        self._leases.discard(lease)
+        return lease.settle()
+
+    def _interrupt(self, lease: Lease, reason: str) -> None:
+        lease.stop_reason = lease.stop_reason or reason
+        self._slots.kinds[lease.handler.kind].pool.interrupt(lease)
+
+    def _ping_watchdog(self) -> float:
+        """Notify systemd's watchdog unless the main loop is hung. Returns when the next ping is due."""
+        if self._watchdog_seconds is None:
+            return inf
+        if now() - self._iterated_at < HUNG_SECONDS:
+            systemd.notify("WATCHDOG=1")
+        return now() + self._watchdog_seconds
+
+    # The main loop. Everything below runs on the dispatcher thread.
+
+    def _run(self) -> None:
+        try:
+            while True:
+                self._iterated_at = now()
+                self._recover_claims()
+                self._fill_slots()
+                self._results.flush()
+                self._update_fetcher()
+                self._advance_shutdown()
+                if self._should_exit():
+                    return
+                self._process_inbox(self._idle_seconds())
+        except BaseException as error:
+            self._abort(error)
+        finally:
+            self._close()
+
+    def _process_inbox(self, timeout: float = 0.0) -> None:
+        """Run all posted callbacks, waiting up to ``timeout`` seconds for the first."""
+        with suppress(Empty):
+            self._inbox.get(timeout=timeout)()
+            while True:
+                self._inbox.get_nowait()()
+
+    def _idle_seconds(self) -> float:
+        """Return how long the loop may sleep if nothing is posted."""
+        if self._burst and not self._slots.running and not self._outage.active:
+            return 0.0
+        wake_at = min(now() + TICK_SECONDS, self._shutdown.next_phase_at)
+        if self._results:
+            wake_at = min(wake_at, self._results.retry_at)
+        if not self._shutdown.requested and self._slots.can_claim_any():
+            wake_at = min(wake_at, self._next_claim_at)
+        return max(0.0, wake_at - now())
+
+    def _clear_backoff(self) -> None:
+        self._next_claim_at = self._results.retry_at = -inf
+
+    def _collect_finished(self) -> None:
+        """Free the slots of finished handlers, and queue their results unless the job was lost or timed out."""
+        self._collect_posted = False  # cleared first, so a handler that this pass misses posts again
+        self._adopt_prefetched()
+        while self._finished:
+            lease, result = self._finished.popleft()
+            if self._slots.release(lease) and self._settle(lease):
+                self._results.add(lease, result)
+
+    # Claiming
+
+    def _may_claim(self) -> bool:
+        return not self._shutdown.requested and now() >= self._next_claim_at
+
+    def _fill_slots(self) -> None:
+        for kind in self._slots.claimable_kinds():
+            if not self._may_claim():
+                return
+            self._claim(kind)
+
+    def _update_fetcher(self) -> None:
+        if self._may_claim():
+            kinds = self._slots.idle_kinds()
+            lease_seconds = None if self._burst else self._slots.prefetch_lease_seconds(kinds)
+            self._fetcher.watch(kinds, self._slots.empty_wakeups, lease_seconds)
+
+    def _claim(self, kind: KindState) -> None:
+        """Claim one batch of jobs, sending any pending results in the same round trip."""
+        handler = kind.handler
+        count = min(self._slots.available(kind), MAX_JOBS_PER_SCRIPT)
+        sent_at = now()
+        try:
+            claims = self._results.flush_and_claim(count, handler)
+            if claims is None:
+                claims = kind.client.claim_many(count, kind=handler.kind, lease_seconds=handler.lease_seconds)
+        except (Unavailable, Internal) as error:
+            if isinstance(error, Unavailable) and error.outcome_unknown:
+                self._unconfirmed.append(_UnconfirmedClaim(error, kind, sent_at))
+            self._next_claim_at = now() + self._outage.record_failure(error)
+            return
+        self._outage.record_success()
+        if not self._ready:
+            self._ready = True
+            systemd.notify("READY=1")
+        kind.empty = len(claims) < count
+        if claims:
+            self._accept_claims(kind, claims, sent_at)
+
+    def _recover_claims(self) -> None:
+        """Resend claims whose reply was lost. Their jobs would otherwise sit idle until the leases expire."""
+        while self._unconfirmed and now() >= self._next_claim_at:
+            original_error, kind, sent_at = self._unconfirmed[0]
+            resent_at = now()
+            if resent_at < sent_at + self._recovery_seconds:
+                try:
+                    for claim in kind.client.recover_claims(original_error):
+                        self._start_jobs(kind, [claim], sent_at if claim.replayed else resent_at)
+                except Unavailable as error:
+                    self._next_claim_at = now() + self._outage.record_failure(error)
+                    return
+                except ToolError as error:  # if it persists, the next claim raises it
+                    log.warning("could not recover unconfirmed claims; their leases will expire: %s", error.message)
+            self._unconfirmed.popleft()
+
+    def _accept_claims(self, kind: KindState, claims: Sequence[JobClaimResult], sent_at: float) -> None:
+        self._slots.record_claim(kind, claims[-1])
+        if not self._warmed_up:
+            # Load the renewal script now, before handlers compete for the GIL.
+            self._warmed_up = True
+            with suppress(ToolError):
+                self._client.renew(claims[0])
+        self._start_jobs(kind, claims, sent_at)
+
+    def _start_jobs(self, kind: KindState, claims: Sequence[JobClaimResult], sent_at: float) -> None:
+        """Pass claims to their pool, and release those that can no longer start."""
+        batch = []
+        for claim in claims:
+            lease = Lease(claim, kind.handler, sent_at, self._deadlines.schedule)
+            if self._can_start(lease, kind):
+                self._create_job(lease, kind)
+                self._slots.acquire(lease, kind)
+                batch.append(lease)
+            else:
+                self._results.release(lease, draining=self._shutdown.requested)
+        if batch:
+            # Timers come first, because starting many threads can outlast a short lease. A batch shares its deadlines.
+            self._leases.update(batch)
+            self._schedule_timers(batch[-1])
+            kind.pool.start(batch)
+
+    def _adopt_prefetched(self) -> None:
+        """Assign slots to the jobs that the fetcher has started."""
+        while self._prefetched:
+            lease, kind = self._prefetched.popleft()
+            self._slots.acquire(lease, kind)
+            self._slots.record_claim(kind, lease.claim)
+
+    # Shutting down
+
+    def _should_exit(self) -> bool:
+        if self._slots.running:
+            return False
+        if not self._shutdown.requested:
+            return self._burst and not self._results and self._slots.confirm_drained()
+        if self._results or self._unconfirmed:
+            return self._shutdown.flush_timed_out() and self._outage.active
+        return True
+
+    def _advance_shutdown(self) -> None:
+        match self._shutdown.advance():
+            case Phase.DRAIN:
+                systemd.notify("STOPPING=1")
+                self._fetcher.close()
+                self._fetcher.join(JOIN_SECONDS)
+                self._process_inbox()  # the fetcher may have claimed one last job
+            case Phase.INTERRUPT:
+                for lease in self._slots.running:
+                    lease.draining = True
+                    self._interrupt(lease, "the worker is stopping")
+            case Phase.ABANDON:
+                for lease in list(self._slots.running):
+                    log.error("abandoning the handler of job %s, which did not stop", lease.claim.job_id)
+                    self._abandoned += 1
+                    self._slots.release(lease)
+                    if self._settle(lease):
+                        self._results.release(lease, draining=True)
+                self._results.flush()
+
+    def _abort(self, error: BaseException) -> None:
+        """Interrupt all handlers after a fatal error. Their leases are left to expire."""
+        self.error = error
+        if not isinstance(error, ToolError):
+            log.exception("the dispatcher failed")
+        self._shutdown.request(force=True)
+        for lease in self._slots.running:
+            self._interrupt(lease, "the worker failed")
+
+    def _close(self) -> None:
+        self._process_inbox()
+        for lease in self._slots.running:
+            self._leases.discard(lease)
+        self._fetcher.close()
+        for kind in self._slots.kinds.values():
+            kind.pool.close()
+        for thread in (self._renewer, self._deadlines):
+            thread.close()
+            thread.join(JOIN_SECONDS)
+        self._fetcher.join(JOIN_SECONDS)
+        self._results.close()
+        self._hooks.close()
+        self._on_exit()

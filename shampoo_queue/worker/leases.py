@@ -1,0 +1,312 @@
+"""Lease tracking, renewal and expiry.
+
+Renewal and expiry each have a thread, so a blocked handler delays neither. The expiry thread never calls Redis, so it
+stops handlers on time even when the server hangs. All timestamps are `clock.now` values, in seconds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+import threading
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from math import inf
+from random import uniform
+from typing import Any
+
+from shampoo_queue.client import Client
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.worker.backoff import OutageBackoff
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.job import Job, Lost
+
+log = logging.getLogger("shampoo_queue.worker")
+
+MARGIN_SECONDS = 0.5  # allows for clock drift and for stopping the handler
+RENEWAL_BATCH_SIZE = 100
+MAX_SLEEP_SECONDS = 1.0  # thread timeouts do not advance while the machine is suspended
+WARNING_INTERVAL_SECONDS = 30.0
+SWITCH_INTERVAL_SECONDS = 0.0005
+
+
+class Lease:
+    """The worker's local state for one claim.
+
+    The handler, its time limit and lease expiry race to decide the job's outcome. The first to `settle` it wins.
+
+    Attributes:
+        expires_at: When the job counts as lost unless it is renewed.
+        renew_at: When the next renewal is due.
+        timeout_at: When the handler exceeds its time limit.
+        job: The handler's view of the claim. None if the job is released without being started.
+        stop_reason: Why the handler must stop. Empty while it may continue.
+        draining: Whether shutdown interrupted the handler.
+        outcome_unknown: Whether the result was sent but no reply arrived.
+    """
+
+    def __init__(
+        self, claim: JobClaimResult, handler: Handler, sent_at: float, schedule_timeout: Callable[[float], None]
+    ) -> None:
+        self.claim = claim
+        self.handler = handler
+        self.job: Job | None = None
+        self.span: Any = None
+        self.stop_reason = ""
+        self.settled = False
+        self.draining = False
+        self.outcome_unknown = False
+        self.timeout_at = inf
+        self.expires_at = self.renew_at = -inf
+        self._schedule_timeout = schedule_timeout
+        self._started_at = now()
+        self._settled_at: float | None = None
+        self._lock = threading.Lock()
+        self.extend(sent_at)
+
+    @property
+    def elapsed_seconds(self) -> float:
+        """The handler's running time, up to the moment the lease was settled."""
+        return (self._settled_at or now()) - self._started_at
+
+    def extend(self, sent_at: float) -> None:
+        """Restart the lease from when the claim or renewal was *sent*: the server's lease cannot start earlier."""
+        seconds = self.handler.lease_seconds
+        self.expires_at = max(self.expires_at, sent_at + seconds - min(MARGIN_SECONDS, seconds / 10))
+        self.renew_at = sent_at + seconds / 3
+
+    def start_timer(self) -> None:
+        """Start measuring the handler's running time against its time limit."""
+        self._started_at = now()
+        if self.handler.time_limit is not None:
+            self.timeout_at = self._started_at + self.handler.time_limit
+            self._schedule_timeout(self.timeout_at)
+
+    def settle(self) -> bool:
+        """Take the right to decide the job's outcome. Returns True for exactly one caller."""
+        with self._lock:
+            if self.settled:
+                return False
+            self.settled = True
+            self._settled_at = now()
+            return True
+
+
+class LeaseSet:
+    """A thread-safe set of the leases to renew and monitor."""
+
+    def __init__(self) -> None:
+        self._leases: dict[Lease, None] = {}
+        self._lock = threading.Lock()
+
+    def update(self, leases: Iterable[Lease]) -> None:
+        with self._lock:
+            self._leases.update(dict.fromkeys(leases))
+
+    def discard(self, lease: Lease) -> None:
+        with self._lock:
+            self._leases.pop(lease, None)
+
+    def unsettled(self) -> list[Lease]:
+        """Return a snapshot of the leases whose outcome is still open, oldest first."""
+        with self._lock:
+            return [lease for lease in self._leases if not lease.settled]
+
+
+OnLost = Callable[[Lease, str], None]
+
+
+class _TimerThread(threading.Thread):
+    """Calls `tick` at the earliest time that has been scheduled."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name=name, daemon=True)
+        self._condition = threading.Condition()
+        self._wake_at = -inf
+        self._closed = False
+
+    def tick(self, late_seconds: float) -> float:
+        """Do the work that is due and return when to run next. ``late_seconds`` is how far this call is overdue."""
+        raise NotImplementedError
+
+    def schedule(self, wake_at: float) -> None:
+        """Run `tick` no later than the given time."""
+        with self._condition:
+            if wake_at < self._wake_at:
+                self._wake_at = wake_at
+                self._condition.notify()
+
+    def close(self) -> None:
+        with self._condition:
+            self._closed = True
+            self._condition.notify()
+
+    def run(self) -> None:
+        late_seconds = 0.0
+        while not self._closed:
+            with self._condition:
+                self._wake_at = inf
+            try:
+                self.schedule(self.tick(late_seconds))
+            except Exception:
+                log.exception("unexpected error in %s; continuing", self.name)
+                self.schedule(now() + MAX_SLEEP_SECONDS)
+            with self._condition:
+                while not self._closed and (remaining := self._wake_at - now()) > 0:
+                    self._condition.wait(min(remaining, MAX_SLEEP_SECONDS))
+                late_seconds = max(0.0, now() - self._wake_at)
+
+
+class LeaseRenewer(_TimerThread):
+    """Renews each lease after a third of its duration. A rejection loses the job; an outage is retried."""
+
+    def __init__(self, leases: LeaseSet, client: Client, on_lost: OnLost, outage: OutageBackoff) -> None:
+        super().__init__("shampoo-renewals")
+        self._leases = leases
+        self._client = client
+        self._on_lost = on_lost
+        self._outage = outage
+        self._warned_at = -inf
+        self._shortest_lease = inf  # since the last tick, so it includes leases that expired before this one
+
+    def watch(self, lease: Lease) -> None:
+        """Schedule the first renewal of a new lease."""
+        self._shortest_lease = min(self._shortest_lease, lease.handler.lease_seconds)
+        self.schedule(lease.renew_at)
+
+    def check(self, lease: Lease) -> None:
+        """Renew one lease now, in the calling thread. Implements `Job.check`."""
+        if lease.stop_reason or lease.settled:
+            raise Lost(lease.stop_reason or "the job has ended")
+        sent_at = now()
+        try:
+            with suppress(NotDurable):  # the primary has applied the renewal
+                self._client.renew(lease.claim)
+        except (Unavailable, Internal):
+            raise
+        except ToolError as error:
+            self._on_lost(lease, error.message)
+        else:
+            lease.extend(sent_at)
+        if lease.stop_reason:
+            raise Lost(lease.stop_reason)
+
+    def tick(self, late_seconds: float) -> float:
+        started_at = now()
+        due = [lease for lease in self._leases.unsettled() if lease.renew_at <= started_at]
+        shortest = min([self._shortest_lease, *(lease.handler.lease_seconds for lease in due)])
+        for start in range(0, len(due), RENEWAL_BATCH_SIZE):
+            self._renew(due[start : start + RENEWAL_BATCH_SIZE])
+        if not self._outage.active:
+            self._warn_if_starved(late_seconds + now() - started_at, shortest)
+        remaining = self._leases.unsettled()
+        self._shortest_lease = min((lease.handler.lease_seconds for lease in remaining), default=inf)
+        return min((lease.renew_at for lease in remaining), default=inf)
+
+    def _renew(self, leases: list[Lease]) -> None:
+        sent_at = now()
+        try:
+            replies = self._client.renew_many([lease.claim for lease in leases])
+        except ToolError as error:
+            replies = [error] * len(leases)
+        for lease, reply in zip(leases, replies, strict=True):
+            match reply:
+                case NotDurable():  # the primary has applied the renewal
+                    lease.extend(sent_at)
+                case Unavailable() | Internal():
+                    self._outage.record_failure(reply)
+                    lease.renew_at = now() + min(1.0, lease.handler.lease_seconds / 10) * uniform(0.5, 1.0)
+                case ToolError():
+                    self._on_lost(lease, reply.message)
+                case _:
+                    self._outage.record_success()
+                    lease.extend(sent_at)
+
+    def _warn_if_starved(self, late_seconds: float, lease_seconds: float) -> None:
+        if late_seconds > lease_seconds / 3 and now() > self._warned_at + WARNING_INTERVAL_SECONDS:
+            self._warned_at = now()
+            log.warning(
+                "lease renewals are %.1f s late: the process was suspended or handlers are holding the GIL; "
+                "use runs_in='process' or a longer lease",
+                late_seconds,
+            )
+
+
+class DeadlineMonitor(_TimerThread):
+    """Reports expired leases and exceeded time limits. Also drives ``heartbeat``, which returns its next due time."""
+
+    def __init__(
+        self, leases: LeaseSet, on_lost: OnLost, on_timeout: Callable[[Lease], None], heartbeat: Callable[[], float]
+    ) -> None:
+        super().__init__("shampoo-deadlines")
+        self._leases = leases
+        self._on_lost = on_lost
+        self._on_timeout = on_timeout
+        self._heartbeat = heartbeat
+
+    def tick(self, late_seconds: float) -> float:
+        checked_at = now()
+        wake_at = self._heartbeat()
+        for lease in self._leases.unsettled():
+            if lease.expires_at <= checked_at:
+                self._on_lost(lease, "the lease expired before it could be renewed")
+            elif lease.timeout_at <= checked_at:
+                self._on_timeout(lease)
+            else:
+                wake_at = min(wake_at, lease.expires_at, lease.timeout_at)
+        return wake_at
+
+
+class LeaseLink:
+    """The `WorkerLink` of a thread or async handler."""
+
+    def __init__(self, lease: Lease, client: Client, renewer: LeaseRenewer) -> None:
+        self.client = client
+        self._lease = lease
+        self._renewer = renewer
+
+    @property
+    def lost(self) -> bool:
+        return bool(self._lease.stop_reason)
+
+    def check(self) -> None:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            self._renewer.check(self._lease)
+        else:
+            raise RuntimeError("job.check() would block the event loop: await job.acheck() instead")
+
+    async def acheck(self) -> None:
+        await asyncio.to_thread(self._renewer.check, self._lease)
+
+
+class _ShortSwitchInterval:
+    """Lowers the GIL switch interval while any worker runs in this process.
+
+    After each I/O call a renewal queues behind every CPU-bound thread. At the default 5 ms that can outlast a lease.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._workers = 0
+        self._original = 0.0
+
+    def __enter__(self) -> None:
+        with self._lock:
+            if self._workers == 0:
+                self._original = sys.getswitchinterval()
+                sys.setswitchinterval(min(self._original, SWITCH_INTERVAL_SECONDS))
+            self._workers += 1
+
+    def __exit__(self, *_: object) -> None:
+        with self._lock:
+            self._workers -= 1
+            if self._workers == 0:
+                sys.setswitchinterval(self._original)
+
+
+short_switch_interval = _ShortSwitchInterval()

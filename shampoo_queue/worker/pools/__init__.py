@@ -1,0 +1,31 @@
+"""Pools run one kind's handler in threads, asyncio tasks or child processes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.results import HandlerResult
+
+OnFinished = Callable[[Lease, HandlerResult], None]
+
+
+class Pool(Protocol):
+    """Runs jobs and calls its `OnFinished` callback exactly once for each. The dispatcher limits concurrency."""
+
+    def start(self, leases: Sequence[Lease]) -> None:
+        """Start the handler for each job, without waiting for it."""
+
+    def interrupt(self, lease: Lease) -> None:
+        """Cancel or kill a job's handler, if this type of pool can."""
+
+    def close(self) -> None:
+        """Shut down idle threads and processes."""
+
+
+def exit_if_forked(pid: int) -> None:
+    """Exit if this is a fork that returned from a handler, so that it does not act as a second worker."""
+    if os.getpid() != pid:
+        os._exit(0)

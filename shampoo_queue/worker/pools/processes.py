@@ -1,0 +1,185 @@
+"""Run handlers in child processes, which are started on demand, reused, and killed when their job is lost."""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import multiprocessing
+import os
+import signal
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from ctypes import c_double
+from math import inf
+from multiprocessing.connection import Connection, wait
+from multiprocessing.context import SpawnProcess
+from typing import Any, NamedTuple
+
+from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.job import Lost
+from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.pools import OnFinished
+from shampoo_queue.worker.pools.child import run_child
+from shampoo_queue.worker.pools.threads import Runner, ThreadPool
+from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.telemetry import Tracer
+
+log = logging.getLogger("shampoo_queue.worker")
+
+POLL_SECONDS = 0.2
+EXIT_SECONDS = 2.0
+
+_spawn = multiprocessing.get_context("spawn")  # a fork would inherit our Redis connections
+_spawn_lock = threading.Lock()
+_live_processes: set[SpawnProcess] = set()
+_parent_pid = os.getpid()
+
+
+class ProcessPool(ThreadPool):
+    """A thread pool in which each thread supervises one child process. Leases are renewed in the parent."""
+
+    def __init__(self, handler: Handler, on_finished: OnFinished, tracer: Tracer) -> None:
+        super().__init__(handler, on_finished, tracer)
+        self._supervisors: list[_Supervisor] = []
+
+    def interrupt(self, lease: Lease) -> None:
+        for supervisor in self._supervisors:
+            supervisor.kill(lease)
+
+    @contextmanager
+    def _open_runner(self) -> Iterator[Runner]:
+        supervisor = _Supervisor(self._handler)
+        self._supervisors.append(supervisor)
+        try:
+            yield supervisor.run
+        finally:
+            supervisor.reap()
+
+
+class _Child(NamedTuple):
+    process: SpawnProcess
+    pipe: Connection[Any, Any]
+
+
+class _Supervisor:
+    """Runs jobs in one child process and replaces it when it dies. Only `kill` is called from other threads."""
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+        self._lock = threading.Lock()
+        self._lease: Lease | None = None
+        self._child: _Child | None = None
+        self._expires_at = _spawn.RawValue(c_double, inf)
+
+    def run(self, lease: Lease) -> HandlerResult:
+        """Run one job. The death of the child counts as an exception in the handler."""
+        with self._lock:
+            self._lease = lease
+        try:
+            return self._run_in_child(lease)
+        except Exception as error:
+            if self._child and isinstance(error, EOFError | OSError):
+                return HandlerResult("retry", reason=f"the handler's process {_describe_exit(self.reap())}")
+            log.exception("could not start a process for kind %r", self._handler.kind)
+            return HandlerResult.from_error(error)
+        finally:
+            self._expires_at.value = inf
+            with self._lock:
+                self._lease = None
+
+    def kill(self, lease: Lease) -> None:
+        """Kill the child if it is running this job."""
+        with self._lock:
+            if self._lease is lease and self._child:
+                _kill_group(self._child.process)
+
+    def reap(self) -> int | None:
+        """Let the child exit, kill whatever remains of its process group, and return its exit code."""
+        if self._child is None:
+            return None
+        process, pipe = self._child
+        pipe.close()
+        process.join(EXIT_SECONDS)
+        with self._lock:
+            self._child = None
+        _kill_group(process)
+        process.join()
+        exit_code = process.exitcode
+        _live_processes.discard(process)
+        process.close()
+        return exit_code
+
+    def _run_in_child(self, lease: Lease) -> HandlerResult:
+        child = self._child
+        if child is None or not child.process.is_alive():
+            self.reap()
+            child = self._start_child()
+            if import_failure := self._receive(child, lease):
+                self.reap()
+                return import_failure
+        if lease.stop_reason:  # interrupted before there was a process to kill
+            return HandlerResult("retry", reason=lease.stop_reason)
+        job = lease.job
+        assert job is not None
+        lease.start_timer()
+        self._expires_at.value = lease.expires_at
+        child.pipe.send({name: getattr(job, name) for name in ("job_id", "kind", "payload", "attempts", "fence")})
+        while (result := self._receive(child, lease)) is None:
+            try:
+                job.check()
+            except (Lost, ToolError) as error:
+                child.pipe.send(error)
+            else:
+                child.pipe.send(None)
+        return result
+
+    def _start_child(self) -> _Child:
+        parent_end, child_end = _spawn.Pipe()
+        function = self._handler.function
+        args = (child_end, function.__module__, function.__qualname__, self._expires_at)
+        process = _spawn.Process(target=run_child, args=args, name=self._handler.kind)
+        with child_end, _spawn_lock:
+            process.start()
+        _live_processes.add(process)
+        with self._lock:
+            self._child = _Child(process, parent_end)
+            return self._child
+
+    def _receive(self, child: _Child, lease: Lease) -> HandlerResult | None:
+        """Wait for a message: a result, or None for "ready" and "check". Raises `EOFError` if the child has died."""
+        while not child.pipe.poll():
+            # A fork of the child can hold the pipe open, so the process is checked too.
+            if not child.process.is_alive() and not child.pipe.poll():
+                raise EOFError
+            wait([child.pipe, child.process.sentinel], POLL_SECONDS)
+            self._expires_at.value = lease.expires_at
+            if lease.stop_reason:  # `kill` misses a process that is still being started
+                _kill_group(child.process)
+        message = child.pipe.recv()
+        return message if isinstance(message, HandlerResult) else None
+
+
+def _describe_exit(exit_code: int | None) -> str:
+    if exit_code is None or exit_code >= 0:
+        return f"exited with status {exit_code}"
+    signum = -exit_code
+    return f"was killed by {signal.Signals(signum).name if signum in set(signal.Signals) else signum}"
+
+
+def _kill_group(process: SpawnProcess) -> None:
+    """Kill a child and its subprocesses."""
+    assert process.pid is not None
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(process.pid, signal.SIGKILL)
+    if process.is_alive():  # it may not have created its group yet
+        process.kill()
+
+
+@atexit.register
+def _kill_all() -> None:
+    """Kill the remaining children, which multiprocessing would otherwise wait for at exit."""
+    if os.getpid() == _parent_pid:
+        for process in list(_live_processes):
+            _kill_group(process)

@@ -1,0 +1,90 @@
+"""Run async handlers as asyncio tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from functools import partial
+
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.pools import OnFinished, exit_if_forked
+from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.telemetry import Tracer
+
+CANCEL_SECONDS = 2.0
+
+
+class TaskPool:
+    """Runs one task per job on an event loop that belongs to another thread."""
+
+    def __init__(
+        self, handler: Handler, on_finished: OnFinished, tracer: Tracer, loop: asyncio.AbstractEventLoop
+    ) -> None:
+        self._handler = handler
+        self._on_finished = on_finished
+        self._tracer = tracer
+        self._loop = loop
+        self._tasks: dict[Lease, asyncio.Task[HandlerResult]] = {}
+
+    def start(self, leases: Sequence[Lease]) -> None:
+        for lease in leases:
+            lease.start_timer()
+        self._loop.call_soon_threadsafe(self._create_tasks, leases)
+
+    def interrupt(self, lease: Lease) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._cancel, lease)
+
+    def close(self) -> None:
+        """Do nothing: the loop's owner closes it."""
+
+    def _create_tasks(self, leases: Sequence[Lease]) -> None:
+        for lease in leases:
+            task = self._tasks[lease] = self._loop.create_task(self._run(lease))
+            task.add_done_callback(partial(self._on_task_done, lease))
+
+    def _cancel(self, lease: Lease) -> None:
+        if task := self._tasks.get(lease):
+            task.cancel()
+
+    async def _run(self, lease: Lease) -> HandlerResult:
+        if lease.stop_reason:
+            return HandlerResult("retry", reason=lease.stop_reason)
+        pid = os.getpid()
+        try:
+            with self._tracer.use_span(lease):
+                return HandlerResult.from_value(await self._handler.function(lease.job))
+        except BaseException as error:
+            return HandlerResult.from_error(error)
+        finally:
+            exit_if_forked(pid)
+
+    def _on_task_done(self, lease: Lease, task: asyncio.Task[HandlerResult]) -> None:
+        del self._tasks[lease]
+        # A task cancelled before its first step never enters `_run`.
+        result = HandlerResult.from_error(asyncio.CancelledError()) if task.cancelled() else task.result()
+        self._on_finished(lease, result)
+
+
+@contextmanager
+def event_loop() -> Iterator[asyncio.AbstractEventLoop]:
+    """Yield a new event loop. Unlike with `asyncio.run`, stuck tasks and executor threads do not block its cleanup."""
+    loop = asyncio.new_event_loop()
+    loop.set_default_executor(ThreadPoolExecutor(thread_name_prefix="shampoo-asyncio"))
+    try:
+        asyncio.set_event_loop(loop)
+        yield loop
+    finally:
+        try:
+            if tasks := asyncio.all_tasks(loop):
+                for task in tasks:
+                    task.cancel()
+                loop.run_until_complete(asyncio.wait(tasks, timeout=CANCEL_SECONDS))
+            loop.run_until_complete(loop.shutdown_asyncgens())
+        finally:
+            asyncio.set_event_loop(None)
+            loop.close()

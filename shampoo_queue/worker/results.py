@@ -1,0 +1,271 @@
+"""Turn a handler's return value or exception into a job outcome, and send outcomes to Redis in batches."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import traceback
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from math import inf
+from typing import Any, Literal
+
+from shampoo_queue.client import Client
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobReleaseResult, limit
+from shampoo_queue.contract.errors import (
+    Internal,
+    JobAlreadyTerminal,
+    JobNotClaimed,
+    JobNotFound,
+    LeaseExpired,
+    NotDurable,
+    ToolError,
+    Unauthenticated,
+    Unavailable,
+)
+from shampoo_queue.operations.batches import JobOutcome
+from shampoo_queue.worker.backoff import OutageBackoff
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.hooks import HookRunner
+from shampoo_queue.worker.job import Fail, Release
+from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.telemetry import Tracer, log_job_end, quote
+
+log = logging.getLogger("shampoo_queue.worker")
+
+DRAINED = "drained"  # the reason of a release caused by shutdown
+MAX_RESULTS_PER_CLAIM = 100
+MAX_TRACEBACK_CHARS = 50_000
+OWNERSHIP_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired)
+
+Reply = JobCompleteResult | JobReleaseResult | ToolError
+PendingResult = tuple[Lease, JobOutcome]
+
+
+@dataclass(frozen=True, slots=True)
+class HandlerResult:
+    """How a handler call ended, before the retry policy is applied.
+
+    ``error`` is kept for logging. A child process sends ``traceback_text`` instead.
+    """
+
+    action: Literal["complete", "retry", "fail", "release"]
+    result_ref: str | None = None
+    reason: str = ""
+    delay_seconds: float = 0.0
+    error: BaseException | None = None
+    traceback_text: str = ""
+
+    @classmethod
+    def from_value(cls, value: object) -> HandlerResult:
+        """Convert a return value. One that cannot be stored as a ``result_ref`` fails the job."""
+        if value is None:
+            return _COMPLETE
+        if not isinstance(value, str):
+            if inspect.iscoroutine(value):
+                value.close()
+            return cls("fail", reason=f"the handler returned {type(value).__name__}; expected str or None")
+        try:
+            size = len(value.encode())
+        except UnicodeEncodeError:
+            return cls("fail", reason="the handler returned a string with a lone surrogate")
+        if size > (max_size := limit("result_ref")):
+            return cls("fail", reason=f"the handler returned {size:,} UTF-8 bytes; the limit is {max_size:,}")
+        return cls("complete", result_ref=value)
+
+    @classmethod
+    def from_error(cls, error: BaseException) -> HandlerResult:
+        """Convert an exception, even one that cannot be formatted."""
+        match error:
+            case Fail():
+                return cls("fail", reason=_safe_str(error.reason))
+            case Release():
+                return cls("release", reason=_safe_str(error.reason), delay_seconds=error.delay)
+        name = "an exception"
+        with suppress(BaseException):  # a metaclass can override __name__
+            name = str(type(error).__name__)
+        message = _safe_str(error)
+        return cls("retry", reason=_safe_str(f"{name}: {message}" if message else name), error=error)
+
+    def to_picklable(self) -> HandlerResult:
+        """Return a copy with the exception replaced by its formatted traceback."""
+        return replace(self, error=None, traceback_text=_format_traceback(self.error))
+
+    def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
+        """Apply the retry policy: decide whether the job is completed, released or failed."""
+        reason = self.reason
+        match self.action:
+            case "complete":
+                return JobOutcome(claim, "completed", result_ref=self.result_ref)
+            case "retry" if claim.attempts < handler.attempts:
+                return JobOutcome(claim, "released", reason=reason, delay_seconds=handler.retry_delay(claim.attempts))
+            case "release" if claim.attempts < limit("attempts"):
+                return JobOutcome(claim, "released", reason=reason, delay_seconds=self.delay_seconds)
+            case "release":
+                reason = f"no attempts left: {reason}" if reason else "no attempts left"
+        return JobOutcome(claim, "failed", reason=reason)
+
+
+_COMPLETE = HandlerResult("complete")
+
+
+class HandlerTraceback(Exception):
+    """Carries an already formatted traceback through ``exc_info``."""
+
+
+def _safe_str(value: object) -> str:
+    """Return ``str(value)``, truncated to the limit for reasons. Never raises."""
+    try:
+        return str(value)[: limit("reason")]
+    except BaseException as error:
+        return f"(str() raised {type(error).__name__})"
+
+
+def _format_traceback(error: BaseException | None) -> str:
+    try:
+        return "" if error is None else "".join(traceback.format_exception(error)).rstrip()
+    except BaseException:  # formatting runs the exception's own code
+        return ""
+
+
+def _log_failure(claim: JobClaimResult, result: HandlerResult) -> None:
+    """Log a failure with its exception, or with a sanitized traceback if that is remote, huge or not encodable."""
+    text = result.traceback_text or _format_traceback(result.error)
+    sanitized = text.encode(errors="backslashreplace").decode()[:MAX_TRACEBACK_CHARS]
+    error = result.error if sanitized == text else None
+    if error is None and sanitized:
+        error = HandlerTraceback(f"\n{sanitized}")
+    log.warning("job %s, attempt %d: %s", claim.job_id, claim.attempts, quote(result.reason), exc_info=error)
+
+
+class ResultSender:
+    """Buffers outcomes and resends each until Redis replies or its lease expires. Dispatcher thread only.
+
+    Attributes:
+        counts: Totals, keyed by `Stats` field.
+        retry_at: During an outage, nothing is sent before this time.
+    """
+
+    def __init__(self, client: Client, outage: OutageBackoff, tracer: Tracer, hooks: HookRunner) -> None:
+        self._client = client
+        self._outage = outage
+        self._tracer = tracer
+        self._hooks = hooks
+        self._pending: deque[PendingResult] = deque()
+        self.counts: dict[str, Any] = dict.fromkeys(("completed", "failed", "released", "lost", "unsent"), 0)
+        self.retry_at = -inf
+
+    def __len__(self) -> int:
+        return len(self._pending)
+
+    def add(self, lease: Lease, result: HandlerResult) -> None:
+        """Queue a handler's result. An exception after a shutdown interrupt is not treated as a failure."""
+        if lease.draining and result.action == "retry":
+            self.release(lease, draining=True)
+            return
+        if result.action in ("retry", "fail"):
+            _log_failure(lease.claim, result)
+        self._pending.append((lease, result.to_outcome(lease.claim, lease.handler)))
+
+    def release(self, lease: Lease, *, draining: bool) -> None:
+        """Queue a release without delay, for a job that this worker will not finish."""
+        self._pending.append((lease, JobOutcome(lease.claim, "released", reason=DRAINED if draining else "")))
+
+    def flush(self) -> None:
+        """Send all pending outcomes. Raises `ToolError` if the queue rejects the principal."""
+        if batch := self._take_batch(len(self._pending)):
+            try:
+                replies = self._client.finish_many([outcome for _, outcome in batch])
+            except (Unavailable, Internal) as error:
+                replies = [error] * len(batch)
+            self._handle_replies(batch, replies)
+
+    def flush_and_claim(self, count: int, handler: Handler) -> Sequence[JobClaimResult] | None:
+        """Send pending outcomes and claim up to ``count`` jobs in the same round trip.
+
+        Returns:
+            The claims, or None if there was nothing to send and no call was made.
+
+        Raises:
+            ToolError: The claim failed or its outcome is unknown, or the queue rejects the principal.
+        """
+        batch = self._take_batch(MAX_RESULTS_PER_CLAIM)
+        if not batch:
+            return None
+        claims: Sequence[JobClaimResult] = ()
+        try:
+            replies, claims = self._client.finish_and_claim(
+                [outcome for _, outcome in batch], count, kind=handler.kind, lease_seconds=handler.lease_seconds
+            )
+        except (Unavailable, Internal) as error:
+            replies = [error] * len(batch)
+        self._handle_replies(batch, replies)
+        # The claim shares a script call with the last outcome, so it also shares that outcome's failure.
+        last = replies[-1]
+        if not claims and isinstance(last, Unavailable | Internal) and not isinstance(last, NotDurable):
+            raise last
+        return claims
+
+    def report_lost(self, lease: Lease, reason: str) -> None:
+        """Count and log a lost job and run its hooks, unless it never reached a handler."""
+        if lease.job is not None:
+            self.counts["lost"] += 1
+            log_job_end(lease, "lost", logging.WARNING, reason)
+            self._tracer.end_span(lease, "lost")
+            self._hooks.notify_lost(lease.job)
+
+    def close(self) -> None:
+        """Report the outcomes that will never be sent."""
+        if self._pending:
+            self.counts["unsent"] = len(self._pending)
+            log.error("could not send the results of %d jobs; their leases will expire", len(self._pending))
+
+    def _take_batch(self, max_size: int) -> list[PendingResult]:
+        """Remove and return the oldest outcomes, dropping handler results whose lease may have expired."""
+        batch: list[PendingResult] = []
+        checked_at = now()
+        if checked_at < self.retry_at:
+            return batch
+        while self._pending and len(batch) < max_size:
+            lease, outcome = self._pending.popleft()
+            if lease.job and lease.expires_at <= checked_at:
+                self.report_lost(lease, "the lease expired before the result could be sent")
+            else:
+                batch.append((lease, outcome))
+        return batch
+
+    def _handle_replies(self, batch: Sequence[PendingResult], replies: Sequence[Reply]) -> None:
+        for (lease, outcome), reply in zip(batch, replies, strict=True):
+            if isinstance(reply, ToolError):
+                self._handle_error(lease, outcome, reply)
+            else:
+                self._outage.record_success()
+                self._report_done(lease, outcome)
+
+    def _handle_error(self, lease: Lease, outcome: JobOutcome, error: ToolError) -> None:
+        match error:
+            case NotDurable():
+                log.warning("the result of job %s was written, but: %s", lease.claim.job_id, error.message)
+                self._report_done(lease, outcome)
+            case Unavailable() | Internal():
+                lease.outcome_unknown |= error.outcome_unknown
+                self.retry_at = now() + self._outage.record_failure(error)
+                self._pending.append((lease, outcome))
+            case JobNotClaimed() | LeaseExpired() if lease.outcome_unknown and outcome.outcome == "released":
+                self._report_done(lease, outcome)  # the call whose reply was lost has released it
+            case _:
+                self.report_lost(lease, error.message)
+                if isinstance(error, Unauthenticated):
+                    raise error
+                if not isinstance(error, OWNERSHIP_ERRORS):
+                    log.error("the result of job %s was rejected: %s", lease.claim.job_id, error.message)
+
+    def _report_done(self, lease: Lease, outcome: JobOutcome) -> None:
+        if lease.job is not None:
+            self.counts[outcome.outcome] += 1
+            log_job_end(lease, outcome.outcome)
+            self._tracer.end_span(lease, outcome.outcome)
+            self._hooks.notify_done(lease.job, outcome, lease.elapsed_seconds)

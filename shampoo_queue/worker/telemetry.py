@@ -1,0 +1,126 @@
+"""Statistics, per-job log lines and OpenTelemetry spans. None of them includes a payload."""
+
+from __future__ import annotations
+
+import json
+import logging
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from typing import Any
+
+from shampoo_queue.clock import now
+from shampoo_queue.worker.leases import Lease
+
+log = logging.getLogger("shampoo_queue.worker")
+
+_NO_SPAN = nullcontext()
+
+
+@dataclass(frozen=True, slots=True)
+class RunningJob:
+    """A job whose handler has been running for ``seconds``. ``lease_seconds_left`` is a conservative estimate."""
+
+    job_id: str
+    kind: str
+    attempt: int
+    seconds: float
+    lease_seconds: int
+    lease_seconds_left: float
+
+
+@dataclass(frozen=True, slots=True)
+class Stats:
+    """A snapshot of a worker, with totals since the start of its run.
+
+    Attributes:
+        state: ``not running``, ``working``, ``reconnecting``, ``stopping`` or ``stopped``.
+        slots: The concurrency limit of each kind.
+        running: The jobs in progress.
+        completed: Jobs completed.
+        failed: Jobs failed permanently.
+        released: Jobs returned to the queue, including retries.
+        lost: Jobs that were cancelled, or whose lease expired, while this worker held them.
+        abandoned: Handlers that were still running when shutdown finished.
+        unsent: Results that could not be sent before shutdown. Their leases will expire.
+        interrupted: Whether a second SIGINT cut the shutdown short.
+    """
+
+    state: str = "not running"
+    slots: dict[str, int] = field(default_factory=dict)
+    running: tuple[RunningJob, ...] = ()
+    completed: int = 0
+    failed: int = 0
+    released: int = 0
+    lost: int = 0
+    abandoned: int = 0
+    unsent: int = 0
+    interrupted: bool = False
+
+    @property
+    def ended(self) -> int:
+        """The number of finished attempts, with any outcome."""
+        return self.completed + self.failed + self.released + self.lost
+
+
+def describe_lease(lease: Lease) -> RunningJob:
+    """Return the public view of a running job."""
+    claim = lease.claim
+    remaining = max(0.0, lease.expires_at - now())
+    return RunningJob(
+        claim.job_id, claim.kind, claim.attempts, lease.elapsed_seconds, lease.handler.lease_seconds, remaining
+    )
+
+
+def log_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason: str = "") -> None:
+    """Log one ``key=value`` line for a finished attempt. Do not pass a handler's reason: it may quote the payload."""
+    if not log.isEnabledFor(level):
+        return
+    claim = lease.claim
+    seconds = round(lease.elapsed_seconds, 3)
+    fields = {"kind": claim.kind, "attempt": claim.attempts, "seconds": seconds, "outcome": outcome}
+    line = " ".join(f"{name}={quote(value)}" for name, value in fields.items())
+    if reason:
+        line += f" reason={quote(reason)}"
+    log.log(level, "job ended id=%s %s", quote(claim.job_id), line, extra={"job_id": claim.job_id, **fields})
+
+
+def quote(value: object) -> str:
+    """Format a log value, as a JSON string unless it is a single printable ASCII word."""
+    text = str(value)
+    plain = text.isascii() and text.isprintable() and not set(text) & set(' "=\\')
+    return text if plain and text else json.dumps(text)
+
+
+class Tracer:
+    """Records one span per attempt. Does nothing unless OpenTelemetry is installed and configured."""
+
+    def __init__(self) -> None:
+        try:
+            from opentelemetry import trace
+        except ImportError:
+            self._api: Any = None
+        else:
+            self._api = trace
+            self._tracer = trace.get_tracer("shampoo_queue")
+
+    def start_span(self, lease: Lease) -> None:
+        if self._api:
+            claim = lease.claim
+            attributes: dict[str, str | int] = {"shampoo.job.id": claim.job_id, "shampoo.job.attempt": claim.attempts}
+            span = self._tracer.start_span(f"shampoo.job {claim.kind}", attributes=attributes)
+            if span.is_recording() or span.get_span_context().is_valid:
+                lease.span = span
+
+    def use_span(self, lease: Lease) -> AbstractContextManager[Any]:
+        """Make the job's span current, so that it becomes the parent of the handler's spans."""
+        if lease.span is None:
+            return _NO_SPAN
+        context: AbstractContextManager[Any] = self._api.use_span(
+            lease.span, end_on_exit=False, record_exception=False, set_status_on_exception=False
+        )
+        return context
+
+    def end_span(self, lease: Lease, outcome: str) -> None:
+        if lease.span is not None:
+            lease.span.set_attribute("shampoo.job.outcome", outcome)
+            lease.span.end()

@@ -1,0 +1,158 @@
+"""Run workers against the profile under test, in a thread or as ``shampoo work``."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobInfo
+from shampoo_queue.worker import Stats, Worker
+from tests.support.cli import PROGRAM, Cli
+from tests.support.queue import Queue
+from tests.support.servers import wait_until
+from tests.worker import handlers
+
+ROOT = Path(__file__).parents[2]
+TIMEOUT = 40.0
+POOLS = ("async", "thread", "process")
+WORK_COMMAND = ("work", "tests.worker.handlers:worker", "--as", "w")
+
+each_pool = pytest.mark.parametrize("pool", POOLS)
+
+
+def make_worker(pool: Any = "thread", **options: Any) -> Worker:
+    """Return a worker with the scripted handler for kind ``k``."""
+    worker = Worker()
+    options.setdefault("concurrency", 1 if pool == "process" else 8)
+    worker.handles("k", runs_in=pool, **options)(handlers.handle_async if pool == "async" else handlers.handle)
+    return worker
+
+
+def is_alive(pid: int) -> bool:
+    """Return whether a process exists and is not a zombie."""
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    return True
+
+
+class WorkerClock:
+    """The worker's local clock, which a test can move forward instead of waiting for a lease."""
+
+    def __init__(self) -> None:
+        self._offset = 0.0
+
+    def now(self) -> float:
+        return now() + self._offset
+
+    def advance(self, seconds: float) -> None:
+        self._offset += seconds
+
+
+@dataclass
+class Run:
+    """A worker running in a background thread."""
+
+    worker: Worker
+    future: Future[Stats]
+
+    def join(self) -> Stats:
+        return self.future.result(TIMEOUT)
+
+    def stop(self, *, now: bool = False) -> Stats:
+        self.worker.stop(now=now)
+        return self.join()
+
+
+class Harness:
+    """A profile with a conductor ``c`` and a worker principal ``w`` in project ``p``."""
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue = queue
+        self.shampoo = queue.shampoo  # the workers' connection, which a test may replace
+        self.conductor = queue.principal("c", "p", conductor=True)
+        self.client = queue.principal("w", "p")
+
+    def create(self, *action: Any, kind: str = "k") -> str:
+        """Create a job for the scripted handlers. Without an action it simply completes."""
+        return self.conductor.job_create(kind=kind, project="p", payload=json.dumps(action)).job_id
+
+    def create_many(self, count: int, *action: Any, kind: str = "k") -> list[str]:
+        job = {"kind": kind, "project": "p", "payload": json.dumps(action)}
+        return [created.job_id for created in self.conductor.create_many([job] * count)]  # type: ignore[union-attr]
+
+    @contextmanager
+    def run(self, worker: Worker, **options: Any) -> Iterator[Run]:
+        """Run a worker in a thread, and force it to stop on exit."""
+        with ThreadPoolExecutor(1) as executor:
+            run = Run(worker, executor.submit(worker.run, self.shampoo, "w", **options))
+            try:
+                yield run
+            finally:
+                if not run.future.done():
+                    run.stop(now=True)
+
+    def burst(self, worker: Worker) -> Stats:
+        with self.run(worker, burst=True) as run:
+            return run.join()
+
+    @contextmanager
+    def spawn(self, *options: str, lease_seconds: int = 300) -> Iterator[subprocess.Popen[str]]:
+        """Run ``shampoo work`` with its log on a pipe, and kill it on exit."""
+        env = Cli(self.queue).environment({"TEST_LEASE_SECONDS": str(lease_seconds)})
+        command = [*PROGRAM, *WORK_COMMAND, *options]
+        with subprocess.Popen(command, cwd=ROOT, env=env, stderr=subprocess.PIPE, text=True) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    def job(self, job_id: str) -> JobInfo:
+        return self.conductor.job(job_id)
+
+    def wait(self, job_id: str) -> JobInfo:
+        """Wait until a job is completed or failed."""
+        return self.conductor.wait(job_id, timeout=TIMEOUT)
+
+    def events(self, job_id: str) -> list[str]:
+        return [name.removeprefix("job.") for name in self.queue.events(job_id)]
+
+    def last_reason(self, job_id: str) -> str:
+        return str(self.queue.shampoo.history(job_id)[-1]["reason"])
+
+    def delay_seconds(self, job_id: str) -> float:
+        """Return the delay with which a job was released."""
+        job = self.job(job_id)
+        return (
+            datetime.fromisoformat(job.due_at or job.changed_at) - datetime.fromisoformat(job.changed_at)
+        ).total_seconds()
+
+    def script_calls(self) -> int:
+        """Return how many scripts the server has run."""
+        return int(re.findall(rb"cmdstat_evalsha:calls=(\d+)", self.queue.command("INFO", "commandstats"))[0])
+
+    def await_idle(self, *, prefetching: bool = True) -> None:
+        """Wait until a worker is blocked in a long poll of the given type."""
+        prefix = self.queue.key("waiter", "")
+
+        def is_polling() -> bool:
+            waiters = [key.removeprefix(prefix) for key in self.queue.contents() if key.startswith(prefix)]
+            blocked = re.search(rb" flags=\S*b", self.queue.command("CLIENT", "LIST"))
+            return bool(blocked) and any(waiter.startswith("+") is prefetching for waiter in waiters)
+
+        wait_until(is_polling, "the worker is idle")

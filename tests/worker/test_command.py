@@ -1,0 +1,94 @@
+"""``shampoo work``: loading a worker, exit statuses, logging and the live view."""
+
+from __future__ import annotations
+
+import io
+import re
+import sys
+from pathlib import Path
+
+import pytest
+from rich.console import Console
+
+from shampoo_queue.cli.work import WorkerView
+from shampoo_queue.worker import RunningJob, Stats
+from tests.support.cli import Cli
+from tests.worker.helpers import TIMEOUT, WORK_COMMAND, Harness
+
+
+@pytest.fixture
+def cli(harness: Harness, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cli:
+    """The command line, in an empty working directory."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", sys.path.copy())
+    return Cli(harness.queue)
+
+
+def test_log_has_one_line_per_job_and_escaped_tracebacks(harness: Harness) -> None:
+    completed = harness.create(kind="async")
+    harness.create("raise", "ansi", kind="thread")
+    with harness.spawn("--burst") as process:
+        _, log = process.communicate(timeout=TIMEOUT)
+    assert (process.returncode, log.count(completed)) == (0, 1)
+    assert re.search(rf"INFO job ended id={completed} .*outcome=completed", log)
+    assert re.search(r"WARNING job.*  Traceback.*handlers\.py", log, re.DOTALL)
+    assert "\x1b" not in log
+
+
+@pytest.mark.parametrize(
+    "target, message",
+    [
+        ("no_such_module:worker", "no_such_module"),
+        ("tests.worker.handlers:missing", "'missing'"),
+        ("tests.worker.handlers:handle", "'handle'"),
+        ("tests.worker.handlers:empty_worker", "no handlers"),
+        ("", "import"),
+        ("broken_worker", "SystemExit: no (broken_worker.py:2)"),
+    ],
+)
+def test_invalid_target_is_a_configuration_error(cli: Cli, target: str, message: str) -> None:
+    Path("broken_worker.py").write_text("\nraise SystemExit('no')\n")
+    result = cli.run("work", target, "--as", "w")
+    assert result.error == "2 configuration"
+    assert message in result.err
+
+
+def test_module_is_found_in_the_working_directory(harness: Harness, cli: Cli) -> None:
+    Path("local_worker.py").write_text("from tests.worker.handlers import worker\n")
+    job_id = harness.create(kind="thread")
+    assert cli.run("work", "local_worker", "--as", "w", "--burst").status == 0
+    assert harness.job(job_id).state == "completed"
+
+
+def test_unreachable_queue_and_unknown_principal_have_distinct_statuses(cli: Cli) -> None:
+    assert cli.run(*WORK_COMMAND, env={"SHAMPOO_URL": "redis://127.0.0.1:1"}).status == 3
+    assert cli.run(*WORK_COMMAND, "--as", "nobody").error == "1 unauthenticated"
+
+
+def test_concurrency_option_limits_all_kinds_together(harness: Harness, cli: Cli) -> None:
+    for kind in ("thread", "thread", "async"):
+        harness.create(kind=kind)
+    assert cli.run(*WORK_COMMAND, "--burst", "--concurrency", "1").status == 0
+    assert harness.queue.events()[-6:] == ["job.claimed", "job.completed"] * 3
+
+
+def test_terminal_shows_the_live_view_and_restores_the_cursor(harness: Harness, cli: Cli) -> None:
+    harness.create_many(2, kind="thread")
+    result = cli.run(*WORK_COMMAND, "--burst", tty=True, env={"TERM": "xterm", "COLUMNS": "100", "LINES": "30"})
+    screen = result.out.decode() + result.err
+    assert result.status == 0
+    for text in ("2 completed", "0/8", "jobs/s"):
+        assert text in screen
+    assert screen.rstrip().endswith("\x1b[?25h")
+
+
+def test_view_truncates_the_job_list_and_escapes_kinds() -> None:
+    kind = "k\x1b[31m"
+    running = tuple(RunningJob(f"job-{n:012}", kind, 1, float(n), 60, 50.0) for n in range(20))
+    view = WorkerView(lambda: Stats("working", {kind: 20}, running, completed=100, lost=1), "module:worker")
+    output = io.StringIO()
+    for width in (10, 40, 100):
+        Console(width=width, file=output, color_system=None).print(view.render())
+    for text in ("and 8 more", "20/20", "10 of 60 s"):
+        assert text in output.getvalue()
+    assert "\x1b[31m" not in output.getvalue()

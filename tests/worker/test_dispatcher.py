@@ -1,0 +1,150 @@
+"""Claiming: batches, concurrency limits, long polling and prefetch."""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections import Counter
+
+import pytest
+
+from shampoo_queue.worker import Job, Worker
+from tests.support.servers import wait_until
+from tests.worker.handlers import Gate, handle
+from tests.worker.helpers import Harness, make_worker
+
+
+@pytest.mark.parametrize(
+    "engine, count",
+    [("embedded", 400), ("redis7", 400), pytest.param("embedded", 10_000, marks=pytest.mark.slow)],
+    indirect=["engine"],
+)
+def test_every_job_runs_exactly_once(harness: Harness, count: int) -> None:
+    worker = Worker()
+    calls = []
+
+    @worker.handles("thread", concurrency=20)
+    def record(job: Job) -> None:
+        calls.append((job.job_id, job.attempts))
+
+    @worker.handles("async", concurrency=100)
+    async def record_async(job: Job) -> None:
+        record(job)
+
+    jobs = harness.create_many(count // 2, kind="async") + harness.create_many(count // 2, kind="thread")
+    assert harness.burst(worker).completed == count
+    assert sorted(calls) == [(job_id, 1) for job_id in sorted(jobs)]
+
+
+def test_result_and_next_claim_share_one_script_call(harness: Harness) -> None:
+    harness.create_many(40)
+    before = harness.script_calls()
+    assert harness.burst(make_worker(concurrency=1)).completed == 40
+    assert harness.script_calls() - before < 60
+
+
+def test_kind_and_worker_concurrency_limits_leave_other_jobs_unclaimed(harness: Harness, gate: Gate) -> None:
+    worker = Worker(concurrency=3)
+    jobs = []
+    for kind in "ab":
+        worker.handles(kind, concurrency=2)(handle)
+        jobs += harness.create_many(5, "wait", gate.path, kind=kind)
+    with harness.run(worker, burst=True) as run:
+        gate.await_arrival(3)
+        claimed = Counter(job.kind for job in map(harness.job, jobs) if job.attempts)
+        assert sorted(claimed.values()) == [1, 2]
+        gate.open()
+        assert run.join().completed == 10
+
+
+def test_full_worker_leaves_new_jobs_to_another(harness: Harness, gate: Gate) -> None:
+    harness.create("wait", gate.path)
+    with harness.run(make_worker(concurrency=1)):
+        gate.await_arrival()
+        with harness.run(make_worker()):
+            assert harness.wait(harness.create()).attempts == 1
+
+
+def test_workers_do_not_spin_on_a_kind_at_its_server_side_limit(harness: Harness, gate: Gate) -> None:
+    harness.shampoo.ops.limit_kind("k", 2)
+    jobs = harness.create_many(6, "wait", gate.path)
+    with harness.run(make_worker()), harness.run(make_worker()):
+        gate.await_arrival(2)
+        before = harness.script_calls()
+        time.sleep(0.3)
+        assert harness.script_calls() - before < 50
+        assert len(gate.await_arrival()) == 2
+        gate.open()
+        assert {harness.wait(job_id).state for job_id in jobs} == {"completed"}
+
+
+def test_idle_worker_does_not_poll(harness: Harness) -> None:
+    with harness.run(make_worker()):
+        harness.await_idle()
+        before = harness.script_calls()
+        time.sleep(0.5)
+        assert harness.script_calls() - before <= 2
+
+
+@pytest.mark.parametrize(
+    "pause, resume, args",
+    [
+        ("pause_kind", "resume_kind", ["k"]),
+        ("drain", "resume", ["principal", "w"]),
+        ("drain", "resume", ["project", "p"]),
+    ],
+)
+def test_idle_worker_respects_a_pause_and_resumes(harness: Harness, pause: str, resume: str, args: list[str]) -> None:
+    with harness.run(make_worker()):
+        harness.await_idle()
+        getattr(harness.shampoo.ops, pause)(*args)
+        job_id = harness.create()
+        time.sleep(0.1)  # no event marks a claim that does not happen
+        assert harness.job(job_id).attempts == 0
+        getattr(harness.shampoo.ops, resume)(*args)
+        assert harness.wait(job_id).state == "completed"
+
+
+def test_worker_waits_out_a_paused_profile(harness: Harness) -> None:
+    job_id = harness.create()
+    harness.shampoo.ops.pause_profile()
+    with harness.queue.connect(retry_seconds=0) as harness.shampoo, harness.run(make_worker()) as run:
+        wait_until(lambda: run.worker.stats().state == "reconnecting", "the claim is rejected")
+        harness.shampoo.ops.resume_profile()
+        assert harness.wait(job_id).state == "completed"
+
+
+def test_idle_worker_prefetches_a_job_as_it_is_created(harness: Harness) -> None:
+    with harness.run(make_worker()):
+        harness.await_idle()
+        job_id = harness.create()
+        assert harness.events(job_id)[:2] == ["created", "claimed"]
+        assert harness.wait(job_id).attempts == 1
+
+
+def test_short_leases_are_not_prefetched(harness: Harness) -> None:
+    with harness.run(make_worker(lease_seconds=29)):
+        harness.await_idle(prefetching=False)
+        assert harness.wait(harness.create()).attempts == 1
+
+
+@pytest.mark.parametrize("concurrency", [1, None])
+def test_prefetch_never_claims_without_a_free_slot(harness: Harness, concurrency: int | None) -> None:
+    worker = Worker(concurrency=concurrency)
+    slots = threading.Semaphore(concurrency or 3)
+
+    def occupy_slot(job: Job) -> None:
+        assert slots.acquire(blocking=False)
+        time.sleep(0.001)
+        slots.release()
+
+    for kind in "abc":
+        worker.handles(kind, concurrency=1)(occupy_slot)
+    rng = random.Random(7)
+    jobs = []
+    with harness.run(worker):
+        for _ in range(300):
+            jobs.append(harness.create(kind=rng.choice("abc")))
+            time.sleep(rng.choice([0, 0, 0.002, 0.005]))
+        assert {harness.wait(job_id).attempts for job_id in jobs} == {1}

@@ -1,0 +1,163 @@
+"""Lost and late replies, server restarts and failovers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from shampoo_queue import Shampoo
+from shampoo_queue.contract import JobReleaseResult
+from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker.backoff import OutageBackoff
+from shampoo_queue.worker.results import ResultSender
+from tests.support.proxy import Kind, Proxy
+from tests.support.queue import Engine
+from tests.support.servers import Server, valkey, wait_until
+from tests.worker.handlers import Gate
+from tests.worker.helpers import Harness, WorkerClock, make_worker
+
+
+@pytest.fixture
+def proxy(harness: Harness) -> Iterator[Proxy]:
+    """Route the workers through a fault proxy, with client-level retries off."""
+    harness.client.claim_many(1)  # loads the script, so that a planned fault does not hit a NOSCRIPT reply
+    with (
+        Proxy(harness.queue.connection_options["path"]) as proxy,
+        Shampoo.connect(proxy.url, profile=harness.queue.profile, retry_seconds=0) as harness.shampoo,
+    ):
+        yield proxy
+
+
+def test_claim_whose_reply_outlasts_its_lease_is_not_started(
+    harness: Harness, proxy: Proxy, worker_clock: WorkerClock
+) -> None:
+    worker = Worker()
+    attempts = []
+    worker.handles("k")(lambda job: attempts.append(job.attempts))
+    job_id = harness.create()
+    fault = proxy.plan(Kind.HOLD_REPLY)
+    with harness.run(worker, burst=True) as run:
+        fault.await_met()
+        worker_clock.advance(300)
+        fault.release()
+        run.join()
+    assert attempts == [2]
+    assert harness.events(job_id) == ["created", "claimed", "released", "claimed", "completed"]
+
+
+def test_check_raises_unavailable_when_the_reply_is_lost(harness: Harness, proxy: Proxy) -> None:
+    worker = Worker()
+
+    @worker.handles("k", concurrency=1, attempts=1)
+    def handle(job: Job) -> None:
+        proxy.plan(Kind.LOSE_REPLY)
+        with pytest.raises(Unavailable):
+            job.check()
+
+    harness.create()
+    assert harness.burst(worker).completed == 1
+
+
+def test_claims_with_a_lost_reply_are_recovered(harness: Harness, proxy: Proxy) -> None:
+    jobs = harness.create_many(5)
+    fault = proxy.plan(Kind.LOSE_REPLY)
+    assert harness.burst(make_worker()).completed == 5
+    fault.await_met()
+    assert {harness.job(job_id).attempts for job_id in jobs} == {1}
+
+
+def test_claims_with_a_lost_reply_are_released_at_shutdown(harness: Harness, proxy: Proxy) -> None:
+    jobs = harness.create_many(5)
+    fault = proxy.plan(Kind.LOSE_REPLY)
+    with harness.run(make_worker()) as run:
+        fault.await_met()
+        run.stop()
+    assert {harness.job(job_id).state for job_id in jobs} <= {"queued", "completed"}
+
+
+def test_prefetch_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy) -> None:
+    with harness.run(make_worker()):
+        harness.await_idle()
+        fault = proxy.plan(Kind.LOSE_REPLY)
+        assert harness.wait(harness.create()).attempts == 1
+        fault.await_met()
+
+
+def test_combined_result_and_claim_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy, gate: Gate) -> None:
+    jobs = harness.create_many(2, "wait", gate.path)
+    with harness.run(make_worker(concurrency=1), burst=True) as run:
+        gate.await_arrival()
+        fault = proxy.plan(Kind.LOSE_REPLY)
+        gate.open()
+        assert run.join().completed == 2
+        fault.await_met()
+    assert {harness.job(job_id).attempts for job_id in jobs} == {1}
+
+
+def test_claim_is_unconfirmed_if_only_the_last_result_has_no_reply() -> None:
+    """A large batch spans several script calls, and only the last one claims."""
+    error = Unavailable("timed out", outcome_unknown=True)
+    client = Mock()
+    client.finish_and_claim.return_value = [JobReleaseResult(job_id="a", state="queued"), error], []
+    sender = ResultSender(client, OutageBackoff(Mock()), Mock(), Mock())
+    for _ in range(2):
+        sender.release(Mock(job=None, outcome_unknown=False), draining=False)
+    with pytest.raises(Unavailable) as raised:
+        sender.flush_and_claim(1, Mock())
+    assert raised.value is error
+    assert len(sender) == 1
+
+
+def test_forced_stop_during_an_outage_reports_unsent_results(
+    harness: Harness, proxy: Proxy, gate: Gate, worker_clock: WorkerClock
+) -> None:
+    harness.create("wait", gate.path)
+    with harness.run(make_worker(concurrency=1)) as run:
+        gate.await_arrival()
+        proxy.close()
+        worker_clock.advance(100)
+        wait_until(lambda: run.worker.stats().state == "reconnecting", "the renewal has failed")
+        stats = run.stop(now=True)
+    assert (stats.unsent, stats.lost) == (1, 0)
+
+
+@pytest.mark.integration
+class TestDedicatedServer:
+    @pytest.fixture
+    def server(self, tmp_path: Path) -> Iterator[Server]:
+        with Server(valkey(), tmp_path, "--appendonly", "yes", "--appendfsync", "always") as server:
+            yield server
+
+    @pytest.fixture
+    def engine(self, server: Server) -> Engine:
+        return Engine("dedicated", server.url, lambda: None)
+
+    def test_worker_survives_restarts(
+        self, harness: Harness, server: Server, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        with harness.queue.connect(retry_seconds=0) as harness.shampoo, harness.run(make_worker()) as run:
+            for restart in range(2):
+                gate = Gate(str(tmp_path / f"gate-{restart}"))
+                interrupted = harness.create("wait", gate.path)
+                gate.await_arrival()
+                jobs = harness.create_many(30, "sleep", 0.02)
+                server.stop()
+                gate.open()
+                wait_until(lambda: run.worker.stats().state == "reconnecting", "the outage is noticed")
+                server.start()
+                assert harness.wait(interrupted).attempts == 1
+                assert {harness.wait(job_id).state for job_id in [*jobs, harness.create()]} == {"completed"}
+        assert 2 <= caplog.text.count("retrying until") == caplog.text.count("reconnected to the queue") <= 6
+        wait_until(lambda: str(server.call("CLIENT", "LIST")).count("lib-name=redis-py") <= 2, "no connection leaks")
+
+    def test_worker_waits_while_the_server_is_a_replica(self, harness: Harness, server: Server) -> None:
+        with harness.queue.connect(retry_seconds=0) as harness.shampoo, harness.run(make_worker()) as run:
+            harness.await_idle()
+            server.call("REPLICAOF", "127.0.0.1", 1)
+            wait_until(lambda: run.worker.stats().state == "reconnecting", "the demotion is noticed")
+            server.call("REPLICAOF", "NO", "ONE")
+            assert harness.wait(harness.create()).state == "completed"

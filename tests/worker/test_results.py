@@ -1,0 +1,99 @@
+"""How return values and exceptions become job outcomes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from shampoo_queue.contract import limit
+from shampoo_queue.worker import Fail, Job, Release
+from tests.worker.handlers import ERRORS
+from tests.worker.helpers import Harness, each_pool, make_worker
+
+
+@each_pool
+def test_each_outcome_is_recorded(harness: Harness, pool: str) -> None:
+    longest = "\0\n\r" + "x" * 2045
+    with_result = harness.create("return", longest)
+    without_result = harness.create()
+    failed = harness.create("fail", "no such picture")
+    released = harness.create("release", 60, "not now")
+    stats = harness.burst(make_worker(pool))
+    assert (stats.completed, stats.failed, stats.released, stats.lost) == (2, 1, 1, 0)
+    jobs = [harness.job(job_id) for job_id in (with_result, without_result, failed)]
+    assert [(job.state, job.result_ref, job.reason) for job in jobs] == [
+        ("completed", longest, ""),
+        ("completed", "", ""),
+        ("failed", "", "no such picture"),
+    ]
+    assert (harness.last_reason(released), harness.delay_seconds(released)) == ("not now", 60)
+
+
+@each_pool
+def test_any_exception_is_recorded_and_frees_its_slot(harness: Harness, pool: str) -> None:
+    prefixes = {
+        "nul": "ValueError: a",
+        "unprintable": "Unprintable: (str() raised RuntimeError)",
+        "nameless": "an exception",
+        "exit": "SystemExit: 3",
+        "interrupt": "KeyboardInterrupt",
+    }
+    jobs = {name: harness.create("raise", name) for name in ERRORS}
+    assert harness.burst(make_worker(pool, attempts=1, concurrency=1)).failed == len(ERRORS)
+    for name, job_id in jobs.items():
+        assert harness.events(job_id) == ["created", "claimed", "failed"]
+        reason = harness.job(job_id).reason
+        assert reason.startswith(prefixes.get(name, "ValueError"))
+        assert len(reason) <= limit("reason")
+
+
+@pytest.mark.parametrize("options, delays", [({}, [1, 2, 4, 8]), ({"backoff": [3, 9]}, [3, 9, 9, 9])])
+def test_retries_back_off_with_jitter_and_then_fail(
+    harness: Harness, options: dict[str, Any], delays: list[int]
+) -> None:
+    clock = harness.queue.stop_clock()
+    jobs = harness.create_many(5, "raise", "empty")
+    worker = make_worker(**options)
+    for expected in delays:
+        harness.create()
+        stats = harness.burst(worker)
+        assert (stats.released, stats.completed) == (5, 1)
+        actual = {harness.delay_seconds(job_id) for job_id in jobs}
+        assert 0.79 * expected < min(actual) < max(actual) < 1.21 * expected
+        clock.advance(2 * expected)
+    assert harness.burst(worker).failed == 5
+    assert harness.job(jobs[0]).reason == "ValueError"
+
+
+def test_release_on_the_last_attempt_fails_the_job(harness: Harness) -> None:
+    job_id = harness.create("release", 0, "busy")
+    harness.burst(make_worker())
+    job = harness.job(job_id)
+    assert (job.state, job.attempts, job.reason) == ("failed", 5, "no attempts left: busy")
+
+
+@pytest.mark.parametrize(
+    "value, reason",
+    [
+        (2, "the handler returned int; expected str or None"),
+        ("é" * 1025, "the handler returned 2,050 UTF-8 bytes; the limit is 2,048"),
+        ("\udcff", "the handler returned a string with a lone surrogate"),
+    ],
+    ids=["int", "too long", "surrogate"],
+)
+def test_invalid_return_value_fails_the_job(harness: Harness, value: Any, reason: str) -> None:
+    job_id = harness.create("return", value)
+    assert harness.burst(make_worker()).failed == 1
+    assert harness.job(job_id).reason == reason
+
+
+def test_invalid_json_payload_raises_fail() -> None:
+    with pytest.raises(Fail, match="not valid JSON"):
+        Job(payload="{").json()
+
+
+@pytest.mark.parametrize("delay", [-1, float("nan"), float("inf"), 31_536_001, True, "5", None])
+def test_release_rejects_an_invalid_delay(delay: Any) -> None:
+    with pytest.raises(ValueError, match="delay must be"):
+        Release(delay)

@@ -1,0 +1,132 @@
+"""Graceful and forced shutdown, by `Worker.stop` and by signals."""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import threading
+import time
+
+import pytest
+
+from shampoo_queue.worker import Job, Worker, shutdown
+from tests.support.servers import wait_until
+from tests.worker.handlers import Gate
+from tests.worker.helpers import POOLS, TIMEOUT, Harness, make_worker
+
+
+def test_stop_finishes_running_jobs_and_claims_no_more(harness: Harness, gate: Gate) -> None:
+    harness.create("wait", gate.path)
+    next_job = harness.create()
+    with harness.run(make_worker(concurrency=1)) as run:
+        gate.await_arrival()
+        run.worker.stop()
+        gate.open()
+        assert run.join().completed == 1
+    assert harness.job(next_job).attempts == 0
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_jobs_are_released_when_the_grace_period_ends(harness: Harness, gate: Gate, force: bool) -> None:
+    job_id = harness.create("wait", gate.path)
+    with harness.run(make_worker(), grace_seconds=600 if force else 0.05) as run:
+        gate.await_arrival()
+        stats = run.stop(now=force)
+    assert (stats.released, stats.abandoned, stats.lost) == (1, 0, 0)
+    assert harness.last_reason(job_id) == "drained"
+    assert harness.client.job_claim().job_id == job_id
+
+
+def test_stop_before_run_applies_to_the_next_run_only(harness: Harness) -> None:
+    job_id = harness.create()
+    worker = make_worker()
+    worker.stop()
+    worker.run(harness.shampoo, "w")
+    assert harness.job(job_id).attempts == 0
+    assert harness.burst(worker).completed == 1
+
+
+def test_handler_that_returns_after_the_interrupt_completes_its_job(harness: Harness) -> None:
+    worker = Worker()
+
+    @worker.handles("k")
+    def handle(job: Job) -> None:
+        worker.stop(now=True)
+        wait_until(lambda: job.lost, "the handler is interrupted")
+
+    harness.create()
+    assert harness.burst(worker).completed == 1
+
+
+def test_stuck_thread_is_abandoned_and_its_job_released(
+    harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shutdown, "INTERRUPT_SECONDS", 0.05)
+    job_id = harness.create("block", gate.path)
+    with harness.run(make_worker()) as run:
+        gate.await_arrival()
+        assert run.stop(now=True).abandoned == 1
+    assert harness.events(job_id) == ["created", "claimed", "released"]
+
+
+def test_stop_racing_with_a_prefetch_leaves_no_job_claimed(harness: Harness) -> None:
+    rng = random.Random(5)
+    for _ in range(15):
+        with harness.run(make_worker()) as run:
+            harness.wait(harness.create())
+            harness.await_idle()
+            threading.Timer(rng.uniform(0, 0.002), run.worker.stop).start()
+            job_id = harness.create()
+            run.join()
+        assert harness.job(job_id).state in ("completed", "queued")
+
+
+def test_sigterm_works_while_the_loop_is_blocked_and_handlers_are_restored(harness: Harness) -> None:
+    original = signal.getsignal(signal.SIGTERM)
+    worker = Worker()
+
+    @worker.handles("k")
+    async def block_loop(job: Job) -> None:
+        os.kill(os.getpid(), signal.SIGTERM)
+        wait_until(lambda: worker.stats().state == "stopping", "the signal is handled")
+
+    harness.create()
+    assert worker.run(harness.shampoo, "w").completed == 1
+    assert signal.getsignal(signal.SIGTERM) == original
+
+
+def test_second_sigint_releases_the_jobs_of_every_pool(harness: Harness, gate: Gate) -> None:
+    jobs = [harness.create("wait", gate.path, kind=pool) for pool in POOLS]
+    with harness.spawn("--grace", "600") as process:
+        gate.await_arrival(3)
+        harness.await_idle()
+        process.send_signal(signal.SIGINT)
+        # Pending signals coalesce, so wait until the first one has cancelled the long poll.
+        wait_until(lambda: b"blocked_clients:0" in harness.queue.command("INFO", "clients").split(), "it is draining")
+        process.send_signal(signal.SIGINT)
+        assert process.wait(TIMEOUT) == 130
+    assert {(harness.job(job_id).state, harness.last_reason(job_id)) for job_id in jobs} == {("queued", "drained")}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool, action", [("thread", "block"), ("async", "block"), ("async", "ignore cancellation")])
+def test_stuck_handler_does_not_prevent_exit(harness: Harness, gate: Gate, pool: str, action: str) -> None:
+    job_id = harness.create(action, gate.path, kind=pool)
+    with harness.spawn("--grace", "0") as process:
+        gate.await_arrival()
+        process.terminate()
+        assert process.wait(TIMEOUT) == 1
+    assert harness.events(job_id) == ["created", "claimed", "released"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(9))
+def test_sigterm_at_a_random_moment_leaves_no_job_claimed(harness: Harness, seed: int) -> None:
+    jobs = [job_id for pool in POOLS for job_id in harness.create_many(40, "sleep", 0.01, kind=pool)]
+    with harness.spawn("--grace", ("0", "0.05", "10")[seed % 3]) as process:
+        harness.wait(jobs[0])
+        time.sleep(random.Random(seed).uniform(0, 0.4))
+        process.terminate()
+        assert process.wait(TIMEOUT) == 0
+    assert {harness.job(job_id).state for job_id in jobs} <= {"completed", "queued"}
