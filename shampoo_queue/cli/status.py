@@ -177,11 +177,12 @@ def _sparkline(counts: Sequence[float], color: str) -> Text:
 def _kinds_table(snapshot: Status, max_rows: int) -> Table:
     kinds: Sequence[Mapping[str, Any]] = snapshot.kinds
     largest = max(sum(kind[name] for name in KIND_STATUSES) for kind in kinds) or 1
+    bar_width = min(BAR_WIDTH, render.terminal_width() // 10)
     rows = []
     for kind in kinds[:max_rows]:
         bar, counts = Text(overflow="crop"), []
         for name in KIND_STATUSES:
-            bar.append(render.bar(kind[name] / largest, BAR_WIDTH, STATE_COLORS[name]))
+            bar.append(render.bar(kind[name] / largest, bar_width, STATE_COLORS[name]))
             counts.append(Text(f"{kind[name]:,}", STATE_COLORS[name]) if kind[name] else Text("-", "dim"))
         rows.append((kind["kind"], bar, *counts, "paused" if kind["paused"] else kind["limit"] or ""))
     numeric = (*KIND_STATUSES, "limit")

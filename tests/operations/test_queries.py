@@ -325,3 +325,19 @@ def test_lanes_are_filtered_and_paged_newest_first(queue: Queue) -> None:
             assert [lane["lane_id"] for lane in read_pages(queue.shampoo.ops.lanes, limit=size, **filters)] == expected
     with pytest.raises(InvalidArgument):
         queue.shampoo.ops.lanes(state="unknown")
+
+
+def test_empty_filters_are_rejected_instead_of_ignored(queue: Queue) -> None:
+    ops = queue.shampoo.ops
+    for query in (
+        lambda: ops.jobs(kind=""),
+        lambda: ops.jobs(lane_id=""),
+        lambda: ops.jobs(owner=""),
+        lambda: ops.jobs(status=""),
+        lambda: ops.lanes(assignee=""),
+        lambda: ops.lanes(quorum_id=""),
+        lambda: ops.explain_claim("w", ""),
+        lambda: ops.explain_claim("w", None, ""),
+    ):
+        with pytest.raises(InvalidArgument):
+            query()

@@ -111,17 +111,6 @@ class Cli:
         child = subprocess.run([*PROGRAM, *arguments], input=input, env=self.environment(env), timeout=60, **options)
         return CliResult(child.returncode, child.stdout or b"", (child.stderr or b"").decode(errors="surrogateescape"))
 
-    def shell(self, line: str, env: Mapping[str, str] | None = None) -> CliResult:
-        """Run a bash command line in which `shampoo` is defined. For integration tests only."""
-        child = subprocess.run(
-            ["bash", "-c", f'shampoo() {{ "{sys.executable}" -m shampoo_queue.cli "$@"; }}; {line}'],
-            env=self.environment(env),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=60,
-        )
-        return CliResult(child.returncode, child.stdout, child.stderr.decode())
-
 
 def on_terminal(
     cli: Cli, *arguments: str, columns: int = 100, env: dict[str, str] | None = None, status: int = 0
