@@ -495,7 +495,7 @@ class AsyncClient:
         kinds: Sequence[str],
         timeout: float,
         lease_seconds: int | None,
-        before_send: Callable[[], object] = lambda: None,
+        before_send: Callable[[], object] | None = None,
     ) -> JobClaimResult | bool:
         """Wait like `wait_for_work`, and have the server claim the job as soon as the notification arrives.
 

@@ -60,7 +60,7 @@ def _describe_error(tool: Tool, error: ValidationError) -> str:
         case "string_pattern_mismatch" if first["input"] == "*":
             return f"{name} must not be '*'"
         case "string_pattern_mismatch":
-            return f"{name} must not hold control characters"
+            return f"{name} must not contain control characters"
         case "int_type":
             return f"{name} must be a whole number"
         case "greater_than_equal" | "less_than_equal":

@@ -94,7 +94,7 @@ def check_name(label: str, value: Any, empty: bool = False) -> str:
     if len(value) > limit("project"):
         raise InvalidArgument(f"{label} is longer than {limit('project')} characters")
     if _CONTROL_CHARACTER.search(value):
-        raise InvalidArgument(f"{label} must not hold control characters")
+        raise InvalidArgument(f"{label} must not contain control characters")
     return value
 
 

@@ -88,7 +88,7 @@ def wait_and_claim(
     kinds: Sequence[str],
     timeout: float,
     lease_seconds: int | None,
-    before_send: Callable[[], object] = lambda: None,
+    before_send: Callable[[], object] | None = None,
 ) -> Operation[JobClaimResult | bool]:
     """Wait like `wait_for_work`, with a claim pipelined after each BLPOP to save a round trip.
 
@@ -101,7 +101,8 @@ def wait_and_claim(
         return (yield from wait_for_work(caller, waiter, kinds, timeout))
 
     def pop_and_claim(request_id: str, seconds: float) -> Operation[JobClaimResult | bool]:
-        before_send()
+        if before_send:
+            before_send()
         pipeline: list[Operation[JobClaimResult | bool]] = [
             _pop_notification(waiter, seconds),
             claim_if_notified(caller, waiter, lease_seconds, request_id),

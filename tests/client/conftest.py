@@ -1,37 +1,30 @@
-"""The library's two flavours, and servers that a test may stop, pause and start again."""
-
-from __future__ import annotations
+"""Fixtures for the client tests."""
 
 from collections.abc import Iterator
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.client.flavours import FLAVOURS, ClientMode
-from tests.support.queue import Engine, Queue
-from tests.support.servers import Server, redis, valkey
+from shampoo_queue import Client
+from tests.support.client_modes import MODES, ClientMode
+from tests.support.queue import Queue
 
 
-@pytest.fixture(params=FLAVOURS)
+@pytest.fixture(params=MODES)
 def mode(request: pytest.FixtureRequest) -> Iterator[ClientMode]:
-    """Blocking, then asyncio."""
-    opened = ClientMode(request.param)
-    yield opened
-    opened.close()
+    """The sync client, then the async one."""
+    mode = ClientMode(request.param)
+    yield mode
+    mode.close()
 
 
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[Server]:
-    """A server of the test's own, which keeps its data over a restart."""
-    with Server(redis() or valkey(), tmp_path, "--appendonly", "yes", "--appendfsync", "always") as started:
-        yield started
+def client(queue: Queue) -> Client:
+    """The conductor "c", with a grant for project "p"."""
+    return queue.principal("c", "p", conductor=True)
 
 
 @pytest.fixture
-def own(server: Server) -> Iterator[Queue]:
-    """A fresh, audited profile on the test's own server."""
-    opened = Queue(Engine("own", server.url, lambda: None))
-    yield opened
-    found = opened.problems()
-    opened.close()
-    assert not found, "\n".join(found)
+def threads() -> Iterator[ThreadPoolExecutor]:
+    with ThreadPoolExecutor(20) as pool:
+        yield pool

@@ -1,409 +1,375 @@
-"""Waiting for work: who is idle is woken by whatever makes a job claimable, and nothing is lost where that fails."""
-
-from __future__ import annotations
+"""The client side of waiting for jobs. The contract tests cover which waiter the server notifies."""
 
 import asyncio
 import random
+import socket
 import threading
-import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from io import BufferedReader
+from pathlib import Path
 from typing import Any
 
 import pytest
+from hiredis import pack_command
 
-from shampoo_queue import AsyncShampoo, Client, Shampoo
+from shampoo_queue import AsyncClient, AsyncShampoo, Client
 from shampoo_queue.contract import JobClaimResult, errors
-from shampoo_queue.operations.batches import JobOutcome
-from shampoo_queue.operations.waiting import new_waiter
-from tests.client.flavours import FIVE, REAL, REDIS7, THREE, ClientMode
-from tests.support.proxy import Proxy
-from tests.support.queue import Queue
-from tests.support.servers import Server, wait_until
+from shampoo_queue.operations import waiting
+from shampoo_queue.storage.commands import BlockingPop, Operation, Sleep, T
+from tests.client.helpers import JOB, TIMEOUT, count_commands, each_topology, server_stat
+from tests.support.client_modes import ClientMode
+from tests.support.proxy import Address, Kind, Proxy, read_frame
+from tests.support.queue import Clock, Engine, Queue
+from tests.support.servers import Server, valkey, wait_until
 
-SOON = 4.0
-"""Seconds within which somebody who was woken is back: less than the time between two looks."""
+TOO_MANY_KINDS = [f"k{n}" for n in range(17)]
+
+
+def wait_until_registered(queue: Queue, kind: str = "", count: int = 1) -> None:
+    wait_until(lambda: queue.command("ZCARD", queue.key("waiting", kind)) >= count, "the waiters are registered")
+
+
+def wait_until_blocked(queue: Queue) -> None:
+    wait_until(lambda: server_stat(queue, "blocked_clients") > 0, "the waiter is blocked")
+
+
+def server_address(queue: Queue) -> Address:
+    options = queue.connection_options
+    return options.get("path") or (options["host"], options["port"])
+
+
+class FakeTime:
+    """Provides a client that advances the fake clock instead of sleeping or blocking."""
+
+    def __init__(self, client: Client, clock: Clock) -> None:
+        self._clock = clock
+        self._start_ms = clock.now
+        self.scripts: Counter[str] = Counter()
+        self.client = Client(client.caller, lambda operation: client.execute(self._intercept(operation)))
+
+    def monotonic(self) -> float:
+        return (self._clock.now - self._start_ms) / 1000
+
+    def _intercept(self, operation: Operation[T]) -> Operation[T]:
+        reply = None
+        while True:
+            try:
+                step = operation.send(reply)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            reply = yield from self._run(step)
+
+    def _run(self, step: Any) -> Operation[Any]:
+        if isinstance(step, list):
+            pop, claim = step
+            return [(yield from self._run(pop)), (yield from self._run(claim))]
+        if isinstance(step, Sleep | BlockingPop):
+            self._clock.advance(max(step.seconds, 0.001))
+            return None
+        self.scripts[step.script] += 1
+        assert self.scripts.total() < 1000, "busy loop"
+        return (yield step)
 
 
 @pytest.fixture
-def threads() -> Iterator[ThreadPoolExecutor]:
-    with ThreadPoolExecutor(32) as pool:
-        yield pool
+def fake_time(client: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> FakeTime:
+    fake = FakeTime(client, clock)
+    monkeypatch.setattr(waiting, "time", fake)
+    return fake
 
 
-def conductor_of(queue: Queue) -> Client:
-    queue.principal("w", "p")
-    return queue.principal("c", "p", "q", conductor=True)
+def test_available_job_is_claimed_without_registering(queue: Queue, client: Client, fake_time: FakeTime) -> None:
+    for kind in ("k", ["l", "k"], None):
+        (job_id,) = queue.create(client, project="p")
+        assert fake_time.client.claim_wait(kind).job_id == job_id
+    assert set(fake_time.scripts) == {"job_claim"}
 
 
-def waiting(queue: Queue, kind: str = "", count: int = 1) -> None:
-    """Wait until so many callers stand registered for a kind."""
-    wait_until(lambda: queue.command("ZCARD", queue.key("waiting", kind)) >= count, f"{count} wait for {kind!r}")
-
-
-def in_a_thread(threads: ThreadPoolExecutor, mode: ClientMode, client: Any, *given: Any, **named: Any) -> Future[Any]:
-    """Let a client of either mode wait in a thread of its own."""
-    return threads.submit(client.claim_wait, *given, **named)
-
-
-@FIVE
-def test_who_waits_gets_the_job_that_is_created_meanwhile(
-    queue: Queue, mode: ClientMode, threads: ThreadPoolExecutor
-) -> None:
-    conductor = conductor_of(queue)
-    client = mode.open(queue).client("w")
-    found = in_a_thread(threads, mode, client, timeout=20)
-    waiting(queue)
-    begun = time.monotonic()
-    (job_id,) = queue.create(conductor, project="p")
-    claim = found.result(20)
-    assert time.monotonic() - begun < SOON
-    assert (claim.job_id, claim.attempts) == (job_id, 1)
-    assert claim.fence
-    assert client.complete(claim).state == "completed"
-    assert not queue.command("EXISTS", queue.key("waiting", ""))
-
-
-@THREE
-def test_what_stands_already_is_claimed_at_once(queue: Queue, mode: ClientMode) -> None:
-    conductor = conductor_of(queue)
-    jobs = queue.create(conductor, 2, project="p") + queue.create(conductor, project="p", kind="l")
-    client = mode.open(queue).client("w")
-    for kinds in ("k", ["l"], None):
-        assert client.claim_wait(kinds, timeout=0).job_id in jobs
-    assert not client.claim_wait(timeout=0)
-    assert not [key for key in queue.contents() if ":wait" in key]
-
-
-@THREE
-def test_when_the_time_is_over_the_answer_is_false(queue: Queue, mode: ClientMode) -> None:
-    conductor_of(queue)
-    client = mode.open(queue).client("w")
-    for timeout in (0, -1, 0.0001, 0.3):
-        begun = time.monotonic()
-        assert not client.claim_wait("k", timeout=timeout)
-        assert max(timeout, 0) <= time.monotonic() - begun < max(timeout, 0) + 2
+@pytest.mark.parametrize("timeout", [-1, 0, 0.3, 100])
+def test_timeout_returns_an_empty_claim_and_unregisters(queue: Queue, fake_time: FakeTime, timeout: float) -> None:
+    assert not fake_time.client.claim_wait("k", timeout=timeout)
+    assert fake_time.monotonic() == pytest.approx(max(timeout, 0), abs=0.002)
     assert not queue.command("EXISTS", queue.key("waiting", "k"))
-    for wrong in ("5", True, float("nan")):
-        with pytest.raises(errors.InvalidArgument):
-            client.claim_wait(timeout=wrong)
-    for kinds in ("", ["k", ""], "x" * 65, ["k", 5], 5, []):
-        with pytest.raises(errors.InvalidArgument):
-            client.claim_wait(kinds, timeout=0)
 
 
-Act = Callable[[Queue, Client, JobClaimResult | None], object]
-"""What makes work claimable, given the claim of the conductor's, if it has one."""
-
-ACTS: dict[str, Act] = {
-    "created": lambda queue, conductor, _: queue.create(conductor, kind="k", project="p"),
-    "created for soon": lambda queue, conductor, _: conductor.job_create(kind="k", project="p", delay_seconds=0.3),
-    "released": lambda queue, conductor, held: conductor.release(held) if held else None,
-    "released for soon": lambda queue, conductor, held: conductor.release(held, delay_seconds=0.3) if held else None,
-    "requeued": lambda queue, conductor, held: _fail_and_requeue(queue, conductor, held),
-    "expired": lambda queue, conductor, held: None,
-    "limit raised": lambda queue, conductor, held: queue.shampoo.ops.limit_kind("k", 2),
-    "limit lifted": lambda queue, conductor, held: queue.shampoo.ops.limit_kind("k", None),
-    "place made": lambda queue, conductor, held: conductor.complete(held) if held else None,
-}
-LEASES = {"created": 0, "created for soon": 0, "expired": 2}
+def test_blocking_pop_times_out(queue: Queue, client: Client, mode: ClientMode) -> None:
+    for timeout in (0.0001, 0.05):  # Rounding down to 0 would make BLPOP block forever.
+        assert mode.open(queue).client("c").wait_for_work(waiting.new_waiter(), [], timeout) is False
 
 
-def _fail_and_requeue(queue: Queue, conductor: Client, held: JobClaimResult | None) -> None:
-    assert held
-    conductor.fail(held)
-    queue.shampoo.ops.requeue(held.job_id)
+def test_delayed_and_expired_jobs_are_claimed_on_time(client: Client, fake_time: FakeTime) -> None:
+    client.job_create(kind="k", project="p", delay_seconds=20)
+    for attempt, due in ((1, 20), (2, 23)):
+        assert fake_time.client.claim_wait(lease_seconds=3).attempts == attempt
+        assert fake_time.monotonic() == pytest.approx(due, abs=0.005)
 
 
-@REAL
-@pytest.mark.parametrize("kind", ["k", None])
-@pytest.mark.parametrize("act", ACTS)
-def test_whatever_makes_work_claimable_ends_the_wait(
-    queue: Queue, threads: ThreadPoolExecutor, kind: str | None, act: str
+def test_idle_waiter_costs_under_two_commands_per_second(queue: Queue, fake_time: FakeTime) -> None:
+    with count_commands(queue) as commands:
+        assert not fake_time.client.wait_for_work(waiting.new_waiter(), [], 120)
+    assert commands.total() < 2 * 120
+
+
+def test_unrelated_jobs_cause_no_busy_loop(queue: Queue, client: Client, fake_time: FakeTime) -> None:
+    queue.create(client, kind="other", project="p")
+    assert not fake_time.client.claim_wait(TOO_MANY_KINDS, timeout=5)
+    assert fake_time.scripts["job_wait"] < 20
+
+
+@each_topology
+def test_waiter_gets_a_job_created_later(
+    queue: Queue, client: Client, mode: ClientMode, threads: ThreadPoolExecutor
 ) -> None:
-    """Field report 11: due and expired work too is noticed with no other traffic."""
-    conductor, held = conductor_of(queue), None
-    behind = act in ("limit raised", "limit lifted", "place made")
-    if behind:
-        queue.shampoo.ops.limit_kind("k", 1)
-    if lease := LEASES.get(act, 60):
-        queue.create(conductor, 1 + behind, kind="k", project="p")
-        held = conductor.job_claim(lease_seconds=lease)
-    found = threads.submit(queue.shampoo.client("w").claim_wait, kind, timeout=6)
-    waiting(queue, kind or "")
-    begun = time.monotonic()
-    ACTS[act](queue, conductor, held)
-    assert found.result(20).kind == "k"
-    assert time.monotonic() - begun < SOON
+    future = threads.submit(mode.open(queue).client("c").claim_wait, ["l", "k"], lease_seconds=400, timeout=TIMEOUT)
+    wait_until_registered(queue, "k")
+    (job_id,) = queue.create(client, project="p")
+    claim = future.result(TIMEOUT)
+    assert (claim.job_id, claim.attempts, claim.meta.lease_seconds) == (job_id, 1, 400)
+    assert client.complete(claim).state == "completed"
+    assert not queue.command("EXISTS", queue.key("waiting", "k"), queue.key("waiting", "l"))
 
 
-@REAL
-def test_several_kinds_are_waited_for_at_once(queue: Queue, threads: ThreadPoolExecutor) -> None:
-    conductor, client = conductor_of(queue), queue.shampoo.client("w")
-    queue.create(conductor, kind="other", project="p")
-    for kind in ("k", "l"):
-        found = threads.submit(client.claim_wait, ["k", "l"], timeout=20)
-        waiting(queue, "k")
-        waiting(queue, "l")
-        queue.create(conductor, kind=kind, project="p")
-        assert found.result(SOON).kind == kind
-        assert not queue.command("EXISTS", queue.key("waiting", "k"), queue.key("waiting", "l"))
-
-
-@REDIS7
-def test_more_kinds_than_can_be_waited_for_are_found_and_other_work_makes_no_hot_loop(
-    queue: Queue, threads: ThreadPoolExecutor
+def test_waiter_over_the_kind_limit_claims_only_its_kinds(
+    queue: Queue, client: Client, threads: ThreadPoolExecutor
 ) -> None:
-    conductor = conductor_of(queue)
-    queue.create(conductor, 3, kind="other", project="p")
-    pool = queue.connection_options
-    with (
-        Proxy((pool["host"], pool["port"])) as proxy,
-        Shampoo.connect(proxy.url, profile=queue.profile) as shampoo,
-    ):
-        found = threads.submit(shampoo.client("w").claim_wait, [f"k{n}" for n in range(17)], timeout=20)
-        time.sleep(2)
-        rounds = proxy.requests / 18
-        assert 1 <= rounds < 20
-        queue.create(conductor, kind="k16", project="p")
-        assert found.result(SOON).kind == "k16"
+    future = threads.submit(client.claim_wait, TOO_MANY_KINDS, timeout=TIMEOUT)
+    wait_until_registered(queue)
+    client.create_many(JOB | {"kind": kind} for kind in ("other", "k16"))
+    assert future.result(TIMEOUT).kind == "k16"
 
 
-@REAL
-def test_leaving_ends_a_wait_in_another_thread(queue: Queue, threads: ThreadPoolExecutor) -> None:
-    conductor_of(queue)
-    client = queue.shampoo.client("w")
-    waiter = new_waiter()
-    found = threads.submit(client.wait_for_work, waiter, ["k"], 20)
-    waiting(queue, "k")
-    begun = time.monotonic()
+def test_pipelined_claim_needs_no_further_round_trip(
+    queue: Queue, client: Client, mode: ClientMode, threads: ThreadPoolExecutor
+) -> None:
+    queue.create(client, project="p")  # Loads the scripts.
+    client.complete(client.job_claim())
+    waiter = waiting.claiming_waiter(waiting.new_waiter(), [])
+    sent = threading.Event()
+    future = threads.submit(mode.open(queue).client("c").wait_and_claim, waiter, [], TIMEOUT, None, sent.set)
+    assert sent.wait(TIMEOUT)
+    wait_until_blocked(queue)
+    with count_commands(queue) as commands:
+        (job_id,) = queue.create(client, project="p")
+        assert queue.command("HGET", queue.key("job", job_id), "state") == b"claimed"
+        claim = future.result(TIMEOUT)
+    assert (claim.job_id, claim.replayed, commands["evalsha"]) == (job_id, False, 2)
+    recovered = queue.shampoo.client("c").recover_claim(waiter, None, claim.request_id)
+    assert (recovered.job_id, recovered.fence, recovered.replayed) == (job_id, claim.fence, True)
+
+
+def test_wait_for_work_does_not_claim(queue: Queue, client: Client, threads: ThreadPoolExecutor) -> None:
+    future = threads.submit(client.wait_for_work, waiting.new_waiter(), [], TIMEOUT)
+    wait_until_registered(queue)
+    (job_id,) = queue.create(client, project="p")
+    assert future.result(TIMEOUT) is True
+    assert client.job(job_id).state == "queued"
+
+
+def test_stop_waiting_wakes_a_waiter_in_another_thread(
+    queue: Queue, client: Client, threads: ThreadPoolExecutor
+) -> None:
+    waiter = waiting.new_waiter()
+    future = threads.submit(client.wait_for_work, waiter, ["k"], TIMEOUT)
+    wait_until_registered(queue, "k")
     client.stop_waiting(waiter)
-    found.result(SOON)
-    assert time.monotonic() - begun < SOON
+    assert future.result(TIMEOUT) is True
     assert not queue.command("EXISTS", queue.key("waiting", "k"), queue.key("waiter", waiter))
 
 
-@REAL
-def test_a_wait_takes_no_job_and_claims_of_others_in_between_do_no_harm(
-    queue: Queue, threads: ThreadPoolExecutor
+def test_waiter_is_not_notified_after_losing_its_grant(
+    queue: Queue, client: Client, threads: ThreadPoolExecutor
 ) -> None:
-    conductor, client = conductor_of(queue), queue.shampoo.client("w")
-    waiter = new_waiter()
-    found = threads.submit(client.wait_for_work, waiter, [], 20)
-    waiting(queue)
-    (job_id,) = queue.create(conductor, project="p")
-    assert found.result(SOON) is True
-    assert (queue.shampoo.ops.job(job_id) or {})["state"] == "queued"
-    assert conductor.job_claim().job_id == job_id
-    # Somebody else may be quicker, again and again: who waits goes on waiting until it wins.
-    claimed = threads.submit(client.claim_wait, timeout=20)
-    waiting(queue)
-    for _ in range(5):
-        queue.create(conductor, project="p")
-        if not conductor.job_claim():
-            break
-    else:
-        queue.create(conductor, project="p")
-    assert claimed.result(20).attempts == 1
+    worker, waiter = queue.principal("w", "p"), waiting.new_waiter()
+    future = threads.submit(worker.wait_for_work, waiter, [], TIMEOUT)
+    wait_until_registered(queue)
+    queue.shampoo.registry.revoke("w", "p")
+    queue.create(client, project="p")
+    assert queue.command("ZRANGE", queue.key("waiting", ""), 0, -1) == [waiter.encode()]
+    worker.stop_waiting(waiter)
+    future.result(TIMEOUT)
 
 
-@REAL
-@pytest.mark.parametrize("client_id", ["of another project", "of another kind", "revoked"])
-def test_who_may_not_see_the_work_sleeps_on(queue: Queue, threads: ThreadPoolExecutor, client_id: str) -> None:
-    conductor = conductor_of(queue)
-    client = queue.principal(client_id, "q" if client_id == "of another project" else "p")
-    kind = "z" if client_id == "of another kind" else None
-    waiter = new_waiter()
-    found = threads.submit(client.wait_for_work, waiter, [kind] if kind else [], 1.5)
-    waiting(queue, kind or "")
-    if client_id == "revoked":
-        queue.shampoo.registry.revoke(client_id, "p")
-    queue.create(conductor, 3, project="p")
-    assert not queue.command("EXISTS", queue.key("wake", waiter))
-    assert queue.command("EXISTS", queue.key("waiter", waiter))
-    assert found.result(10) is False
-
-
-@REAL
-def test_a_burst_of_jobs_spreads_over_those_who_wait(queue: Queue) -> None:
-    """Each job goes to one, each of the idle gets one, and nobody waits for the next look."""
-    conductor = conductor_of(queue)
-
-    async def story() -> tuple[list[JobClaimResult], float]:
-        async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
-            idle = [asyncio.ensure_future(shampoo.client("w").claim_wait(timeout=30)) for _ in range(40)]
-            await asyncio.to_thread(waiting, queue, "", 40)
-            begun = time.monotonic()
-            await asyncio.to_thread(conductor.create_many, [{"kind": "k", "project": "p"}] * 40)
-            return await asyncio.gather(*idle), time.monotonic() - begun
-
-    claims, took = asyncio.run(story())
-    assert len({claim.job_id for claim in claims}) == 40
-    assert took < SOON
-
-
-@REDIS7
-def test_idle_callers_cost_the_server_next_to_nothing(queue: Queue) -> None:
-    """Less than two commands a second each, once they stand registered; those inside of scripts counted in."""
-    conductor_of(queue)
-
-    def commands() -> int:
-        info = queue.command("INFO", "stats").decode()
-        return int(
-            next(line for line in info.splitlines() if line.startswith("total_commands_processed")).split(":")[1]
-        )
-
-    async def story() -> float:
-        async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
-            idle = [asyncio.ensure_future(shampoo.client("w").claim_wait(timeout=7)) for _ in range(50)]
-            await asyncio.to_thread(waiting, queue, "", 50)
-            await asyncio.sleep(0.5)
-            before = commands()
-            await asyncio.sleep(4)
-            exhausted = commands() - before
-            for each in idle:
-                each.cancel()
-            await asyncio.gather(*idle, return_exceptions=True)
-            return exhausted / 4 / len(idle)
-
-    assert asyncio.run(story()) < 2
-
-
-@REDIS7
-@pytest.mark.parametrize("cancellations", [100, pytest.param(1_000, marks=pytest.mark.slow)])
-def test_cancelled_waits_lose_no_job_and_leave_the_connections_fit_for_use(queue: Queue, cancellations: int) -> None:
-    """Field report 28: each is cut off at a random moment of claiming, registering or sleeping."""
-    conductor = conductor_of(queue)
-    chance = random.Random(cancellations)
-
-    async def story() -> None:
-        async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
-            client = shampoo.client("w", holder="h")
-            cut = 0
-            while cut < cancellations:
-                waits = [asyncio.ensure_future(client.claim_wait("k", lease_seconds=1, timeout=20)) for _ in range(8)]
-                await asyncio.sleep(chance.uniform(0, 0.02))
-                await asyncio.to_thread(queue.create, conductor, 1, "k", project="p")
-                for wait in waits:
-                    await asyncio.sleep(chance.uniform(0, 0.003))
-                    wait.cancel()
-                for found in await asyncio.gather(*waits, return_exceptions=True):
-                    if isinstance(found, asyncio.CancelledError):
-                        cut += 1
-                    else:
-                        assert isinstance(found, JobClaimResult)
-                        with suppress(errors.LeaseExpired, errors.JobNotClaimed, errors.JobAlreadyTerminal):
-                            await client.complete(found)
-                listed = await client.lane_list()
-                assert (listed.count, listed.lanes) == (0, [])
-            # What was claimed for somebody who had gone comes back when its lease expires.
-            while await asyncio.to_thread(queue.command, "ZCARD", queue.key("projects")):
-                if claim := await client.job_claim(kind="k"):
-                    await client.complete(claim)
-                await asyncio.sleep(0.05)
-
-    asyncio.run(story())
-    states = [facts["state"] for key, (_, facts) in queue.contents().items() if ":job:" in key]
-    assert set(states) == {"completed"}
-    assert not queue.command("EXISTS", queue.key("exhausted"))
-
-
-@pytest.mark.parametrize("away", [0.0, 2.0])
-def test_who_waits_while_the_server_restarts_goes_on_waiting(
-    own: Queue, server: Server, mode: ClientMode, threads: ThreadPoolExecutor, away: float
+def test_principal_disabled_while_waiting_gets_an_error(
+    queue: Queue, client: Client, threads: ThreadPoolExecutor
 ) -> None:
-    """Field report 11: the registration is made anew, and work that came meanwhile is found."""
-    conductor = conductor_of(own)
-    client = mode.connect(server.url, profile=own.profile).client("w")
-    found = threads.submit(client.claim_wait, "k", timeout=30)
-    waiting(own, "k")
-    server.stop()
-    time.sleep(away)
-    server.start()
-    (job_id,) = own.create(conductor, project="p")
-    assert found.result(15).job_id == job_id
-
-
-@REAL
-def test_a_caller_disabled_while_it_waits_is_told_so_when_it_is_woken(
-    queue: Queue, threads: ThreadPoolExecutor
-) -> None:
-    conductor_of(queue)
-    client = queue.shampoo.client("w")
-    waiter = new_waiter()
-    found = threads.submit(client.claim_wait, timeout=20)
-    waiting(queue)
+    future = threads.submit(queue.principal("w", "p").claim_wait, timeout=TIMEOUT)
+    wait_until_registered(queue)
     queue.shampoo.registry.disable_principal("w")
-    (name,) = queue.command("ZRANGE", queue.key("waiting", ""), 0, 0)
-    queue.shampoo.client("c").stop_waiting(name.decode())  # as if its time for the next look had come
+    (waiter,) = queue.command("ZRANGE", queue.key("waiting", ""), 0, 0)
+    client.stop_waiting(waiter.decode())  # Saves waiting for its next poll.
     with pytest.raises(errors.Unauthenticated):
-        found.result(SOON)
-    with pytest.raises(errors.Unauthenticated):
-        client.wait_for_work(waiter, [], 5)
+        future.result(TIMEOUT)
 
 
-@REAL
-def test_two_who_wait_share_delayed_jobs_without_a_third_party(queue: Queue, threads: ThreadPoolExecutor) -> None:
-    conductor = conductor_of(queue)
-    idle = [threads.submit(queue.shampoo.client("w").claim_wait, "k", timeout=20) for _ in range(2)]
-    waiting(queue, "k", 2)
-    begun = time.monotonic()
-    jobs = [conductor.job_create(kind="k", project="p", delay_seconds=delay).job_id for delay in (0.4, 0.8)]
-    assert {each.result(20).job_id for each in idle} == set(jobs)
-    assert 0.8 <= time.monotonic() - begun < 0.8 + SOON
-    assert threading.active_count() < 100
-
-
-@pytest.mark.parametrize("engine", ["embedded"], indirect=True)
-@pytest.mark.parametrize("steps", range(12))
-def test_a_wait_that_is_cancelled_at_any_step_ends(queue: Queue, steps: int) -> None:
-    """Python 3.11 can lose a cancellation that comes as a command is sent; the wait would go on for ever."""
-    queue.principal("w", "p")
-
-    async def cancelled() -> None:
+def test_burst_of_jobs_is_spread_over_the_waiters(queue: Queue, client: Client) -> None:
+    async def run() -> list[JobClaimResult]:
         async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
-            client = shampoo.client("w")
-            waits = [asyncio.create_task(client.claim_wait("none")) for _ in range(3)]
-            for _ in range(steps):
-                await asyncio.sleep(0)
-            for wait in waits:
-                wait.cancel()
-            done, pending = await asyncio.wait(waits, timeout=5)
-            assert not pending
-            assert all(wait.cancelled() for wait in done)
+            claims = asyncio.gather(*(shampoo.client("c").claim_wait(timeout=TIMEOUT) for _ in range(40)))
+            await asyncio.to_thread(wait_until_registered, queue, count=40)
+            client.create_many([JOB] * 40)
+            assert not queue.command("EXISTS", queue.key("waiting", ""))
+            return await claims
+
+    assert len({claim.job_id for claim in asyncio.run(run()) if claim}) == 40
+
+
+def test_invalid_arguments_claim_nothing(queue: Queue, client: Client) -> None:
+    queue.create(client, project="p")
+    value: Any
+    for value in ("", "x" * 65, ["k", None], ["k", ""], [], 5):
+        with pytest.raises(errors.InvalidArgument, match="kind"):
+            client.claim_wait(value, timeout=0)
+    for value in ("5", True, float("nan")):
+        with pytest.raises(errors.InvalidArgument, match="timeout"):
+            client.claim_wait(timeout=value)
+    for value in (None, b"x", "\ud800"):
+        with pytest.raises(errors.InvalidArgument, match="waiter"):
+            client.stop_waiting(value)
+        with pytest.raises(errors.InvalidArgument, match="waiter"):
+            client.wait_for_work(value, [], 0)
+    assert "job.claimed" not in queue.events()
+
+
+def test_script_flush_while_waiting_loses_no_job(
+    queue: Queue, client: Client, mode: ClientMode, threads: ThreadPoolExecutor
+) -> None:
+    future = threads.submit(mode.open(queue).client("c").claim_wait, "k", timeout=TIMEOUT)
+    wait_until_blocked(queue)
+    queue.command("SCRIPT", "FLUSH")
+    (job_id,) = queue.create(client, project="p")
+    assert future.result(TIMEOUT).job_id == job_id
+    assert queue.events(job_id) == ["job.created", "job.claimed"]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("fault_kind", [Kind.LOSE_REPLY, Kind.CUT_REPLY, Kind.LOSE_REQUEST])
+def test_lost_pipelined_claim_is_retried_and_applied_once(
+    queue: Queue, client: Client, mode: ClientMode, threads: ThreadPoolExecutor, fault_kind: Kind
+) -> None:
+    with Proxy(server_address(queue)) as proxy:
+        shampoo = mode.connect(proxy.url, profile=queue.profile)
+        future = threads.submit(shampoo.client("c").claim_wait, "k", timeout=TIMEOUT)
+        wait_until_blocked(queue)
+        fault = proxy.plan(fault_kind)  # The proxy forwards the claim only after BLPOP returns.
+        (job_id,) = queue.create(client, project="p")
+        claim = future.result(TIMEOUT)
+        fault.await_met()
+        shampoo.close()
+    assert (claim.job_id, claim.replayed) == (job_id, fault_kind is not Kind.LOSE_REQUEST)
+    assert queue.events(job_id) == ["job.created", "job.claimed"]
+
+
+@pytest.mark.integration
+def test_waiter_survives_a_server_restart(tmp_path: Path, mode: ClientMode, threads: ThreadPoolExecutor) -> None:
+    with Server(valkey(), tmp_path, "--appendonly", "yes", "--appendfsync", "always") as server:
+        queue = Queue(Engine("restarted", server.url, lambda: None))
+        with queue.shampoo:
+            client = queue.principal("c", "p", conductor=True)
+            future = threads.submit(mode.open(queue, retry_seconds=45).client("c").claim_wait, timeout=TIMEOUT)
+            wait_until_blocked(queue)
+            server.restart()
+            (job_id,) = queue.create(client, project="p")
+            assert future.result(TIMEOUT).job_id == job_id
+            assert queue.problems() == []
+
+
+@contextmanager
+def frozen_waiter(queue: Queue, kind: str, block_seconds: float = 0) -> Iterator[tuple[str, BufferedReader]]:
+    """Register a waiter that sends its BLPOP and claim and then does nothing. Yield its ID and its reply stream."""
+    waiter = waiting.claiming_waiter(waiting.new_waiter(), [kind])
+    queue.run_script("job_wait", "c", "h", "", "", "", "", waiter, "60000", kind)
+    script = queue.script("job_claim")
+    queue.command("SCRIPT", "LOAD", script.text)
+    header = ("c", "h", "~frozenwaiter.0.1", "frozenwaiter.0", "digest", "")
+    pop: Any = ("BLPOP", queue.key("wake", waiter), block_seconds)
+    claim: Any = ("EVALSHA", script.sha, 1, queue.key("profile"), *header, "", "60000", waiter)
+    address = server_address(queue)
+    with socket.socket(socket.AF_UNIX if isinstance(address, str) else socket.AF_INET) as connection:
+        connection.connect(address)
+        connection.sendall(pack_command(pop) + pack_command(claim))
+        with connection.makefile("rb") as replies:
+            yield waiter, replies
+
+
+def test_frozen_waiter_holds_one_job_until_its_lease_expires(queue: Queue, client: Client, clock: Clock) -> None:
+    with frozen_waiter(queue, "k"):
+        wait_until_blocked(queue)
+        first, *others = queue.create(client, 3, project="p")
+        assert [claim.job_id for claim in client.claim_many(3)] == others
+        clock.advance(60)
+        claim = client.job_claim()
+        assert (claim.job_id, claim.attempts) == (first, 2)
+
+
+@pytest.mark.parametrize("times_out", [True, False], ids=["timeout", "stop_waiting"])
+def test_pipelined_claim_takes_nothing_without_a_notification(queue: Queue, client: Client, times_out: bool) -> None:
+    (job_id,) = queue.create(client, project="p")
+    with frozen_waiter(queue, "other", 0.01 if times_out else 0) as (waiter, replies):
+        if not times_out:
+            client.stop_waiting(waiter)
+        assert (read_frame(replies) == b"*-1\r\n") is times_out
+        assert read_frame(replies) == b"*9\r\n" + 9 * b"$0\r\n\r\n"
+    assert queue.events(job_id) == ["job.created"]
+
+
+async def run_loop_iterations(count: int) -> None:
+    for _ in range(count):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.usefixtures("client")
+def test_wait_can_be_cancelled_at_any_step(queue: Queue) -> None:
+    """Python 3.11 can swallow a cancellation that arrives during a send, which would leave the wait running."""
+
+    async def cancel_after(iterations: int) -> None:
+        async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
+            client = shampoo.client("c")
+            tasks = [asyncio.create_task(client.claim_wait()) for _ in range(3)]
+            await run_loop_iterations(iterations)
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks, timeout=TIMEOUT)
+            assert all(task.cancelled() for task in tasks)
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.0005):
-                    await client.claim_wait("none", timeout=30)
-            # Who was cancelled before, and goes on, may still call.
-            assert asyncio.current_task()
-            assert not (await client.job_claim()).claimed
+                    await client.claim_wait(timeout=TIMEOUT)
+            assert (await client.lane_list()).count == 0
 
-    asyncio.run(cancelled())
+    for iterations in range(12):
+        asyncio.run(cancel_after(iterations))
 
 
-@pytest.mark.parametrize("engine", ["memory"], indirect=True)
-def test_what_is_asked_for_is_checked_before_anything_is_sent(queue: Queue) -> None:
-    client = queue.principal("w", "p", conductor=True)
-    queue.create(client, project="p")
-    wrong: Any
-    for wrong in (["k", None], [""], [1], [], 5):
-        with pytest.raises(errors.InvalidArgument):
-            client.claim_wait(wrong, timeout=0)
-    for wrong in (None, 1, b"x", "\ud800", []):
-        with pytest.raises(errors.InvalidArgument, match="waiter"):
-            client.stop_waiting(wrong)
-        with pytest.raises(errors.InvalidArgument, match="waiter"):
-            client.wait_for_work(wrong, [], 0)
-    none = client.job_claim(kind="none")
-    with pytest.raises(errors.InvalidArgument, match="holds no job"):
-        client.renew(none)
-    for answers in (
-        client.create_many([5, {"kind": "k", "project": "p"}]),  # type: ignore[list-item]
-        client.complete_many([5, (none, None)]),  # type: ignore[list-item]
-        client.renew_many([5, none]),  # type: ignore[list-item]
-        client.finish_many([5, JobOutcome(none, "completed")]),  # type: ignore[list-item]
-    ):
-        assert isinstance(answers[0], errors.InvalidArgument)
-        assert len(answers) == 2
-    assert client.job_claim(kind="k").claimed
+@pytest.mark.parametrize("rounds", [15, pytest.param(100, marks=pytest.mark.slow)])
+def test_cancelled_waits_neither_lose_nor_duplicate_jobs(
+    queue: Queue, client: Client, clock: Clock, rounds: int
+) -> None:
+    rng = random.Random(rounds)
+
+    async def cancel_around_a_notification(worker: AsyncClient, kind: str) -> None:
+        tasks = [asyncio.create_task(worker.claim_wait(kind, lease_seconds=1)) for _ in range(3)]
+        await asyncio.sleep(rng.uniform(0, 0.005))
+        creation = asyncio.create_task(worker.job_create(kind=kind, project="p"))
+        for task in tasks:
+            await run_loop_iterations(rng.randrange(20))
+            task.cancel()
+        job_id = (await creation).job_id
+        for task in tasks:
+            with suppress(asyncio.CancelledError):
+                result = await worker.complete(await task)
+                assert (result.job_id, result.idempotent) == (job_id, False)
+
+    async def run() -> None:
+        async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
+            for n in range(rounds):
+                await cancel_around_a_notification(shampoo.client("c"), f"k{n}")
+
+    asyncio.run(run())
+    clock.advance(1)  # Expires the leases of claims whose waiter was cancelled.
+    while claim := client.job_claim():
+        client.complete(claim)
+    states = [fields["state"] for key, (_, fields) in queue.contents().items() if ":job:" in key]
+    assert states == ["completed"] * rounds

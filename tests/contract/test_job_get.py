@@ -108,7 +108,7 @@ def test_a_state_that_there_is_not_is_a_defect_by_name(queue: Queue, clock: Cloc
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     queue.command("HSET", queue.key("job", job_id), "state", "asleep")
-    with pytest.raises(Internal, match="edited beyond use"):
+    with pytest.raises(Internal, match="record is corrupt"):
         conductor.job(job_id)
     queue.command("HSET", queue.key("job", job_id), "state", "queued")
 

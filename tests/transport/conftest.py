@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.flavours import ClientMode
+from tests.support.client_modes import ClientMode
 from tests.support.proxy import Proxy
 from tests.support.queue import Engine, Queue
 from tests.support.servers import HOST, Server, valkey

@@ -17,7 +17,7 @@ import redis.asyncio
 
 from shampoo_queue import ConfigurationError, EngineError, Shampoo
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable
-from tests.client.flavours import ClientMode
+from tests.support.client_modes import ClientMode
 from tests.support.servers import HOST
 from tests.transport.helpers import (
     StartServer,

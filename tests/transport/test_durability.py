@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue import EngineError, Shampoo
 from shampoo_queue.contract.errors import JobNotFound, NotDurable
-from tests.client.flavours import ClientMode
+from tests.support.client_modes import ClientMode
 from tests.support.queue import Queue
 from tests.support.servers import Server
 from tests.transport.helpers import (

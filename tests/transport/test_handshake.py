@@ -7,7 +7,7 @@ import pytest
 from shampoo_queue import EngineError, Shampoo
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.transport.handshake import check_server
-from tests.client.flavours import ClientMode
+from tests.support.client_modes import ClientMode
 from tests.support.programs import require
 from tests.support.servers import HOST, Server, valkey, wait_until
 from tests.transport.helpers import (

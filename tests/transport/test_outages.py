@@ -11,7 +11,7 @@ import pytest
 
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.transport.retry import redis_error_code
-from tests.client.flavours import ClientMode
+from tests.support.client_modes import ClientMode
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Queue
 from tests.support.servers import Server

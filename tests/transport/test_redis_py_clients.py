@@ -14,7 +14,7 @@ from redis.cache import CacheConfig
 
 from shampoo_queue import ConfigurationError, EngineError, Shampoo
 from shampoo_queue.contract.errors import JobNotFound, Unavailable
-from tests.client.flavours import ClientMode
+from tests.support.client_modes import ClientMode
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Engine, Queue
 from tests.support.servers import HOST, Server

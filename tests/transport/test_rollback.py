@@ -12,7 +12,7 @@ import pytest
 
 from shampoo_queue import AsyncShampoo, Shampoo
 from shampoo_queue.contract.errors import Unavailable
-from tests.client.flavours import ClientMode
+from tests.support.client_modes import ClientMode
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Queue
 from tests.support.servers import HOST, Server

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import EngineError, Shampoo
-from tests.client.flavours import ClientMode
+from tests.support.client_modes import ClientMode
 from tests.support.programs import require
 from tests.support.servers import HOST, Cluster, Server, free_port, valkey, wait_until
 from tests.transport.helpers import (
