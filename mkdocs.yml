@@ -99,5 +99,5 @@ nav:
       - Turns: explanation/turns.md
       - History: explanation/history.md
       - Verification: verification.md
-      - Where the time goes: performance.md
-      - Scale out: scale.md
+      - Performance: performance.md
+      - Scaling: scale.md

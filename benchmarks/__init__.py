@@ -1,1 +1,1 @@
-"""The project's own measurements, with its peers beside it in the same run."""
+"""Benchmarks. Run them with ``python -m benchmarks``; README.md describes the method."""

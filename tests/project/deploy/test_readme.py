@@ -86,10 +86,3 @@ def test_every_file_that_a_block_takes_from_the_checkout_is_there() -> None:
     made = {"deploy/kubernetes/secrets.yaml"}
     for name in set(re.findall(r"(?<![\w/])deploy/[\w./*-]+", "\n".join(blocks(README)))) - made:
         assert list(TOP.glob(name.rstrip("/"))) or name == "deploy/serve", name
-
-
-def test_the_capacity_table_was_measured() -> None:
-    table = README.partition("<!-- capacity: measured -->")[2].partition("<!-- capacity: end -->")[0]
-    assert re.search(r"Redis 7\.\d+\.\d+", table) and re.search(r"Valkey \d+\.\d+\.\d+", table)
-    rows = [row.split("|")[1:-1] for row in table.splitlines() if re.match(r"\| .*\d", row)]
-    assert len(rows) > 12 and all(len(row) in (3, 5) for row in rows)

@@ -1,0 +1,49 @@
+"""shampoo_queue producer, or a worker when the argument is ``threads`` or ``async``."""
+
+import sys
+
+from common import URL, handle, produce
+
+from shampoo_queue import Shampoo, ToolError
+from shampoo_queue.worker import Job, Worker
+
+KIND, PROJECT = "noop", "project"
+
+
+def run_producer(queue: Shampoo) -> None:
+    queue.registry.add_principal("producer", conductor=True, grants=[PROJECT])
+    queue.registry.add_principal("worker", grants=[PROJECT])
+    client = queue.client("producer")
+
+    def create_many(payloads: list[str]) -> None:
+        for result in client.create_many({"kind": KIND, "project": PROJECT, "payload": text} for text in payloads):
+            if isinstance(result, ToolError):
+                raise result
+
+    produce(lambda payload: client.job_create(kind=KIND, project=PROJECT, payload=payload), create_many)
+
+
+def handle_in_thread(job: Job) -> None:
+    handle(job.payload)
+
+
+async def handle_on_loop(job: Job) -> None:
+    handle(job.payload)
+
+
+WORKERS = {"threads": (handle_in_thread, 8), "async": (handle_on_loop, 100)}
+
+
+def run_worker(queue: Shampoo, mode: str) -> None:
+    handler, concurrency = WORKERS[mode]
+    worker = Worker()
+    worker.handles(KIND, lease_seconds=60, concurrency=concurrency)(handler)
+    worker.run(queue, "worker")
+
+
+if __name__ == "__main__":
+    with Shampoo.connect(URL, profile="bench") as queue:
+        if sys.argv[1] in WORKERS:
+            run_worker(queue, sys.argv[1])
+        else:
+            run_producer(queue)

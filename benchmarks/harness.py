@@ -1,0 +1,163 @@
+"""Options, child processes, a throwaway server and result tables."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+import redis
+
+HOST = "127.0.0.1"
+TIMEOUT_SECONDS = 900
+
+Row = dict[str, float]  # column heading to value
+Table = dict[str, Row]  # row label to row
+
+
+class BenchmarkError(Exception):
+    """A server, installer, producer or worker failed."""
+
+
+@dataclass(frozen=True)
+class Options:
+    """Command-line options shared by all benchmarks."""
+
+    server: str
+    queues: Sequence[str]
+    scale: float
+    rounds: int
+
+    def scaled(self, jobs: int) -> int:
+        """Apply ``--scale`` to a job count."""
+        return max(10, round(jobs * self.scale))
+
+
+class Process:
+    """A child process with captured output. Leaving the ``with`` block kills it and its children."""
+
+    def __init__(self, command: Sequence[str], env: Mapping[str, str] | None = None, cwd: Path | None = None) -> None:
+        self._command = " ".join(command)
+        self._log = tempfile.TemporaryFile("w+")  # noqa: SIM115 - closed in __exit__
+        try:
+            self._process = subprocess.Popen(
+                command, env=env, cwd=cwd, stdout=self._log, stderr=self._log, start_new_session=True
+            )
+        except FileNotFoundError:
+            self._log.close()
+            raise BenchmarkError(f"{command[0]} is not on PATH") from None
+        self.pid = self._process.pid
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._process.returncode != 0:
+            with suppress(ProcessLookupError):
+                os.killpg(self.pid, signal.SIGKILL)
+            self._process.wait()
+        self._log.close()
+
+    def wait(self) -> None:
+        """Wait for a successful exit. Raises `BenchmarkError` otherwise."""
+        self.wait_for(lambda: self._process.returncode == 0)
+
+    def wait_for(self, condition: Callable[[], bool]) -> None:
+        """Poll a condition. Raises `BenchmarkError` if the process exits or times out first."""
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while True:
+            status = self._process.poll()
+            if condition():
+                return
+            if status is not None or time.monotonic() > deadline:
+                self._log.seek(0)
+                problem = "timed out" if status is None else f"exited with status {status}"
+                raise BenchmarkError(f"`{self._command}` {problem}:\n{self._log.read()[-2000:]}")
+            time.sleep(0.02)
+
+
+def run_command(*command: str) -> None:
+    """Run a command to completion. Raises `BenchmarkError` if it fails."""
+    with Process(command) as process:
+        process.wait()
+
+
+@dataclass(frozen=True)
+class Server:
+    """A running Redis or Valkey server. `directory` is its working directory and is deleted with it."""
+
+    url: str
+    pid: int
+    directory: Path
+    client: redis.Redis
+
+    @property
+    def version(self) -> str:
+        """The server's name and version."""
+        info = self._info("server")
+        return f"Valkey {info['valkey_version']}" if "valkey_version" in info else f"Redis {info['redis_version']}"
+
+    def read_cpu_us(self) -> float:
+        """Return the CPU time used by the main thread, in microseconds."""
+        info = self._info("cpu")
+        return float(info["used_cpu_user_main_thread"] + info["used_cpu_sys_main_thread"]) * 1e6
+
+    def read_memory_bytes(self) -> int:
+        """Return the allocated memory."""
+        return int(self._info("memory")["used_memory"])
+
+    def count_commands(self) -> int:
+        """Return the number of commands run so far, including those inside scripts and excluding INFO."""
+        return sum(stats["calls"] for name, stats in self._info("commandstats").items() if name != "cmdstat_info")
+
+    def _info(self, section: str) -> Any:
+        return self.client.info(section)
+
+
+@contextmanager
+def run_server(*command: str) -> Iterator[Server]:
+    """Run an empty server without persistence on a free loopback port."""
+    with socket.socket() as probe:
+        probe.bind((HOST, 0))
+        port = probe.getsockname()[1]
+
+    def is_listening() -> bool:
+        with socket.socket() as connection:
+            return connection.connect_ex((HOST, port)) == 0
+
+    with (
+        tempfile.TemporaryDirectory(prefix="benchmark-") as directory,
+        Process([*command, "--bind", HOST, "--port", str(port), "--save", "", "--dir", directory]) as process,
+        redis.Redis(HOST, port, socket_timeout=60) as client,
+    ):
+        process.wait_for(is_listening)
+        yield Server(f"redis://{HOST}:{port}/0", process.pid, Path(directory), client)
+
+
+def median_row(rows: Sequence[Row]) -> Row:
+    """Return the median of each column."""
+    return {column: statistics.median(row[column] for row in rows) for column in rows[0]}
+
+
+def format_table(table: Table) -> str:
+    """Format results as an aligned Markdown table, with a dash where a row lacks a column."""
+    columns = list(dict.fromkeys(column for row in table.values() for column in row))
+    lines = [["", *columns], ["---", *["---:"] * len(columns)]]
+    lines += [[label, *(_format_number(row.get(column)) for column in columns)] for label, row in table.items()]
+    widths = [max(map(len, cells)) for cells in zip(*lines, strict=True)]
+    return "\n".join(f"| {' | '.join(map(str.rjust, line, widths))} |" for line in lines)
+
+
+def _format_number(value: float | None) -> str:
+    if value is None:
+        return "-"
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"

@@ -1,0 +1,130 @@
+"""The queues under comparison: how to install each one and run its producer and worker."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from benchmarks.harness import Process, Server, run_command
+
+HERE = Path(__file__).parent
+ENVIRONMENTS = HERE.parent / "build" / "benchmarks"
+
+
+@dataclass(frozen=True)
+class Queue:
+    """Commands run in ``adapters/``, with the queue's environment first on PATH."""
+
+    producer: str
+    worker: str
+    requirements: str | None = None  # a file in requirements/; None uses the current environment
+    has_bulk: bool = False
+
+
+QUEUES = {
+    "shampoo": Queue("python with_shampoo.py", "python with_shampoo.py threads", has_bulk=True),
+    "shampoo-async": Queue("python with_shampoo.py", "python with_shampoo.py async", has_bulk=True),
+    "bullmq": Queue("node with_bullmq.js", "node with_bullmq.js work", "bullmq.json", has_bulk=True),
+    "celery": Queue(
+        "python with_celery.py",
+        "celery -q -A with_celery worker -P solo --prefetch-multiplier 100 -l ERROR"
+        " --without-gossip --without-mingle --without-heartbeat",
+        "celery.txt",
+    ),
+    "dramatiq": Queue(
+        "python with_dramatiq.py",
+        "env dramatiq_queue_prefetch=1000 dramatiq with_dramatiq -p 1 -t 1 --skip-logging",
+        "dramatiq.txt",
+    ),
+    "huey": Queue("python with_huey.py", "huey_consumer with_huey.huey -q -w 2", "huey.txt"),
+    "rq": Queue("python with_rq.py", "rq worker -q -w rq.worker.SimpleWorker -u {url} bench", "rq.txt", has_bulk=True),
+}
+
+
+def install(queue: Queue) -> Path:
+    """Return the queue's environment, building it if it is missing or its pinned versions changed."""
+    if queue.requirements is None:
+        return Path(sys.prefix)
+    pins = HERE / "requirements" / queue.requirements
+    environment = ENVIRONMENTS / pins.stem
+    stamp = environment / "installed-pins"
+    if stamp.exists() and stamp.read_text() == pins.read_text():
+        return environment
+    print(f"installing {pins.stem}", file=sys.stderr)
+    shutil.rmtree(environment, ignore_errors=True)
+    environment.mkdir(parents=True)
+    if pins.suffix == ".json":
+        shutil.copy(pins, environment / "package.json")
+        run_command("npm", "install", "--no-audit", "--no-fund", "--prefix", str(environment))
+    else:
+        run_command(sys.executable, "-m", "venv", "--without-pip", str(environment))
+        run_command(sys.executable, "-m", "pip", "--python", str(environment), "install", "-r", str(pins))
+    shutil.copy(pins, stamp)
+    return environment
+
+
+class Sample(NamedTuple):
+    """When one job was created and when its handler started, in seconds of the system's monotonic clock."""
+
+    created_at: float
+    started_at: float
+
+
+@dataclass(frozen=True)
+class RunningWorker:
+    """A worker process, which reports through files (see ``adapters/common.py``)."""
+
+    process: Process
+    directory: Path
+
+    def wait_for_first_job(self) -> None:
+        """Block until the worker has started a job."""
+        self.process.wait_for((self.directory / "first-job").exists)
+
+    def wait_for_samples(self) -> list[Sample]:
+        """Block until the worker has started all expected jobs, and return them in start order."""
+        path = self.directory / "samples"
+        self.process.wait_for(path.exists)
+        return sorted(map(Sample._make, json.loads(path.read_text())), key=lambda sample: sample.started_at)
+
+
+class Deployment:
+    """One queue on one server.
+
+    With `keep_finished`, the queue retains finished jobs as it does by default. Otherwise it discards them if it can.
+    """
+
+    def __init__(self, queue: Queue, server: Server, *, keep_finished: bool = False) -> None:
+        self.queue, self.server = queue, server
+        environment = install(queue)
+        self._env = os.environ | {
+            "PATH": f"{environment / 'bin'}{os.pathsep}{os.environ['PATH']}",
+            "NODE_PATH": str(environment / "node_modules"),
+            "BENCH_URL": server.url,
+            "BENCH_OUTPUT": str(server.directory),
+            "BENCH_KEEP_FINISHED": "1" if keep_finished else "",
+        }
+
+    def produce(self, mode: Literal["single", "bulk", "spaced"], jobs: int) -> float:
+        """Create jobs in a new process and return the seconds it took, excluding start-up."""
+        with Process([*self.queue.producer.split(), mode, str(jobs)], self._env, HERE / "adapters") as process:
+            process.wait()
+        return float((self.server.directory / "seconds").read_text())
+
+    def fill(self, jobs: int) -> float:
+        """Like `produce`, in the fastest mode that the queue supports."""
+        return self.produce("bulk" if self.queue.has_bulk else "single", jobs)
+
+    @contextmanager
+    def run_worker(self, jobs: int) -> Iterator[RunningWorker]:
+        """Run a worker that reports its samples after `jobs` jobs. Call this once per deployment."""
+        command = self.queue.worker.format(url=self.server.url).split()
+        with Process(command, self._env | {"BENCH_JOBS": str(jobs)}, HERE / "adapters") as process:
+            yield RunningWorker(process, self.server.directory)

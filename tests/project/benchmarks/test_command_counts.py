@@ -1,0 +1,74 @@
+"""The performance gate: each operation runs a known number of Redis commands, however large the queue is."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from benchmarks.harness import Server, run_server
+from shampoo_queue import JobOutcome, Shampoo
+from tests.support.servers import valkey
+
+JOB: dict[str, Any] = {"kind": "build", "project": "web", "payload": "." * 100}
+
+# Includes the commands that scripts call. If a change adds commands, justify it with `make bench BENCH=cost`.
+EXPECTED = {
+    "create_many of 25": 114,
+    "job_create": 16,
+    "job_claim, nothing queued": 6,
+    "job_claim, any kind": 25,
+    "renew": 9,
+    "job_release": 15,
+    "job_claim": 24,
+    "job_complete": 15,
+    "claim_many of 20": 103,
+    "finish_many of 20": 0,
+    "lane_create": 21,
+    "lane_list of 1": 10,
+    "lane_set_state": 16,
+    "lane_review": 12,
+    "lane_merge": 10,
+}
+
+
+def count_commands(server: Server, queue: Shampoo, quorum_id: str) -> dict[str, int]:
+    """Run every operation once and return its command count."""
+    client = queue.client("conductor")
+    counts = {}
+
+    def count(name: str, operation: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        before = server.count_commands()
+        result = operation(*args, **kwargs)
+        counts[name] = server.count_commands() - before
+        return result
+
+    count("create_many of 25", client.create_many, [JOB] * 25)
+    count("job_create", client.job_create, **JOB)
+    count("job_claim, nothing queued", client.job_claim, kind="other")
+    claim = count("job_claim, any kind", client.job_claim)
+    count("renew", client.renew, claim)
+    count("job_release", client.job_release, job_id=claim.job_id)
+    claim = count("job_claim", client.job_claim, kind="build")
+    count("job_complete", client.job_complete, job_id=claim.job_id, outcome="completed")
+    claims = count("claim_many of 20", client.claim_many, 20, kind="build")
+    count("finish_many of 20", client.finish_many, [JobOutcome(claim, "completed") for claim in claims])
+    lane_id = count("lane_create", client.lane_create, quorum_id=quorum_id).lane_id
+    count("lane_list of 1", client.lane_list, limit=1)
+    count("lane_set_state", client.lane_set_state, lane_id=lane_id, state="in_progress")
+    count("lane_review", client.lane_review, lane_id=lane_id, decision="submit")
+    count("lane_merge", client.lane_merge, lane_id=lane_id, outcome="skipped")
+    return counts
+
+
+def test_command_counts_are_fixed_and_independent_of_queue_size() -> None:
+    with run_server(valkey()) as server, Shampoo.connect(server.url) as queue:
+        queue.registry.add_principal("conductor", conductor=True, grants=["web"])
+        quorum_id = queue.registry.open_quorum("web", ["conductor"])
+        count_commands(server, queue, quorum_id)  # loads the scripts
+        assert count_commands(server, queue, quorum_id) == EXPECTED
+
+        client = queue.client("conductor")
+        client.create_many([JOB] * 2_000)
+        for _ in range(100):
+            client.lane_create(quorum_id=quorum_id)
+        assert count_commands(server, queue, quorum_id) == EXPECTED
