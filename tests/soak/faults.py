@@ -1,80 +1,77 @@
-"""Do harm at random instants: to client processes, to the server, to connections, to what the server has loaded."""
+"""Inject faults at random times."""
 
 from __future__ import annotations
 
-import os
 import random
 import signal
 import time
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Sequence
 
-from tests.soak.fleet import Fleet, Member
-from tests.soak.server import Server
+from tests.soak.fleet import ClientProcess, Fleet
+from tests.soak.workload import MAX_STALL_SECONDS
+from tests.support.servers import Server
 
-FAULTS = {
-    "kill": "SIGKILL to a client process",
-    "stop": "SIGSTOP and SIGCONT to a client process, for up to two leases",
-    "server": "SIGKILL to the server, and a restart",
-    "freeze": "SIGSTOP and SIGCONT to the server",
-    "cut": "CLIENT KILL of every connection",
-    "flush": "SCRIPT FLUSH",
-}
-WEIGHTS = {"kill": 4, "stop": 4, "server": 1, "freeze": 2, "cut": 5, "flush": 6}
-PAUSE = 1.0  # seconds between two faults, on average
-STOPPED = 2.2  # seconds that a client stands still, at most
-FROZEN = 1.2  # and the server
+# Name to relative frequency.
+FAULTS = {"kill-client": 4, "pause-client": 4, "kill-server": 1, "pause-server": 2, "disconnect": 5, "flush-scripts": 6}
+MEAN_INTERVAL_SECONDS = 1.0
+MAX_SERVER_PAUSE_SECONDS = 1.2
+MAX_SERVER_DOWN_SECONDS = 0.3
 
 
-class Faults:
-    """The faults of one soak, one after the other, each chosen by the dice."""
+class FaultInjector:
+    """Injects the enabled faults one after another, and counts them."""
 
-    def __init__(self, fleet: Fleet, server: Server, wanted: Collection[str]) -> None:
-        self._fleet, self._server = fleet, server
-        acts = (self._kill, self._stop, self._restart, self._freeze, self._cut, self._flush)
-        self._acts = {name: act for name, act in zip(FAULTS, acts, strict=True) if name in wanted}
+    def __init__(self, fleet: Fleet, server: Server, enabled: Sequence[str], seed: int) -> None:
+        self._fleet, self._server, self._enabled = fleet, server, enabled
+        self._rng = random.Random(seed)
+        self._resume_at: dict[ClientProcess, float] = {}
         self.counts: Counter[str] = Counter()
-        self._stopped: list[tuple[float, Member]] = []
 
-    def inject(self, dice: random.Random, until: float, tick: Callable[[], None]) -> None:
-        """Do harm until an instant of the steady clock, and leave everybody running."""
-        due = time.monotonic() + dice.expovariate(1 / PAUSE)
-        while (now := time.monotonic()) < until:
-            self._let_go(now)
-            if self._acts and now >= due:
-                name = dice.choices(list(self._acts), [WEIGHTS[one] for one in self._acts])[0]
-                self._acts[name](dice)
-                self.counts[name] += 1
-                due = time.monotonic() + dice.expovariate(1 / PAUSE)
-            tick()
+    def run(self, seconds: float) -> None:
+        """Inject faults for about `seconds`, and leave every process running."""
+        deadline = time.monotonic() + seconds
+        while (due := time.monotonic() + self._rng.expovariate(1 / MEAN_INTERVAL_SECONDS)) < deadline and self._enabled:
+            self._sleep_until(due)
+            self._inject(*self._rng.choices(self._enabled, [FAULTS[name] for name in self._enabled]))
+        for name in self._enabled:
+            if not self.counts[name]:  # even a short run includes every fault
+                self._inject(name)
+                self._sleep_until(time.monotonic() + 0.2)
+        self._sleep_until(deadline)
+        self._resume_clients(float("inf"))
+
+    def _sleep_until(self, deadline: float) -> None:
+        while (now := time.monotonic()) < deadline:
+            self._resume_clients(now)
             time.sleep(0.02)
-        self._let_go(float("inf"))
 
-    def _let_go(self, now: float) -> None:
-        for one in [one for one in self._stopped if one[0] <= now]:
-            self._stopped.remove(one)
-            one[1].signal(signal.SIGCONT)
+    def _resume_clients(self, now: float) -> None:
+        for client, resume_at in list(self._resume_at.items()):
+            if resume_at <= now:
+                client.process.send_signal(signal.SIGCONT)
+                del self._resume_at[client]
 
-    def _kill(self, dice: random.Random) -> None:
-        dice.choice(self._fleet.mortal()).kill()
-
-    def _stop(self, dice: random.Random) -> None:
-        member = dice.choice(self._fleet.members)
-        member.signal(signal.SIGSTOP)
-        self._stopped.append((time.monotonic() + dice.random() * STOPPED, member))
-
-    def _restart(self, dice: random.Random) -> None:
-        self._server.kill()
-        time.sleep(dice.random() * 0.3)
-        self._server.revive()
-
-    def _freeze(self, dice: random.Random) -> None:
-        os.kill(self._server.pid, signal.SIGSTOP)
-        time.sleep(dice.random() * FROZEN)
-        os.kill(self._server.pid, signal.SIGCONT)
-
-    def _cut(self, _dice: random.Random) -> None:
-        self._server.call("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
-
-    def _flush(self, _dice: random.Random) -> None:
-        self._server.call("SCRIPT", "FLUSH")
+    def _inject(self, name: str) -> None:
+        match name:
+            case "kill-client":
+                self._rng.choice(self._fleet.killable).restart()
+            case "pause-client":
+                client = self._rng.choice(self._fleet.clients)
+                client.process.send_signal(signal.SIGSTOP)
+                self._resume_at[client] = time.monotonic() + self._rng.uniform(0, MAX_STALL_SECONDS)
+            case "kill-server":
+                self._server.kill()
+                time.sleep(self._rng.uniform(0, MAX_SERVER_DOWN_SECONDS))
+                self._server.revive()
+            case "pause-server":
+                self._server.pause()
+                time.sleep(self._rng.uniform(0, MAX_SERVER_PAUSE_SECONDS))
+                self._server.resume()
+            case "disconnect":
+                self._server.call("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
+            case "flush-scripts":
+                self._server.call("SCRIPT", "FLUSH")
+            case _:
+                raise ValueError(f"unknown fault {name!r}")
+        self.counts[name] += 1

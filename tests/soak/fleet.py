@@ -1,135 +1,102 @@
-"""Start the client processes, give them their orders, and replace those that a fault has killed."""
+"""Start, stop and restart the client processes."""
 
 from __future__ import annotations
 
 import json
-import signal
 import subprocess
 import sys
 import threading
 from contextlib import suppress
+from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Any, Self
 
-from tests.soak.server import has_pump
+from tests.soak.workload import RoundConfig
 
-# Each process: its role, and the principal it acts as. Those of the same principal tell their claims apart by fences.
-LASTING = (("create", "boss-1"), ("turn", "w1"), ("run", "w3"), ("review", "boss-1"))  # they live through the soak
-MORTAL = (("turn", "w2"), ("single", "w1"), ("run", "w2"), ("review", "boss-2"))  # a fault may kill them
-PUMPS = (("pump", "w3"),)
-PATIENCE = 60.0  # seconds that a client may take to end a round: longer than it repeats a call
+# (workload, principal). Some processes share a principal, so that only fencing tokens distinguish their claims.
+LONG_LIVED = (("producer", "c1"), ("batch", "w1"), ("worker", "w3"), ("lanes", "c1"), ("pump", "w3"))
+KILLABLE = (("batch", "w2"), ("single", "w1"), ("worker", "w2"), ("lanes", "c2"))
+TIMEOUT_SECONDS = 60.0  # longer than any client retries a call
 
 
-class Member:
-    """One client process, and those that take its place when it is killed."""
+class ClientProcess:
+    """A process that runs one workload. `tests.soak.workload` describes the protocol."""
 
-    def __init__(self, role: str, who: str, number: int, log: Path) -> None:
-        self.role, self.who, self.number, self._log = role, who, number, log
-        self.order: dict[str, Any] = {}
-        self._lives = 0
-        self._process = self._start()
+    def __init__(self, workload: str, principal: str, directory: Path) -> None:
+        self.name = f"{workload}-{principal}"
+        self.log = directory / f"{self.name}.log"
+        self._command = [sys.executable, "-m", "tests.soak.workload", workload, principal]
+        self._sessions = 0
+        self.process = self._spawn()
 
-    @property
-    def pid(self) -> int:
-        return self._process.pid
-
-    def _start(self) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "tests.soak.client", self.role, self.who]
-        with open(self._log, "ab") as log:
+    def _spawn(self) -> subprocess.Popen[str]:
+        with self.log.open("ab") as log:
             return subprocess.Popen(
-                command,
-                cwd=Path(__file__).parents[2],  # where the package is
+                self._command,
+                cwd=Path(__file__).parents[2],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
                 text=True,
-                process_group=0,  # an interrupt at the terminal is for the soak to pass on
+                process_group=0,  # Ctrl-C reaches only the runner, which then stops the clients
             )
 
-    def begin(self, order: dict[str, Any]) -> None:
-        """Let it play its role in a round."""
-        self.order, self._lives = order, self._lives + 1
-        life = f"{self.number}-{self._lives}"
-        journal = Path(order["folder"]) / f"{life}.journal"
-        self._tell(json.dumps({**order, "journal": str(journal), "seed": f"{order['seed']}/{life}"}))
+    def start_round(self, config: RoundConfig) -> None:
+        """Start the workload with its own seed and journal."""
+        self._config = config
+        self._sessions += 1
+        self.send(json.dumps(asdict(replace(config, seed=f"{config.seed}-{self.name}-{self._sessions}"))))
 
-    def _tell(self, line: str) -> None:
-        assert self._process.stdin
+    def send(self, line: str) -> None:
+        """Write a line to the process. If it has died, the next `expect` reports that."""
+        assert self.process.stdin
         with suppress(BrokenPipeError):
-            self._process.stdin.write(line + "\n")
-            self._process.stdin.flush()
+            print(line, file=self.process.stdin, flush=True)
 
-    def ask_to_end(self) -> None:
-        self._tell("over")
+    def expect(self, line: str) -> bool:
+        """Wait for a line of output. Return False if the process exits first or is killed for hanging."""
+        assert self.process.stdout
+        watchdog = threading.Timer(TIMEOUT_SECONDS, self.process.kill)
+        watchdog.start()
+        try:
+            return f"{line}\n" in self.process.stdout
+        finally:
+            watchdog.cancel()
 
-    def end(self) -> list[str]:
-        """Wait until it has ended its round, and give what it has to say; one that does not end is killed."""
-        late = threading.Timer(PATIENCE, self._process.kill)
-        late.start()
-        said = None
-        while said is None:  # first it said that it is there
-            said = self.hear()
-        late.cancel()
-        return said
-
-    def hear(self) -> list[str] | None:
-        """Wait for the next line that it says."""
-        assert self._process.stdout
-        line = self._process.stdout.readline()
-        if line:
-            said: list[str] | None = json.loads(line)
-            return said
-        status = self._process.wait()
-        self._process = self._start()
-        return [f"{self.role} ended with status {status}"]
+    def restart(self) -> None:
+        """Kill the process and continue the round in a new one."""
+        self.kill()
+        self.process = self._spawn()
+        self.start_round(self._config)
 
     def kill(self) -> None:
-        """Kill it where it stands, and let another one go on in its place."""
-        self.close()
-        self._process = self._start()
-        self.begin(self.order)
-
-    def close(self) -> None:
-        self._process.kill()
-        self._process.wait()
-        for pipe in (self._process.stdin, self._process.stdout):
-            assert pipe
-            with suppress(BrokenPipeError):
-                pipe.close()
-
-    def signal(self, number: signal.Signals) -> None:
-        self._process.send_signal(number)
+        """Send SIGKILL and reap the process."""
+        with suppress(BrokenPipeError), self.process:
+            self.process.kill()
 
 
 class Fleet:
-    """All client processes."""
+    """All client processes. The long-lived ones are never killed, so that memory leaks show."""
 
-    def __init__(self, folder: Path) -> None:
-        crew = (*LASTING, *(PUMPS if has_pump() else ()), *MORTAL)
-        self.members = [Member(role, who, n, folder / "clients.log") for n, (role, who) in enumerate(crew, 1)]
-        for member in self.members:
-            member.hear()
+    def __init__(self, directory: Path) -> None:
+        self.long_lived = [ClientProcess(*spec, directory) for spec in LONG_LIVED]
+        self.killable = [ClientProcess(*spec, directory) for spec in KILLABLE]
+        self.clients = self.long_lived + self.killable
+        for client in self.clients:
+            client.expect("ready")
 
-    def begin(self, order: dict[str, Any]) -> None:
-        for member in self.members:
-            member.begin(order)
+    def start_round(self, config: RoundConfig) -> None:
+        """Start every workload."""
+        for client in self.clients:
+            client.start_round(config)
 
-    def end(self) -> list[str]:
-        """End the round of all, and give what they have to say."""
-        for member in self.members:
-            member.ask_to_end()
-        return [said for member in self.members for said in member.end()]
+    def stop_round(self) -> list[str]:
+        """Stop every workload, and return a message for each client that crashed or hung."""
+        for client in self.clients:
+            client.send("stop")
+        failed = [client for client in self.clients if not client.expect("done")]
+        return [f"{client.name} exited with status {client.process.wait()}, see {client.log}" for client in failed]
 
-    def mortal(self) -> list[Member]:
-        return self.members[-len(MORTAL) :]
-
-    def lasting(self) -> dict[str, int]:
-        """Give the process ids of those whose memory is watched from beginning to end."""
-        return {f"{member.role} {member.number}": member.pid for member in self.members[: -len(MORTAL)]}
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for member in self.members:
-            member.close()
+    def close(self) -> None:
+        """Kill every client."""
+        for client in self.clients:
+            client.kill()

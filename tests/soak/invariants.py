@@ -1,111 +1,101 @@
-"""Hold what must always be so against the history, whatever the order of the calls: without the judge's search."""
+"""Safety checks that do not depend on the linearizability search."""
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
-from itertools import accumulate
+from collections.abc import Iterator
+from itertools import accumulate, zip_longest
 from math import inf
 
-from shampoo_queue.contract import limit
-from tests.soak.judge import ENDED, Call
-from tests.soak.parts import Event
-from tests.soak.reading import History
+from tests.soak.history import EmptyClaim, Entity, History, ServerClock
+from tests.soak.model import ACCEPTED, MAX_ATTEMPTS, Call
 
-_EVENT = {
+EVENT_OF_ACTION = {
     "create": "created",
     "claim": "claimed",
     "release": "released",
+    "completed": "completed",
+    "failed": "failed",
     "cancel": "failed",
-    "state": "state_changed",
+    "set_state": "state_changed",
     "review": "reviewed",
     "merge": "merged",
 }
 
 
-def untold(events: Iterable[Event], calls: Iterable[Call]) -> Iterator[str]:
-    """Find events without a call, and calls whose event tells of something else."""
-    made = {call.turn: call for call in calls if call.turn}
-    for event in events:
-        call = made.get(event.turn)
+def check_events_match_calls(entity: Entity) -> Iterator[str]:
+    """Yield a message for each event that has no call, or differs from it in action or actor."""
+    calls = {call.version: call for call in entity.calls}
+    for event in entity.events:
+        call = calls.get(event.version)
         if call is None:
-            yield f"event {event.number}, {event.name} by {event.actor}, is of no call"
-        elif event.name.partition(".")[2] != _EVENT.get(call.does, call.does) or event.actor != call.who:
-            yield f"event {event.number} tells of {event.name} by {event.actor}, and {call.who} made a {call.does}"
+            yield f"{event.name} by {event.actor} has no call"
+        elif event.name.partition(".")[2] != EVENT_OF_ACTION[call.action] or event.actor != call.client:
+            yield f"{event.name} by {event.actor} does not match its call, {call.action} by {call.client}"
 
 
-def broken(events: Iterable[Event], calls: Iterable[Call]) -> Iterator[str]:
-    """Find what no job may ever do."""
-    leases = leases_of(calls)
+def check_job_lifecycle(job: Entity) -> Iterator[str]:
+    """Yield a message for each broken rule: one live owner, rising fences, counted attempts, exactly one outcome."""
+    lease_ends = _find_lease_ends(job.calls)
     attempts = fence = held_until = 0
-    ended = ""
-    for event in events:
-        what = event.name.partition(".")[2]
-        if ended:
-            yield f"{event.name} follows its end as {ended}"
-        if what == "claimed":
-            if int(event.fence) <= fence:
+    outcome = ""
+    for event in job.events:
+        if outcome:
+            yield f"{event.name} after {outcome}"
+        if event.name == "job.claimed":
+            if event.fence <= fence:
                 yield f"fence {event.fence} is not above {fence}"
-            if int(event.attempts) != attempts + 1 or attempts >= limit("attempts"):
+            if event.attempts != attempts + 1 or attempts >= MAX_ATTEMPTS:
                 yield f"attempt {event.attempts} follows attempt {attempts}"
-            if event.at < held_until:
-                yield f"two live owners: {event.actor} claims it {held_until - event.at} ms before the lease is over"
-            attempts, fence = int(event.attempts), int(event.fence)
-            held_until = leases.get(event.fence, 0)
-        elif what == "released":
+            if event.at_ms < held_until:
+                yield f"two live owners: {event.actor} claimed {held_until - event.at_ms} ms before the lease expired"
+            attempts, fence, held_until = event.attempts, event.fence, lease_ends.get(event.fence, 0)
+        elif event.name == "job.released":
             held_until = 0
-        elif what in ENDED:
-            ended = what
+        elif event.name in ("job.completed", "job.failed"):
+            outcome = event.name
+    if job.events and not outcome:
+        yield "the job never finished"
 
 
-def leases_of(calls: Iterable[Call]) -> dict[str, int]:
-    """Give, by its fence, until when each acquisition was surely held unless it was let go of: as far as was told."""
-    leases: dict[str, int] = {}
+def _find_lease_ends(calls: list[Call]) -> dict[int, int]:
+    """Map each fence to the last lease expiry that the server acknowledged."""
+    ends = {call.result.fence: call.result.lease_until for call in calls if call.action == "claim" and call.result}
     for call in calls:
-        if call.does == "claim" and call.said:
-            leases[str(call.said[1])] = call.said[2]
-    for call in calls:
-        if call.does == "renew" and call.said == "":
-            leases[call.fence] = call.given
-    return leases
+        if call.action == "renew" and call.result == ACCEPTED:
+            ends[call.fence] = call.earliest_ms + call.argument
+    return ends
 
 
-class Claimable:
-    """When jobs of each kind stood claimable for sure: from a call's end to another's beginning."""
-
-    def __init__(self, history: History) -> None:
-        spans: dict[str, list[tuple[float, float]]] = defaultdict(list)
-        for job_id, kind in history.kinds.items():
-            for span in _spans(history, job_id):
-                spans[kind].append(span)
-                spans[""].append(span)
-        self._from, self._upto = {}, {}
-        for kind, found in spans.items():
-            found.sort()
-            self._from[kind] = [begin for begin, _ in found]
-            self._upto[kind] = list(accumulate((end for _, end in found), max))
-
-    def throughout(self, began: float, ended: float, kind: str) -> bool:
-        """Tell whether some job of the kind was claimable during a whole call."""
-        before = bisect_right(self._from.get(kind, ()), began)
-        return before > 0 and self._upto[kind][before - 1] >= ended
+def find_missed_claims(history: History) -> Iterator[EmptyClaim]:
+    """Yield the claims that returned nothing although a matching job was claimable for the whole call."""
+    by_kind = defaultdict(list)
+    for job in history.jobs.values():
+        for interval in _find_claimable_intervals(job.calls, history.clock):
+            by_kind[job.kind].append(interval)
+            by_kind[""].append(interval)
+    for kind, intervals in by_kind.items():
+        intervals.sort()
+        latest_ends = list(accumulate((end for _, end in intervals), max, initial=-inf))
+        for claim in history.empty_claims:
+            if claim.kind == kind and latest_ends[bisect_right(intervals, (claim.start, inf))] >= claim.end:
+                yield claim
 
 
-def _spans(history: History, job_id: str) -> Iterator[tuple[float, float]]:
-    calls = history.calls["job"].get(job_id, ())
-    made = sorted((call for call in calls if call.turn), key=lambda call: call.turn)
-    renewed = {call.fence for call in calls if call.does == "renew"}
+def _find_claimable_intervals(calls: list[Call], clock: ServerClock) -> Iterator[tuple[float, float]]:
+    """Yield the intervals of monotonic time in which a job was certainly claimable."""
+    writes = sorted((call for call in calls if call.version), key=lambda call: call.version)
+    renewed = {call.fence for call in calls if call.action == "renew"}
     attempts = 0
-    for call, following in zip(made, [*made[1:], None], strict=False):
-        since: float = inf
-        if call.does == "claim":
+    for call, following in zip_longest(writes, writes[1:]):
+        start = inf
+        if call.action == "claim":
             attempts += 1
-            _lease, unsure = call.given
-            if call.said and not unsure and str(call.said[1]) not in renewed:
-                since = history.clock.passed(call.said[2])
-        elif call.does in ("create", "release"):
-            since = max(call.ended, history.clock.passed(call.earliest + call.given))
-        upto = following.began if following else inf
-        if attempts < limit("attempts") and since < upto:
-            yield since, upto
+            if call.result and not call.lease_uncertain and call.result.fence not in renewed:
+                start = clock.reached_by(call.result.lease_until)
+        elif call.action in ("create", "release"):
+            start = max(call.end, clock.reached_by(call.earliest_ms + call.argument))
+        end = following.start if following else inf
+        if attempts < MAX_ATTEMPTS and start < end:
+            yield start, end

@@ -1,143 +1,124 @@
-"""Write down every call of a process as it is sent, and its answer as it comes, so that a killed one has told all.
+"""Record script calls and their replies in a file that survives SIGKILL.
 
-It listens where every door passes: an operation's moves, and the replies to them. Repeats after a lost reply are the
-wire's and lie in between.
+Recording happens above the transport, so a call and its retries count as one call, as they do for the user.
 """
 
 from __future__ import annotations
 
 import itertools
 import marshal
-import os
 import time
 from collections.abc import Iterator
-from math import inf
 from pathlib import Path
-from typing import Any, NamedTuple, Self
+from typing import Any, Self, TypeVar
 
-from shampoo_queue.client import Client, Ops, Shampoo
-from shampoo_queue.contract.errors import ShampooError, ToolError
+from shampoo_queue import Shampoo, ShampooError, ToolError
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.storage.commands import Operation, ScriptCall, Step, Stream, T
+from shampoo_queue.storage.commands import Operation, ScriptCall, Step, Stream
+from tests.soak.decoding import DECODERS, Record
+from tests.soak.model import UNKNOWN
 
-SCRIPTS = frozenset(
-    (
-        *("job_create", "jobs_create", "job_claim", "jobs_turn", "job_complete", "job_release", "job_renew"),
-        *("job_get", "job_cancel", "lane_create", "lane_set_state", "lane_review", "lane_merge", "lane_list"),
-    )
-)
-"""The moves that are judged."""
+T = TypeVar("T")
 
 
 class Journal:
-    """The file of one process. Each entry is written at once, by one system call, so that no kill loses it."""
+    """An append-only file. Each entry is a single unbuffered write, so threads can share it."""
 
     def __init__(self, path: Path) -> None:
-        self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-        self._numbers = itertools.count(1)
+        self._file = path.open("ab", buffering=0)
+        self._ids = itertools.count(1)
 
-    def around(self, operation: Operation[T]) -> Operation[T]:
-        """Run an operation as it is, and write down what it asks for and hears."""
-        go_on, reply = operation.send, None
+    def record(self, operation: Operation[T]) -> Operation[T]:
+        """Wrap an operation, recording its script calls without changing its behavior."""
+        resume, reply = operation.send, None
         while True:
             try:
-                step = go_on(reply)
-            except StopIteration as end:
-                result: T = end.value
+                step = resume(reply)
+            except StopIteration as stop:
+                result: T = stop.value
                 return result
-            step, sent = self._sent(step)
+            step, call_ids = self._record_step(step)
             try:
                 reply = yield step
-                go_on = operation.send
+                resume = operation.send
             except ShampooError as error:
-                go_on, reply = operation.throw, error
-            except BaseException as abandoned:
-                go_on, reply = operation.throw, abandoned
+                resume, reply = operation.throw, error
+            except BaseException as interruption:
+                resume, reply = operation.throw, interruption
                 continue
-            answers = reply if isinstance(step, list | Stream) and isinstance(reply, list) else itertools.repeat(reply)
-            for number, answer in zip(sent, answers, strict=False):
-                if number:
-                    self._write((number, time.monotonic_ns(), _told(answer)))
-
-    def _sent(self, step: Step) -> tuple[Step, list[int]]:
-        """Write down the moves of a step; give the step to take, and the moves' numbers, 0 for what is not judged."""
-        if isinstance(step, Stream):
-            numbers: list[int] = []
-            return Stream(self._streamed(step.calls, numbers)), numbers
-        return step, [self._begin(one) for one in (step if isinstance(step, list) else [step])]
-
-    def _streamed(self, moves: Iterator[ScriptCall], numbers: list[int]) -> Iterator[ScriptCall]:
-        for move in moves:
-            numbers.append(self._begin(move))
-            yield move
-
-    def _begin(self, move: Any) -> int:
-        if not isinstance(move, ScriptCall) or move.script not in SCRIPTS:
-            return 0
-        number = next(self._numbers)
-        self._write((number, time.monotonic_ns(), move.script, tuple(move.arguments)))
-        return number
-
-    def _write(self, entry: tuple[Any, ...]) -> None:
-        os.write(self._file, marshal.dumps(entry))
+            replies = reply if isinstance(step, list | Stream) and isinstance(reply, list) else itertools.repeat(reply)
+            for call_id, call_reply in zip(call_ids, replies, strict=False):
+                if call_id is not None:
+                    self._write("reply", call_id, _encode_reply(call_reply))
 
     def close(self) -> None:
-        os.close(self._file)
+        """Close the file."""
+        self._file.close()
+
+    def _record_step(self, step: Step) -> tuple[Step, list[int | None]]:
+        """Return the step to run and its calls' IDs. For a stream, the list grows as calls are sent."""
+        if isinstance(step, Stream):
+            call_ids: list[int | None] = []
+            return Stream(self._record_stream(step.calls, call_ids)), call_ids
+        return step, [self._record_call(call) for call in (step if isinstance(step, list) else [step])]
+
+    def _record_stream(self, calls: Iterator[ScriptCall], call_ids: list[int | None]) -> Iterator[ScriptCall]:
+        for call in calls:
+            call_ids.append(self._record_call(call))
+            yield call
+
+    def _record_call(self, call: object) -> int | None:
+        if not isinstance(call, ScriptCall) or call.script not in DECODERS:
+            return None
+        call_id = next(self._ids)
+        self._write("call", call_id, (call.script, tuple(call.arguments)))
+        return call_id
+
+    def _write(self, entry_type: str, call_id: int, body: Any) -> None:
+        self._file.write(marshal.dumps((entry_type, call_id, time.monotonic_ns(), body)))
 
 
-def _told(answer: Any) -> Any:
-    """Give a reply as it is, a refusal's code, or None when nobody knows what became of the call."""
-    if isinstance(answer, ToolError):
-        return None if answer.code == "unavailable" else answer.code
-    return None if isinstance(answer, BaseException) else list(answer)
+def _encode_reply(reply: Any) -> Any:
+    if isinstance(reply, ToolError) and reply.code != "unavailable":
+        return reply.code
+    return UNKNOWN if isinstance(reply, BaseException) else list(reply)
 
 
-class Recorded(Shampoo):
-    """A queue whose clients, and operators' moves, are written down."""
+class RecordingQueue(Shampoo):
+    """A queue that writes its calls to a journal."""
 
-    _journal: Journal
+    _journal: Journal | None = None
 
     @classmethod
     def open(cls, url: str, profile: str, journal: Path, **options: Any) -> Self:
-        """Open a profile and write down into a file."""
-        opened = cls.connect(url, profile=profile, **options)
-        opened._journal = Journal(journal)
-        opened.ops = Ops(opened.operator, profile, opened.execute)
-        return opened
+        """Connect and start recording. `options` are passed to `connect`."""
+        queue = cls.connect(url, profile=profile, **options)
+        queue._journal = Journal(journal)
+        return queue
 
-    def client(self, client_id: str, *, holder: str | None = None) -> Client:
-        return Client(Caller(client_id, holder), self._run)
+    def execute(self, operation: Operation[T]) -> T:
+        return super().execute(self._journal.record(operation) if self._journal else operation)
 
-    def _run(self, operation: Operation[T]) -> T:
-        return self.execute(self._journal.around(operation))
-
-
-class Made(NamedTuple):
-    """One call as a journal has it."""
-
-    began: int
-    ended: float
-    script: str
-    arguments: tuple[Any, ...]
-    reply: Any
+    def close(self) -> None:
+        super().close()
+        if self._journal:
+            self._journal.close()
 
 
-def read(path: Path) -> Iterator[Made]:
-    """Read the calls of one journal.
+def read_journals(directory: Path) -> list[Record]:
+    """Return the calls in all journals of a directory."""
+    return [record for path in sorted(directory.glob("*.journal")) for record in _read_journal(path)]
 
-    One without an answer has no end: it may take place long after its caller has given up, or was killed.
-    """
-    open_calls: dict[int, tuple[int, str, tuple[Any, ...]]] = {}
-    with open(path, "rb") as file:
+
+def _read_journal(path: Path) -> list[Record]:
+    records: dict[int, Record] = {}
+    with path.open("rb") as file:
         while True:
             try:
-                entry = marshal.load(file)
-            except (EOFError, ValueError, TypeError):  # the end, or half an entry before it
-                break
-            if len(entry) == 4:
-                open_calls[entry[0]] = entry[1:]
-            else:
-                began, script, arguments = open_calls.pop(entry[0])
-                yield Made(began, inf if entry[2] is None else entry[1], script, arguments, entry[2])
-    for began, script, arguments in open_calls.values():
-        yield Made(began, inf, script, arguments, None)
+                entry_type, call_id, timestamp, body = marshal.load(file)
+            except (EOFError, ValueError, TypeError):  # end of file, possibly in the middle of an entry
+                return list(records.values())
+            if entry_type == "call":
+                records[call_id] = Record.from_call(timestamp, *body)
+            elif body is not UNKNOWN:
+                records[call_id] = records[call_id]._replace(end=timestamp, reply=body)

@@ -1,100 +1,62 @@
-"""What must never be is found without the judge's search too, by hand-made histories; and claims that found nothing."""
+"""The invariant checks, on hand-built histories."""
 
 from __future__ import annotations
 
-from collections import defaultdict
-from typing import Any
-
 import pytest
 
-from tests.soak.invariants import broken, untold
-from tests.soak.reading import Clock, History
-from tests.soak.story import LEASE, Story
-from tests.soak.verdict import judge, overlapping
+from tests.soak.checker import check_history
+from tests.soak.helpers import CLAIMED, COMPLETED, NS_PER_MS, QUEUED, RELEASED, RENEWED, Timeline, build_job_history
+from tests.soak.history import EmptyClaim
+from tests.soak.invariants import check_events_match_calls, check_job_lifecycle
 
-
-def claimed() -> Story:
-    return Story().create().claim(2_000, "w1", 1)
-
-
-NEVER = {
-    "two live owners: w2 claims it 7000 ms before the lease is over": claimed().claim(5_000, "w2", 2),
-    "fence 1999 is not above 2000": claimed().call(3_000, "w1", "release").claim(4_000, "w2", 2, fence=1_999),
-    "attempt 3 follows attempt 1": claimed().call(3_000, "w1", "release").claim(4_000, "w2", 3),
-    "job.claimed follows its end as completed": claimed().call(3_000, "w1", "completed").claim(20_000, "w2", 2),
+VIOLATIONS = {
+    "two live owners: w2 claimed 7000 ms before the lease expired": CLAIMED.claim(5_000, "w2", 2),
+    "two live owners: w2 claimed 1 ms before the lease expired": RENEWED.claim(20_999, "w2", 2),
+    "fence 1999 is not above 2000": RELEASED.claim(4_000, "w2", 2, fence=1_999),
+    "attempt 3 follows attempt 1": RELEASED.claim(4_000, "w2", 3),
+    "job.claimed after job.completed": COMPLETED.claim(20_000, "w2", 2),
+    "the job never finished": RELEASED,
 }
 
 
-@pytest.mark.parametrize("says", NEVER)
-def test_what_no_job_may_do_is_found(says: str) -> None:
-    story = NEVER[says]
-    assert list(broken(story.events(), story.calls)) == [says]
+@pytest.mark.parametrize("message", VIOLATIONS)
+def test_lifecycle_violation_is_reported(message: str) -> None:
+    assert next(check_job_lifecycle(VIOLATIONS[message].to_job())) == message
 
 
-def test_a_sound_life_breaks_nothing() -> None:
-    story = claimed().call(11_000, "w1", "renew", given=21_000, fence="2000").claim(21_000, "w2", 2)
-    story.call(22_000, "w2", "release").claim(22_000, "w1", 3).call(23_000, "w1", "completed")
-    assert [*broken(story.events(), story.calls), *untold(story.events(), story.calls)] == []
+def test_valid_lifecycle_passes() -> None:
+    timeline = RENEWED.claim(21_000, "w2", 2).call(22_000, "w2", "release").claim(22_000, "w1", 3)
+    assert check_history(build_job_history(job=timeline.call(23_000, "w1", "completed"))).violations == []
 
 
-def test_every_event_is_of_a_call_that_asked_for_it() -> None:
-    story = claimed().call(3_000, "w1", "completed")
-    events = story.events()
-    assert list(untold(events, story.calls[:-1])) == ["event 103, job.completed by w1, is of no call"]
-    story.but(who="w2")
-    assert list(untold(events, story.calls)) == ["event 103 tells of job.completed by w1, and w2 made a completed"]
+def test_every_event_needs_a_matching_call() -> None:
+    job = COMPLETED.to_job()
+    completion = job.calls.pop()
+    assert list(check_events_match_calls(job)) == ["job.completed by w1 has no call"]
+    job.calls.append(completion._replace(client="w2"))
+    assert list(check_events_match_calls(job)) == ["job.completed by w1 does not match its call, completed by w2"]
 
 
-# Claims that found nothing ----------------------------------------------------------------------------------------
+CLAIMED_LATER = QUEUED.claim(5_000, "w1", 1)
+# The read proves that the server's clock reached the end of the lease.
+EXPIRED = CLAIMED.call(12_000, "c1", "read", ("claimed", 1, 2_000)).claim(20_000, "w2", 2)
+NEVER_CREATED = Timeline().call(1_000, "c1", "completed", "job_not_found")
 
 
-def recorded(**jobs: Story) -> History:
-    """The history of a queue in which these jobs, all of kind k, are all there was."""
-    calls = {name: story.calls for name, story in jobs.items()}
-    events = {name: story.events() for name, story in jobs.items()}
-    told = [(call.began, call.ended, call.earliest) for story in calls.values() for call in story]
-    lanes: dict[str, list[Any]] = defaultdict(list)
-    return History(
-        calls={"job": defaultdict(list, calls), "lane": lanes},
-        events={"job": defaultdict(list, events), "lane": lanes},
-        kinds=dict.fromkeys(jobs, "k"),
-        clock=Clock(told),
-    )
-
-
-def found(story: Story, began: int, ended: int, kind: str = "k") -> list[str]:
-    """Judge a claim that found nothing between two instants, beside one job."""
-    history = recorded(j=story)
-    history.found_nothing.append((began * 1_000_000, ended * 1_000_000, kind))
-    return [says for violation in judge(history).violations for says in violation["says"]]
-
-
-OVER = ("w1", "completed")
-
-
-def test_a_claim_finds_what_is_claimable_all_the_while() -> None:
-    story = Story().create().claim(5_000, "w1", 1).call(6_000, *OVER)
-    assert found(story, 2_000, 3_000) == ["a claim of k found nothing, and a job was claimable all the while"]
-    assert found(story, 2_000, 3_000, "") == [
-        "a claim of any kind found nothing, and a job was claimable all the while"
-    ]
-    assert found(story, 2_000, 3_000, "other") == []
-
-
-def test_a_claim_may_find_nothing_while_a_job_comes_or_goes() -> None:
-    story = Story().create().claim(5_000, "w1", 1).call(6_000, *OVER)
-    assert found(story, 1_000, 3_000) == found(story, 3_000, 5_001) == found(story, 5_500, 5_600) == []
-
-
-def test_a_lease_or_a_delay_that_is_over_makes_a_job_claimable() -> None:
-    """As soon as some call has shown that the server's clock has come so far."""
-    expired = claimed().call(2_000 + LEASE, "boss", "look", ("claimed", 1, 2_000)).claim(20_000, "w2", 2)
-    assert found(expired.call(21_000, "w2", "completed"), 11_000, 11_500) == []
-    assert len(found(expired, 13_000, 14_000)) == 1
-
-
-def test_a_job_that_no_accepted_call_is_known_of_was_never_claimable() -> None:
-    """Its creation never arrived, and somebody was refused for its id."""
-    nothing = Story().call(1_000, "boss", "completed", "job_not_found")
-    assert found(nothing, 0, 10_000) == []
-    assert overlapping([]) == 0
+@pytest.mark.parametrize(
+    "job, start, end, kind, is_violation",
+    [
+        pytest.param(CLAIMED_LATER, 2_000, 3_000, "k", True, id="same kind"),
+        pytest.param(CLAIMED_LATER, 2_000, 3_000, "", True, id="any kind"),
+        pytest.param(CLAIMED_LATER, 2_000, 3_000, "other", False, id="other kind"),
+        pytest.param(CLAIMED_LATER, 1_000, 3_000, "k", False, id="overlaps the create"),
+        pytest.param(CLAIMED_LATER, 3_000, 5_001, "k", False, id="overlaps another claim"),
+        pytest.param(EXPIRED, 11_000, 11_500, "k", False, id="live lease"),
+        pytest.param(EXPIRED, 13_000, 14_000, "k", True, id="expired lease"),
+        pytest.param(NEVER_CREATED, 2_000, 3_000, "k", False, id="never created"),
+    ],
+)
+def test_empty_claim(job: Timeline, start: int, end: int, kind: str, is_violation: bool) -> None:
+    history = build_job_history(job=job)
+    history.empty_claims.append(EmptyClaim(start * NS_PER_MS, end * NS_PER_MS, kind))
+    assert any(violation.subject == "empty claim" for violation in check_history(history).violations) == is_violation

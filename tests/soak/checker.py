@@ -1,0 +1,87 @@
+"""Run all checks on a round's history and describe the violations."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import zip_longest
+
+from tests.soak.history import Entity, History
+from tests.soak.invariants import check_events_match_calls, check_job_lifecycle, find_missed_claims
+from tests.soak.linearizability import Counterexample, find_counterexample
+from tests.soak.model import ACCEPTED, UNKNOWN, Call, apply_to_job, apply_to_lane
+
+MAX_PRINTED_CALLS = 30
+
+
+@dataclass(frozen=True)
+class Violation:
+    """A failed check. `subject` is a job, a lane or a phase of the round."""
+
+    subject: str
+    messages: list[str]
+    counterexample: Counterexample | None = None
+    call_count: int = 0
+
+    def __str__(self) -> str:
+        lines = [f"{self.subject}: {'; '.join(self.messages)}"]
+        if example := self.counterexample:
+            lines += [f"  {_format_call(call)}" for call in example.prefix[-MAX_PRINTED_CALLS:]]
+            lines.append(f"  state: {example.state}")
+            lines += [f"  cannot be next: {_format_call(call)} ({reason})" for call, reason in example.blocked]
+        return "\n".join(lines)
+
+
+def _format_call(call: Call) -> str:
+    result = "no reply" if call.result is UNKNOWN else call.result
+    request = f"{call.client} {call.action}({call.argument}, fence={call.fence})"
+    return f"{call.start / 1e9:.4f}..{call.end / 1e9:.4f} s {request} -> {result}"
+
+
+@dataclass
+class CheckResult:
+    """How much was checked, counting each item of a batch as a call, and the violations, shortest history first."""
+
+    counts: Counter[str] = field(default_factory=Counter)
+    violations: list[Violation] = field(default_factory=list)
+
+
+def check_history(history: History) -> CheckResult:
+    """Check every job, every lane, and every claim that returned nothing."""
+    return CheckResult(_count(history), sorted(_find_violations(history), key=lambda violation: violation.call_count))
+
+
+def _find_violations(history: History) -> Iterator[Violation]:
+    for label, entities, model in (("job", history.jobs, apply_to_job), ("lane", history.lanes, apply_to_lane)):
+        for entity_id, entity in entities.items():
+            messages = list(check_events_match_calls(entity))
+            if label == "job":
+                messages += check_job_lifecycle(entity)
+            if counterexample := find_counterexample(entity.calls, model):
+                messages.append("not linearizable")
+            if messages:
+                yield Violation(f"{label} {entity_id}", messages, counterexample, len(entity.calls))
+    for claim in find_missed_claims(history):
+        yield Violation("empty claim", [f"a job was claimable throughout {claim}"])
+
+
+def _count(history: History) -> Counter[str]:
+    counts = Counter(jobs=len(history.jobs), lanes=len(history.lanes), empty_claims=len(history.empty_claims))
+    counts.update(calls=history.dropped_calls, lost_replies=history.dropped_calls)
+    for entity in (*history.jobs.values(), *history.lanes.values()):
+        counts["calls"] += len(entity.calls)
+        counts["events"] += len(entity.events)
+        counts["concurrent_calls"] += _count_concurrent_calls(entity)
+        counts["lost_replies"] += sum(call.result is UNKNOWN for call in entity.calls)
+        counts["rejections"] += sum(isinstance(call.result, str) and call.result != ACCEPTED for call in entity.calls)
+    return counts
+
+
+def _count_concurrent_calls(entity: Entity) -> int:
+    calls = sorted(entity.calls, key=lambda call: call.start)
+    latest_end, count = 0.0, 0
+    for call, following in zip_longest(calls, calls[1:]):
+        count += call.start < latest_end or (following is not None and following.start < call.end)
+        latest_end = max(latest_end, call.end)
+    return count

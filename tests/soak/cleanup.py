@@ -1,0 +1,72 @@
+"""After a round: finish the remaining jobs, prune, and check the stored data. Each step returns its problems."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+from shampoo_queue import JobOutcome, Shampoo, admin
+from shampoo_queue.operations.replay import MAX_RUN_EVENTS
+from shampoo_queue.operations.retention import Retention
+from tests.soak.journal import RecordingQueue
+from tests.soak.workload import BATCH_SIZE
+
+DRAIN_SECONDS = 60.0  # longer than any lease or delay in the workload
+KEEP_JOBS = 500
+KEEP_EVENTS = 2_000
+
+
+def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
+    """Complete every claimable job and cancel the exhausted ones, recording the calls in `directory`."""
+    with RecordingQueue.open(url, profile, directory / "cleanup.journal", operator="operator") as queue:
+        client = queue.client("cleanup")
+        deadline = time.monotonic() + DRAIN_SECONDS
+        while time.monotonic() < deadline:
+            claims = client.claim_many(BATCH_SIZE)
+            while claims:
+                _, claims = client.finish_and_claim([JobOutcome(claim, "completed") for claim in claims], BATCH_SIZE)
+            counts = queue.ops.status(thorough=False).jobs
+            if counts["exhausted"]:
+                _cancel_exhausted(queue)
+            elif any(counts[status] for status in ("queued", "delayed", "claimed", "expired")):
+                time.sleep(0.1)
+            else:
+                return []
+        return [f"jobs are unfinished after {DRAIN_SECONDS:g} seconds: {counts}"]
+
+
+def _cancel_exhausted(queue: Shampoo) -> None:
+    cursor: str | None = None
+    while cursor != "":  # a page can be empty before the scan is complete
+        page = queue.ops.jobs(status="exhausted", cursor=cursor)
+        queue.ops.cancel_many([job["job_id"] for job in page.entries], "no attempts left")
+        cursor = page.cursor
+
+
+def prune(queue: Shampoo) -> list[str]:
+    """Prune to the retention limits. Trimming also verifies the hash chain of the removed events."""
+    retention = Retention(queue.operator, queue.profile)
+    more = True
+    while more:
+        jobs = queue.execute(retention.jobs_to_prune())
+        if jobs.upto > jobs.after:
+            queue.execute(retention.prune_jobs(jobs))
+        more = jobs.more
+    more = True
+    while more:
+        events = queue.execute(retention.events_to_trim())
+        if events.error:
+            return [events.error]
+        queue.execute(retention.trim_history(events))
+        more = events.more
+    usage = queue.execute(retention.usage())
+    retained_events = usage.seq - usage.checkpoint
+    if usage.finished_jobs > KEEP_JOBS or retained_events > KEEP_EVENTS + MAX_RUN_EVENTS:
+        return [f"{usage.finished_jobs} finished jobs and {retained_events} events remain after pruning"]
+    return []
+
+
+def check_consistency(queue: Shampoo) -> list[str]:
+    """Run the checks of ``shampoo verify`` and ``shampoo doctor``."""
+    findings = [*admin.verify(queue), *admin.doctor(queue)]
+    return [f"{finding.key}: {finding.message} ({finding.code})" for finding in findings]

@@ -1,0 +1,157 @@
+"""Join journal records with the server's events, by request ID, into a history per job and lane.
+
+An event gives its call an exact server time. A call with neither a reply nor an event never ran, and is dropped.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from datetime import datetime
+from itertools import accumulate
+from math import inf
+from typing import NamedTuple
+
+from shampoo_queue import Shampoo
+from tests.soak.decoding import DECODERS, Event, Item, Record, find_empty_kind, merge_repeats
+from tests.soak.model import ACCEPTED, UNKNOWN, Call
+from tests.soak.workload import ROLES
+
+MIN_RETRY_DELAY_NS = 10_000_000  # the library never resends a call sooner
+
+
+class ServerClock:
+    """Bounds on the server's clock, from ``(start, end, server_ms)`` samples of calls that have an event."""
+
+    def __init__(self, samples: Iterable[tuple[int, float, int]]) -> None:
+        by_start = sorted(samples)
+        by_end = sorted((end, at_ms) for _, end, at_ms in by_start)
+        by_time = sorted((at_ms, end) for _, end, at_ms in by_start)
+        self._starts = [start for start, _, _ in by_start]
+        self._ends = [end for end, _ in by_end]
+        self._times = [at_ms for at_ms, _ in by_time]
+        self._lower_bounds = list(accumulate((at_ms for _, at_ms in by_end), max, initial=0))
+        self._upper_bounds = _compute_suffix_minimums([at_ms for _, _, at_ms in by_start])
+        self._reached_by = _compute_suffix_minimums([end for _, end in by_time])
+
+    def bound(self, start: int, end: float) -> tuple[int, float]:
+        """Return the earliest and latest server time at which a call can have run."""
+        return self._lower_bounds[bisect_left(self._ends, start)], self._upper_bounds[bisect_right(self._starts, end)]
+
+    def reached_by(self, server_ms: int) -> float:
+        """Return the monotonic time by which the server's clock had certainly reached `server_ms`."""
+        return self._reached_by[bisect_left(self._times, server_ms)]
+
+
+def _compute_suffix_minimums(values: list[float]) -> list[float]:
+    return list(accumulate(reversed(values), min, initial=inf))[::-1]
+
+
+@dataclass(slots=True)
+class Entity:
+    """The calls and events of one job or lane."""
+
+    calls: list[Call] = field(default_factory=list)
+    events: list[Event] = field(default_factory=list)
+    kind: str = ""
+
+
+class EmptyClaim(NamedTuple):
+    """A claim that returned no job. An empty `kind` means any."""
+
+    start: int
+    end: float
+    kind: str
+
+
+@dataclass
+class History:
+    """Everything recorded in one round."""
+
+    jobs: dict[str, Entity] = field(default_factory=lambda: defaultdict(Entity))
+    lanes: dict[str, Entity] = field(default_factory=lambda: defaultdict(Entity))
+    empty_claims: list[EmptyClaim] = field(default_factory=list)
+    clock: ServerClock = field(default_factory=lambda: ServerClock(()))
+    dropped_calls: int = 0
+
+
+def read_events(queue: Shampoo, after: int) -> Iterator[Event]:
+    """Yield the job and lane events after an event ID, except ``job.reclaimed``, which accompanies a claim's own."""
+    while page := queue.history(after=after, limit=1000):
+        after = int(page[-1].id)
+        for event in page:
+            if event.event.startswith(("job.", "lane.")) and event.event != "job.reclaimed":
+                yield Event(
+                    name=event.event,
+                    entity_id=event.entity_id,
+                    actor=event.actor,
+                    at_ms=round(datetime.fromisoformat(event.at).timestamp() * 1000),
+                    attempts=event.attempts or 0,
+                    fence=event.fence or 0,
+                    request_id=event.request_id or event.entity_id,  # an operator's cancellation may have none
+                )
+
+
+def build_history(records: Iterable[Record], events: Iterable[Event]) -> History:
+    """Group calls and events by job and lane."""
+    history = History()
+    by_request = {}
+    for raw_event in events:
+        entity = (history.jobs if raw_event.name.startswith("job") else history.lanes)[raw_event.entity_id]
+        entity.events.append(raw_event._replace(version=len(entity.events) + 1))
+        by_request[raw_event.request_id] = entity.events[-1]
+
+    decoded = [(record, list(DECODERS[record.script](record, by_request))) for record in merge_repeats(records)]
+    history.clock = ServerClock(
+        (record.start, record.end, by_request[items[0].request_id].at_ms)
+        for record, items in decoded
+        if items and items[0].request_id in by_request
+    )
+    uncertain_leases = {
+        (item.entity_id, item.fence)
+        for record, items in decoded
+        for item in items
+        if item.action == "renew" and _may_have_lost_reply(record)
+    }
+    for record, items in decoded:
+        for item in items:
+            event = by_request.get(item.request_id)
+            if event is None and item.result is UNKNOWN:
+                history.dropped_calls += 1
+                continue
+            entity = (history.jobs if record.script.startswith("job") else history.lanes)[item.entity_id]
+            entity.kind = entity.kind or item.kind
+            entity.calls.append(_build_call(record, item, event, history.clock, uncertain_leases))
+        kind = find_empty_kind(record)
+        if kind is not None and ROLES[record.client] != "outsider":
+            history.empty_claims.append(EmptyClaim(record.start, record.end, kind))
+    return history
+
+
+def _may_have_lost_reply(renewal: Record) -> bool:
+    """Renewals have no request ID, so each retry takes effect, but at most one reply is recorded."""
+    return not renewal.succeeded or renewal.end - renewal.start > MIN_RETRY_DELAY_NS
+
+
+def _build_call(
+    record: Record, item: Item, event: Event | None, clock: ServerClock, uncertain_leases: set[tuple[str, int]]
+) -> Call:
+    at_ms = event.at_ms if event else item.at_ms
+    earliest_ms, latest_ms = clock.bound(record.start, record.end) if at_ms is None else (at_ms, at_ms)
+    return Call(
+        start=record.start,
+        end=record.end,
+        client=record.client,
+        role=ROLES[record.client],
+        action=item.action,
+        argument=item.argument,
+        fence=item.fence,
+        # A retried completion reports "idempotent" when its own first attempt wrote the event.
+        result=ACCEPTED if event and item.result == "idempotent" else item.result,
+        earliest_ms=earliest_ms,
+        latest_ms=latest_ms,
+        version=event.version if event else 0,
+        lease_uncertain=event is not None and (item.entity_id, event.fence) in uncertain_leases,
+    )

@@ -1,0 +1,177 @@
+"""Sequential models of one job and one lane: the specification that recorded calls are checked against.
+
+A model takes a state, a call and the server time, and returns the expected result and the new state. If the call
+changes nothing, it returns the same state object.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+ACCEPTED = "accepted"
+UNKNOWN = None  # the reply was lost
+TERMINAL_STATES = ("completed", "failed")
+MAX_ATTEMPTS = 5
+LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
+REVIEW_STATES = {"submit": "pending", "approve": "approved", "request-changes": "changes_requested"}
+
+
+class Claim(NamedTuple):
+    """The result of a successful claim."""
+
+    attempts: int
+    fence: int
+    lease_until: int
+
+
+class Call(NamedTuple):
+    """One call on one job or lane.
+
+    Attributes:
+        start: When it was sent, in nanoseconds of the machine's monotonic clock.
+        end: When the reply arrived; infinite if it never did.
+        role: ``conductor``, ``operator``, ``worker``, or ``outsider`` for a client without a matching grant.
+        argument: Depends on the action: a delay or lease in milliseconds, an assignee, a state, and so on.
+        fence: The fencing token sent with the call, or 0.
+        result: `ACCEPTED`, `UNKNOWN`, an error code, a `Claim`, or the fields that a read returned.
+        earliest_ms: Lower bound on the server time at which it ran.
+        latest_ms: Upper bound on that time.
+        version: The position of its event among those of the job or lane, from 1; 0 if it has no event.
+        lease_uncertain: For a claim, whether a renewal with a lost reply may have extended the lease.
+    """
+
+    start: int
+    end: float
+    client: str
+    role: str
+    action: str
+    argument: Any
+    fence: int
+    result: Any
+    earliest_ms: int
+    latest_ms: float
+    version: int
+    lease_uncertain: bool = False
+
+
+class Job(NamedTuple):
+    """The state of a job. Times are server milliseconds."""
+
+    state: str
+    changed_at: int
+    due_at: int
+    owner: str = ""
+    attempts: int = 0
+    fence: int = 0
+    lease_until: int = 0
+    lease_uncertain: bool = False
+
+
+def apply_to_job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
+    """Return the expected result of a call and the job's new state."""
+    if call.action == "create":
+        return ("already exists", job) if job else (ACCEPTED, Job("queued", now, now + call.argument))
+    if job is None or call.role == "outsider":
+        return "job_not_found", job
+    if call.action == "read":
+        return (job.state, job.attempts, job.changed_at), job
+    if call.action == "claim":
+        return _claim(job, call, now)
+    if call.action == "cancel":
+        return ("job_already_terminal", job) if job.state in TERMINAL_STATES else _finish(job, "failed", now)
+    return _use_claim(job, call, now)
+
+
+def _claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
+    if job.state in TERMINAL_STATES:
+        return "already finished", job
+    if job.attempts >= MAX_ATTEMPTS:
+        return "no attempts left", job
+    if now < job.lease_until:
+        return f"held by {job.owner}", job
+    if now < job.due_at:
+        return "not due", job
+    claim = Claim(job.attempts + 1, max(job.fence + 1, now), now + call.argument)
+    return claim, Job("claimed", now, 0, call.client, *claim, call.lease_uncertain)
+
+
+def _use_claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
+    """Apply a renewal, a release, or an outcome (``completed`` or ``failed``)."""
+    overrides = call.role == "conductor" and call.action != "renew"
+    authorized = job.owner == call.client or overrides
+    fence_matches = call.fence in (0, job.fence)
+    if job.state in TERMINAL_STATES and call.action != "release":
+        is_repeat = job.state == call.action and authorized and fence_matches
+        return "idempotent" if is_repeat else "job_already_terminal", job
+    if job.state != "claimed":
+        return "job_not_claimed", job
+    if not fence_matches:
+        return "lease_expired", job
+    if not authorized:
+        return "job_not_claimed", job
+    if call.action == "release":
+        return ACCEPTED, Job("queued", now, now + call.argument, "", job.attempts, job.fence)
+    # After a renewal with a lost reply, only the result shows whether the lease was still live.
+    is_live = now < job.lease_until or (job.lease_uncertain and call.result != "lease_expired")
+    if not is_live and not overrides:
+        return "lease_expired", job
+    if call.action == "renew":
+        return ACCEPTED, job._replace(lease_until=now + call.argument)
+    return _finish(job, call.action, now)
+
+
+def _finish(job: Job, state: str, now: int) -> tuple[str, Job]:
+    return ACCEPTED, Job(state, now, 0, job.owner, job.attempts, job.fence)
+
+
+class Lane(NamedTuple):
+    """The state of a lane."""
+
+    changed_at: int
+    assignee: str
+    state: str = "open"
+    review_state: str = ""
+    merge_state: str = ""
+
+
+def apply_to_lane(lane: Lane | None, call: Call, now: int) -> tuple[Any, Lane | None]:
+    """Return the expected result of a call and the lane's new state."""
+    if call.action == "create":
+        return ("already exists", lane) if lane else (ACCEPTED, Lane(now, call.argument))
+    open_to_all = call.action == "read" or (call.action, call.argument) == ("review", "submit")
+    if call.role != "conductor" and not open_to_all:
+        return "denied", lane
+    if lane is None or call.role == "outsider":
+        return "unknown_lane", lane
+    if call.action == "read":
+        return (lane.state, lane.review_state, lane.merge_state, lane.changed_at), lane
+    if call.action == "review":
+        return _review(lane, call, now)
+    if call.action == "merge":
+        return _merge(lane, call, now)
+    if call.argument not in LANE_TRANSITIONS.get(lane.state, ()):
+        return "illegal_lane_transition", lane
+    return ACCEPTED, lane._replace(state=call.argument, changed_at=now)
+
+
+def _review(lane: Lane, call: Call, now: int) -> tuple[str, Lane]:
+    if call.argument == "submit":
+        if call.role != "conductor" and lane.assignee != call.client:
+            return "denied", lane
+        if lane.review_state not in ("", "changes_requested"):
+            return "review_closed", lane
+    elif lane.review_state != "pending":
+        return "nothing_under_review", lane
+    return ACCEPTED, lane._replace(review_state=REVIEW_STATES[call.argument], changed_at=now)
+
+
+def _merge(lane: Lane, call: Call, now: int) -> tuple[str, Lane]:
+    outcome, commit = call.argument
+    allowed = {
+        "merged": lane.state == "done" and lane.review_state == "approved" and commit != "",
+        "conflicted": lane.state in ("in_progress", "done"),
+        "skipped": lane.state != "done",
+    }
+    if not allowed[outcome] or lane.merge_state == "merged":
+        return "lane_not_mergeable", lane
+    return ACCEPTED, lane._replace(merge_state=outcome, changed_at=now)

@@ -1,0 +1,107 @@
+"""Run rounds of the workload under faults, and check each round."""
+
+from __future__ import annotations
+
+import gc
+import multiprocessing
+import os
+import shutil
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from shampoo_queue import Shampoo
+from shampoo_queue.operations.retention import Retention
+from tests.soak import cleanup
+from tests.soak.checker import CheckResult, Violation, check_history
+from tests.soak.faults import FaultInjector
+from tests.soak.fleet import Fleet
+from tests.soak.history import build_history, read_events
+from tests.soak.journal import read_journals
+from tests.soak.receiver import run_receiver
+from tests.soak.workload import RoundConfig, open_quorum, register_principals
+from tests.support.servers import Server
+
+PROFILE = "soak"
+ROUND_SECONDS = 30.0
+# Every write is on disk before it is acknowledged, so no fault may lose one.
+SERVER_OPTIONS = ("--appendonly", "yes", "--appendfsync", "always", "--maxmemory-policy", "noeviction")
+
+
+@dataclass
+class Report:
+    """Running totals. `memory` has one sample per round, in bytes, for each long-lived process and the stored data."""
+
+    rounds: int = 0
+    counts: Counter[str] = field(default_factory=Counter)
+    faults: Counter[str] = field(default_factory=Counter)
+    memory: dict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
+    violations: list[Violation] = field(default_factory=list)
+
+
+def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Sequence[str]) -> Iterator[Report]:
+    """Yield the report after each round, until the time is up or a check fails.
+
+    After a violation, `directory` contains the round's journals, the logs and the server's data.
+    """
+    with (
+        Server(binary, directory, *SERVER_OPTIONS) as server,
+        run_receiver() as webhook_url,
+        closing(Fleet(directory)) as fleet,
+        Shampoo.connect(server.url, profile=PROFILE) as queue,
+    ):
+        register_principals(queue)
+        queue.ops.change_setting("keep_jobs", cleanup.KEEP_JOBS)
+        queue.ops.change_setting("keep_history", cleanup.KEEP_EVENTS)
+        injector = FaultInjector(fleet, server, faults, seed)
+        report = Report(faults=injector.counts)
+        journals = directory / "journals"
+        deadline = time.monotonic() + seconds
+        while not report.violations and (remaining := deadline - time.monotonic()) > 0:
+            report.rounds += 1
+            shutil.rmtree(journals, ignore_errors=True)
+            journals.mkdir()
+            round_seed = f"{seed}-{report.rounds}"
+            config = RoundConfig(server.url, PROFILE, str(journals), round_seed, open_quorum(queue), webhook_url)
+            result = _run_round(queue, config, fleet, injector, min(ROUND_SECONDS, remaining))
+            report.counts.update(result.counts)
+            report.violations = result.violations
+            _sample_memory(report, fleet, server)
+            yield report
+
+
+def _run_round(
+    queue: Shampoo, config: RoundConfig, fleet: Fleet, injector: FaultInjector, seconds: float
+) -> CheckResult:
+    last_event = queue.execute(Retention(queue.operator, queue.profile).usage()).seq
+    fleet.start_round(config)
+    injector.run(seconds)
+    problems = fleet.stop_round() + cleanup.finish_remaining_jobs(config.url, config.profile, Path(config.directory))
+    # A history is large and is freed all at once, so check it in a throwaway process without garbage collection.
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), gc.disable) as pool:
+        result = pool.submit(_check_round, config, last_event).result()
+    if not problems and not result.violations:  # pruning would destroy the evidence
+        problems += cleanup.prune(queue)
+    problems += cleanup.check_consistency(queue)
+    result.violations[:0] = [Violation("end of round", [problem]) for problem in problems]
+    return result
+
+
+def _check_round(config: RoundConfig, after_event: int) -> CheckResult:
+    with Shampoo.connect(config.url, profile=config.profile) as queue:
+        return check_history(build_history(read_journals(Path(config.directory)), read_events(queue, after_event)))
+
+
+def _sample_memory(report: Report, fleet: Fleet, server: Server) -> None:
+    info = server.call("INFO", "memory")
+    report.memory["stored data"].append(info["used_memory_dataset"])
+    report.memory["server"].append(info["used_memory_rss"])
+    for client in fleet.long_lived:
+        statm = Path(f"/proc/{client.process.pid}/statm")
+        if statm.exists():
+            _, resident_pages, *_ = statm.read_text().split()
+            report.memory[client.name].append(int(resident_pages) * os.sysconf("SC_PAGE_SIZE"))

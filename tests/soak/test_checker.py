@@ -1,0 +1,182 @@
+"""A recording from a real server passes, and each corruption of it is blamed on the right job or lane."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from shampoo_queue import JobOutcome, Shampoo, ToolError
+from tests.soak.checker import CheckResult, check_history
+from tests.soak.cleanup import finish_remaining_jobs
+from tests.soak.decoding import Event, Record, merge_repeats
+from tests.soak.history import build_history, read_events
+from tests.soak.journal import RecordingQueue, read_journals
+from tests.soak.workload import open_quorum, register_principals
+
+LEASE_UNTIL, ATTEMPTS, FENCE = 3, 4, 5  # positions in a job_claim reply
+
+
+@dataclass
+class Recording:
+    """Calls and events. The methods corrupt the first match, which belongs to `job_id` or `lane_id`."""
+
+    records: list[Record]
+    events: list[Event]
+    job_id: str
+    lane_id: str
+
+    def check(self) -> CheckResult:
+        return check_history(build_history(self.records, self.events))
+
+    def find_event(self, name: str) -> int:
+        return [event.name for event in self.events].index(name)
+
+    def find_record(self, script: str, nth: int = 0) -> int:
+        return [index for index, record in enumerate(self.records) if record.script == script][nth]
+
+    def drop_event(self, name: str) -> None:
+        del self.events[self.find_event(name)]
+
+    def edit_event(self, name: str, /, **fields: Any) -> None:
+        index = self.find_event(name)
+        self.events[index] = self.events[index]._replace(**fields)
+
+    def set_reply(self, script: str, reply: Any, nth: int = 0) -> None:
+        index = self.find_record(script, nth)
+        self.records[index] = self.records[index]._replace(reply=reply)
+
+    def increment_claim_field(self, position: int) -> None:
+        reply = self.records[self.find_record("job_claim")].reply
+        reply[position] = int(reply[position]) + 1
+
+    def edit_read(self, old: bytes, new: bytes) -> None:
+        _, row, *_ = self.records[self.find_record("job_get")].reply
+        row[:] = [new if value == old else value for value in row]
+
+    def swap_events(self) -> None:
+        first, second = self.find_event("job.released"), self.find_event("job.completed")
+        self.events[first], self.events[second] = self.events[second], self.events[first]
+
+    def complete_twice(self) -> None:
+        self.events.append(self.events[self.find_event("job.completed")]._replace(request_id="forged"))
+
+    def add_second_owner(self) -> None:
+        index = self.find_event("job.claimed")
+        event = self.events[index]
+        self.events.insert(
+            index + 1, event._replace(actor="w3", attempts=2, fence=event.fence + 1, request_id="forged")
+        )
+        claim = deepcopy(self.records[self.find_record("job_claim")])
+        claim.reply[ATTEMPTS], claim.reply[FENCE] = 2, event.fence + 1
+        self.records.append(claim._replace(client="w3", request_id="forged"))
+
+
+def run_job(queue: Shampoo) -> str:
+    conductor, first, second, outsider = map(queue.client, ("c1", "w1", "w2", "outsider"))
+    job_id = conductor.job_create(kind="k", project="p").job_id
+    stale = first.job_claim()
+    first.renew(stale)
+    conductor.job(job_id)
+    first.release(stale)
+    current = second.job_claim()
+    for client, claim in ((first, stale), (outsider, current)):
+        with pytest.raises(ToolError):
+            client.complete(claim)
+    second.complete(current)
+    assert not second.job_claim()
+    return job_id
+
+
+def run_lane(queue: Shampoo) -> str:
+    conductor = queue.client("c1")
+    lane_id = conductor.lane_create(quorum_id=open_quorum(queue), assignee_client_id="w1").lane_id
+    queue.client("w1").lane_review(lane_id=lane_id, decision="submit")
+    conductor.lane_review(lane_id=lane_id, decision="approve")
+    conductor.lane_set_state(lane_id=lane_id, state="in_progress")
+    conductor.lane_set_state(lane_id=lane_id, state="done")
+    conductor.lane_merge(lane_id=lane_id, outcome="merged", result_commit="abc")
+    conductor.lane_list()
+    return lane_id
+
+
+def leave_unfinished_jobs(queue: Shampoo) -> None:
+    """Leave 2 exhausted and 30 queued jobs for the cleanup."""
+    client = queue.client("c1")
+    client.create_many([{"kind": "k", "project": "p"}] * 2)
+    for _ in range(5):
+        client.finish_many([JobOutcome(claim, "released") for claim in client.claim_many(2)])
+    client.create_many([{"kind": "k", "project": "p"}] * 30)
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Recording:
+    directory = tmp_path_factory.mktemp("soak")
+    url = f"embedded://{directory}"
+    with RecordingQueue.open(url, "soak", directory / "calls.journal") as queue:
+        register_principals(queue)
+        job_id, lane_id = run_job(queue), run_lane(queue)
+        leave_unfinished_jobs(queue)
+        assert finish_remaining_jobs(url, "soak", directory) == []
+        return Recording(read_journals(directory), list(read_events(queue, 0)), job_id, lane_id)
+
+
+def test_real_recording_passes(original: Recording) -> None:
+    result = original.check()
+    assert result.violations == []
+    assert (result.counts["jobs"], result.counts["lanes"], result.counts["rejections"]) == (33, 1, 2)
+    assert result.counts["empty_claims"] >= 2  # a single claim and a batch
+
+
+JOB_CORRUPTIONS: dict[str, Callable[[Recording], object]] = {
+    "missing create event": lambda r: r.drop_event("job.created"),
+    "missing claim event": lambda r: r.drop_event("job.claimed"),
+    "missing release event": lambda r: r.drop_event("job.released"),
+    "missing completion event": lambda r: r.drop_event("job.completed"),
+    "swapped events": Recording.swap_events,
+    "double completion": Recording.complete_twice,
+    "second owner": Recording.add_second_owner,
+    "event without a call": lambda r: r.records.pop(r.find_record("job_release")),
+    "wrong actor in event": lambda r: r.edit_event("job.claimed", actor="w3"),
+    "wrong outcome in event": lambda r: r.edit_event("job.completed", name="job.failed"),
+    "wrong time in event": lambda r: r.edit_event("job.released", at_ms=1),
+    "wrong attempts in event": lambda r: r.edit_event("job.claimed", attempts=2),
+    "wrong fence in event": lambda r: r.edit_event("job.claimed", fence=0),
+    "wrong fence in claim": lambda r: r.increment_claim_field(FENCE),
+    "wrong attempts in claim": lambda r: r.increment_claim_field(ATTEMPTS),
+    "wrong lease in claim": lambda r: r.increment_claim_field(LEASE_UNTIL),
+    "wrong state in read": lambda r: r.edit_read(b"claimed", b"completed"),
+    "wrong attempts in read": lambda r: r.edit_read(b"1", b"2"),
+    "accepted stale completion": lambda r: r.set_reply("job_complete", [b"completed"]),
+    "rejected completion": lambda r: r.set_reply("job_complete", "lease_expired", nth=2),
+    "rejected release": lambda r: r.set_reply("job_release", "job_not_claimed"),
+    "rejected create": lambda r: r.set_reply("job_create", "quota_exceeded"),
+    "rejected renewal": lambda r: r.set_reply("job_renew", "lease_expired"),
+    "internal error": lambda r: r.set_reply("job_create", "internal"),
+}
+LANE_CORRUPTIONS: dict[str, Callable[[Recording], object]] = {
+    "missing lane event": lambda r: r.drop_event("lane.created"),
+    "missing review event": lambda r: r.drop_event("lane.reviewed"),
+    "missing merge event": lambda r: r.drop_event("lane.merged"),
+    "rejected review": lambda r: r.set_reply("lane_review", "review_closed"),
+    "rejected merge": lambda r: r.set_reply("lane_merge", "lane_not_mergeable"),
+    "rejected transition": lambda r: r.set_reply("lane_set_state", "illegal_lane_transition"),
+}
+
+
+@pytest.mark.parametrize("name", JOB_CORRUPTIONS | LANE_CORRUPTIONS)
+def test_corruption_is_detected(original: Recording, name: str) -> None:
+    recording = deepcopy(original)
+    (JOB_CORRUPTIONS | LANE_CORRUPTIONS)[name](recording)
+    # A corruption can also make a job look claimable during an empty claim.
+    subjects = {violation.subject for violation in recording.check().violations} - {"empty claim"}
+    assert subjects == {f"job {original.job_id}" if name in JOB_CORRUPTIONS else f"lane {original.lane_id}"}
+
+
+def test_repeats_of_a_request_are_one_call() -> None:
+    lost = Record("jobs_turn", "w1", "~a.0.3", 0, ("", "1000", "1"), start=1)
+    replayed = lost._replace(start=5, end=6, reply=[[], [], b"", b"", b"replay"])
+    assert list(merge_repeats([lost, replayed])) == [replayed._replace(start=1)]

@@ -1,0 +1,301 @@
+"""The workloads, and the client process that runs one: ``python -m tests.soak.workload NAME PRINCIPAL``.
+
+The process prints ``ready`` and then reads two lines per round: a `RoundConfig` as JSON, and any line to stop. When the
+workload has stopped it prints ``done``. It exits on an unexpected exception, which the fleet reports as a violation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import heapq
+import json
+import os
+import random
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from shampoo_queue import Client, EngineError, JobOutcome, Shampoo, ToolError
+from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.worker import Fail, Job, Release, Worker
+from tests.soak.journal import RecordingQueue
+
+PROJECTS = ("p", "q")
+KINDS = ("batch", "single", "handler")
+CONDUCTORS = ("c1", "c2")
+WORKERS = ("w1", "w2", "w3", "cleanup")
+ASSIGNEE = "w1"
+ROLES = {
+    **dict.fromkeys(CONDUCTORS, "conductor"),
+    **dict.fromkeys(WORKERS, "worker"),
+    "outsider": "outsider",
+    "operator": "operator",
+}
+BATCH_SIZE = 25
+MAX_PENDING_BATCHES = 10  # back pressure on the producer
+LEASE_SECONDS = 1  # short, so that paused and slow clients lose leases
+MAX_STALL_SECONDS = 2.2
+
+
+def register_principals(queue: Shampoo) -> None:
+    """Add the principals that the workloads use."""
+    for name in (*CONDUCTORS, *WORKERS):
+        queue.registry.add_principal(name, conductor=name in CONDUCTORS, grants=PROJECTS)
+    queue.registry.add_principal("outsider", grants=["elsewhere"])
+
+
+def open_quorum(queue: Shampoo) -> str:
+    """Open a quorum of all conductors and workers, and return its ID."""
+    return queue.registry.open_quorum(PROJECTS[0], [*CONDUCTORS, *WORKERS])
+
+
+@dataclass(frozen=True)
+class RoundConfig:
+    """A client's parameters for one round. `seed` also names its journal, so it must be unique."""
+
+    url: str
+    profile: str
+    directory: str
+    seed: str
+    quorum_id: str
+    webhook_url: str
+
+
+class Session:
+    """One client's connection and random generator for one round."""
+
+    def __init__(self, config: RoundConfig, principal: str) -> None:
+        self.config, self.principal = config, principal
+        self.rng = random.Random(config.seed)
+        self.stopped = threading.Event()
+        self.queue = self._connect()
+        self.client = self.queue.client(principal)
+
+    def _connect(self) -> RecordingQueue:
+        # Clients that retry little or not at all produce calls with an unknown outcome.
+        retry_seconds = self.rng.choice((0.0, 0.2, 20.0))
+        journal = Path(self.config.directory, f"{self.config.seed}.journal")
+        while True:
+            try:
+                return RecordingQueue.open(self.config.url, self.config.profile, journal, retry_seconds=retry_seconds)
+            except EngineError:
+                time.sleep(0.1)
+
+    def run(self, workload: str) -> None:
+        """Run a workload until `stopped` is set, then disconnect."""
+        with self.queue:
+            WORKLOADS[workload](self)
+
+    @contextmanager
+    def ignore_errors(self) -> Iterator[None]:
+        """Suppress tool errors, which the checker validates later. Back off if the server is unreachable."""
+        try:
+            yield
+        except ToolError as error:
+            if error.code == "unavailable":
+                self.stopped.wait(0.05)
+
+
+def produce_jobs(session: Session) -> None:
+    """Create jobs, mostly in batches. Read some, and complete or release them behind their workers' backs."""
+    client, rng = session.client, session.rng
+    recent = [""]
+    pending: deque[str] = deque()
+    while not session.stopped.is_set():
+        with session.ignore_errors():
+            results = client.create_many([_generate_job(session) for _ in range(rng.randrange(20, 300))])
+            job_ids = [result.job_id for result in results if not isinstance(result, ToolError)]
+            recent = [*recent[-200:], *rng.sample(job_ids, min(20, len(job_ids)))]
+            pending.extend(job_ids[:1])
+        for _ in range(rng.randrange(12)):
+            with session.ignore_errors():
+                _interfere(session, rng.choice(recent))
+        if len(pending) > MAX_PENDING_BATCHES:
+            with session.ignore_errors(), suppress(TimeoutError):
+                client.wait(pending.popleft(), timeout=1)
+
+
+def _generate_job(session: Session) -> dict[str, Any]:
+    rng = session.rng
+    job: dict[str, Any] = {"kind": rng.choice(KINDS), "project": rng.choice(PROJECTS), "payload": "x" * 20}
+    if rng.random() < 0.05:
+        job["delay_seconds"] = round(rng.random(), 3)
+    if rng.random() < 0.01:
+        job |= {"kind": "delivery", "payload": json.dumps({"uri": session.config.webhook_url})}
+    return job
+
+
+def _interfere(session: Session, job_id: str) -> None:
+    match session.rng.randrange(6):
+        case 0:
+            session.client.job_create(**_generate_job(session))
+        case 1:
+            session.client.job_complete(job_id=job_id, outcome=session.rng.choice(("completed", "failed")))
+        case 2:
+            session.client.job_release(job_id=job_id)
+        case _:
+            session.client.job(job_id)
+
+
+def update_lanes(session: Session) -> None:
+    """Create lanes, and race other conductors to update the newest ones."""
+    client, rng, quorum_id = session.client, session.rng, session.config.quorum_id
+    while not session.stopped.wait(rng.uniform(0, 0.004)):
+        with session.ignore_errors():
+            lanes = client.lane_list(quorum_id=quorum_id, limit=6).lanes
+            if len(lanes) < 6 or rng.random() < 0.1:
+                client.lane_create(quorum_id=quorum_id, assignee_client_id=ASSIGNEE)
+                continue
+            lane_id = rng.choice(lanes).lane_id
+            match rng.randrange(5):
+                case 0:
+                    client.lane_set_state(lane_id=lane_id, state=rng.choice(("in_progress", "done", "failed")))
+                case 1 | 2:
+                    client.lane_review(lane_id=lane_id, decision=rng.choice(("submit", "approve", "request-changes")))
+                case 3:
+                    outcome = rng.choice(("merged", "conflicted", "skipped"))
+                    client.lane_merge(lane_id=lane_id, outcome=outcome, result_commit="abc123")
+                case _:
+                    session.queue.client(ASSIGNEE).lane_review(lane_id=lane_id, decision="submit")
+
+
+def process_batches(session: Session) -> None:
+    """Claim and finish jobs in batches. Abandon a few, and sometimes use the same claims from two threads at once."""
+    client, rng = session.client, session.rng
+    claims: Sequence[JobClaimResult] = ()
+    with ThreadPoolExecutor(1) as pool:
+        while not session.stopped.is_set():
+            outcomes = [_choose_outcome(rng, claim) for claim in claims if rng.random() > 0.002]
+            if claims and rng.random() < 0.3:
+                conflicting = [_choose_outcome(rng, claim) for claim in claims]
+                rival = pool.submit(client.finish_many, outcomes)
+                with session.ignore_errors():
+                    if rng.random() < 0.5:
+                        client.finish_many(conflicting)
+                    else:
+                        client.renew_many(claims[:10])
+                with session.ignore_errors():
+                    rival.result()
+                outcomes = []
+            claims = ()
+            with session.ignore_errors():
+                kind = rng.choice((None, "batch", "batch"))
+                _, claims = client.finish_and_claim(outcomes, BATCH_SIZE, kind=kind, lease_seconds=LEASE_SECONDS)
+            if not claims:
+                session.stopped.wait(0.02)
+
+
+def _choose_outcome(rng: random.Random, claim: JobClaimResult) -> JobOutcome:
+    if rng.random() < 0.9:
+        return JobOutcome(claim, "completed")
+    if rng.random() < 0.3:
+        return JobOutcome(claim, "failed", reason="random failure")
+    return JobOutcome(claim, "released", delay_seconds=round(rng.uniform(0, 0.5), 3))
+
+
+def process_single_jobs(session: Session) -> None:
+    """Exercise fencing and grants: finish some jobs late, some twice, and some as an outsider."""
+    client, outsider, rng = session.client, session.queue.client("outsider"), session.rng
+    stalled: list[tuple[float, str, JobClaimResult]] = []  # a heap, by the time to finish
+    while not session.stopped.is_set():
+        with session.ignore_errors():
+            if stalled and stalled[0][0] < time.monotonic():
+                _, _, claim = heapq.heappop(stalled)
+                _finish(client, rng, claim)
+            if rng.random() < 0.01:
+                outsider.job_claim()
+            claim = client.claim_wait(rng.choice((None, "single", "single")), lease_seconds=LEASE_SECONDS, timeout=0.5)
+            if claim.claimed and rng.random() < 0.02:
+                heapq.heappush(stalled, (time.monotonic() + rng.uniform(0, MAX_STALL_SECONDS), claim.job_id, claim))
+            elif claim.claimed:
+                if rng.random() < 0.1:
+                    client.renew(claim)
+                _finish(client, rng, claim)
+                if rng.random() < 0.1:
+                    _finish(rng.choice((client, outsider)), rng, claim)
+
+
+def _finish(client: Client, rng: random.Random, claim: JobClaimResult) -> None:
+    fence = claim.fence if rng.random() < 0.8 else None
+    if rng.random() < 0.1:
+        client.job_release(job_id=claim.job_id, fence=fence)
+    else:
+        client.job_complete(job_id=claim.job_id, outcome="completed", fence=fence)
+
+
+def run_worker(session: Session) -> None:
+    """Run an ordinary `Worker` whose handler sometimes fails."""
+    worker, rng = Worker(grace_seconds=1), session.rng
+
+    @worker.handles("handler", lease_seconds=LEASE_SECONDS, concurrency=32, backoff=(0.1,))
+    async def handle(job: Job) -> str:
+        await asyncio.sleep(rng.uniform(0, 0.01))
+        if rng.random() < 0.02:
+            raise rng.choice((Fail("random failure"), Release(delay=0.1), ValueError()))
+        return "done"
+
+    _run_until_stopped(session, worker, lambda: worker.run(session.queue, session.principal, signals=False))
+
+
+def run_pump(session: Session) -> None:
+    """Deliver webhooks to the local receiver."""
+    from shampoo_queue.pump import Pump, parse_networks  # imported late, so that killed clients restart quickly
+
+    pump = Pump(allowed=parse_networks(["127.0.0.0/8"]), lease_seconds=2, backoff_seconds=(0.1,))
+    _run_until_stopped(
+        session, pump.worker, lambda: pump.run(session.queue, session.principal, signals=False, grace_seconds=1)
+    )
+
+
+def _run_until_stopped(session: Session, worker: Worker, run: Callable[[], object]) -> None:
+    """Run a worker until the round ends, restarting it if the server was unreachable at start-up."""
+
+    def stop_with_session() -> None:
+        session.stopped.wait()
+        worker.stop()
+
+    while not session.stopped.is_set():
+        threading.Thread(target=stop_with_session, daemon=True).start()
+        with session.ignore_errors():
+            run()
+        session.stopped.wait(0.1)
+
+
+WORKLOADS = {
+    "producer": produce_jobs,
+    "lanes": update_lanes,
+    "batch": process_batches,
+    "single": process_single_jobs,
+    "worker": run_worker,
+    "pump": run_pump,
+}
+
+
+def _run_round(workload: str, session: Session) -> None:
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(session.run, workload)
+        if not sys.stdin.readline():
+            os._exit(0)  # the runner is gone
+        session.stopped.set()
+        running.result()
+
+
+def main(workload: str, principal: str) -> None:
+    """Run rounds until standard input closes."""
+    print("ready", flush=True)
+    while line := sys.stdin.readline():
+        _run_round(workload, Session(RoundConfig(**json.loads(line)), principal))
+        gc.collect()  # the runner samples memory next, and garbage would look like a leak
+        print("done", flush=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
