@@ -27,7 +27,7 @@ from typing import Any, Self, TypeVar
 from urllib.parse import quote
 
 from redis import Redis
-from redis.exceptions import RedisError
+from redis.exceptions import RedisError, ResponseError
 
 HOST = "127.0.0.1"
 STARTUP = 60.0  # seconds a server, or a topology, may take on a machine that has much else to do
@@ -210,7 +210,8 @@ class Server(_Managed):
         """
         self.start()
         if "valkey_version" not in self.call("INFO", "server"):
-            self.call("BGREWRITEAOF")
+            with suppress(ResponseError):  # an automatic rewrite may be running already
+                self.call("BGREWRITEAOF")
             wait_until(self._rewritten, "the append-only file is rewritten")
 
     def restart(self) -> None:
