@@ -22,7 +22,7 @@ EXPECTED = {
     "job_claim": 24,
     "job_complete": 15,
     "claim_many of 20": 103,
-    "finish_many of 20": 0,
+    "finish_many of 20": 73,
     "lane_create": 21,
     "lane_list of 1": 10,
     "lane_set_state": 16,
