@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from shampoo_queue import Shampoo, ShampooError, ToolError
-from shampoo_queue.operations.caller import Caller
 from shampoo_queue.storage.commands import Operation, ScriptCall, Step, Stream
 from tests.soak.decoding import DECODERS, Record
 from tests.soak.model import UNKNOWN

@@ -1,4 +1,4 @@
-"""The state machine that tells a real profile and the model the same moves."""
+"""A Hypothesis state machine that sends the same operations to a real queue and the model."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 
 from tests.support.queue import Engine, Queue
-from tests.system.model.arguments import NOBODY, UNACCEPTABLE
-from tests.system.model.pair import Pair
+from tests.system.model.arguments import INVALID_CALLS, UNKNOWN_ID
+from tests.system.model.harness import Harness
 
-PEOPLE = {  # client_id: (conductor, grants); hal is registered by a move, if at all
+PRINCIPALS = {  # client_id: (conductor, grants); hal exists only after a rule adds it
     "ann": (True, ("", "p")),
     "bob": (True, ("p", "p:k%3A")),
     "cyd": (True, ("*",)),
@@ -20,14 +20,15 @@ PEOPLE = {  # client_id: (conductor, grants); hal is registered by a move, if at
     "fay": (False, ("*",)),
     "gil": (False, ()),
 }
-NAMED_BY_NOTHING = (NOBODY, NOBODY.upper(), f"{{{NOBODY}}}", f"{NOBODY}\n", "", "x" * 10_000)
+UNKNOWN_IDS = (UNKNOWN_ID, UNKNOWN_ID.upper(), f"{{{UNKNOWN_ID}}}", f"{UNKNOWN_ID}\n", "", "x" * 10_000)
 
-people = st.sampled_from(("ann", "bob", "dan", "eve", "fay", "ann", "bob", "dan", "eve", "cyd", "gil", "hal"))
+# Repeated values weight the choice.
+principals = st.sampled_from(("ann", "bob", "dan", "eve", "fay", "ann", "bob", "dan", "eve", "cyd", "gil", "hal"))
 conductors = st.sampled_from(("ann", "bob", "ann", "bob", "ann", "bob", "cyd", "dan"))
 projects = st.sampled_from(("p", "p", "", "p:k%3A"))
 kinds = st.sampled_from(("k", "k", "l", "%3Ak:é"))
 recent = st.integers(0, 7)
-requests = st.sampled_from((None, None, None, None, "r1", "r2"))
+request_ids = st.sampled_from((None, None, None, None, "r1", "r2"))
 holders = st.sampled_from(("h", "h", "h", "other"))
 fences = st.sampled_from(("none", "none", "current", "stale"))
 leases = st.sampled_from((None, 1, 1, 2, 60, 300, 3600))
@@ -37,184 +38,192 @@ delays = st.sampled_from((1, 999, 1000, 5000, 61_000))
 states = st.sampled_from(("open", "in_progress", "in_progress", "done", "done", "failed", "cancelled", "", "Open"))
 
 
-class Machine(RuleBasedStateMachine):
-    """Moves on a small profile: few names, so that they meet. Some rules try anything, some what ought to succeed."""
+class QueueMachine(RuleBasedStateMachine):
+    """Uses few names, so that operations collide. Some rules pick arguments that are likely to succeed."""
 
-    def __init__(self, engine: Engine, met: set[tuple[str, str]]) -> None:
+    def __init__(self, engine: Engine, coverage: set[tuple[str, str]]) -> None:
         super().__init__()
-        self.met = met
+        self.coverage = coverage
         self.queue = Queue(engine)
-        self.pair = Pair(self.queue)
-        self.model = self.pair.model
+        self.harness = Harness(self.queue)
+        self.model = self.harness.model
         self.calls: list[tuple[str, str, dict[str, Any], dict[str, Any]]] = []
-        self.agreed = True
-        for name, (conductor, grants) in PEOPLE.items():
-            self.pair.operator("add_principal", name, conductor, grants)
+        for name, (conductor, grants) in PRINCIPALS.items():
+            self.harness.operate("add_principal", name, conductor, grants)
         for project in ("p", "p", ""):
-            quorum_id = self.pair.open_quorum(project, "dan", "eve")
-            self.pair.call("ann", "lane_create", {"quorum_id": quorum_id, "assignee_client_id": "dan"})
-            self.pair.call("ann", "job_create", {"kind": "k", "project": project})
+            quorum_id = self.harness.open_quorum(project, "dan", "eve")
+            self.harness.call("ann", "lane_create", {"quorum_id": quorum_id, "assignee_client_id": "dan"})
+            self.harness.call("ann", "job_create", {"kind": "k", "project": project})
 
-    def tell(self, who: str, tool: str, arguments: dict[str, Any], **beside: Any) -> Any:
-        """Call a tool on both. Where they differ, the end of the example has nothing more to compare."""
-        if beside.get("request_id"):
-            self.calls.append((who, tool, arguments, beside))
-        self.agreed = False
-        said = self.pair.call(who, tool, arguments, **beside)
-        self.agreed = True
-        self.met.add((tool, said if isinstance(said, str) else "nothing" if said.get("claimed") is False else "ok"))
-        return said
+    def call(self, client_id: str, tool: str, arguments: dict[str, Any], **options: Any) -> Any:
+        """Call a tool, and add its outcome to `coverage`."""
+        if options.get("request_id"):
+            self.calls.append((client_id, tool, arguments, options))
+        result = self.harness.call(client_id, tool, arguments, **options)
+        self.coverage.add(
+            (tool, result if isinstance(result, str) else "empty" if result.get("claimed") is False else "ok")
+        )
+        return result
 
-    def library(self, who: str, move: str, facts: dict[str, Any], fence: int | None = None) -> None:
-        self.agreed = False
-        said = self.pair.library(who, move, facts, fence)
-        self.agreed = True
-        self.met.add((f"{move} of the library", said if isinstance(said, str) else "ok"))
+    def pick_job(self, index: int) -> str:
+        """Return a recent job ID, or sometimes an unknown one."""
+        return pick(list(self.model.jobs), index)
 
-    def operator(self, move: str, *facts: Any) -> None:
-        self.agreed = False
-        self.pair.operator(move, *facts)
-        self.agreed = True
+    def pick_claimed(self, index: int) -> str:
+        """Like `pick_job`, but prefer claimed jobs."""
+        return pick(
+            [job.job_id for job in self.model.jobs.values() if job.state == "claimed"] or [self.pick_job(index)], index
+        )
 
-    def job(self, n: int) -> str:
-        """Name a recent job, or nothing."""
-        return pick(list(self.model.jobs), n)
+    def pick_lane(self, index: int) -> str:
+        return pick(list(self.model.lanes), index)
 
-    def claimed(self, n: int) -> str:
-        """Name a claimed job, whatever its lease; any other when there is none."""
-        return pick([job.job_id for job in self.model.jobs.values() if job.state == "claimed"] or [self.job(n)], n)
+    def pick_quorum(self, index: int) -> str:
+        return pick(list(self.model.quorums), index)
 
-    def lane(self, n: int) -> str:
-        return pick(list(self.model.lanes), n)
-
-    def quorum(self, n: int) -> str:
-        return pick(list(self.model.quorums), n)
-
-    def owner(self, job_id: str) -> str:
+    def pick_owner(self, job_id: str) -> str:
         job = self.model.jobs.get(job_id)
         return (job and job.owner) or "eve"
 
-    def fence(self, job_id: str, which: str) -> int | None:
-        """Give the fence of a job's last claim, one that never was, or none."""
+    def pick_fence(self, job_id: str, choice: str) -> int | None:
+        """Return the job's current fence, a stale one, or None."""
         job = self.model.jobs.get(job_id)
         last = job.fence if job and job.fence else 7
-        return {"none": None, "current": last, "stale": last - 1}[which]
+        return {"none": None, "current": last, "stale": last - 1}[choice]
 
     # The clock
 
-    @rule(by=ticks)
-    def time_passes(self, by: int) -> None:
-        self.pair.advance(by)
+    @rule(ms=ticks)
+    def advance_clock(self, ms: int) -> None:
+        self.harness.advance(ms)
 
     @precondition(lambda self: any(job.lease_until for job in self.model.jobs.values()))
-    @rule(n=recent, before=st.sampled_from((0, 0, 1)))
-    def time_reaches_the_end_of_a_lease(self, n: int, before: int) -> None:
-        ends = sorted({job.lease_until for job in self.model.jobs.values() if job.lease_until})
-        self.pair.advance(ends[n % len(ends)] - before - self.model.now)
-        self.pair.expire()
+    @rule(index=recent, before=st.sampled_from((0, 0, 1)))
+    def advance_to_lease_expiry(self, index: int, before: int) -> None:
+        expiries = sorted({job.lease_until for job in self.model.jobs.values() if job.lease_until})
+        self.harness.advance(expiries[index % len(expiries)] - before - self.model.now)
+        self.harness.expire()
 
     # Jobs
 
-    @rule(who=conductors, kind=kinds, project=projects, request=requests)
-    def a_job_is_created(self, who: str, kind: str, project: str, request: str | None) -> None:
-        facts = {"kind": kind, "project": project, "payload": f'{{"n": {len(self.model.jobs)}}}\x00é'}
-        self.tell(who, "job_create", facts, request_id=request)
+    @rule(client_id=conductors, kind=kinds, project=projects, request_id=request_ids)
+    def create_job(self, client_id: str, kind: str, project: str, request_id: str | None) -> None:
+        fields = {"kind": kind, "project": project, "payload": f'{{"n": {len(self.model.jobs)}}}\x00é'}
+        self.call(client_id, "job_create", fields, request_id=request_id)
 
-    @rule(who=conductors, kind=kinds, project=st.sampled_from((None, None, "", "p")), n=recent, request=requests)
-    def a_job_of_a_lane_is_created(self, who: str, kind: str, project: str | None, n: int, request: str | None) -> None:
-        facts = {"kind": kind, "project": project, "lane_id": self.lane(n) or NOBODY}
-        self.tell(who, "job_create", facts, request_id=request)
-
-    @rule(who=people, kind=kinds, lease=leases, request=requests, holder=holders)
-    def a_job_of_a_kind_is_claimed(
-        self, who: str, kind: str, lease: int | None, request: str | None, holder: str
+    @rule(
+        client_id=conductors,
+        kind=kinds,
+        project=st.sampled_from((None, None, "", "p")),
+        index=recent,
+        request_id=request_ids,
+    )
+    def create_job_in_lane(
+        self, client_id: str, kind: str, project: str | None, index: int, request_id: str | None
     ) -> None:
-        self.tell(who, "job_claim", {"kind": kind, "lease_seconds": lease}, request_id=request, holder=holder)
+        fields = {"kind": kind, "project": project, "lane_id": self.pick_lane(index) or UNKNOWN_ID}
+        self.call(client_id, "job_create", fields, request_id=request_id)
 
-    @rule(who=people, lease=leases, request=requests)
-    def a_job_is_claimed(self, who: str, lease: int | None, request: str | None) -> None:
-        self.tell(who, "job_claim", {"lease_seconds": lease}, request_id=request)
+    @rule(client_id=principals, kind=kinds, lease=leases, request_id=request_ids, holder=holders)
+    def claim_by_kind(self, client_id: str, kind: str, lease: int | None, request_id: str | None, holder: str) -> None:
+        self.call(client_id, "job_claim", {"kind": kind, "lease_seconds": lease}, request_id=request_id, holder=holder)
 
-    @rule(who=people)
-    def whatever_is_there_is_claimed_for_a_second(self, who: str) -> None:
-        while (said := self.tell(who, "job_claim", {"lease_seconds": 1})) != "unauthenticated" and said["claimed"]:
+    @rule(client_id=principals, lease=leases, request_id=request_ids)
+    def claim_any_kind(self, client_id: str, lease: int | None, request_id: str | None) -> None:
+        self.call(client_id, "job_claim", {"lease_seconds": lease}, request_id=request_id)
+
+    @rule(client_id=principals)
+    def claim_all(self, client_id: str) -> None:
+        while (result := self.call(client_id, "job_claim", {"lease_seconds": 1})) != "unauthenticated" and result[
+            "claimed"
+        ]:
             pass
 
-    @rule(n=recent, before=st.sampled_from((0, 0, 1)), who=people)
-    def an_expired_lease_is_taken_over(self, n: int, before: int, who: str) -> None:
-        job = self.model.jobs.get(self.claimed(n))
+    @rule(index=recent, before=st.sampled_from((0, 0, 1)), client_id=principals)
+    def reclaim_at_lease_expiry(self, index: int, before: int, client_id: str) -> None:
+        job = self.model.jobs.get(self.pick_claimed(index))
         if job and job.lease_until:
-            self.pair.advance(job.lease_until - before - self.model.now)
-        self.tell(who, "job_claim", {"kind": job.kind if job else None, "lease_seconds": 1})
+            self.harness.advance(job.lease_until - before - self.model.now)
+        self.call(client_id, "job_claim", {"kind": job.kind if job else None, "lease_seconds": 1})
 
-    @rule(who=people, n=recent, outcome=outcomes, fence=fences, request=requests)
-    def a_job_is_completed(self, who: str, n: int, outcome: str, fence: str, request: str | None) -> None:
-        facts = {"job_id": self.job(n), "outcome": outcome, "result_ref": f"ref:{who}"}
-        self.tell(who, "job_complete", facts, fence=self.fence(self.job(n), fence), request_id=request)
-
-    @rule(n=recent, outcome=outcomes, fence=fences)
-    def a_claim_is_completed_by_its_owner(self, n: int, outcome: str, fence: str) -> None:
-        job_id = self.claimed(n)
-        facts = {"job_id": job_id, "outcome": outcome}
-        self.tell(self.owner(job_id), "job_complete", facts, fence=self.fence(job_id, fence))
-
-    @rule(who=people, n=recent, fence=fences, request=requests, holder=holders)
-    def a_claim_is_released(self, who: str, n: int, fence: str, request: str | None, holder: str) -> None:
-        beside = {"fence": self.fence(self.claimed(n), fence), "request_id": request, "holder": holder}
-        self.tell(who, "job_release", {"job_id": self.claimed(n)}, **beside)
-
-    @rule(n=recent, fence=fences, request=requests)
-    def a_job_is_released_by_its_owner(self, n: int, fence: str, request: str | None) -> None:
-        job_id = self.job(n)
-        beside = {"fence": self.fence(job_id, fence), "request_id": request}
-        self.tell(self.owner(job_id), "job_release", {"job_id": job_id}, **beside)
-
-    # Jobs, as the library has them beside the tools
-
-    @rule(who=conductors, kind=kinds, project=projects, delay=delays)
-    def a_delayed_job_is_created(self, who: str, kind: str, project: str, delay: int) -> None:
-        self.library(who, "job_create", {"kind": kind, "project": project, "delay": delay})
-
-    @precondition(lambda self: any(job.due_at for job in self.model.jobs.values()))
-    @rule(n=recent, before=st.sampled_from((0, 0, 1)), who=people, kind=st.one_of(st.none(), kinds))
-    def time_reaches_a_delayed_job(self, n: int, before: int, who: str, kind: str | None) -> None:
-        due = sorted({job.due_at for job in self.model.jobs.values() if job.due_at})
-        self.pair.advance(due[n % len(due)] - before - self.model.now)
-        self.tell(who, "job_claim", {"kind": kind})
-
-    @rule(who=st.one_of(st.none(), people), n=recent, fence=fences, lease=st.sampled_from((1, 2, 60, 3600)))
-    def a_claim_is_renewed(self, who: str | None, n: int, fence: str, lease: int) -> None:
-        job_id = self.claimed(n)
-        facts = {"job_id": job_id, "lease_seconds": lease}
-        self.library(
-            who or self.owner(job_id), "job_renew", facts, self.fence(job_id, fence) or self.fence(job_id, "current")
+    @rule(client_id=principals, index=recent, outcome=outcomes, fence=fences, request_id=request_ids)
+    def complete(self, client_id: str, index: int, outcome: str, fence: str, request_id: str | None) -> None:
+        fields = {"job_id": self.pick_job(index), "outcome": outcome, "result_ref": f"ref:{client_id}"}
+        self.call(
+            client_id, "job_complete", fields, fence=self.pick_fence(self.pick_job(index), fence), request_id=request_id
         )
 
-    @rule(who=st.one_of(st.none(), people), n=recent, delay=delays)
-    def a_claim_is_given_back_for_later(self, who: str | None, n: int, delay: int) -> None:
-        job_id = self.claimed(n)
-        facts = {"job_id": job_id, "delay": delay, "reason": "not now"}
-        self.library(who or self.owner(job_id), "job_release", facts, self.fence(job_id, "current"))
+    @rule(index=recent, outcome=outcomes, fence=fences)
+    def complete_as_owner(self, index: int, outcome: str, fence: str) -> None:
+        job_id = self.pick_claimed(index)
+        fields = {"job_id": job_id, "outcome": outcome}
+        self.call(self.pick_owner(job_id), "job_complete", fields, fence=self.pick_fence(job_id, fence))
 
-    @rule(n=recent, outcome=outcomes, fence=st.sampled_from(("current", "current", "stale")))
-    def a_claim_ends_by_its_fence(self, n: int, outcome: str, fence: str) -> None:
-        job_id = self.claimed(n)
-        facts = {"job_id": job_id, "outcome": outcome} | ({"reason": "why\x00é"} if outcome == "failed" else {})
-        self.library(self.owner(job_id), "job_complete", facts, self.fence(job_id, fence))
+    @rule(client_id=principals, index=recent, fence=fences, request_id=request_ids, holder=holders)
+    def release(self, client_id: str, index: int, fence: str, request_id: str | None, holder: str) -> None:
+        options = {
+            "fence": self.pick_fence(self.pick_claimed(index), fence),
+            "request_id": request_id,
+            "holder": holder,
+        }
+        self.call(client_id, "job_release", {"job_id": self.pick_claimed(index)}, **options)
+
+    @rule(index=recent, fence=fences, request_id=request_ids)
+    def release_as_owner(self, index: int, fence: str, request_id: str | None) -> None:
+        job_id = self.pick_job(index)
+        options = {"fence": self.pick_fence(job_id, fence), "request_id": request_id}
+        self.call(self.pick_owner(job_id), "job_release", {"job_id": job_id}, **options)
+
+    # Client methods: delays, renewals and reasons
+
+    @rule(client_id=conductors, kind=kinds, project=projects, delay=delays)
+    def create_delayed_job(self, client_id: str, kind: str, project: str, delay: int) -> None:
+        self.harness.call_method(client_id, "job_create", {"kind": kind, "project": project, "delay": delay})
+
+    @precondition(lambda self: any(job.due_at for job in self.model.jobs.values()))
+    @rule(index=recent, before=st.sampled_from((0, 0, 1)), client_id=principals, kind=st.one_of(st.none(), kinds))
+    def claim_at_due_time(self, index: int, before: int, client_id: str, kind: str | None) -> None:
+        due = sorted({job.due_at for job in self.model.jobs.values() if job.due_at})
+        self.harness.advance(due[index % len(due)] - before - self.model.now)
+        self.call(client_id, "job_claim", {"kind": kind})
+
+    @rule(
+        client_id=st.one_of(st.none(), principals), index=recent, fence=fences, lease=st.sampled_from((1, 2, 60, 3600))
+    )
+    def renew(self, client_id: str | None, index: int, fence: str, lease: int) -> None:
+        job_id = self.pick_claimed(index)
+        fields = {"job_id": job_id, "lease_seconds": lease}
+        self.harness.call_method(
+            client_id or self.pick_owner(job_id),
+            "job_renew",
+            fields,
+            self.pick_fence(job_id, fence) or self.pick_fence(job_id, "current"),
+        )
+
+    @rule(client_id=st.one_of(st.none(), principals), index=recent, delay=delays)
+    def release_with_delay(self, client_id: str | None, index: int, delay: int) -> None:
+        job_id = self.pick_claimed(index)
+        fields = {"job_id": job_id, "delay": delay, "reason": "not now"}
+        self.harness.call_method(
+            client_id or self.pick_owner(job_id), "job_release", fields, self.pick_fence(job_id, "current")
+        )
+
+    @rule(index=recent, outcome=outcomes, fence=st.sampled_from(("current", "current", "stale")))
+    def finish_with_fence(self, index: int, outcome: str, fence: str) -> None:
+        job_id = self.pick_claimed(index)
+        fields = {"job_id": job_id, "outcome": outcome} | ({"reason": "why\x00é"} if outcome == "failed" else {})
+        self.harness.call_method(self.pick_owner(job_id), "job_complete", fields, self.pick_fence(job_id, fence))
 
     # Jobs in batches
 
-    @rule(who=conductors, jobs=st.lists(st.tuples(kinds, projects, st.sampled_from((0, 0, 0, 999))), max_size=6))
-    def jobs_are_created_together(self, who: str, jobs: list[tuple[str, str, int]]) -> None:
-        self.agreed = False
-        facts = [{"kind": kind, "project": project, "delay": delay} for kind, project, delay in jobs]
-        said = self.pair.create_together(who, facts)
-        self.agreed = True
-        self.met |= {("job_create in a batch", each if isinstance(each, str) else "ok") for each in said}
+    @rule(client_id=conductors, jobs=st.lists(st.tuples(kinds, projects, st.sampled_from((0, 0, 0, 999))), max_size=6))
+    def create_many(self, client_id: str, jobs: list[tuple[str, str, int]]) -> None:
+        fields = [{"kind": kind, "project": project, "delay": delay} for kind, project, delay in jobs]
+        self.harness.create_many(client_id, fields)
 
     @rule(
-        who=st.one_of(st.none(), people),
-        ends=st.lists(
+        client_id=st.one_of(st.none(), principals),
+        choices=st.lists(
             st.tuples(
                 recent, st.sampled_from(("completed", "failed", "released")), st.sampled_from((True, True, False))
             ),
@@ -224,167 +233,187 @@ class Machine(RuleBasedStateMachine):
         kind=st.one_of(st.none(), kinds),
         lease=st.sampled_from((1, 2, 60, 3600)),
     )
-    def jobs_are_ended_and_others_claimed(
-        self, who: str | None, ends: list[tuple[int, str, bool]], count: int, kind: str | None, lease: int
+    def finish_and_claim(
+        self, client_id: str | None, choices: list[tuple[int, str, bool]], count: int, kind: str | None, lease: int
     ) -> None:
-        facts: list[dict[str, Any]] = []
-        for n, outcome, current in ends:
-            job_id = self.claimed(n)
-            fence = self.fence(job_id, "current" if current else "stale")
-            also: dict[str, dict[str, Any]] = {
+        fields: list[dict[str, Any]] = []
+        for index, outcome, current in choices:
+            job_id = self.pick_claimed(index)
+            fence = self.pick_fence(job_id, "current" if current else "stale")
+            extra: dict[str, dict[str, Any]] = {
                 "completed": {},
                 "failed": {"reason": "why"},
-                "released": {"reason": "later", "delay": 999 * (n % 2)},
+                "released": {"reason": "later", "delay": 999 * (index % 2)},
             }
-            facts.append({"job_id": job_id, "outcome": outcome, "fence": fence, **also[outcome]})
-        who = who or self.owner(facts[0]["job_id"] if facts else "")
-        self.agreed = False
-        said = self.pair.turn(who, facts, count, kind, lease)
-        self.agreed = True
-        told = [said] if isinstance(said, str) else said
-        self.met |= {("a turn", each if isinstance(each, str) else "ok") for each in told}
+            fields.append({"job_id": job_id, "outcome": outcome, "fence": fence, **extra[outcome]})
+        client_id = client_id or self.pick_owner(fields[0]["job_id"] if fields else "")
+        self.harness.finish_and_claim(client_id, fields, count, kind, lease)
 
-    @rule(kind=kinds, most=st.sampled_from((1, 1, 2, None)))
-    def a_kind_is_limited(self, kind: str, most: int | None) -> None:
-        self.operator("limit_kind", kind, most)
+    @rule(kind=kinds, limit=st.sampled_from((1, 1, 2, None)))
+    def limit_kind(self, kind: str, limit: int | None) -> None:
+        self.harness.operate("limit_kind", kind, limit)
 
-    @rule(n=recent)
-    def a_job_is_requeued(self, n: int) -> None:
+    @rule(index=recent)
+    def requeue(self, index: int) -> None:
         ready = [job.job_id for job in self.model.jobs.values() if job.state == "failed" or job.attempts == 5]
-        self.operator("requeue", pick(ready, n))
+        self.harness.operate("requeue", pick(ready, index))
 
-    @rule(n=recent)
-    def a_job_is_cancelled(self, n: int) -> None:
-        self.operator("cancel", self.job(n), "no longer wanted")
+    @rule(index=recent)
+    def cancel(self, index: int) -> None:
+        self.harness.operate("cancel", self.pick_job(index), "no longer wanted")
 
     @rule()
-    def expired_work_is_swept(self) -> None:
-        self.pair.expire()
+    def expire(self) -> None:
+        self.harness.expire()
 
     # Lanes
 
     @rule(
-        who=conductors,
-        n=recent,
-        assignee=st.one_of(st.none(), people),
+        client_id=conductors,
+        index=recent,
+        assignee=st.one_of(st.none(), principals),
         task=st.sampled_from((None, None, None, "t1", "t2")),
         depends=st.one_of(st.none(), recent),
-        request=requests,
+        request_id=request_ids,
     )
-    def a_lane_is_created(
-        self, who: str, n: int, assignee: str | None, task: str | None, depends: int | None, request: str | None
+    def create_lane(
+        self,
+        client_id: str,
+        index: int,
+        assignee: str | None,
+        task: str | None,
+        depends: int | None,
+        request_id: str | None,
     ) -> None:
-        depends_on = None if depends is None else self.lane(depends) or NOBODY
-        facts = {"quorum_id": self.quorum(n), "assignee_client_id": assignee, "task_id": task, "depends_on": depends_on}
-        self.tell(who, "lane_create", facts | {"repo": "", "branch": "b"}, request_id=request)
+        depends_on = None if depends is None else self.pick_lane(depends) or UNKNOWN_ID
+        fields = {
+            "quorum_id": self.pick_quorum(index),
+            "assignee_client_id": assignee,
+            "task_id": task,
+            "depends_on": depends_on,
+        }
+        self.call(client_id, "lane_create", fields | {"repo": "", "branch": "b"}, request_id=request_id)
 
-    @rule(who=conductors, n=recent, state=states, request=requests)
-    def a_lane_is_moved(self, who: str, n: int, state: str, request: str | None) -> None:
-        self.tell(who, "lane_set_state", {"lane_id": self.lane(n), "state": state}, request_id=request)
-        self.tell(who, "lane_list", {})
-
-    @rule(who=people, n=recent, decision=st.sampled_from(("submit", "approve", "request-changes")), request=requests)
-    def a_lane_is_reviewed(self, who: str, n: int, decision: str, request: str | None) -> None:
-        self.tell(who, "lane_review", {"lane_id": self.lane(n), "decision": decision}, request_id=request)
-
-    @rule(n=recent)
-    def a_lane_is_done_and_approved(self, n: int) -> None:
-        lane_id = self.lane(n)
-        for state in ("in_progress", "done"):
-            self.tell("bob", "lane_set_state", {"lane_id": lane_id, "state": state})
-        for decision in ("submit", "approve"):
-            self.tell("bob", "lane_review", {"lane_id": lane_id, "decision": decision})
+    @rule(client_id=conductors, index=recent, state=states, request_id=request_ids)
+    def set_lane_state(self, client_id: str, index: int, state: str, request_id: str | None) -> None:
+        self.call(
+            client_id, "lane_set_state", {"lane_id": self.pick_lane(index), "state": state}, request_id=request_id
+        )
+        self.call(client_id, "lane_list", {})
 
     @rule(
-        who=conductors,
-        n=recent,
+        client_id=principals,
+        index=recent,
+        decision=st.sampled_from(("submit", "approve", "request-changes")),
+        request_id=request_ids,
+    )
+    def review_lane(self, client_id: str, index: int, decision: str, request_id: str | None) -> None:
+        self.call(
+            client_id, "lane_review", {"lane_id": self.pick_lane(index), "decision": decision}, request_id=request_id
+        )
+
+    @rule(index=recent)
+    def make_lane_mergeable(self, index: int) -> None:
+        lane_id = self.pick_lane(index)
+        for state in ("in_progress", "done"):
+            self.call("bob", "lane_set_state", {"lane_id": lane_id, "state": state})
+        for decision in ("submit", "approve"):
+            self.call("bob", "lane_review", {"lane_id": lane_id, "decision": decision})
+
+    @rule(
+        client_id=conductors,
+        index=recent,
         outcome=st.sampled_from(("merged", "merged", "conflicted", "skipped")),
         commit=st.sampled_from((None, "", "abc", "def")),
-        request=requests,
+        request_id=request_ids,
     )
-    def a_lane_is_merged(self, who: str, n: int, outcome: str, commit: str | None, request: str | None) -> None:
-        facts = {"lane_id": self.lane(n), "outcome": outcome, "result_commit": commit}
-        self.tell(who, "lane_merge", facts, request_id=request)
+    def merge_lane(self, client_id: str, index: int, outcome: str, commit: str | None, request_id: str | None) -> None:
+        fields = {"lane_id": self.pick_lane(index), "outcome": outcome, "result_commit": commit}
+        self.call(client_id, "lane_merge", fields, request_id=request_id)
 
     @rule(
-        who=people,
+        client_id=principals,
         project=st.sampled_from((None, None, None, "", "p", "p" * 200)),
-        n=st.one_of(st.none(), recent),
+        index=st.one_of(st.none(), recent),
         state=st.one_of(st.none(), states),
         limit=st.sampled_from((None, None, -1, 1, 2, 1000)),
     )
-    def lanes_are_listed(
-        self, who: str, project: str | None, n: int | None, state: str | None, limit: int | None
+    def list_lanes(
+        self, client_id: str, project: str | None, index: int | None, state: str | None, limit: int | None
     ) -> None:
-        quorum_id = None if n is None else self.quorum(n)
-        self.tell(who, "lane_list", {"project": project, "quorum_id": quorum_id, "state": state, "limit": limit})
+        quorum_id = None if index is None else self.pick_quorum(index)
+        self.call(client_id, "lane_list", {"project": project, "quorum_id": quorum_id, "state": state, "limit": limit})
 
     # Any tool
 
-    @rule(who=people, call=st.sampled_from(UNACCEPTABLE), request=requests)
-    def a_call_is_unacceptable(self, who: str, call: tuple[str, dict[str, Any]], request: str | None) -> None:
-        assert self.tell(who, *call, request_id=request) == "invalid_argument"
+    @rule(client_id=principals, call=st.sampled_from(INVALID_CALLS), request_id=request_ids)
+    def send_invalid_arguments(self, client_id: str, call: tuple[str, dict[str, Any]], request_id: str | None) -> None:
+        assert self.call(client_id, *call, request_id=request_id) == "invalid_argument"
 
     @precondition(lambda self: self.calls)
-    @rule(n=recent)
-    def a_call_is_repeated(self, n: int) -> None:
-        who, tool, arguments, beside = self.calls[-1 - n % len(self.calls)]
-        self.tell(who, tool, arguments, **beside)
+    @rule(index=recent)
+    def repeat_call(self, index: int) -> None:
+        client_id, tool, arguments, options = self.calls[-1 - index % len(self.calls)]
+        self.call(client_id, tool, arguments, **options)
 
     # The registry
 
-    @rule(who=people, project=st.sampled_from(("", "p", "p:k%3A", "*")), given=st.booleans())
-    def a_grant_changes(self, who: str, project: str, given: bool) -> None:
-        self.operator("grant" if given else "revoke", who, project)
+    @rule(client_id=principals, project=st.sampled_from(("", "p", "p:k%3A", "*")), granted=st.booleans())
+    def change_grant(self, client_id: str, project: str, granted: bool) -> None:
+        self.harness.operate("grant" if granted else "revoke", client_id, project)
 
     @rule(
-        who=people, move=st.sampled_from(("set_conductor", "set_live", "set_live", "add_principal")), to=st.booleans()
+        client_id=principals,
+        operation=st.sampled_from(("set_conductor", "set_live", "set_live", "add_principal")),
+        to=st.booleans(),
     )
-    def a_principal_changes(self, who: str, move: str, to: bool) -> None:
-        self.operator(move, who, to, *((("p",),) if move == "add_principal" else ()))
+    def change_principal(self, client_id: str, operation: str, to: bool) -> None:
+        self.harness.operate(operation, client_id, to, *((("p",),) if operation == "add_principal" else ()))
 
     @precondition(lambda self: not all(principal.live for principal in self.model.principals.values()))
     @rule()
-    def everybody_is_live_again(self) -> None:
+    def enable_all_principals(self) -> None:
         for name in self.model.principals:
-            self.operator("set_live", name, True)
+            self.harness.operate("set_live", name, True)
 
     @rule(
-        n=recent,
-        who=people,
-        move=st.sampled_from(("open_quorum", "add_participant", "remove_participant", "close_quorum")),
+        index=recent,
+        client_id=principals,
+        operation=st.sampled_from(("open_quorum", "add_participant", "remove_participant", "close_quorum")),
         project=projects,
     )
-    def a_quorum_changes(self, n: int, who: str, move: str, project: str) -> None:
-        if move == "open_quorum":
-            self.pair.open_quorum(project, who, "dan")
+    def change_quorum(self, index: int, client_id: str, operation: str, project: str) -> None:
+        if operation == "open_quorum":
+            self.harness.open_quorum(project, client_id, "dan")
         else:
-            self.operator(move, self.quorum(n), *(() if move == "close_quorum" else (who,)))
+            self.harness.operate(
+                operation, self.pick_quorum(index), *(() if operation == "close_quorum" else (client_id,))
+            )
 
-    @rule(task=st.sampled_from(("t1", "t2")), move=st.sampled_from(("add_task", "add_task", "close_task")))
-    def a_task_changes(self, task: str, move: str) -> None:
-        self.operator(move, task)
+    @rule(task=st.sampled_from(("t1", "t2")), operation=st.sampled_from(("add_task", "add_task", "close_task")))
+    def change_task(self, task: str, operation: str) -> None:
+        self.harness.operate(operation, task)
 
     def teardown(self) -> None:
         try:
-            if self.agreed:
-                self.finish()
+            if not self.harness.diverged:
+                self.check_final_state()
         finally:
             self.queue.close()
 
-    def finish(self) -> None:
-        """Let everybody look at the lanes and claim what is left, then compare all that is stored."""
-        self.pair.compare()
-        for who in PEOPLE:
-            self.tell(who, "lane_list", {})
-        self.pair.advance(3_600_000)
-        for who in ("dan", "eve", "ann", "fay"):
-            self.whatever_is_there_is_claimed_for_a_second(who)
-        self.pair.compare()
+    def check_final_state(self) -> None:
+        """Compare the stored state before and after claiming all remaining jobs."""
+        self.harness.compare_state()
+        for client_id in PRINCIPALS:
+            self.call(client_id, "lane_list", {})
+        self.harness.advance(3_600_000)
+        for client_id in ("dan", "eve", "ann", "fay"):
+            self.claim_all(client_id)
+        self.harness.compare_state()
 
 
-def pick(names: list[str], n: int) -> str:
-    """Name one of the newest, or, now and then, nothing."""
-    if n < 7 and names:
-        return names[-1 - n % len(names)]
-    return NAMED_BY_NOTHING[len(names) % len(NAMED_BY_NOTHING)]
+def pick(ids: list[str], index: int) -> str:
+    """Return one of the newest IDs, or sometimes an unknown one."""
+    if index < 7 and ids:
+        return ids[-1 - index % len(ids)]
+    return UNKNOWN_IDS[len(ids) % len(UNKNOWN_IDS)]

@@ -1,33 +1,38 @@
-"""The queue in plain Python, written from the contract: what each call must answer, or the code that refuses it.
+"""A reference model of the queue in plain Python, written from the contract.
 
-`Model` is told what a real queue was told, with the ids that the queue chose; ``now`` is the server's clock.
+The model receives the same calls as a real queue, along with the IDs that the queue generated.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
-from tests.system.model.arguments import given
+from tests.system.model.arguments import normalize_arguments
 from tests.system.model.jobs import Jobs
-from tests.system.model.registry import Given, Refused, require
+from tests.system.model.registry import Fields, Rejected, require
 
-Answer = tuple[Given, int | None, bool]
-"""The result object, a claim's fence, whether it is a replay."""
+IDEMPOTENCY_WINDOW_MS = 600_000
 
-WINDOW = 600_000
+
+class Response(NamedTuple):
+    """A tool result and its metadata."""
+
+    result: Fields
+    fence: int | None
+    replayed: bool
 
 
 class Model(Jobs):
-    """The nine tools, with what a call may carry beside its arguments, and the operators' moves."""
+    """Adds validation, authentication and request IDs to the tools. `now` is the server time in milliseconds."""
 
     def __init__(self, now: int) -> None:
         super().__init__(now)
-        self.memory: dict[tuple[str, str], tuple[int, Any, Answer]] = {}
+        self.idempotency_records: dict[tuple[str, str], tuple[int, Any, Response]] = {}
 
     def call(
         self,
-        who: str,
+        client_id: str,
         tool: str,
         arguments: Mapping[str, Any],
         *,
@@ -35,39 +40,43 @@ class Model(Jobs):
         fence: int | None = None,
         holder: str = "h",
         new_id: str = "",
-    ) -> Answer:
-        """Give the answer, or raise `Refused`. ``new_id`` is the id that the queue gave to what it created."""
-        facts = given(tool, arguments)
-        if facts is None:
-            raise Refused("invalid_argument")
-        require(who in self.principals and self.principals[who].live, "unauthenticated")
-        self.who, self.me, self.fence, self.new_id = who, self.principals[who], fence, new_id
-        self.beside = {"holder": holder} | ({"request_id": request_id} if request_id else {})
-        call = (holder, tool, fence, {"lease_seconds": 300, **facts} if tool == "job_claim" else facts)
-        until, remembered, first = self.memory.get((who, request_id or ""), (0, None, None))
-        if first and tool != "lane_list" and self.now < until:
-            require(call == remembered, "request_id_reused")
-            return self._again(first)
-        result = getattr(self, tool)(facts)
-        won = self.jobs[result["job_id"]].fence if result.get("claimed") else None
-        answer = (result, won, "idempotent" in result)
+    ) -> Response:
+        """Return a tool's response, or raise `Rejected`. `new_id` is the ID for a job or lane that it creates."""
+        fields = normalize_arguments(tool, arguments)
+        if fields is None:
+            raise Rejected("invalid_argument")
+        require(client_id in self.principals and self.principals[client_id].live, "unauthenticated")
+        self.client_id, self.principal, self.fence, self.new_id = client_id, self.principals[client_id], fence, new_id
+        self.options = {"holder": holder} | ({"request_id": request_id} if request_id else {})
+        call = (holder, tool, fence, {"lease_seconds": 300, **fields} if tool == "job_claim" else fields)
+        expires_at, original_call, original = self.idempotency_records.get(
+            (client_id, request_id or ""), (0, None, None)
+        )
+        if original and tool != "lane_list" and self.now < expires_at:
+            require(call == original_call, "request_id_reused")
+            return self._replay(original)
+        result = getattr(self, tool)(fields)
+        new_fence = self.jobs[result["job_id"]].fence if result.get("claimed") else None
+        response = Response(result, new_fence, "idempotent" in result)
         if request_id and tool not in ("lane_list", "job_complete") and result != {"claimed": False}:
-            self.memory[who, request_id] = (self.now + WINDOW, call, answer)
-        return answer
+            self.idempotency_records[client_id, request_id] = (self.now + IDEMPOTENCY_WINDOW_MS, call, response)
+        return response
 
-    def library(self, who: str, move: str, facts: Given, *, fence: int | None = None, new_id: str = "") -> Given:
-        """Give the answer to a move of the library beside the tools, or raise `Refused`."""
-        require(who in self.principals and self.principals[who].live, "unauthenticated")
-        self.who, self.me, self.fence, self.new_id = who, self.principals[who], fence, new_id
-        self.beside = {"holder": "h"}
-        answer: Given = getattr(self, move)(facts)
-        return answer
+    def call_method(
+        self, client_id: str, operation: str, fields: Fields, *, fence: int | None = None, new_id: str = ""
+    ) -> Fields:
+        """Return the result of a client method, which also accepts delays and reasons, or raise `Rejected`."""
+        require(client_id in self.principals and self.principals[client_id].live, "unauthenticated")
+        self.client_id, self.principal, self.fence, self.new_id = client_id, self.principals[client_id], fence, new_id
+        self.options = {"holder": "h"}
+        response: Fields = getattr(self, operation)(fields)
+        return response
 
-    def _again(self, first: Answer) -> Answer:
-        result, fence, _ = first
+    def _replay(self, original: Response) -> Response:
+        result, fence, _ = original
         if "claimed" in result:
             job = self.jobs[result["job_id"]]
             current = job.state == "claimed" and self.now < job.lease_until and job.fence == fence
-            if not (current and self.me.covers(job.project)):
-                return {"claimed": False}, None, True
-        return result, fence, True
+            if not (current and self.principal.covers(job.project)):
+                return Response({"claimed": False}, None, True)
+        return Response(result, fence, True)

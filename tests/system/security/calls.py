@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from tests.system.model.arguments import UNACCEPTABLE
+from tests.system.model.arguments import INVALID_CALLS
 from tests.system.security import worlds
 from tests.system.security.worlds import CALLERS, HIDDEN_PROJECTS, KINDS, PROJECTS, Call, World, even, stir
 
@@ -27,7 +27,7 @@ class Calls:
         """Draw a call, given what has a name in a world."""
         pick, ids = self.chance.choice, world.ids
         if self.chance.random() < 0.03:
-            tool, arguments = pick(UNACCEPTABLE)
+            tool, arguments = pick(INVALID_CALLS)
             return Call(pick(tuple(CALLERS)), tool, arguments)
         boss = self.chance.random() < 0.35
         tool = pick(_BOSS if boss else _OTHERS)

@@ -12,8 +12,7 @@ from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import BY_NAME
 from tests.contract.helpers import MISSING, PROJECT, raw, unchanged
 from tests.support.queue import Queue
-from tests.system.model.arguments import ARGUMENTS
-from tests.system.model.arguments import given as acceptable
+from tests.system.model.arguments import ARGUMENTS, normalize_arguments
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 
@@ -74,7 +73,7 @@ def check(queue: Queue, clients: list[Client], tool: str, arguments: dict[str, A
         else:
             code = "ok"
             assert set(answer) <= set(BY_NAME[tool].result_keys)
-        assert (code == "invalid_argument") == (acceptable(tool, arguments) is None), code
+        assert (code == "invalid_argument") == (normalize_arguments(tool, arguments) is None), code
         assert code not in ("internal", "unavailable")
 
 

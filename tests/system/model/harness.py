@@ -1,0 +1,250 @@
+"""Send each operation to a real queue and to the model, and require equal results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from shampoo_queue import Client, JobOutcome, Shampoo, ToolError
+from shampoo_queue.contract import JobClaimResult, Meta, Result
+from shampoo_queue.contract.errors import CallError
+from tests.support.queue import Queue
+from tests.system.model.model import Model, Response
+from tests.system.model.registry import Fields, Rejected, format_time
+
+JOB_FIELDS = ("kind", "project", "state", "owner", "holder", "attempts", "fence", "result_ref", "reason", "payload")
+
+
+class Harness:
+    """A queue on the fake clock, and its model. Operations return their result, or the error code if rejected."""
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue, self.clock = queue, queue.stop_clock()
+        self.model = Model(self.clock.now)
+        self.trace: list[str] = []
+        self.diverged = False
+
+    def advance(self, ms: int) -> None:
+        """Advance both clocks."""
+        self.trace.append(f"{ms:+} ms")
+        self.clock.set(self.clock.now + ms)
+        self.model.now = self.clock.now
+
+    def call(self, client_id: str, tool: str, arguments: Fields, **options: Any) -> Any:
+        """Call a tool. The options are `request_id`, `fence` and `holder`."""
+        response = self._check(
+            f"{client_id} {tool} {arguments} {options}",
+            lambda: call_tool(self._client(client_id), tool, arguments, **options),
+            lambda actual: self.model.call(client_id, tool, arguments, new_id=find_new_id(actual), **options),
+        )
+        return response.result if isinstance(response, Response) else response
+
+    def call_method(self, client_id: str, operation: str, fields: Fields, fence: int | None = None) -> Any:
+        """Call the client method for an operation. A ``delay`` field is in milliseconds."""
+        return self._check(
+            f"{client_id} {operation} (client method) {fields} fence={fence}",
+            lambda: _dump(_call_method(self._client(client_id), operation, fields, fence)),
+            lambda actual: self._predict(client_id, operation, fields, fence, find_new_id(actual)),
+        )
+
+    def create_many(self, client_id: str, jobs: Sequence[Fields]) -> Any:
+        """Create jobs as a batch on the queue, and one by one on the model."""
+
+        def predict(actual: Any) -> Any:
+            pairs = zip(jobs, map(find_new_id, actual), strict=True)
+            return [self._predict(client_id, "job_create", job, None, new_id) for job, new_id in pairs]
+
+        return self._check(
+            f"{client_id} create_many {jobs}",
+            lambda: [_dump(result) for result in self._client(client_id).create_many(map(_build_job, jobs))],
+            predict,
+        )
+
+    def finish_and_claim(
+        self, client_id: str, outcomes: Sequence[Fields], count: int, kind: str | None, lease_seconds: int
+    ) -> Any:
+        """Finish and claim jobs as a batch on the queue, and one by one on the model."""
+        request: Fields = {"kind": kind, "lease_seconds": lease_seconds}
+
+        def run() -> Any:
+            finished, claims = self._client(client_id).finish_and_claim(map(_build_outcome, outcomes), count, **request)
+            return [_dump(result) for result in (*finished, *claims)]
+
+        def predict(_: Any) -> Any:
+            results = []
+            for fields in outcomes:
+                operation = "job_release" if fields["outcome"] == "released" else "job_complete"
+                results.append(self._predict(client_id, operation, fields, fields["fence"]))
+            for _ in range(count):
+                claim = self._predict(client_id, "job_claim", request)
+                if isinstance(claim, str):
+                    return results or claim
+                if claim["claimed"]:
+                    results.append(claim)
+            return results
+
+        return self._check(f"{client_id} finish_and_claim {outcomes} {count} {request}", run, predict)
+
+    def operate(self, action: str, *args: Any) -> Any:
+        """Run an operator action, named after the model's method."""
+        return self._check(
+            f"operator {action} {args}",
+            lambda: _operate(self.queue.shampoo, action, args),
+            lambda _: getattr(self.model, action)(*args),
+        )
+
+    def open_quorum(self, project: str, *participants: str) -> Any:
+        """Open a quorum. The result is its ID."""
+
+        def predict(quorum_id: str) -> str:
+            self.model.open_quorum(quorum_id, project, participants)
+            return quorum_id
+
+        return self._check(
+            f"operator open_quorum {project!r} {participants}",
+            lambda: self.queue.shampoo.registry.open_quorum(project, participants),
+            predict,
+        )
+
+    def expire(self) -> None:
+        """Sweep expired leases. The counts must match, and nothing may need repair."""
+
+        def run() -> Any:
+            sweep = self.queue.shampoo.ops.expire()
+            assert not sweep.reindexed and not sweep.damaged
+            return sweep.expired, sweep.exhausted
+
+        self._check("operator expire", run, lambda _: self.model.expire())
+
+    def compare_state(self) -> None:
+        """Compare jobs, lanes, events and the registry with the model, then audit the raw keys."""
+        shampoo, model = self.queue.shampoo, self.model
+        for job_id, job in model.jobs.items():
+            expected = {name: getattr(job, name) for name in JOB_FIELDS}
+            expected |= _format_times(vars(job), "lease_until", "due_at")
+            self._compare_fields({**(shampoo.ops.job(job_id) or {}), "payload": shampoo.ops.payload(job_id)}, expected)
+        for lane_id, lane in model.lanes.items():
+            expected = lane | _format_times(lane, "created_at", "changed_at")
+            self._compare_fields(shampoo.ops.lane(lane_id) or {}, expected)
+        events = read_history(shampoo)
+        self.assert_equal([event["event"] for event in events], [event["event"] for event in model.events])
+        for event, expected in zip(events, model.events, strict=True):
+            self._compare_fields(event, expected | _format_times(expected, "at"))
+        self.assert_equal(
+            [(p.client_id, p.live, p.conductor, list(p.grants)) for p in shampoo.registry.principals()],
+            [(client_id, p.live, p.conductor, sorted(p.grants)) for client_id, p in model.principals.items()],
+        )
+        self.assert_equal(
+            [(q.quorum_id, q.project, q.open, list(q.participants)) for q in shampoo.registry.quorums()],
+            [(quorum_id, q.project, q.open, sorted(q.participants)) for quorum_id, q in model.quorums.items()],
+        )
+        self.assert_equal([(task.task_id, task.live) for task in shampoo.registry.tasks()], list(model.tasks.items()))
+        self.assert_equal(self.queue.problems(), [])
+
+    def assert_equal(self, actual: Any, expected: Any) -> None:
+        """Fail with the trace of all operations so far unless the values are equal."""
+        if actual != expected:
+            self.diverged = True
+            raise AssertionError("\n".join((*self.trace, f"actual:   {actual}", f"expected: {expected}")))
+
+    def _compare_fields(self, actual: Mapping[str, Any], expected: Fields) -> None:
+        """Compare the expected fields, treating missing, empty and zero alike."""
+        self.assert_equal(*({name: fields.get(name) or None for name in expected} for fields in (actual, expected)))
+
+    def _client(self, client_id: str) -> Client:
+        return self.queue.shampoo.client(client_id, holder="h")
+
+    def _predict(
+        self, client_id: str, operation: str, fields: Fields, fence: int | None = None, new_id: str = ""
+    ) -> Any:
+        return capture(lambda: self.model.call_method(client_id, operation, fields, fence=fence, new_id=new_id))
+
+    def _check(self, description: str, run: Callable[[], Any], predict: Callable[[Any], Any]) -> Any:
+        """`predict` receives the actual result only to learn generated IDs."""
+        actual = capture(run)
+        self.trace.append(f"{description} -> {actual}")
+        self.assert_equal(actual, capture(lambda: predict(actual)))
+        return actual
+
+
+def capture(operation: Callable[[], Any]) -> Any:
+    """Return the result of an operation on the queue or the model, or its error code."""
+    try:
+        return operation()
+    except CallError as error:
+        return error.code
+    except Rejected as error:
+        return str(error)
+
+
+def call_tool(client: Client, tool: str, arguments: Fields, **options: Any) -> Response:
+    """Call a tool and return its result in the model's format."""
+    result = client.call(tool, arguments, **options)
+    return Response(dict(result), result.meta.fence, result.meta.replayed)
+
+
+def find_new_id(actual: Response | Fields | str) -> str:
+    """Return the job or lane ID in a result, or an empty string."""
+    result = actual.result if isinstance(actual, Response) else actual
+    return "" if isinstance(result, str) else result.get("job_id") or result.get("lane_id", "")
+
+
+def read_history(shampoo: Shampoo) -> list[Any]:
+    """Return all events, oldest first."""
+    events: list[Any] = []
+    while page := shampoo.history(after=events[-1].id if events else None, limit=1000):
+        events += page
+    return events
+
+
+def parse_time(timestamp: str) -> int:
+    """Convert an API timestamp to epoch milliseconds."""
+    return round(datetime.fromisoformat(timestamp).timestamp() * 1000)
+
+
+def _format_times(fields: Fields, *names: str) -> Fields:
+    return {name: fields[name] and format_time(fields[name]) for name in names}
+
+
+def _operate(shampoo: Shampoo, action: str, args: Sequence[Any]) -> Any:
+    registry = shampoo.registry
+    match action, args:
+        case "add_principal", (client_id, conductor, grants):
+            return registry.add_principal(client_id, conductor=conductor, grants=grants)
+        case "set_live", (client_id, live):
+            return (registry.enable_principal if live else registry.disable_principal)(client_id)
+        case "add_task", (task_id,):
+            registry.add_task(task_id)
+            return None
+    return getattr(shampoo.ops if action in ("requeue", "cancel", "limit_kind") else registry, action)(*args)
+
+
+def _call_method(client: Client, operation: str, fields: Fields, fence: int | None) -> Result:
+    if operation == "job_create":
+        return client.job_create(**_build_job(fields))
+    claim, reason = _build_claim(fields["job_id"], fence), fields.get("reason", "")
+    if operation == "job_renew":
+        return client.renew(claim, lease_seconds=fields["lease_seconds"])
+    if operation == "job_release":
+        return client.release(claim, delay_seconds=fields["delay"] / 1000, reason=reason)
+    return client.complete(claim) if fields["outcome"] == "completed" else client.fail(claim, reason=reason)
+
+
+def _build_job(fields: Fields) -> Fields:
+    return {"kind": fields["kind"], "project": fields["project"], "delay_seconds": fields["delay"] / 1000}
+
+
+def _build_claim(job_id: str, fence: int | None) -> JobClaimResult:
+    return JobClaimResult(claimed=True, job_id=job_id, meta=Meta(fence=fence))
+
+
+def _build_outcome(fields: Fields) -> JobOutcome:
+    claim, delay_seconds = _build_claim(fields["job_id"], fields["fence"]), fields.get("delay", 0) / 1000
+    return JobOutcome(claim, fields["outcome"], reason=fields.get("reason", ""), delay_seconds=delay_seconds)
+
+
+def _dump(result: Result | ToolError) -> Any:
+    if isinstance(result, ToolError):
+        return result.code
+    return {name: value for name, value in result.model_dump().items() if (name, value) != ("idempotent", False)}

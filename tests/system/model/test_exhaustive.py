@@ -1,0 +1,189 @@
+"""Every short sequence of operations on two jobs, and every sequence on one lane, matches the model.
+
+The expected state counts keep a search from shrinking unnoticed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator
+from functools import partial
+from itertools import product
+
+import pytest
+
+from tests.support.queue import Queue
+from tests.system.model.explorer import Explorer, Step
+from tests.system.model.harness import Harness
+from tests.system.model.lanes import REVIEWS, STATES
+from tests.system.model.model import IDEMPOTENCY_WINDOW_MS, Model
+from tests.system.model.registry import Fields
+
+LEASE_MS = 10_000
+LEASE: Fields = {"lease_seconds": LEASE_MS // 1000}
+CLIENTS = ("conductor", "worker")
+JOBS: list[Fields] = [{"kind": "k", "project": "p"}, {"kind": "l", "project": "q"}]
+MISSING = "missing"
+
+slow = partial(pytest.param, marks=pytest.mark.slow)
+
+
+@pytest.fixture
+def harness(queue: Queue) -> Harness:
+    harness = Harness(queue)
+    for client_id in CLIENTS:
+        harness.operate("add_principal", client_id, client_id == "conductor", ("p", "q"))
+    return harness
+
+
+def find_job(harness: Harness, spec: Fields) -> tuple[str, int]:
+    """Return the ID and fence of one of `JOBS`, with placeholders before it is created or claimed."""
+    for job in harness.model.jobs.values():
+        if job.project == spec["project"]:
+            return job.job_id, job.fence or 7
+    return MISSING, 7
+
+
+def tool_steps(harness: Harness) -> Iterator[Step]:
+    for client_id, kind in product(CLIENTS, (None, "k", "l")):
+        yield partial(harness.call, client_id, "job_claim", LEASE | {"kind": kind})
+    for spec in JOBS:
+        job_id, current = find_job(harness, spec)
+        if job_id == MISSING:
+            yield from (partial(harness.call, client_id, "job_create", spec) for client_id in CLIENTS)
+        for client_id, fence in product(CLIENTS, (None, current, current - 1)):
+            call = partial(harness.call, client_id, fence=fence)
+            yield partial(call, "job_release", {"job_id": job_id})
+            for outcome in ("completed", "failed"):
+                yield partial(call, "job_complete", {"job_id": job_id, "outcome": outcome})
+    yield from operator_and_clock_steps(harness)
+    yield from registry_steps(harness)
+
+
+def delay_and_renewal_steps(harness: Harness) -> Iterator[Step]:
+    delay: Fields = {"delay": LEASE_MS // 2}
+    for client_id, kind in product(CLIENTS, (None, "k")):
+        yield partial(harness.call, client_id, "job_claim", LEASE | {"kind": kind})
+    for spec in JOBS:
+        job_id, current = find_job(harness, spec)
+        if job_id == MISSING:
+            yield partial(harness.call, "conductor", "job_create", spec)
+            yield partial(harness.call_method, "conductor", "job_create", spec | delay)
+        for client_id, fence in (("worker", current), ("worker", current - 1), ("conductor", current)):
+            yield partial(harness.call_method, client_id, "job_renew", LEASE | {"job_id": job_id}, fence)
+        yield partial(harness.call_method, "worker", "job_release", delay | {"job_id": job_id}, current)
+        yield partial(harness.call, "worker", "job_complete", {"job_id": job_id, "outcome": "failed"})
+    yield from (partial(harness.operate, "limit_kind", "k", limit) for limit in (1, None))
+    yield from operator_and_clock_steps(harness)
+
+
+def request_id_steps(harness: Harness) -> Iterator[Step]:
+    job_id, fence = find_job(harness, JOBS[0])
+    for client_id, request_id in (("conductor", "r1"), ("worker", "r1"), ("worker", "r2")):
+        yield partial(harness.call, client_id, "job_claim", LEASE, request_id=request_id)
+        yield partial(harness.call, client_id, "job_release", {"job_id": job_id}, request_id=request_id)
+    yield partial(harness.call, "conductor", "job_create", JOBS[1], request_id="r1")
+    reuse = partial(harness.call, "worker", request_id="r1")
+    yield partial(reuse, "job_claim", LEASE, holder="other")
+    yield partial(reuse, "job_claim", LEASE | {"kind": "k"})
+    yield partial(reuse, "job_release", {"job_id": job_id}, fence=fence)
+    yield partial(reuse, "job_complete", {"job_id": job_id, "outcome": "completed"})
+    yield partial(harness.call, "worker", "job_complete", {"job_id": job_id, "outcome": "failed"})
+    yield from (partial(harness.advance, ms) for ms in (LEASE_MS, IDEMPOTENCY_WINDOW_MS - LEASE_MS))
+    yield from registry_steps(harness)
+
+
+def operator_and_clock_steps(harness: Harness) -> Iterator[Step]:
+    for spec in JOBS:
+        job_id, _ = find_job(harness, spec)
+        yield partial(harness.operate, "requeue", job_id)
+        yield partial(harness.operate, "cancel", job_id, "obsolete")
+    yield harness.expire
+    yield from (partial(harness.advance, ms) for ms in (LEASE_MS // 2, LEASE_MS))
+
+
+def registry_steps(harness: Harness) -> Iterator[Step]:
+    for action, value in (("revoke", "p"), ("grant", "p"), ("set_live", False), ("set_live", True)):
+        yield partial(harness.operate, action, "worker", value)
+
+
+def fingerprint_jobs(model: Model) -> Hashable:
+    """Return everything that affects later job operations, without IDs, fences or absolute times."""
+    jobs = model.jobs.values()
+    unfinished = sorted((job for job in jobs if not job.is_terminal()), key=lambda job: job.claimable_at())
+    return (
+        frozenset((job.project, job.state, job.owner, job.attempts, bool(job.fence), bool(job.due_at)) for job in jobs),
+        tuple((job.project, max(0, job.claimable_at() - model.now)) for job in unfinished),
+        tuple(sorted(model.last_served, key=lambda project: model.last_served[project])),
+        tuple((principal.live, frozenset(principal.grants)) for principal in model.principals.values()),
+        tuple(model.limits.items()),
+        frozenset(fingerprint_idempotency_records(model)),
+    )
+
+
+def fingerprint_idempotency_records(model: Model) -> Iterator[Hashable]:
+    for key, (expires_at, (holder, tool, fence, fields), response) in model.idempotency_records.items():
+        if expires_at > model.now:
+            job = model.jobs[response.result["job_id"]]
+            call = (holder, tool, fence and fence == job.fence, fields.get("kind"), job.project)
+            yield key, expires_at - model.now, call, response.fence == job.fence
+
+
+@pytest.mark.parametrize("depth, states", [(3, 60), slow(5, 392)])
+def test_new_jobs(harness: Harness, depth: int, states: int) -> None:
+    assert Explorer(harness, tool_steps, fingerprint_jobs).explore(depth) == states
+
+
+@pytest.mark.parametrize("depth, states", [(2, 55), slow(3, 234)])
+def test_jobs_with_one_attempt_left(harness: Harness, depth: int, states: int) -> None:
+    for spec in JOBS:
+        job_id = harness.call("conductor", "job_create", spec)["job_id"]
+        for _ in range(4):
+            harness.call("worker", "job_claim", {"kind": spec["kind"]})
+            harness.call("worker", "job_release", {"job_id": job_id})
+    assert Explorer(harness, tool_steps, fingerprint_jobs).explore(depth) == states
+
+
+@pytest.mark.parametrize("depth, states", [(3, 254), slow(4, 960)])
+def test_repeated_and_reused_request_ids(harness: Harness, depth: int, states: int) -> None:
+    harness.call("conductor", "job_create", JOBS[0])
+    assert Explorer(harness, request_id_steps, fingerprint_jobs).explore(depth) == states
+
+
+@pytest.mark.parametrize("depth, states", [(3, 72), slow(5, 367)])
+def test_delays_renewals_and_limits(harness: Harness, depth: int, states: int) -> None:
+    assert Explorer(harness, delay_and_renewal_steps, fingerprint_jobs).explore(depth) == states
+
+
+def lane_steps(harness: Harness) -> Iterator[Step]:
+    (lane_id,) = harness.model.lanes
+
+    def call(client_id: str, tool: str, **arguments: str | None) -> None:
+        if not isinstance(harness.call(client_id, tool, {"lane_id": lane_id, **arguments}), str):
+            harness.call("member", "lane_list", {})
+            harness.advance(1)  # so that the next update has a different changed_at
+
+    for client_id in harness.model.principals:
+        yield from (partial(call, client_id, "lane_set_state", state=state) for state in (*STATES, "", "Open"))
+        yield from (partial(call, client_id, "lane_review", decision=decision) for decision in REVIEWS)
+        for outcome, commit in product(("merged", "conflicted", "skipped"), (None, "abc", "def")):
+            yield partial(call, client_id, "lane_merge", outcome=outcome, result_commit=commit)
+
+
+def fingerprint_lane(model: Model) -> Hashable:
+    (lane,) = model.lanes.values()
+    return lane["state"], lane["review_state"], lane["merge_state"], lane["result_commit"]
+
+
+@pytest.mark.slow
+def test_every_reachable_lane_state(harness: Harness) -> None:
+    for client_id, grant in (("member", "p"), ("outsider", "p"), ("wildcard", "*")):
+        harness.operate("add_principal", client_id, False, (grant,))
+    quorum_id = harness.open_quorum("p", "worker", "member")
+    harness.call("conductor", "lane_create", {"quorum_id": quorum_id, "assignee_client_id": "worker"})
+
+    commits, review_states, later_states = 3, 4, 4
+    while_open = 1 + commits  # no merge outcome, or skipped
+    once_started = 1 + 2 * commits  # also conflicted
+    merged = commits - 1  # only done and approved, and only with a commit
+    reachable = review_states * (while_open + later_states * once_started) + merged
+    assert Explorer(harness, lane_steps, fingerprint_lane).explore(depth=reachable) == reachable
