@@ -62,6 +62,7 @@ def measure_memory(options: Options) -> Table:
 
     def measure(deployment: Deployment) -> Row:
         server = deployment.server
+        server.client.config_set("latency-tracking", "no")  # it allocates a histogram per command
         deployment.fill(1)  # loads scripts and creates the queue's fixed keys
         empty = server.read_memory_bytes()
         deployment.fill(jobs)
