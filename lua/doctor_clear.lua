@@ -1,17 +1,16 @@
 #!lua flags=allow-oom
--- Take a key of another type away from where every move needs a good one; only while it still is of another type.
--- Request: the key after the profile's prefix, the type that it must have
--- Reply:   1 when it is gone now, 0 when it is of that type by now, or not there
+-- Delete a key that every write needs, if it still has the wrong type.
+-- Request: the key without the profile's prefix, its expected type
+-- Reply:   1 if it was deleted, otherwise 0
 -- Refuses: nothing
 -- Touches: operators, profile
--- Cost:    O(1), what it holds is freed beside
--- Again:   0, for nothing of another type is left
+-- Cost:    O(1); memory is freed in the background
+-- Again:   0, because the key is gone
 -- Pieces:  call, operator
 local key, wanted = P .. ARGV[7], ARGV[8]
 
 -- check
--- The profile itself may be what is broken, so nothing is read of it before this; where it can be read, a paused one
--- takes no write.
+-- The profile hash may be the broken key, so check its type before reading the pause flag.
 local readable = redis.call('TYPE', key_profile()).ok == 'hash'
 if readable and redis.call('HEXISTS', key_profile(), 'paused') == 1 then return refuse('PAUSED') end
 local is = redis.call('TYPE', key).ok

@@ -7,8 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from scripts.reference.tables import code, listed, table
-from shampoo_queue import contract
-from shampoo_queue.admin import reckoning
+from shampoo_queue import admin, contract
 from shampoo_queue.contract import EXTENSIONS, errors
 from shampoo_queue.operations.explain import CLAIM_REASONS, JOB_REASONS
 from shampoo_queue.operations.settings import NONE, PROJECT_SETTINGS, SETTINGS, Setting
@@ -145,7 +144,7 @@ def reasons() -> str:
     for title, about, words in (
         ("Why a job is not claimed", "`reason` of `shampoo explain JOB_ID`.", JOB_REASONS),
         ("Why a claim is empty", "`reason` of `shampoo explain --claim CLIENT`.", CLAIM_REASONS),
-        ("What verify finds", "`code` of each difference of `shampoo verify`.", reckoning.CODES),
+        ("Findings", "The `code` of each finding of `shampoo doctor` and `shampoo verify`.", admin.CODES),
     ):
         rows = ((f"`{word}`", sentence) for word, sentence in words.items())
         parts.append(f"## {title}\n\n{about}\n\n" + table(("word", "sentence"), rows))

@@ -1,1 +1,25 @@
-"""Full scans of a profile: check, repair and export."""
+"""Full scans of a profile: consistency checks, repair and export.
+
+Every function is synchronous, works in bounded steps, and is safe to run on a live queue.
+"""
+
+from shampoo_queue.admin.check_history import history_head
+from shampoo_queue.admin.export import ExportPage, export_pages
+from shampoo_queue.admin.findings import CODES, Finding
+from shampoo_queue.admin.lock import LockHeld
+from shampoo_queue.admin.run import ScanPage, doctor, scan_pages, verify
+from shampoo_queue.admin.state import ScanState
+
+__all__ = [
+    "CODES",
+    "ExportPage",
+    "Finding",
+    "LockHeld",
+    "ScanPage",
+    "ScanState",
+    "doctor",
+    "export_pages",
+    "history_head",
+    "scan_pages",
+    "verify",
+]

@@ -1,96 +1,105 @@
-"""Read everything there is as plain lines, page by page: the jobs with their payloads, and the history.
-
-Each line carries the cursor behind it, so that a copy that broke off goes on after its last line. Jobs are read in
-the order of their last events: one that moves meanwhile is met again where it stands then, and its last line counts.
-"""
+"""Export jobs and events as JSON-ready lines. Each line has a cursor from which an interrupted export can resume."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.history import read_event
 from shampoo_queue.operations.replay import StoredEvent, read_entry
 from shampoo_queue.operations.retention import ScannedJob, scan_jobs
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Command, Operation
+from shampoo_queue.storage.codec import decode_int, decode_timestamp
+from shampoo_queue.storage.commands import Command, run_step
 
 PARTS = ("jobs", "history")
-EVENTS_TOGETHER = 500
 
+_EVENTS_PER_PAGE = 500
 _CURSOR = re.compile(r"(jobs|history):([0-9]{1,18})")
-_INSTANTS = ("lease_until", "due_at", "created_at", "changed_at")
-_COUNTS = ("attempts", "fence", "seq", "last_event", "bytes")
+_TIMESTAMP_FIELDS = ("lease_until", "due_at", "created_at", "changed_at")
+_INTEGER_FIELDS = ("attempts", "fence", "seq", "last_event", "bytes")
 
 Line = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class ExportPage:
-    """A page of lines, and the cursor behind it; ``more`` is false at the end."""
+    """A page of lines, and the event number that the export has reached."""
 
-    lines: tuple[Line, ...]
-    cursor: str
-    more: bool
+    lines: list[Line]
+    position: int
 
 
-class ExportOperations:
-    """Read everything, in short runs and constant memory."""
+def export_pages(queue: Shampoo, cursor: str) -> Iterator[ExportPage]:
+    """Yield all jobs or all events after a cursor, in pages of at most 200 jobs (about 1 MiB) or 500 events.
 
-    def __init__(self, operator: Operator, profile: str) -> None:
-        self._operator = operator
-        self._profile = profile
+    Jobs are ordered by their last event. A job that changes during the export appears again; use its last line.
 
-    def export_page(self, cursor: str) -> Operation[ExportPage]:
-        """Read the page after a cursor, ``jobs:0`` or ``history:0`` at the beginning. Raises `InvalidArgument`.
+    Args:
+        queue: The profile to export.
+        cursor: ``jobs:0``, ``history:0``, or the cursor of an exported line.
 
-        A page has at most 200 jobs, and payloads of about a megabyte, or 500 events.
-        """
-        part, after = parse_cursor(cursor)
-        if part == "jobs":
-            scan = yield from scan_jobs(self._operator, after, full=True)
-            return ExportPage(tuple(map(job_line, scan.jobs)), f"jobs:{scan.upto}", scan.more)
-        key = keys.build_key(self._profile, "history")
-        entries = yield Command(("XRANGE", key, f"({after}-0", "+", "COUNT", str(EVENTS_TOGETHER)))
-        lines = tuple(event_line(read_entry(entry)) for entry in entries)
-        return ExportPage(lines, lines[-1]["cursor"] if lines else cursor, len(entries) == EVENTS_TOGETHER)
+    Raises:
+        InvalidArgument: The cursor is invalid.
+        Unavailable: The server is unreachable.
+    """
+    part, position = parse_cursor(cursor)
+    return _job_pages(queue, position) if part == "jobs" else _event_pages(queue, position)
 
-    def export_end(self) -> Operation[int]:
-        """Give the number of the newest event, where an export of this moment ends."""
-        reply = yield Command(("HGET", keys.build_key(self._profile, "profile"), "seq"))
-        return decode_int(decode_text(reply or b"0"))
+
+def _job_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
+    more = True
+    while more:
+        scan = queue.execute(scan_jobs(queue.operator, position, full=True))
+        position, more = scan.upto, scan.more
+        yield ExportPage([job_line(job) for job in scan.jobs], position)
+
+
+def _event_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
+    history = keys.build_key(queue.profile, "history")
+    more = True
+    while more:
+        entries = queue.execute(
+            run_step(Command(("XRANGE", history, f"({position}-0", "+", "COUNT", _EVENTS_PER_PAGE)))
+        )
+        events = [read_entry(entry) for entry in entries]
+        position = int(events[-1]["number"]) if events else position
+        more = len(events) == _EVENTS_PER_PAGE
+        yield ExportPage([event_line(event) for event in events], position)
 
 
 def parse_cursor(cursor: Any) -> tuple[str, int]:
-    """Read a cursor: which part it is in, and after which event it goes on. Raises `InvalidArgument`."""
-    found = _CURSOR.fullmatch(cursor) if isinstance(cursor, str) else None
-    if not found:
-        raise InvalidArgument(f"cursor {safe_name(cursor)} is none that an export gave")
-    return found[1], int(found[2])
+    """Split a cursor into its part and event number.
+
+    Raises:
+        InvalidArgument: The cursor is invalid.
+    """
+    match = _CURSOR.fullmatch(cursor) if isinstance(cursor, str) else None
+    if not match:
+        raise InvalidArgument(f"invalid cursor {safe_name(cursor)}: pass the cursor of an exported line")
+    return match[1], int(match[2])
 
 
 def job_line(job: ScannedJob) -> Line:
-    """Tell one job with all its facts and its payload."""
+    """Format a job with all its fields and its payload."""
     line: Line = {"cursor": f"jobs:{job.event}", "job_id": job.job_id}
-    for name, fact in job.fields.items():
-        if name in _INSTANTS:
-            line[name] = decode_timestamp(fact) or fact
+    for name, value in job.fields.items():
+        if name in _TIMESTAMP_FIELDS:
+            line[name] = decode_timestamp(value) or value
         else:
-            line[name] = decode_int(fact) if name in _COUNTS else fact
+            line[name] = decode_int(value) if name in _INTEGER_FIELDS else value
     return line | {"payload": job.payload}
 
 
 def event_line(event: StoredEvent) -> Line:
-    """Tell one event as `history` does, and its place in the chain."""
-    names = [part for name, value in event.items() if name != "number" for part in (name, value)]
-    line: Line = {"cursor": f"history:{event['number']}", **read_event((event["number"], names))}
+    """Format an event as `Shampoo.history` does, plus its ``prev`` and ``link`` fields."""
+    fields = [part for name, value in event.items() if name != "number" for part in (name, value)]
+    line: Line = {"cursor": f"history:{event['number']}", **read_event((event["number"], fields))}
     if event.get("prev"):
         line["prev"] = event["prev"]
-    if "link" in event:  # empty within a run; versions before 0.4.0 wrote none
-        line["link"] = event["link"]
-    return line
+    return line | {"link": event.get("link", "")}

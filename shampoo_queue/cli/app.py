@@ -26,9 +26,7 @@ SECTIONS = {
     "Manage the registry": {"registry": ["principal", "token", "quorum", "task"]},
     "Control": {"controls": ["pause", "drain", "resume", "kind", "settings"]},
     "Maintain": {
-        "doctor": ["doctor"],
-        "verify": ["verify"],
-        "export": ["export"],
+        "admin": ["doctor", "verify", "export"],
         "prune": ["prune"],
         "jobs": ["expire"],
     },

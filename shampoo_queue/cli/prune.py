@@ -13,7 +13,7 @@ import click
 
 from shampoo_queue.admin.prune import Archive, Pruner
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.export import encoded, end_last_line, named, to_stdout
+from shampoo_queue.cli.files import encode_lines, end_last_line, file_errors, print_lines
 from shampoo_queue.cli.options import Command, current
 from shampoo_queue.cli.output import ExitStatus, emit, progress
 
@@ -47,12 +47,12 @@ def _open_archive(path: str | None) -> Iterator[Archive | None]:
     elif path == "-":
         yield _archive_to_stdout
     else:
-        with named(path):
+        with file_errors(path):
             end_last_line(path)
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab") as file:
 
                 def append(records: Iterable[Mapping[str, Any]]) -> None:
-                    file.write(encoded(records))
+                    file.write(encode_lines(records))
                     file.flush()
                     os.fsync(file.fileno())
 
@@ -60,6 +60,6 @@ def _open_archive(path: str | None) -> Iterator[Archive | None]:
 
 
 def _archive_to_stdout(records: Iterable[Mapping[str, Any]]) -> None:
-    to_stdout(records)
+    print_lines(records)
     with suppress(OSError):  # a pipe cannot be synced
         os.fsync(sys.stdout.fileno())

@@ -7,9 +7,6 @@ from functools import cached_property
 from typing import Any
 
 from shampoo_queue import contract
-from shampoo_queue.admin.doctor import DoctorOperations
-from shampoo_queue.admin.export import ExportOperations
-from shampoo_queue.admin.verify import VerifyOperations
 from shampoo_queue.client.binding import AsyncExecute, Namespace, bind_async
 from shampoo_queue.client.connection import AsyncConnection
 from shampoo_queue.contract import (
@@ -587,14 +584,6 @@ class AsyncOps(Namespace[AsyncExecute]):
     project_settings = bind_async(Settings, Settings.project_settings)
     change_project_setting = bind_async(Settings, Settings.change_project_setting)
     reset_project_setting = bind_async(Settings, Settings.reset_project_setting)
-
-    history_head = bind_async(VerifyOperations, VerifyOperations.history_head)
-    verify_page = bind_async(VerifyOperations, VerifyOperations.verify_page)
-
-    doctor_page = bind_async(DoctorOperations, DoctorOperations.doctor_page)
-
-    export_page = bind_async(ExportOperations, ExportOperations.export_page)
-    export_end = bind_async(ExportOperations, ExportOperations.export_end)
 
     async def job(self, job_id: str) -> queries.JobRecord | None:
         """Return a job without its payload, or `None` if it does not exist."""

@@ -7,9 +7,6 @@ from functools import cached_property
 from typing import Any
 
 from shampoo_queue import contract
-from shampoo_queue.admin.doctor import DoctorOperations
-from shampoo_queue.admin.export import ExportOperations
-from shampoo_queue.admin.verify import VerifyOperations
 from shampoo_queue.client.binding import Namespace, SyncExecute, bind_sync
 from shampoo_queue.client.connection import SyncConnection
 from shampoo_queue.contract import (
@@ -573,14 +570,6 @@ class Ops(Namespace[SyncExecute]):
     project_settings = bind_sync(Settings, Settings.project_settings)
     change_project_setting = bind_sync(Settings, Settings.change_project_setting)
     reset_project_setting = bind_sync(Settings, Settings.reset_project_setting)
-
-    history_head = bind_sync(VerifyOperations, VerifyOperations.history_head)
-    verify_page = bind_sync(VerifyOperations, VerifyOperations.verify_page)
-
-    doctor_page = bind_sync(DoctorOperations, DoctorOperations.doctor_page)
-
-    export_page = bind_sync(ExportOperations, ExportOperations.export_page)
-    export_end = bind_sync(ExportOperations, ExportOperations.export_end)
 
     def job(self, job_id: str) -> queries.JobRecord | None:
         """Return a job without its payload, or `None` if it does not exist."""

@@ -1,11 +1,7 @@
-"""Fold events, oldest first, into what each entity must now be; pure, and the only place that knows what events mean.
+"""Replay events to derive each entity's record, and follow the history's hash chain. No I/O.
 
-It also knows how events are chained: `Chain`.
-
-What history tells of an entity is its *facts*: a flat dict of texts, so that it can be kept as JSON. They are the
-fields that its hash must have, and two that no hash has: ``first``, the number of the event that began the entity, and
-``digest``, that of its immutable facts. `fold` takes every event as the truth; `contradictions` says in what an event
-contradicts the facts that it met.
+An entity's replayed `Fields` are those of its Redis hash, plus ``first`` (the number of its first event) and ``digest``
+(of its immutable content). The checkpoint stores them as JSON when events are trimmed.
 """
 
 from __future__ import annotations
@@ -21,11 +17,11 @@ from shampoo_queue.operations.arguments import creation_digest
 from shampoo_queue.storage.codec import decode_int, decode_text
 
 Fields = dict[str, str]
-# An event as it is stored, every value as text, and its ``number``.
+# The stored fields of an event as strings, plus its ``number``.
 StoredEvent = dict[str, str]
 
 FAMILIES = ("job", "lane", "principal", "quorum", "task", "token", "kind", "project", "holder", "profile")
-"""The families that events tell of: the part of an event's name before the dot, and the name of the hash's key."""
+"""Entity types. Each is both the prefix of its event names and the key family of its record."""
 
 CREATION_EVENTS = {
     "job": "created",
@@ -35,16 +31,16 @@ CREATION_EVENTS = {
     "task": "added",
     "token": "issued",
 }
-"""The event with which an entity begins. Those of other families have no beginning: operators set things of them."""
+"""The first event of each entity. The other families exist implicitly."""
 
 SETTINGS = (
     *("payload_max", "replay_seconds", "max_jobs", "max_bytes", "keep_jobs_seconds", "keep_jobs", "keep_jobs_bytes"),
     *("keep_history_seconds", "keep_history", "keep_history_bytes"),
 )
-"""What the event ``profile.set`` can set."""
+"""The fields that a ``profile.set`` event can change."""
 
-# The fields of each hash that history tells, beside one field a grant or a participant.
-_TOLD = {
+# The hash fields that events determine. Grants and participants add one prefixed field each.
+_REPLAYED_FIELDS = {
     "job": (
         *("project", "state", "owner", "holder", "attempts", "fence", "reason", "created_at", "changed_at"),
         *("seq", "last_event"),
@@ -57,90 +53,87 @@ _TOLD = {
     "kind": ("limit", "paused", "last_event"),
     "project": ("max_jobs", "max_bytes", "drained", "last_event"),
     "holder": ("drained", "last_event"),
-    "profile": ("paused", "schema", "last_event", *SETTINGS),
+    "profile": ("paused", "last_event", *SETTINGS),
 }
-_MANY = {"principal": "grant:", "quorum": "participant:"}
-_NUMBERED = ("job", "lane")  # whose hashes keep the number of their first event, as `seq`
+_FIELD_PREFIXES = {"principal": "grant:", "quorum": "participant:"}
+_NUMBERED = ("job", "lane")  # these store their first event's number as `seq`
 
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
-"""The immutable fields of a lane that its digest is over, after its id."""
+"""The immutable lane fields covered by its creation digest."""
 
 
-# The events as they are stored --------------------------------------------------------------------------------
+# The hash chain
 
 MAX_RUN_EVENTS = 200
-"""The most events of a run, as lua/_event.lua writes them: those of one script that makes many moves."""
+"""The maximum length of a run. Must match lua/_event.lua and lua/_inspect.lua."""
 
 
 def read_entry(entry: Any) -> StoredEvent:
-    """Read one entry of the stream as it stands there, `prev` and `link` too."""
+    """Decode a raw stream entry, including its ``prev`` and ``link`` fields."""
     entry_id, fields = entry
     flat = [decode_text(field) for field in fields]
     return dict(zip(flat[::2], flat[1::2], strict=True)) | {"number": decode_text(entry_id).partition("-")[0]}
 
 
-_NETSTRINGS = b"%b\n%b\n" + b"%d:%b," * 14
-_OF_A_RUN = b"%b\n" + b"%d:%b," * 14 + b"\n"
+_LINK_FORMAT = b"%b\n%b\n" + b"%d:%b," * 14
+_RUN_EVENT_FORMAT = b"%b\n" + b"%d:%b," * 14 + b"\n"
 
 
 def link_of(previous: str, number: int | str, values: Sequence[bytes]) -> str:
-    """Give the link of an event: SHA-1, in hex, over the head before it, its number and its 14 values.
+    """Return an event's link: the hex SHA-1 of the previous head, its number and its values.
 
-    ``values`` are the event's stored bytes in the order of `EVENT_FIELDS`, without `link` itself; ``previous`` is the
-    `Chain.head` of what stands before it in the profile, '' when nothing does.
+    Args:
+        previous: The `Chain.head` before the event; "" for the first event.
+        number: The event's number.
+        values: The stored bytes in `EVENT_FIELDS` order, without the link itself.
     """
-    linked = _NETSTRINGS % (previous.encode(), str(number).encode(), *_measured(values))
+    linked = _LINK_FORMAT % (previous.encode(), str(number).encode(), *_with_lengths(values))
     return hashlib.sha1(linked, usedforsecurity=False).hexdigest()
 
 
-def _measured(values: Sequence[bytes]) -> list[int | bytes]:
+def _with_lengths(values: Sequence[bytes]) -> list[int | bytes]:
     return [part for value in values for part in (len(value), value)]
 
 
 class Chain:
-    """The links of the history, followed from event to event.
+    """Follows the hash chain from event to event.
 
-    A script that makes many moves writes their events as one *run*: the first has a link, the `others` an empty one.
-    The head after an event with a link is that link; after another one of a run it is the digest of the run's link and
-    of all that stands behind it. So every link vouches for the whole run before it, and the head that the profile
-    keeps for the newest one. An event of a version before 0.4.0 has no link at all, and is no part of the chain.
+    A batch script writes its events as one *run*. Only the first has a link; the rest are hashed together into the
+    head, which the next link or the profile hash then covers. ``unlinked`` counts them for the current run.
     """
 
     def __init__(self, head: str | None) -> None:
         self._digest = hashlib.sha1(usedforsecurity=False)
-        self.begin(head)
+        self.restart(head)
 
-    def begin(self, head: str | None) -> None:
-        """Begin at a head, once more; None when it is not known, as behind events that are missing."""
-        self._link, self.others = head, 0
+    def restart(self, head: str | None) -> None:
+        """Continue from ``head``. Pass None if it is unknown, such as after missing events."""
+        self._link, self.unlinked = head, 0
 
     @property
     def head(self) -> str | None:
-        """What the link of an event is over that comes next, unless it is of the same run; None while not known."""
-        return self._digest.hexdigest() if self.others and self._link is not None else self._link
+        """The digest of the chain so far, or None if it is unknown."""
+        return self._digest.hexdigest() if self.unlinked and self._link is not None else self._link
 
     def follow(self, number: int | str, link: str, values: Sequence[bytes]) -> bool:
-        """Go on to the next event; tell whether it may stand here: by its link, or as one more of a run."""
+        """Advance by one event. Return False if its link is wrong or its run is too long."""
         if link:
-            head, self._link, self.others = self.head, link, 0
+            head, self._link, self.unlinked = self.head, link, 0
             return head is None or link_of(head, number, values) == link
-        if not self.others and self._link is not None:
+        if not self.unlinked and self._link is not None:
             self._digest = hashlib.sha1(f"{self._link}\n".encode(), usedforsecurity=False)
-        self._digest.update(_OF_A_RUN % (str(number).encode(), *_measured(values)))
-        self.others += 1
-        return self.others < MAX_RUN_EVENTS
+        self._digest.update(_RUN_EVENT_FORMAT % (str(number).encode(), *_with_lengths(values)))
+        self.unlinked += 1
+        return self.unlinked < MAX_RUN_EVENTS
 
 
 def head_at(entries: Iterable[Any]) -> str | None:
-    """Give the head at the newest of some raw entries, newest first and back to the first of its run at least.
-
-    '' when that event has no link, as of a version before 0.4.0; None when the first of its run is not among them.
-    """
+    """Return the head after raw entries given newest first, or None unless they contain a valid, complete run."""
     run: list[tuple[str, str, list[bytes]]] = []
     for entry in entries:
         event = read_entry(entry)
         if tuple(event)[:-1] != EVENT_FIELDS:
-            return None if run else event.get("link", "")
+            return None
         run.append((event["number"], event["link"], entry[1][1:-2:2]))
         if event["link"]:
             chain = Chain(None)
@@ -151,11 +144,11 @@ def head_at(entries: Iterable[Any]) -> str | None:
 
 
 def family_of(event: StoredEvent) -> str:
-    """Give the family of the entity that an event tells of."""
+    """Return the family of an event's entity, such as "job"."""
     return event["event"].partition(".")[0]
 
 
-# Fields and the stored hash ------------------------------------------------------------------------------------
+# Records
 
 
 def parse_checkpoint(raw: bytes | str | None) -> Fields | None:
@@ -176,149 +169,143 @@ def bound_error(name: str, stored: bytes | str | None, newest: int) -> str:
     return f"the profile's `{name}` is beyond its newest event" if value > newest else ""
 
 
-def replayed_fields(family: str) -> tuple[str, ...]:
-    """Give the fields of a family's hash that history tells, grants and participants apart."""
-    return _TOLD[family]
+def is_replayed_field(family: str, name: str) -> bool:
+    """Return whether events determine this field of a record."""
+    return name in _REPLAYED_FIELDS[family] or (family in _FIELD_PREFIXES and name.startswith(_FIELD_PREFIXES[family]))
 
 
-def expected_fields(family: str, facts: Fields) -> dict[str, str]:
-    """Give what the stored hash must say, without empty fields: what history does not tell is not among it.
-
-    Untold are a job's kind, lane_id, payload and its length (its digest tells these), lease, due_at and result_ref; a
-    lane's links (its digest) and result_commit; a token's scope, digest and end.
-    """
-    fields = {name: value for name, value in facts.items() if value and name not in ("first", "digest")}
+def _expected_record(family: str, fields: Fields) -> dict[str, str]:
+    """Return the non-empty hash fields that the replayed fields imply."""
+    record = {name: value for name, value in fields.items() if value and name not in ("first", "digest")}
     if family in _NUMBERED:
-        fields["seq"] = facts.get("first", "")
-    return fields
+        record["seq"] = fields.get("first", "")
+    return record
 
 
-def compare(family: str, facts: Fields, stored: Mapping[str, str]) -> list[tuple[str, str, str]]:
-    """Give each told field in which a stored hash differs: its name, what is stored, what history tells."""
-    due = expected_fields(family, facts)
-    # A profile that was never migrated was born with its schema, and no event tells that.
-    names = [name for name in _TOLD[family] if name != "schema" or name in due]
-    if many := _MANY.get(family):
-        names += sorted(name for name in due.keys() | stored.keys() if name.startswith(many))
+def compare(family: str, fields: Fields, stored: Mapping[str, str]) -> list[tuple[str, str, str]]:
+    """Return (name, stored value, expected value) for each replayed field that differs. Unset equals ""."""
+    expected = _expected_record(family, fields)
+    names = list(_REPLAYED_FIELDS[family])
+    if prefix := _FIELD_PREFIXES.get(family):
+        names += sorted(name for name in expected.keys() | stored.keys() if name.startswith(prefix))
     return [
-        (name, stored.get(name, ""), due.get(name, "")) for name in names if stored.get(name, "") != due.get(name, "")
+        (name, stored.get(name, ""), expected.get(name, ""))
+        for name in names
+        if stored.get(name, "") != expected.get(name, "")
     ]
 
 
-# The fold -----------------------------------------------------------------------------------------------------
+# Applying events
 
 
-def fold(facts: Fields | None, event: StoredEvent) -> Fields:
-    """Give what history tells of an entity after one more event of it; the facts given are left as they are.
-
-    ``facts`` is None before its first event.
-    """
-    family, _, what = event["event"].partition(".")
-    after = dict(facts) if facts else {"first": event["number"]}
-    _FOLDS[family](after, what, event)
+def fold(fields: Fields | None, event: StoredEvent) -> Fields:
+    """Return an entity's fields after an event, without validating it. Pass None before the first event."""
+    family, _, action = event["event"].partition(".")
+    after = dict(fields) if fields else {"first": event["number"]}
+    _FOLDS[family](after, action, event)
     after["last_event"] = event["number"]
     return after
 
 
-def _fold_job(job: Fields, what: str, event: StoredEvent) -> None:
-    if what == "reclaimed":  # tells only that the claim behind it is a takeover
+def _fold_job(job: Fields, action: str, event: StoredEvent) -> None:
+    if action == "reclaimed":  # informational; the claim event that follows changes the job
         return
     job["state"], job["changed_at"] = event["to"], event["at"]
-    if what == "created":
+    if action == "created":
         job |= {"project": event["project"], "attempts": "0", "created_at": event["at"], "digest": event["digest"]}
         return
     job["attempts"] = event["attempts"]
-    if what == "claimed":
+    if action == "claimed":
         job |= {"owner": event["actor"], "holder": event["holder"], "fence": event["fence"]}
-    elif what == "failed":
+    elif action == "failed":
         job["reason"] = event["reason"]
-    elif what in ("released", "requeued"):
+    elif action in ("released", "requeued"):
         for name in ("owner", "holder", "reason"):
             job.pop(name, None)
 
 
-_AXES = {"reviewed": "review_state", "merged": "merge_state"}
+_LANE_FIELD_BY_ACTION = {"reviewed": "review_state", "merged": "merge_state"}
 
 
-def _fold_lane(lane: Fields, what: str, event: StoredEvent) -> None:
-    lane[_AXES.get(what, "state")], lane["changed_at"] = event["to"], event["at"]
-    if what == "created":
+def _fold_lane(lane: Fields, action: str, event: StoredEvent) -> None:
+    lane[_LANE_FIELD_BY_ACTION.get(action, "state")], lane["changed_at"] = event["to"], event["at"]
+    if action == "created":
         lane |= {"project": event["project"], "created_at": event["at"], "digest": event["digest"]}
 
 
-def _fold_principal(principal: Fields, what: str, event: StoredEvent) -> None:
-    if what == "added":
+def _fold_principal(principal: Fields, action: str, event: StoredEvent) -> None:
+    if action == "added":
         conductor = "1" if event["to"] == "conductor" else "0"
         principal |= {"state": "live", "conductor": conductor, "created_at": event["at"]}
-    elif what == "granted":
+    elif action == "granted":
         principal[f"grant:{event['project']}"] = "1"
-    elif what == "revoked":
+    elif action == "revoked":
         principal.pop(f"grant:{event['project']}", None)
-    elif what == "conductor_set":
+    elif action == "conductor_set":
         principal["conductor"] = event["to"]
-    elif what in ("enabled", "disabled"):
+    elif action in ("enabled", "disabled"):
         principal["state"] = event["to"]
     else:
-        _fold_drained(principal, what, event)
+        _fold_control(principal, action, event)
 
 
-def _fold_drained(entity: Fields, what: str, event: StoredEvent) -> None:
-    if what == "drained":
+def _fold_control(entity: Fields, action: str, event: StoredEvent) -> None:
+    if action == "drained":
         entity["drained"] = "1"
-    elif what == "resumed":
+    elif action == "resumed":
         entity.pop("drained", None)
-    elif what == "limited":  # a project's
-        _put(entity, event["reason"], event["to"])
+    elif action == "limited":  # a project quota
+        _set_or_remove(entity, event["reason"], event["to"])
 
 
-def _put(entity: Fields, name: str, value: str) -> None:
-    """Set what operators set; an empty value takes it back."""
+def _set_or_remove(entity: Fields, name: str, value: str) -> None:
+    """Set a field, or remove it if the value is empty."""
     if value:
         entity[name] = value
     else:
         entity.pop(name, None)
 
 
-def _fold_quorum(quorum: Fields, what: str, event: StoredEvent) -> None:
+def _fold_quorum(quorum: Fields, action: str, event: StoredEvent) -> None:
     participant = f"participant:{event['reason']}"
-    if what == "opened":
+    if action == "opened":
         quorum |= {"project": event["project"], "state": "open", "created_at": event["at"]}
         quorum["digest"] = event["digest"]
-    elif what == "closed":
+    elif action == "closed":
         quorum["state"] = "closed"
-    elif what == "participant_added":
+    elif action == "participant_added":
         quorum[participant] = "1"
-    elif what == "participant_removed":
+    elif action == "participant_removed":
         quorum.pop(participant, None)
 
 
-def _fold_task(task: Fields, what: str, event: StoredEvent) -> None:
+def _fold_task(task: Fields, action: str, event: StoredEvent) -> None:
     task["state"] = event["to"]
-    if what == "added":
+    if action == "added":
         task["created_at"] = event["at"]
 
 
-def _fold_token(token: Fields, what: str, event: StoredEvent) -> None:
+def _fold_token(token: Fields, action: str, event: StoredEvent) -> None:
     token["state"] = event["to"]
-    if what == "issued":
+    if action == "issued":
         token |= {"client_id": event["reason"], "created_at": event["at"]}
 
 
-def _fold_kind(kind: Fields, what: str, event: StoredEvent) -> None:
-    if what == "limited":
-        _put(kind, "limit", event["to"])
-    elif what == "paused":
+def _fold_kind(kind: Fields, action: str, event: StoredEvent) -> None:
+    if action == "limited":
+        _set_or_remove(kind, "limit", event["to"])
+    elif action == "paused":
         kind["paused"] = "1"
-    elif what == "resumed":
+    elif action == "resumed":
         kind.pop("paused", None)
 
 
-def _fold_profile(profile: Fields, what: str, event: StoredEvent) -> None:
-    if what == "set":
-        _put(profile, event["reason"], event["to"])
-    elif what == "paused":
+def _fold_profile(profile: Fields, action: str, event: StoredEvent) -> None:
+    if action == "set":
+        _set_or_remove(profile, event["reason"], event["to"])
+    elif action == "paused":
         profile["paused"] = event["reason"] or "1"
-    elif what == "resumed":
+    elif action == "resumed":
         profile.pop("paused", None)
 
 
@@ -330,60 +317,63 @@ _FOLDS: dict[str, Callable[[Fields, str, StoredEvent], None]] = {
     "task": _fold_task,
     "token": _fold_token,
     "kind": _fold_kind,
-    "project": _fold_drained,
-    "holder": _fold_drained,
+    "project": _fold_control,
+    "holder": _fold_control,
     "profile": _fold_profile,
 }
 
 
-# What an event must say of the facts that it meets --------------------------------------------------------------
+# Validating events
 
 
-def contradictions(facts: Fields | None, event: StoredEvent) -> list[str]:
-    """Say, a sentence each, in what an event contradicts the facts that it meets; nothing when it fits."""
-    family, _, what = event["event"].partition(".")
+def contradictions(fields: Fields | None, event: StoredEvent) -> list[str]:
+    """Describe each way in which an event contradicts the entity's fields before it."""
+    family, _, action = event["event"].partition(".")
     if event["event"] not in FIELDS_BY_EVENT:
-        return ["is an event of no known name"]
-    birth = CREATION_EVENTS.get(family)
-    if facts is None and birth and what != birth:
-        return ["tells of an entity that no event began"]
-    if facts is not None and what == birth:
-        return ["begins an entity that is there already"]
-    met = facts or {}
-    due = {"prev": met.get("last_event", ""), **_DUE.get(family, _due_elsewhere)(met, what, event)}
-    wrong = [
-        f"says {name} {event.get(name, '')!r} where {value!r} was due"
-        for name, value in due.items()
+        return ["has an unknown name"]
+    creation = CREATION_EVENTS.get(family)
+    if fields is None and creation and action != creation:
+        return ["refers to an entity that was never created"]
+    if fields is not None and action == creation:
+        return ["creates an entity that already exists"]
+    before = fields or {}
+    expected = {
+        "prev": before.get("last_event", ""),
+        **_EXPECTATIONS.get(family, _expect_control)(before, action, event),
+    }
+    problems = [
+        f"has {name} {event.get(name, '')!r}, expected {value!r}"
+        for name, value in expected.items()
         if event.get(name, "") != value
     ]
     if family == "job":
-        wrong += _job_misfits(met, what, event)
-    elif what == "state_changed" and event["to"] not in LANE_TRANSITIONS.get(met.get("state", ""), ()):
-        wrong.append(f"moves a lane from {met.get('state', '')!r} to {event['to']!r}")
+        problems += _job_contradictions(before, action, event)
+    elif action == "state_changed" and event["to"] not in LANE_TRANSITIONS.get(before.get("state", ""), ()):
+        problems.append(f"cannot change a lane from {before.get('state', '')!r} to {event['to']!r}")
     elif not event["actor"]:
-        wrong.append("names no actor")
-    return wrong
+        problems.append("has no actor")
+    return problems
 
 
-def _due_job(job: Fields, what: str, event: StoredEvent) -> Fields:
-    if what == "created":
+def _expect_job(job: Fields, action: str, event: StoredEvent) -> Fields:
+    if action == "created":
         return {"to": "queued"}
-    if what == "reclaimed":
+    if action == "reclaimed":
         return {"project": job.get("project", ""), "reason": job.get("owner", "")}
     attempts = job.get("attempts", "")
-    if what == "requeued":
+    if action == "requeued":
         attempts = "0"
-    elif what == "claimed" and attempts.isdigit():
+    elif action == "claimed" and attempts.isdigit():
         attempts = str(int(attempts) + 1)
-    due = {"project": job.get("project", ""), "from": job.get("state", ""), "attempts": attempts}
-    due["to"] = {"released": "queued", "requeued": "queued"}.get(what, what)
-    if what != "claimed":
-        due["fence"] = job.get("fence", "")
-    return due
+    expected = {"project": job.get("project", ""), "from": job.get("state", ""), "attempts": attempts}
+    expected["to"] = {"released": "queued", "requeued": "queued"}.get(action, action)
+    if action != "claimed":
+        expected["fence"] = job.get("fence", "")
+    return expected
 
 
-# From which states an event may move a job; an operator cancels and requeues what is queued too.
-_JOB_MOVES = {
+# The states in which each job event is allowed. Operators can also cancel or requeue a queued job.
+_JOB_SOURCE_STATES = {
     "reclaimed": ("claimed",),
     "claimed": ("queued", "claimed"),
     "completed": ("claimed",),
@@ -393,78 +383,84 @@ _JOB_MOVES = {
 }
 
 
-def _job_misfits(job: Fields, what: str, event: StoredEvent) -> Iterator[str]:
+def _job_contradictions(job: Fields, action: str, event: StoredEvent) -> Iterator[str]:
     if not event["actor"]:
-        yield "names no actor"
+        yield "has no actor"
     state = job.get("state", "")
-    if what in _JOB_MOVES and state in JOB_STATES and state not in _JOB_MOVES[what]:
-        yield f"moves a job that is {state}"
-    if what == "claimed":
+    if action in _JOB_SOURCE_STATES and state in JOB_STATES and state not in _JOB_SOURCE_STATES[action]:
+        yield f"is not allowed for a job that is {state}"
+    if action == "claimed":
         last, fence = job.get("fence", ""), event["fence"]
         if not fence.isdigit() or int(fence) <= (int(last) if last.isdigit() else 0):
             yield f"has fence {fence!r}, which is not above {last or '0'!r}"
 
 
-def _due_lane(lane: Fields, what: str, event: StoredEvent) -> Fields:
-    if what == "created":
+def _expect_lane(lane: Fields, action: str, event: StoredEvent) -> Fields:
+    if action == "created":
         return {"to": "open"}
-    return {"project": lane.get("project", ""), "from": lane.get(_AXES.get(what, "state"), "")}
+    return {"project": lane.get("project", ""), "from": lane.get(_LANE_FIELD_BY_ACTION.get(action, "state"), "")}
 
 
-def _due_principal(principal: Fields, what: str, event: StoredEvent) -> Fields:
-    if what == "conductor_set":
+def _expect_principal(principal: Fields, action: str, event: StoredEvent) -> Fields:
+    if action == "conductor_set":
         return {"from": principal.get("conductor", "")}
-    if what in ("enabled", "disabled"):
-        return {"from": principal.get("state", ""), "to": "live" if what == "enabled" else "disabled"}
+    if action in ("enabled", "disabled"):
+        return {"from": principal.get("state", ""), "to": "live" if action == "enabled" else "disabled"}
     return {}
 
 
-def _due_quorum(quorum: Fields, what: str, event: StoredEvent) -> Fields:
-    if what == "opened":
+def _expect_quorum(quorum: Fields, action: str, event: StoredEvent) -> Fields:
+    if action == "opened":
         return {"to": "open", "digest": creation_digest(event["entity_id"], event["project"])}
-    due = {"project": quorum.get("project", "")}
-    return due | {"from": quorum.get("state", ""), "to": "closed"} if what == "closed" else due
+    expected = {"project": quorum.get("project", "")}
+    return expected | {"from": quorum.get("state", ""), "to": "closed"} if action == "closed" else expected
 
 
-def _due_task(task: Fields, what: str, event: StoredEvent) -> Fields:
-    return {"to": "live"} if what == "added" else {"from": task.get("state", ""), "to": "closed"}
+def _expect_task(task: Fields, action: str, event: StoredEvent) -> Fields:
+    return {"to": "live"} if action == "added" else {"from": task.get("state", ""), "to": "closed"}
 
 
-def _due_token(token: Fields, what: str, event: StoredEvent) -> Fields:
-    if what == "issued":
+def _expect_token(token: Fields, action: str, event: StoredEvent) -> Fields:
+    if action == "issued":
         return {"to": "live"}
-    due = {"from": token.get("state", ""), "reason": token.get("client_id", "")}
-    return due | {"to": "revoked" if what == "revoked" else "live"}
+    expected = {"from": token.get("state", ""), "reason": token.get("client_id", "")}
+    return expected | {"to": "revoked" if action == "revoked" else "live"}
 
 
-def _due_elsewhere(entity: Fields, what: str, event: StoredEvent) -> Fields:
-    """What operators set: of a kind, a project, a holder, the profile."""
+def _expect_control(entity: Fields, action: str, event: StoredEvent) -> Fields:
+    """Return the expected values for an event of a kind, project, holder or profile."""
     if event["event"] == "kind.limited":
         return {"from": entity.get("limit", "")}
-    if what in ("limited", "set"):
+    if action in ("limited", "set"):
         return {"from": entity.get(event["reason"], "")}
     return {}
 
 
-_DUE: dict[str, Callable[[Fields, str, StoredEvent], Fields]] = {
-    "job": _due_job,
-    "lane": _due_lane,
-    "principal": _due_principal,
-    "quorum": _due_quorum,
-    "task": _due_task,
-    "token": _due_token,
+_EXPECTATIONS: dict[str, Callable[[Fields, str, StoredEvent], Fields]] = {
+    "job": _expect_job,
+    "lane": _expect_lane,
+    "principal": _expect_principal,
+    "quorum": _expect_quorum,
+    "task": _expect_task,
+    "token": _expect_token,
 }
 
 
-# Replay for users of the library --------------------------------------------------------------------------------
+# Public API
 
 
 def replay(
     events: Iterable[Mapping[str, Any]], entities: dict[str, dict[str, Any]] | None = None
 ) -> dict[str, dict[str, Any]]:
-    """Apply events, oldest first, to ``entities`` (or to none) and give what jobs and lanes must now be.
+    """Derive the current state of jobs and lanes from their events.
 
-    A job has state, owner, attempts and fence; a lane has state, review_state and merge_state.
+    Args:
+        events: Events from `Shampoo.history`, oldest first.
+        entities: An earlier result to continue from. It is updated in place.
+
+    Returns:
+        By ID, each job's ``state``, ``owner``, ``attempts`` and ``fence``, and each lane's ``state``,
+        ``review_state`` and ``merge_state``.
     """
     known = {} if entities is None else entities
     for event in events:
@@ -474,15 +470,15 @@ def replay(
             continue
         stored = dict.fromkeys(("project", "to", "attempts", "holder", "fence", "reason", "digest"), "")
         stored |= {name: str(value) for name, value in event.items()} | {"number": str(event["id"])}
-        facts = fold({name: str(value) for name, value in before.items()}, stored)
-        before |= _shown_job(facts) if family == "job" else _shown_lane(facts)
-    return {name: facts for name, facts in known.items() if facts} if entities is None else known
+        fields = fold({name: str(value) for name, value in before.items()}, stored)
+        before |= _summarize_job(fields) if family == "job" else _summarize_lane(fields)
+    return {name: fields for name, fields in known.items() if fields} if entities is None else known
 
 
-def _shown_job(facts: Fields) -> dict[str, Any]:
-    numbers = {name: int(facts.get(name) or 0) for name in ("attempts", "fence")}
-    return {"state": facts.get("state", ""), "owner": facts.get("owner", ""), **numbers}
+def _summarize_job(fields: Fields) -> dict[str, Any]:
+    numbers = {name: int(fields.get(name) or 0) for name in ("attempts", "fence")}
+    return {"state": fields.get("state", ""), "owner": fields.get("owner", ""), **numbers}
 
 
-def _shown_lane(facts: Fields) -> dict[str, Any]:
-    return {name: facts.get(name, "") for name in ("state", "review_state", "merge_state")}
+def _summarize_lane(fields: Fields) -> dict[str, Any]:
+    return {name: fields.get(name, "") for name in ("state", "review_state", "merge_state")}

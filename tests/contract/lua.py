@@ -34,7 +34,7 @@ WRITES = _words(
     "SET DEL UNLINK EXPIRE PEXPIRE INCR INCRBY HSET HDEL HINCRBY ZADD ZREM ZREMRANGEBYSCORE ZINCRBY SADD SREM LPUSH "
     "PERSIST LPOP XADD XDEL XTRIM"
 )
-WHOLE_HASHES = re.compile(r"(key_principal|key_joined|key_limits|key_drained|key_waiter|spell)\(")
+WHOLE_HASHES = re.compile(r"(key_principal|key_joined|key_limits|key_drained|key_waiter|spell|full_key)\(")
 SMALL = re.compile(r"\d{1,4}|STAR_PROJECTS( - 1)?|#held")  # no more kinds are held back than may have a limit
 
 # A refusal whose code a function has given: of the whole move, or of one of the moves in a batch, as its answer.

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Event, replay
+from shampoo_queue import Event, admin, replay
 from shampoo_queue.contract import FIELDS_BY_EVENT, TOOLS
 from tests.contract.helpers import MISSING, PROJECT, lane, quorum_with, rejected
 from tests.support.queue import Clock, Queue
@@ -275,12 +275,7 @@ def test_a_lost_counter_goes_on_from_the_feed(queue: Queue, clock: Clock) -> Non
     assert [event.id for event in queue.shampoo.history()] == list(range(1, 7))
     assert conductor.job_claim().job_id == job_id
     # What was counted in the lost hash is the doctor's to count again.
-    cursor = None
-    while True:
-        page = queue.shampoo.ops.doctor_page(cursor, repair=True)
-        cursor = page.cursor
-        if cursor is None:
-            break
+    admin.doctor(queue.shampoo, repair=True)
 
 
 def stored(queue: Queue) -> dict[str, dict[str, Any]]:

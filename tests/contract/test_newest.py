@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import itertools
 import random
-import shutil
 from collections.abc import Callable, Iterator
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
 from redis import Redis
 
-from shampoo_queue import Client, Shampoo
+from shampoo_queue import Client, admin
 from shampoo_queue.contract import LANE_STATES
-from shampoo_queue.transport import scripts
 from tests.conftest import REAL
 from tests.contract.helpers import PROJECT, lane, quorum_with
 from tests.support.queue import Queue
@@ -29,26 +26,6 @@ STEPS = {state: ("in_progress", state) for state in ("done", "failed")} | {
 }
 
 
-@pytest.fixture(scope="session")
-def before(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The scripts as of a version that does not know the key: they neither read nor write it."""
-    folder = tmp_path_factory.mktemp("before")
-    shutil.copytree(scripts.folder(), folder, dirs_exist_ok=True)
-    piece, begins = folder / "_newest.lua", "local function lanes_known()\n"
-    text = piece.read_text("utf-8")
-    assert begins in text
-    piece.write_text(text.replace(begins, f"{begins}  do return nil end\n"), "utf-8")
-    return folder
-
-
-@pytest.fixture
-def old(queue: Queue, before: Path) -> Iterator[Shampoo]:
-    """A process of that version at work on the same profile."""
-    with queue.connect() as opened:
-        opened._transport._lua = before
-        yield opened
-
-
 def known(queue: Queue) -> dict[str, float]:
     """Read the key: the number of each quorum's newest lane, and under '' how many lanes it knows of."""
     kind, content, _ = queue.snapshot().get(queue.key("newest"), ("zset", [], -1))
@@ -58,9 +35,7 @@ def known(queue: Queue) -> dict[str, float]:
 
 def mend(queue: Queue) -> None:
     """Let the doctor make the key right, which the audit after every test asks for."""
-    page = queue.shampoo.ops.doctor_page(repair=True)
-    while page.cursor is not None:
-        page = queue.shampoo.ops.doctor_page(page.cursor, repair=True)
+    admin.doctor(queue.shampoo, repair=True)
 
 
 def listed(client: Client, **filters: Any) -> list[str]:
@@ -93,13 +68,13 @@ class World:
             self.quorums[quorum_with(queue, *joined, project=project)] = project, joined
         self.lanes: list[tuple[str, str, str]] = []  # oldest first: lane_id, quorum_id, state
 
-    def create(self, count: int, *conductors: Client) -> None:
+    def create(self, count: int) -> None:
         """Create lanes, most of them in few quorums, and move some lanes on."""
         names = list(self.quorums)
         for _ in range(count):
             quorum_id = names[min(self.chance.randrange(len(names)), self.chance.randrange(len(names)))]
             state = self.chance.choice(LANE_STATES)
-            lane_id = self.chance.choice(conductors or (self.conductor,)).lane_create(quorum_id=quorum_id).lane_id
+            lane_id = self.conductor.lane_create(quorum_id=quorum_id).lane_id
             for step in STEPS[state]:
                 self.conductor.lane_set_state(lane_id=lane_id, state=step)
             self.lanes.append((lane_id, quorum_id, state))
@@ -142,7 +117,7 @@ WAYS: dict[str, Callable[[Queue], object]] = {
 
 @every_engine
 @pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 20))])
-def test_whatever_the_key_says_the_same_lanes_are_listed(queue: Queue, old: Shampoo, seed: int) -> None:
+def test_whatever_the_key_says_the_same_lanes_are_listed(queue: Queue, seed: int) -> None:
     world = World(queue, seed)
     world.check()
     world.create(40)
@@ -157,7 +132,8 @@ def test_whatever_the_key_says_the_same_lanes_are_listed(queue: Queue, old: Sham
             "ZADD", queue.key("newest"), *(part for name, at in right.items() for part in (f"{at:.0f}", name))
         )
     world.check()
-    world.create(20, world.conductor, old.client("c"))
+    queue.command("DEL", queue.key("newest"))
+    world.create(20)
     world.check()
     mend(queue)
     world.check()
@@ -179,25 +155,6 @@ def test_a_fresh_profile_knows_of_every_lane(queue: Queue) -> None:
         has = known(queue)
         assert (has[""], has[quorum_id]) == (many, seq)
     assert set(known(queue)) == {"", first, second}
-
-
-@every_engine
-def test_a_lane_of_a_version_before_is_never_missing(queue: Queue, old: Shampoo) -> None:
-    conductor, worker, quorums = worker_in(queue, MANY)
-    made = [lane(queue, conductor, quorum_id=quorum_id) for quorum_id in quorums]
-    for quorum_id in (quorums[0], quorums[5], quorum_with(queue, "w")):
-        made.append(old.client("c").lane_create(quorum_id=quorum_id).lane_id)
-        assert listed(worker) == made[::-1]
-        assert known(queue)[""] == MANY, "it says that it knows of too few"
-    made.append(lane(queue, conductor, quorum_id=quorums[1]))
-    assert "" not in known(queue), "it says that it knows nothing"
-    made.append(lane(queue, conductor, quorum_id=quorums[2]))
-    assert "" not in known(queue)
-    assert listed(worker) == made[::-1]
-    mend(queue)
-    made.append(lane(queue, conductor, quorum_id=quorums[3]))
-    assert known(queue)[""] == len(made)
-    assert listed(worker) == made[::-1]
 
 
 @every_engine

@@ -29,7 +29,7 @@ MAX_ATTEMPTS = 5
 MOST_TOGETHER = 200  # events of one run
 # What idle callers leave for a while: it expires by itself, as what is remembered of calls does.
 WAITING = ("waiting", "waiter", "wake", "watched")
-PASSING = ("replay", "maintenance", *WAITING)
+TEMPORARY_FAMILIES = ("replay", "maintenance", *WAITING)
 QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
 # What no event tells; a job's and a lane's digest of creation tells the first of each, and indexes tell lease_until.
@@ -61,7 +61,7 @@ class Profile:
             if not key.startswith(start) or not family or family.type != type_ or bool(colon) != bool(family.parts):
                 self.strangers.append(f"{key!r} is a {type_} outside the table of keys")
                 continue
-            if (ttl >= 0) != (name in PASSING):
+            if (ttl >= 0) != (name in TEMPORARY_FAMILIES):
                 self.strangers.append(f"{key!r} has time to live {ttl}")
             self.families[name][rest] = content
 

@@ -188,7 +188,10 @@ Arguments = Callable[[Stage], list[str]]
 # Every script that writes: what there must be, and arguments with which it writes something.
 RUNS: dict[str, tuple[Prepare, Arguments]] = {
     "doctor_clear": (mistyped, lambda _: ["kind:x", "hash"]),
-    "doctor_mend": (nothing, lambda _: ["0", _OF_NOTHING, "said", "1", "2", "HSET", "turns", "q", str(next(_numbers))]),
+    "doctor_repair": (
+        nothing,
+        lambda _: ["0", _OF_NOTHING, "said", "1", "2", "HSET", "turns", "q", str(next(_numbers))],
+    ),
     "drain_set": (nothing, lambda _: ["holder", f"host-{next(_numbers)}", "drained"]),
     "history_trim": (nothing, oldest),
     "job_cancel": (Stage.queued, lambda stage: [stage.job, "why"]),

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from shampoo_queue import admin
 from shampoo_queue.contract.errors import Unavailable
 from tests.conftest import no_redis
 from tests.project.deploy.load import Load, every_event, opened, peopled
@@ -86,15 +87,7 @@ def judge(queue: Queue, load: Load) -> None:
     known = {job_id for name, job_id in count if name == "job.created"}
     assert known == set(load.created) and len(load.created) == len(known) > 0
     assert [job_id for job_id in known if count["job.completed", job_id] != 1] == []
-    page = queue.shampoo.ops.verify_page()
-    while page.cursor is not None:
-        page = queue.shampoo.ops.verify_page(page)
-    assert page.found == 0
-    looked = queue.shampoo.ops.doctor_page()
-    while looked.cursor is not None:
-        assert looked.drifts == []
-        looked = queue.shampoo.ops.doctor_page(looked.cursor)
-    assert looked.drifts == []
+    assert admin.doctor(queue.shampoo) == []
 
 
 WAYS = {

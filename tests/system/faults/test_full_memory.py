@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue import admin
 from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import JobNotFound, Unavailable
 from tests.support.queue import Queue
@@ -178,7 +179,7 @@ def retain(server: Server, queue: Queue, size: int) -> None:
     print(
         f"\n{size:,} jobs: {grown:,} bytes in {more_keys:,} keys; retention leaves {used(server) - before:,} in {left}"
     )
-    stored = {row["job_id"] for row in queue.shampoo.ops.export_page("jobs:0").lines}
+    stored = {row["job_id"] for page in admin.export_pages(queue.shampoo, "jobs:0") for row in page.lines}
     assert alive <= stored
     assert len(stored) <= 100 + len(alive)
 

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.admin.verify.scene import walked
+from shampoo_queue import admin
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server
 from tests.system.faults.cases import Stage, call_every_tool
@@ -110,12 +110,12 @@ def test_verify_names_what_half_a_transaction_did(server: Server) -> None:
     for length in log.inside_transactions(5):
         log.cut(length)
         server.start()
-        assert walked(queue)[0] == []
+        assert admin.verify(queue.shampoo) == []
         create(queue)
         server.kill()
         server.start()
         assert queue.problems(), "this Redis drops half a transaction: `Server.revive` has nothing left to do for it"
-        assert walked(queue)[0]
+        assert admin.verify(queue.shampoo)
         server.kill()
     server.start()
     queue.close()

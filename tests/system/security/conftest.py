@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.admin.doctor.conftest import rich, stage
 from tests.support.queue import Engine, Queue
+from tests.support.sample_profile import sample, sample_cache
 from tests.system.parity.conftest import opened, servers, serving
 from tests.system.parity.doors import Door, Python
 
-__all__ = ["opened", "rich", "servers", "serving", "stage"]
+__all__ = ["opened", "sample", "sample_cache", "servers", "serving"]
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from shampoo_queue.contract.errors import CallError, ToolError
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.storage.keys import prefix
-from tests.admin.doctor.scene import Scene
 from tests.support.cli import Cli
+from tests.support.sample_profile import SampleProfile
 from tests.system.security.living import read
 
 pytestmark = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
@@ -24,24 +24,24 @@ VALUES = ("", "x", "-1", "1.5", " 7", "0x10", "1e999", "nan", "9" * 14, "9" * 40
 class Edited:
     """A rich profile of which one field of one hash is odd at a time."""
 
-    def __init__(self, stage: Scene, seed: int) -> None:
-        self.stage, self.chance = stage, random.Random(seed)
-        self.cli, self.saved = Cli(stage.queue), stage.save()
+    def __init__(self, sample: SampleProfile, seed: int) -> None:
+        self.sample, self.chance = sample, random.Random(seed)
+        self.cli, self.saved = Cli(sample.queue), sample.save()
         self.hashes: dict[str, list[str]] = {}
-        for key, (kind, _, _) in sorted(stage.queue.snapshot().items()):
-            family, _, entry_id = key.removeprefix(prefix(stage.queue.profile)).partition(":")
+        for key, (kind, _, _) in sorted(sample.queue.snapshot().items()):
+            family, _, entry_id = key.removeprefix(prefix(sample.queue.profile)).partition(":")
             if kind == "hash":
                 self.hashes.setdefault(family, []).append(entry_id)
 
     def edit(self, family: str = "", field: str = "", value: str | bytes = "") -> dict[str, str]:
         """Make the profile what it was, but for one field; give an id of each family, the edited entry's among them."""
-        self.stage.load(self.saved)
+        self.sample.load(self.saved)
         pick = self.chance.choice
         family = family or pick(sorted(self.hashes))
         ids = {name: pick(entry_ids) for name, entry_ids in self.hashes.items()}
-        key = self.stage.key(family, *filter(None, [ids[family]]))
-        field, value = field or pick(sorted(self.stage.command("HKEYS", key))), value or pick(VALUES)
-        self.stage.command("HSET", key, field, value)
+        key = self.sample.key(family, *filter(None, [ids[family]]))
+        field, value = field or pick(sorted(self.sample.command("HKEYS", key))), value or pick(VALUES)
+        self.sample.command("HSET", key, field, value)
         self.what = f"{family} {field!r} is {value[:40]!r}"
         return ids
 
@@ -62,24 +62,24 @@ class Edited:
     def _heard(self, client_id: str, tool: str, given: dict[str, Any], extension: bool) -> str:
         try:
             if extension:
-                self.stage.shampoo.execute(call_tool(Caller(client_id), tool, given, fence=1, extensions=True))
+                self.sample.shampoo.execute(call_tool(Caller(client_id), tool, given, fence=1, extensions=True))
             else:
-                self.stage.shampoo.client(client_id).call(tool, given)
+                self.sample.shampoo.client(client_id).call(tool, given)
         except CallError as error:
             return error.message
         return ""
 
 
-def hold(stage: Scene, seed: int, edits: int) -> None:
-    edited = Edited(stage, seed)
+def hold(sample: SampleProfile, seed: int, edits: int) -> None:
+    edited = Edited(sample, seed)
     for _ in range(edits):
         ids = edited.edit()
         edited.read(ids)
         edited.call(ids)
 
 
-def test_a_sample_of_edits_meets_no_defect(stage: Scene) -> None:
-    hold(stage, 1, 12)
+def test_a_sample_of_edits_meets_no_defect(sample: SampleProfile) -> None:
+    hold(sample, 1, 12)
 
 
 @pytest.mark.parametrize(
@@ -92,43 +92,43 @@ def test_a_sample_of_edits_meets_no_defect(stage: Scene) -> None:
     ],
 )
 def test_what_no_move_could_have_written_is_read_all_the_same(
-    stage: Scene, family: str, field: str, value: str | bytes
+    sample: SampleProfile, family: str, field: str, value: str | bytes
 ) -> None:
-    edited = Edited(stage, 1)
+    edited = Edited(sample, 1)
     ids = edited.edit(family, field, value)
     edited.read(ids)
     edited.call(ids)
 
 
 @pytest.mark.parametrize("seq", ["a\n\x1b[2J", "\0", "9" * 400])
-def test_a_job_whose_number_was_edited_ends_all_the_same(stage: Scene, seq: str) -> None:
-    client = stage.queue.principal("late", "p")
+def test_a_job_whose_number_was_edited_ends_all_the_same(sample: SampleProfile, seq: str) -> None:
+    client = sample.queue.principal("late", "p")
     claims = client.claim_many(2)
     for claim in claims:
-        stage.command("HSET", stage.key("job", claim.job_id), "seq", seq)
+        sample.command("HSET", sample.key("job", claim.job_id), "seq", seq)
     assert client.job_complete(job_id=claims[0].job_id, outcome="completed").state == "completed"
     assert not isinstance(client.complete_many([(claims[1], None)])[0], ToolError)
 
 
 @pytest.mark.parametrize("seconds", ["x", "nan", "-1", "9" * 400])
-def test_a_caller_is_answered_whatever_its_answers_are_kept_for(stage: Scene, seconds: str) -> None:
-    stage.command("HSET", stage.key("profile"), "replay_seconds", seconds)
-    boss = stage.shampoo.client("boss")
+def test_a_caller_is_answered_whatever_its_answers_are_kept_for(sample: SampleProfile, seconds: str) -> None:
+    sample.command("HSET", sample.key("profile"), "replay_seconds", seconds)
+    boss = sample.shampoo.client("boss")
     first, second = (boss.call("job_create", {"kind": "k", "project": "p"}, request_id="mine") for _ in range(2))
     assert first == second
 
 
 @pytest.mark.parametrize("limit", ["x", "nan", "-1", "1.5", "9" * 400])
-def test_a_limit_that_is_no_number_is_explained_as_it_is_claimed(stage: Scene, limit: str) -> None:
-    edited = Edited(stage, 1)
+def test_a_limit_that_is_no_number_is_explained_as_it_is_claimed(sample: SampleProfile, limit: str) -> None:
+    edited = Edited(sample, 1)
     edited.edit("limits", "build", limit)
     words = {edited.cli.done("explain", job_id)["reason"] for job_id in edited.hashes["job"]}
     assert "claimable" in words and "kind_full" not in words
-    assert stage.shampoo.client("star").job_claim(kind="build")
+    assert sample.shampoo.client("star").job_claim(kind="build")
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", range(2, 5))
-def test_many_edits_meet_no_defect(stage: Scene, seed: int) -> None:
-    hold(stage, seed, 400)
+def test_many_edits_meet_no_defect(sample: SampleProfile, seed: int) -> None:
+    hold(sample, seed, 400)

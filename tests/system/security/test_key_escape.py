@@ -8,7 +8,7 @@ from unicodedata import category
 import pytest
 
 from shampoo_queue.storage.keys import GLOBAL_PROFILE, prefix
-from tests.support.audit import PASSING
+from tests.support.audit import TEMPORARY_FAMILIES
 from tests.support.queue import Engine, Queue
 from tests.system.security.living import live
 
@@ -38,7 +38,7 @@ def facts(queue: Queue) -> set[str]:
     found = set()
     for key, (kind, content) in queue.contents().items():
         family = key.split(":")[2]
-        if family not in (*PASSING, "profile"):
+        if family not in (*TEMPORARY_FAMILIES, "profile"):
             parts = content.items() if kind == "hash" else [content] if kind == "string" else content
             found |= {repr((key, part)) for part in parts if part[0]}
     return found

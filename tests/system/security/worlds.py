@@ -22,7 +22,7 @@ import httpx2
 from shampoo_queue import Client
 from shampoo_queue.contract.errors import QuotaExceeded
 from shampoo_queue.operations.caller import Caller
-from tests.support.audit import PASSING
+from tests.support.audit import TEMPORARY_FAMILIES
 from tests.support.queue import Clock
 from tests.system.parity.doors import Beside, Door, Heard, Http
 
@@ -149,7 +149,7 @@ class World:
     def _facts(self) -> Iterator[str]:
         for key, (kind, content, _) in self.queue.snapshot().items():
             family = key.split(":")[2]
-            if family in PASSING:
+            if family in TEMPORARY_FAMILIES:
                 continue
             facts = content if isinstance(content, list) else content.items() if kind == "hash" else [content]
             if kind == "stream":

@@ -1,0 +1,118 @@
+"""``doctor`` and ``verify`` as sequences of scan stages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from shampoo_queue.admin import check_counters, check_history, check_indexes, check_profile
+from shampoo_queue.admin.findings import Finding
+from shampoo_queue.admin.lock import release_lock, renew_lock
+from shampoo_queue.admin.scan import Scanner
+from shampoo_queue.admin.state import ScanState
+from shampoo_queue.client import Shampoo
+from shampoo_queue.contract.errors import InvalidArgument, Unavailable
+
+_MAX_PASSES = 6
+_DONE = "done"
+
+# Each call does one page of work and returns whether the stage has more. Records are checked before indexes, so that
+# no index is repaired to match a corrupt record.
+_STAGES: dict[str, Callable[[Scanner], bool]] = {
+    "profile": check_profile.scan_profile,
+    "keys": check_profile.scan_keys,
+    "history": check_history.find_bounds,
+    "events": check_history.scan_events,
+    "checkpoint": check_history.scan_checkpoint,
+    "totals": check_counters.compare_history_totals,
+    "indexes": check_indexes.scan_indexes,
+    "counters": check_counters.recount_jobs,
+}
+_ORDER = {"doctor": (*_STAGES, _DONE), "verify": ("profile", "history", "events", "checkpoint", _DONE)}
+
+
+@dataclass(frozen=True, slots=True)
+class ScanPage:
+    """The findings of one step, and the state to resume from. The next step updates ``state`` in place."""
+
+    findings: list[Finding]
+    state: ScanState
+
+
+def verify(queue: Shampoo, *, payloads: bool = False, expect: tuple[int, str] | None = None) -> list[Finding]:
+    """Replay the history and compare it with the stored records, without writing anything.
+
+    A record that changes during the scan is left for the next run.
+
+    Args:
+        queue: The profile to check.
+        payloads: Also read every payload and check it against the digest recorded at creation.
+        expect: An earlier result of `history_head`, to detect a history that was rewritten as a whole.
+
+    Raises:
+        Unavailable: The server is unreachable.
+    """
+    return [finding for page in scan_pages(queue, ScanState("verify", payloads, expect)) for finding in page.findings]
+
+
+def doctor(queue: Shampoo, *, repair: bool = False) -> list[Finding]:
+    """Run every check of `verify`, and also check all keys, indexes and counters. Pruning waits until it ends.
+
+    Args:
+        queue: The profile to check.
+        repair: Fix indexes and counters, recording ``profile.repaired`` events. A lost or edited record is only
+            reported and must be restored from a backup.
+
+    Returns:
+        The findings that were repaired, followed by those that remain.
+
+    Raises:
+        LockHeld: ``repair`` is set and another process is pruning or repairing.
+        Unavailable: The server is unreachable, or ``repair`` is set and the profile is paused.
+    """
+    findings: list[Finding] = []
+    current_pass = 1
+    for page in scan_pages(queue, ScanState("doctor"), repair=repair):
+        if page.state.passes != current_pass:
+            current_pass = page.state.passes
+            findings = [finding for finding in findings if finding.repaired]
+        findings += page.findings
+    return findings
+
+
+def scan_pages(queue: Shampoo, state: ScanState, *, repair: bool = False) -> Iterator[ScanPage]:
+    """Run `doctor` or `verify` one bounded step per iteration, for callers that show progress or resume later.
+
+    Raises:
+        InvalidArgument: The state is invalid, or ``repair`` is set for ``verify``.
+        Unavailable: As for `doctor`.
+    """
+    if state.stage not in _ORDER[state.command]:
+        raise InvalidArgument("cannot resume: the saved state has an unknown stage")
+    if repair and state.command != "doctor":
+        raise InvalidArgument("only doctor can repair")
+    yield from _run_pass(Scanner(queue, state, repair=repair))
+    # One fix can reveal the next: the upper indexes are derived from the lower ones.
+    while state.needs_another_pass and state.passes < _MAX_PASSES:
+        state = ScanState(state.command, state.payloads, state.expect, state.passes + 1, state.repaired)
+        yield from _run_pass(Scanner(queue, state, repair=repair))
+
+
+def _run_pass(scanner: Scanner) -> Iterator[ScanPage]:
+    state = scanner.state
+    order = _ORDER[state.command]
+    uses_lock = state.command == "doctor"
+    try:
+        while state.stage != _DONE:
+            if uses_lock:
+                renew_lock(scanner)
+            if not _STAGES[state.stage](scanner):
+                state.stage = order[order.index(state.stage) + 1]
+                state.key_cursor = None
+            yield ScanPage(scanner.take_findings(), state)
+    except Unavailable:
+        uses_lock = False  # let the lock expire instead of waiting for the server a second time
+        raise
+    finally:
+        if uses_lock:
+            release_lock(scanner)

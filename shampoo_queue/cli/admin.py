@@ -1,0 +1,199 @@
+"""Commands that scan a whole profile: `doctor`, `verify` and `export`."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from contextlib import nullcontext
+from dataclasses import asdict
+from pathlib import Path
+
+import click
+
+from shampoo_queue import admin
+from shampoo_queue.admin.export import PARTS, parse_cursor
+from shampoo_queue.cli import files, streams
+from shampoo_queue.cli.options import Command, current
+from shampoo_queue.cli.output import ExitStatus, emit, is_interactive, progress
+from shampoo_queue.client import Shampoo
+from shampoo_queue.contract.errors import InvalidArgument
+
+LOCK_WAIT_SECONDS = 30.0  # long enough for the lock of a killed doctor to expire
+SAVE_INTERVAL_SECONDS = 1.0
+_LOCK_POLL_SECONDS = 0.2
+
+_resume_option = click.option(
+    "--resume", metavar="FILE", help="Save progress in FILE, and resume from it if it exists."
+)
+
+
+@click.command(cls=Command)
+@click.option("--repair", is_flag=True, help="Fix indexes and counters, recording profile.repaired events.")
+@click.option("--dry-run", is_flag=True, help="Show what --repair would do, without doing it.")
+@_resume_option
+def doctor(repair: bool, dry_run: bool, resume: str | None) -> None:
+    """Check records, indexes and counters.
+
+    Includes everything that `verify --payloads` checks. It is safe on a live queue; pruning waits until it ends. A lost
+    or edited record cannot be repaired: restore it from a backup.
+
+    Prints one line per finding, then a summary. Exits with 0 if no problem remains, 1 if one does, and 3 if the queue
+    is unavailable.
+    """
+    if repair and dry_run:
+        raise InvalidArgument("--repair and --dry-run cannot be combined")
+    state = _scan(admin.ScanState("doctor"), resume, repair=repair, show_fixes=dry_run)
+    if state.inconclusive:
+        streams.log("some checks were inconclusive, for example because of pruning or a server restart: run it again")
+    summary = {
+        "found": state.found,
+        "repaired": state.repaired,
+        "unrepairable": state.unrepairable,
+        "inconclusive": state.inconclusive,
+        "passes": state.passes,
+    }
+    emit(summary, committed=repair, failed=bool(state.found))
+    if state.found:
+        raise click.exceptions.Exit(ExitStatus.FAILED)
+
+
+@click.command(cls=Command)
+@click.option("--payloads", is_flag=True, help="Also read every payload and check its digest.")
+@click.option("--head", is_flag=True, help="Only print the newest event's number and link, for a later --expect.")
+@click.option("--expect", metavar="NUMBER:LINK", help="Require the history to match an earlier result of --head.")
+@_resume_option
+def verify(payloads: bool, head: bool, expect: str | None, resume: str | None) -> None:
+    """Check stored records against the history.
+
+    It writes nothing and is safe on a live queue; a record that changes meanwhile is left for the next run.
+
+    Prints one line per finding, then a summary. Exits with 0 if nothing was found, 1 if something was, and 3 if the
+    queue is unavailable.
+    """
+    expected_head = None if expect is None else _parse_head(expect)
+    if head:
+        with current().connect() as queue:
+            number, link = admin.history_head(queue)
+        emit({"number": number, "link": link})
+        return
+    state = _scan(admin.ScanState("verify", payloads, expected_head), resume)
+    summary = {
+        "found": state.found,
+        "events": state.history.position - state.history.start,
+        "entities": state.entities,
+        "number": state.history.position,
+        "link": state.history.head or "",
+    }
+    emit(summary, failed=bool(state.found))
+    if state.found:
+        raise click.exceptions.Exit(ExitStatus.FAILED)
+
+
+def _parse_head(text: str) -> tuple[int, str]:
+    match = re.fullmatch(r"([1-9][0-9]{0,17}):([0-9a-f]{40})", text)
+    if match is None:
+        raise InvalidArgument("--expect takes NUMBER:LINK, as printed by --head")
+    return int(match[1]), match[2]
+
+
+def _scan(
+    requested: admin.ScanState, resume: str | None, *, repair: bool = False, show_fixes: bool = False
+) -> admin.ScanState:
+    """Run a scan to its end, printing findings and progress, and return its final state."""
+    state = _load_state(resume, requested) if resume else requested
+    save_at = time.monotonic()
+    with current().connect() as queue, progress() as report:
+        for page in _pages_when_unlocked(queue, state, repair):
+            state, history = page.state, page.state.history
+            for finding in page.findings:
+                _print_finding(finding, show_fixes)
+            if resume and time.monotonic() >= save_at:
+                files.write_atomically(resume, state.to_json())
+                save_at = time.monotonic() + SAVE_INTERVAL_SECONDS
+            if state.stage == "events":
+                report("events", history.position - history.start, history.end - history.start)
+            else:
+                report("entries", state.scanned, state.scanned)
+    if resume:
+        with files.file_errors(resume):
+            Path(resume).unlink(missing_ok=True)
+    return state
+
+
+def _load_state(path: str, requested: admin.ScanState) -> admin.ScanState:
+    with files.file_errors(path):
+        if not Path(path).exists():
+            return requested
+        saved = admin.ScanState.from_json(Path(path).read_bytes())
+    new_options = (requested.payloads and not saved.payloads) or requested.expect not in (None, saved.expect)
+    if saved.command != requested.command or new_options:
+        raise InvalidArgument(f"{path} was saved by another command or with other options")
+    return saved
+
+
+def _pages_when_unlocked(queue: Shampoo, state: admin.ScanState, repair: bool) -> Iterator[admin.ScanPage]:
+    """Yield the pages of a scan, waiting whenever another process holds the maintenance lock."""
+    deadline = None
+    while True:
+        try:
+            for page in admin.scan_pages(queue, state, repair=repair):
+                state, deadline = page.state, None
+                yield page
+            return
+        except admin.LockHeld as error:
+            if deadline is None:
+                deadline = time.monotonic() + LOCK_WAIT_SECONDS
+                streams.log(f"waiting: {error.message}")
+            elif time.monotonic() > deadline:
+                raise
+            time.sleep(_LOCK_POLL_SECONDS)
+
+
+def _print_finding(finding: admin.Finding, show_fix: bool) -> None:
+    if not is_interactive():
+        streams.write_json(asdict(finding), committed=finding.repaired, failed=True)
+        return
+    from shampoo_queue.cli import render
+
+    line = f"{finding.key}: {finding.message} ({finding.code})"
+    if finding.repaired:
+        line += "; repaired"
+    elif finding.advice:
+        line += f"; {finding.advice}"
+    elif show_fix:
+        line += f"; would apply {' '.join(finding.fix)}"
+    render.show(render.cell(line), committed=finding.repaired, failed=True)
+
+
+@click.command(cls=Command)
+@click.argument("part", metavar="[jobs|history|all]", type=click.Choice((*PARTS, "all")), default="all")
+@click.option("--out", metavar="FILE", help="Write to a new file instead of standard output.")
+@click.option("--resume", metavar="FILE", help="Continue an interrupted export in FILE, or start one there.")
+@click.option("--after", metavar="CURSOR", help="Start after the line that has this cursor.")
+def export(part: str, out: str | None, resume: str | None, after: str | None) -> None:
+    """Export jobs and events as JSON lines.
+
+    Jobs include their payloads and are ordered by their last event. A job that changes during the export appears
+    again; use its last line. Trimmed events are not included.
+    """
+    if resume and (out or after):
+        raise click.UsageError("--resume cannot be combined with --out or --after")
+    path = resume or out
+    destination = files.open_export(path, resume=bool(resume)) if path else nullcontext((files.print_lines, None))
+    # Connect first, so that a failed connection leaves no empty file to block the next attempt.
+    with current().connect() as queue, destination as (write, last_cursor), progress() as report:
+        for name, start in _remaining_parts(part, last_cursor or after):
+            end, _ = admin.history_head(queue)
+            for page in admin.export_pages(queue, f"{name}:{start}"):
+                write(page.lines)
+                report(name, page.position - start, end - start)
+
+
+def _remaining_parts(part: str, cursor: str | None) -> list[tuple[str, int]]:
+    """Return the parts left to export, each with the event number to start after."""
+    parts = PARTS if part == "all" else (part,)
+    first, position = (parts[0], 0) if cursor is None else parse_cursor(cursor)
+    if first not in parts:
+        raise InvalidArgument(f"the cursor belongs to {first}, which is not being exported")
+    return [(name, position if name == first else 0) for name in parts[parts.index(first) :]]

@@ -1,0 +1,194 @@
+"""Scans stay correct while other clients work, prune and repair, and across a server restart."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from shampoo_queue import Shampoo, admin
+from shampoo_queue.client.maintenance import Maintenance
+from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.storage.commands import Operation
+from tests.admin.helpers import codes, corrupt, create_batch, prune, repair
+from tests.support.queue import Engine, Queue
+from tests.support.sample_profile import SampleProfile
+from tests.support.servers import Server, valkey
+
+
+@contextmanager
+def interleaved(sample: SampleProfile, action: Callable[[], object]) -> Iterator[Shampoo]:
+    """Yield a second connection that calls ``action`` before each of its operations."""
+    with sample.queue.connect() as shampoo:
+        original = shampoo.execute
+
+        def execute(operation: Operation[Any]) -> Any:
+            action()
+            return original(operation)
+
+        with patch.object(shampoo, "execute", execute):
+            yield shampoo
+
+
+def work(sample: SampleProfile, rng: random.Random) -> None:
+    """Make one random change to a job, a lane or a principal."""
+    action = rng.choice(("create", "create", "claim", "complete", "release", "requeue", "cancel", "lane", "grant"))
+    if action == "create":
+        sample.boss.job_create(kind=rng.choice("ab"), project=rng.choice(("p", "q:r", "")), payload="xyz")
+    elif action == "lane":
+        lane_id = sample.boss.lane_create(quorum_id=sample.ids["quorum"]).lane_id
+        sample.boss.lane_set_state(lane_id=lane_id, state=rng.choice(("in_progress", "cancelled")))
+    elif action == "grant":
+        rng.choice((sample.shampoo.registry.grant, sample.shampoo.registry.revoke))("worker", "extra")
+    elif job_id := sample.star.job_claim(lease_seconds=3600).job_id:
+        if action == "complete":
+            sample.star.job_complete(job_id=job_id, outcome="completed")
+        elif action == "release":
+            sample.star.job_release(job_id=job_id)
+        elif action != "claim":
+            sample.shampoo.ops.cancel(job_id, "test")
+        if action == "requeue":
+            sample.shampoo.ops.requeue(job_id)
+
+
+@pytest.mark.parametrize("pruning", [False, True])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+def test_no_false_findings_on_a_busy_queue(sample: SampleProfile, small_pages: None, seed: int, pruning: bool) -> None:
+    rng = random.Random(seed)
+
+    def action() -> None:
+        work(sample, rng)
+        if pruning and rng.random() < 0.1:
+            prune(sample, keep_jobs=rng.randrange(3), keep_history=rng.randrange(20, 150))
+
+    with interleaved(sample, action) as shampoo:
+        assert admin.doctor(shampoo, repair=True) == []
+
+
+def test_counters_are_repaired_exactly_on_a_busy_queue(sample: SampleProfile) -> None:
+    rng = random.Random(0)
+    corrupt(sample, "HSET profile ended 1000; HSET backlog jobs:p 500 bytes:p 9000")
+    with interleaved(sample, lambda: work(sample, rng)) as shampoo:
+        findings = admin.doctor(shampoo, repair=True)
+    assert [finding.repaired for finding in findings] == [True] * 3
+    assert sample.queue.problems() == []
+
+
+def test_fix_is_skipped_if_the_job_changed_after_the_check(sample: SampleProfile) -> None:
+    corrupt(sample, "DEL running:claimed")
+    with sample.queue.connect() as shampoo:
+        original = shampoo.operator.run_script
+
+        def run_script(script: str, *arguments: str) -> Operation[Any]:
+            if script == "doctor_repair":
+                sample.worker.job_complete(job_id=sample.ids["claimed"], outcome="completed")
+            return original(script, *arguments)
+
+        with patch.object(shampoo.operator, "run_script", run_script):
+            (finding,) = admin.doctor(shampoo, repair=True)
+    assert not finding.repaired
+    assert sample.queue.problems() == []
+
+
+def test_lane_count_is_written_only_after_the_entries_are_right(sample: SampleProfile) -> None:
+    corrupt(sample, "DEL newest; DEL quorum:{quorum}")
+    repair(sample)
+    assert sample.command("ZSCORE", sample.key("newest"), "") is None
+
+
+def pause_while_counting(sample: SampleProfile) -> Iterator[admin.ScanPage]:
+    """Start a repair, stop in the middle of its job count, and return the remaining pages."""
+    create_batch(sample, 400)
+    pages = admin.scan_pages(sample.shampoo, admin.ScanState("doctor"), repair=True)
+    assert any(page.state.count for page in pages)
+    return pages
+
+
+def test_counter_is_not_repaired_twice(sample: SampleProfile) -> None:
+    corrupt(sample, "HSET backlog jobs:p 500")
+    pages = pause_while_counting(sample)
+    corrupt(sample, "DEL maintenance")  # as if the lock had expired
+    assert repair(sample) == []
+    assert not any(page.findings for page in pages)
+    assert sample.queue.problems() == []
+
+
+@pytest.mark.integration
+def test_count_starts_over_after_a_server_restart(tmp_path: Path) -> None:
+    with Server(valkey(), tmp_path, "--appendonly", "yes", "--appendfsync", "always") as server:
+        sample = SampleProfile(Queue(Engine("restarting", server.url, server.stop)))
+        with sample.shampoo:
+            pages = pause_while_counting(sample)
+            server.stop()
+            server.start()
+            *_, last = pages
+            assert (last.state.found, last.state.repaired, last.state.inconclusive) == (0, 0, 0)
+
+
+@pytest.mark.integration
+def test_volatile_eviction_loses_no_record(tmp_path: Path) -> None:
+    with Server(valkey(), tmp_path, "--maxmemory-policy", "volatile-lru") as server:
+        sample = SampleProfile(Queue(Engine("evicting", server.url, server.stop)))
+        with sample.shampoo:
+            server.call("CONFIG", "SET", "maxmemory", 1)
+            assert sample.star.job_claim().claimed
+            server.call("CONFIG", "SET", "maxmemory", 0)
+            assert int(server.call("INFO", "stats")["evicted_keys"]) > 0
+            assert admin.doctor(sample.shampoo) == []
+
+
+def test_doctor_locks_out_pruning_and_other_repairs(sample: SampleProfile) -> None:
+    shampoo = sample.shampoo
+    shampoo.ops.change_setting("keep_jobs", 0)
+    pages = admin.scan_pages(shampoo, admin.ScanState("doctor"))
+    next(pages)
+    with pytest.raises(admin.LockHeld, match="held by 'doctor "):
+        admin.doctor(shampoo, repair=True)
+    assert admin.doctor(shampoo) == []
+    shampoo.execute(Maintenance(shampoo.profile).once())
+    assert shampoo.ops.job(sample.ids["completed"])
+    del pages  # an abandoned scan releases the lock too
+    shampoo.execute(Maintenance(shampoo.profile).once())
+    assert shampoo.ops.job(sample.ids["completed"]) is None
+
+
+def test_paused_profile_is_checked_but_not_repaired(sample: SampleProfile) -> None:
+    sample.shampoo.ops.pause_profile("maintenance")
+    corrupt(sample, "SET history x")
+    before = sample.queue.contents()
+    with sample.queue.connect(retry_seconds=0) as shampoo:
+        assert codes(admin.doctor(shampoo)) == {"wrong_type"}
+        with pytest.raises(Unavailable, match="paused"):
+            admin.doctor(shampoo, repair=True)
+        with pytest.raises(Unavailable, match="paused"):
+            shampoo.execute(shampoo.operator.run_script("doctor_clear", "history", "stream"))
+    assert sample.queue.contents() == before
+
+
+def test_late_clear_keeps_a_key_of_the_right_type(sample: SampleProfile) -> None:
+    assert sample.shampoo.execute(sample.shampoo.operator.run_script("doctor_clear", "history", "stream")) == 0
+    assert sample.queue.problems() == []
+
+
+def test_scan_can_be_saved_and_resumed_after_every_page(sample: SampleProfile, small_pages: None) -> None:
+    create_batch(sample, 20)
+    corrupt(sample, "DEL job:{claimed}; XDEL history 2-0; HSET profile ended 77; DEL turns")
+    sample.command("ZADD", sample.key("running", "").encode() + b"\xff", 5, "x")
+    state, findings = admin.ScanState("doctor"), []
+    while page := next(admin.scan_pages(sample.shampoo, state), None):
+        findings += page.findings
+        state = admin.ScanState.from_json(page.state.to_json())
+    assert set(findings) == set(admin.doctor(sample.shampoo))
+    assert codes(findings) == {
+        "record_lost",
+        "events_missing",
+        "counter_mismatch",
+        "index_missing",
+        "index_stale",
+        "orphan_payload",
+    }

@@ -1,0 +1,90 @@
+"""Replaying events reproduces the stored records and rejects impossible events."""
+
+from __future__ import annotations
+
+import hashlib
+
+import pytest
+
+from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
+from shampoo_queue.operations import replay, settings
+from shampoo_queue.operations.replay import Fields, StoredEvent, compare, contradictions, family_of, fold, link_of
+from tests.admin.helpers import read_events
+from tests.support.sample_profile import SampleProfile
+
+# Fields that earlier events do not constrain. Only the hash chain protects them.
+UNCONSTRAINED = {
+    "job.created": {"project", "digest"},
+    "job.failed": {"reason"},
+    "lane.created": {"project", "digest"},
+    "lane.reviewed": {"to"},
+    "lane.merged": {"to"},
+    "principal.added": {"to"},
+    "principal.granted": {"project"},
+    "principal.revoked": {"project"},
+    "principal.conductor_set": {"to"},
+    "quorum.participant_added": {"reason"},
+    "quorum.participant_removed": {"reason"},
+    "token.issued": {"reason"},
+    "kind.limited": {"to"},
+    "project.limited": {"to", "reason"},
+    "profile.set": {"to", "reason"},
+}
+
+
+def test_replay_knows_every_family_and_setting() -> None:
+    assert set(replay.FAMILIES) == {name.partition(".")[0] for name in FIELDS_BY_EVENT}
+    assert all(replay.is_replayed_field("profile", name) for name in settings.SETTINGS)
+
+
+def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
+    events = read_events(sample)
+    assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.pruned", "profile.repaired"}
+    entities: dict[tuple[str, str], Fields] = {}
+    for event in events:
+        entity = (family_of(event), event["entity_id"])
+        before = entities.get(entity)
+        entities[entity] = fold(before, event)
+        assert contradictions(before, event) == []  # also shows that fold left its argument unchanged
+        for name in {"event", "prev", *FIELDS_BY_EVENT[event["event"]]} - UNCONSTRAINED.get(event["event"], set()):
+            assert contradictions(before, event | {name: "other"}), (event, name)
+
+    contents = sample.queue.contents()
+    for (family, entity_id), fields in entities.items():
+        _, record = contents[sample.key("profile") if family == "profile" else sample.key(family, entity_id)]
+        assert compare(family, fields, record) == []
+        for name in fields.keys() - {"first", "digest"} | ({"seq"} if family in ("job", "lane") else set()):
+            assert compare(family, fields, record | {name: "other"}) == [(name, "other", record.get(name, ""))]
+
+
+BASE = dict.fromkeys(EVENT_FIELDS, "") | {"entity_id": "j", "actor": "a", "at": "5", "project": "p"}
+CREATED = BASE | {"event": "job.created", "number": "1", "to": "queued", "digest": "d"}
+FIRST_ATTEMPT = BASE | {"attempts": "1", "fence": "7"}
+CLAIMED = FIRST_ATTEMPT | {"event": "job.claimed", "number": "2", "prev": "1", "from": "queued", "to": "claimed"}
+COMPLETED = FIRST_ATTEMPT | {"event": "job.completed", "number": "3", "prev": "2", "from": "claimed", "to": "completed"}
+
+
+@pytest.mark.parametrize(
+    ("history", "event", "problem"),
+    [
+        ([], CLAIMED, "never created"),
+        ([CREATED], CREATED, "already exists"),
+        ([CREATED], CLAIMED | {"attempts": "2"}, "has attempts '2', expected '1'"),
+        ([CREATED], CLAIMED | {"fence": "0"}, "not above '0'"),
+        ([CREATED], CLAIMED | {"actor": ""}, "no actor"),
+        ([CREATED], COMPLETED, "a job that is queued"),
+        ([CREATED, CLAIMED], CLAIMED, "not above '7'"),
+        ([CREATED, CLAIMED], COMPLETED | {"fence": "8"}, "has fence '8'"),
+        ([CREATED, CLAIMED, COMPLETED], COMPLETED, "a job that is completed"),
+    ],
+)
+def test_impossible_job_events(history: list[StoredEvent], event: StoredEvent, problem: str) -> None:
+    fields = None
+    for earlier in history:
+        fields = fold(fields, earlier)
+    assert problem in "; ".join(contradictions(fields, event))
+
+
+def test_link_format() -> None:
+    expected = hashlib.sha1(("head\n12\n" + "1:a," * 13 + "2:ü,").encode(), usedforsecurity=False).hexdigest()
+    assert link_of("head", 12, [b"a"] * 13 + ["ü".encode()]) == expected
