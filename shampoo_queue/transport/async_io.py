@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import OrderedDict
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -110,8 +111,7 @@ class _Driver:
 
     async def perform(self, plan: Plan[T]) -> T:
         """Perform a plan's actions and return its result."""
-        task = asyncio.current_task()
-        cancellations = task.cancelling() if task else 0
+        check_cancelled = _watch_cancellation()
         try:
             while True:
                 action = next(plan)
@@ -123,9 +123,7 @@ class _Driver:
                     await self._coalescer.send(action.calls[0])
                 else:
                     await self.exchange(action)
-                # On Python 3.11, the wait_for inside redis-py can swallow a cancellation.
-                if task and task.cancelling() > cancellations:
-                    raise asyncio.CancelledError
+                check_cancelled()
         except StopIteration as stop:
             result: T = stop.value
             return result
@@ -134,6 +132,7 @@ class _Driver:
 
     async def exchange(self, pipeline: Pipeline) -> None:
         """Run a pipeline on a connection of its own."""
+        check_cancelled = _watch_cancellation()
         try:
             pool = self._get_pool(self._executor.find_node(pipeline))
             connection = await pool.get_connection()
@@ -148,6 +147,7 @@ class _Driver:
                     else:
                         # A health check in mid-pipeline would consume another command's reply.
                         await connection.send_packed_command([step], check_health=index == 0)
+                        check_cancelled()  # Reading the reply of a BLPOP can take seconds.
                 except Exception as error:
                     # Closing a connection under a reader makes redis-py raise arbitrary errors.
                     pipeline.fail(RedisConnectionError("closed while in use") if self.closed else error)
@@ -163,6 +163,21 @@ class _Driver:
         if node not in self._pools:
             self._pools[node] = self._route.create_pool(node, asynchronous=True)
         return self._pools[node]
+
+
+def _watch_cancellation() -> Callable[[], None]:
+    """Return a function that raises `CancelledError` if the current task has been cancelled since this call.
+
+    On Python 3.11, the wait_for inside redis-py can swallow a cancellation.
+    """
+    task = asyncio.current_task()
+    cancellations = task.cancelling() if task else 0
+
+    def check() -> None:
+        if task and task.cancelling() > cancellations:
+            raise asyncio.CancelledError
+
+    return check
 
 
 async def _read_reply(connection: Any) -> Any:

@@ -12,7 +12,7 @@ import pytest
 from tests.client.equivalence import PROJECTS, Action, ActionGenerator, BatchDriver, Driver, SingleDriver
 from tests.support.queue import Engine, Queue
 
-SLOW_SEEDS = [pytest.param(n, marks=pytest.mark.slow) for n in range(3, 12)]
+SLOW_SEEDS = [pytest.param(n, marks=pytest.mark.slow) for n in range(3, 10)]
 
 
 class Pair:

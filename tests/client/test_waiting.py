@@ -343,7 +343,7 @@ def test_wait_can_be_cancelled_at_any_step(queue: Queue) -> None:
         asyncio.run(cancel_after(iterations))
 
 
-@pytest.mark.parametrize("rounds", [15, pytest.param(100, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("rounds", [30, pytest.param(200, marks=pytest.mark.slow)])
 def test_cancelled_waits_neither_lose_nor_duplicate_jobs(
     queue: Queue, client: Client, clock: Clock, rounds: int
 ) -> None:
