@@ -1,4 +1,4 @@
-"""The engines every contract case runs on, and a fresh, audited profile for every test."""
+"""Backends shared by the test session, and a fresh, audited profile for each test."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import shutil
 import signal
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import pytest
 from opentelemetry import trace
@@ -17,15 +17,16 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from shampoo_queue import Shampoo
 from shampoo_queue import trace as spans
-from tests.support.queue import Clock, Engine, Queue, test_lua
-from tests.support.servers import Cluster, SentinelTrio, Server, redis, valkey
+from tests.support.programs import require
+from tests.support.queue import Clock, Engine, Queue, copy_scripts_with_clock
+from tests.support.servers import Cluster, SentinelTrio, Server, valkey
 
 ENGINES = ("memory", "embedded", "redis7", "cluster", "sentinel")
 REAL = ("embedded", "redis7")
 INTEGRATION_BACKENDS = ("redis", "redis7", "cluster", "sentinel")
 IN_CI = bool(os.environ.get("CI"))
 
-# Tests that are started in the background may find interrupts ignored, and so would every process that they start.
+# A shell starts background jobs with SIGINT ignored, and our subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
@@ -46,23 +47,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.integration)
 
 
-def no_redis() -> NoReturn:
-    """Say that the installed Redis server is missing: a failure in CI, a skipped test elsewhere."""
-    assert not IN_CI, "redis-server is always there in CI"
-    pytest.skip("there is no redis-server on PATH: apt-get install redis-server")
-
-
 def program(name: str) -> str:
-    """Give the path of a server program: valkey or redis."""
-    found = valkey() if name == "valkey" else redis()
-    if found is None:
-        no_redis()
-    return found
+    """Return the path of the "valkey" or "redis" server binary."""
+    return valkey() if name == "valkey" else require("redis-server")
 
 
 @pytest.fixture(scope="session")
 def engines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Engine]]:
-    """Servers started so far, by name; each is started when a test first asks for it."""
+    """The running backends by name. Each starts on first use."""
     started: dict[str, Engine] = {}
     yield started
     for engine in started.values():
@@ -73,13 +65,10 @@ def _start(name: str, folder: Path) -> Engine:
     if name == "memory":
         return Engine(name, "memory://tests", lambda: None)
     if name == "embedded":
-        # Held open, or each test would start a server of its own.
+        # Keep one connection open, or the server would restart for every test.
         return Engine(name, f"embedded://{folder}", Shampoo.connect(f"embedded://{folder}").close)
     if name == "redis7":
-        program = redis()
-        if program is None:
-            no_redis()
-        server = Server(program, folder)
+        server = Server(require("redis-server"), folder)
         server.start()
         return Engine(name, server.url, server.stop)
     topology: Any = Cluster(valkey(), folder) if name == "cluster" else SentinelTrio(valkey(), folder)
@@ -101,37 +90,30 @@ def engine(
 @pytest.fixture
 def queue(engine: Engine) -> Iterator[Queue]:
     """A fresh profile on the engine. Its raw keys are audited after the test, then deleted."""
-    opened = Queue(engine)
-    yield opened
-    found = opened.problems()
-    opened.close()
-    assert not found, "\n".join(found)
+    queue = Queue(engine)
+    yield queue
+    problems = queue.problems()
+    queue.close()
+    assert not problems, "\n".join(problems)
 
 
 @pytest.fixture
 def clock(queue: Queue) -> Clock:
-    """The queue with a clock that stands still until the test moves it."""
+    """Freeze the profile's clock. It changes only when the test advances it."""
     return queue.stop_clock()
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _lua_with_a_test_clock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     folder = tmp_path_factory.mktemp("lua")
-    test_lua(folder)
+    copy_scripts_with_clock(folder)
     yield
     shutil.rmtree(folder)
 
 
-def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """Say what was skipped and why, always."""
-    reasons = {str(report.longrepr[2]) for report in terminalreporter.stats.get("skipped", ()) if report.longrepr}
-    for reason in sorted(reasons):
-        terminalreporter.write_line(f"not run: {reason}")
-
-
 @pytest.fixture(scope="session")
 def exporter() -> InMemorySpanExporter:
-    """The spans that this process records; a process can be given one provider only."""
+    """Collect this process's spans. OpenTelemetry allows only one provider per process."""
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     trace.set_tracer_provider(provider)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -10,121 +9,14 @@ import pytest
 from shampoo_queue import contract
 from shampoo_queue.contract import BY_NAME, validate_arguments
 from shampoo_queue.contract.errors import InvalidArgument
-from tests.contract.helpers import MISSING, PROJECT, cast, lane, quorum_with, refused_alike, rejected
+from tests.contract.argument_cases import EACH, EMPTY_IS_ABSENT, REQUIRED, TABLE, WIDE, Text
+from tests.contract.helpers import MISSING, PROJECT, add_roles, create_lane, quorum_with, rejected, rejected_identically
 from tests.support.queue import Clock, Queue
 
 # What is refused here never reaches an engine, so that one of them stands for all.
 on_one_engine = pytest.mark.parametrize("engine", ["memory"], indirect=True)
 
-WIDE = "\U0001f600"  # one character, four bytes
-CONTROLS = [*map(chr, range(0x20)), *map(chr, range(0x7F, 0xA0))]
 
-
-@dataclass(frozen=True)
-class Text:
-    """How one text argument is bounded: at most so many characters, or so many bytes."""
-
-    characters: int | None = None
-    octets: int | None = None
-    controls: bool = True
-    empty: bool = True
-    choices: tuple[str, ...] = ()
-
-    def good(self) -> list[str]:
-        if self.choices:
-            return list(self.choices)
-        found = [" ", "null", "0", "{}", "é", "e\u0301", "\u2028\u00ad\ufeff", WIDE]
-        found += ["a\0b", "a\nb", "\x9f"] if self.controls else []
-        found += [""] if self.empty else []
-        if self.octets:
-            return [*found, "x" * self.octets, WIDE * (self.octets // 4)]
-        return [*found, WIDE * (self.characters or 20_000)]
-
-    def bad(self) -> list[str]:
-        found = ["\ud800", "x\udfff", "\ud83d"]
-        found += [] if self.controls else [f"a{control}b" for control in CONTROLS] + ["line\n", "\0"]
-        found += [] if self.empty else [""]
-        found += ["x" * (self.characters + 1), WIDE * (self.characters + 1)] if self.characters else []
-        if self.octets:
-            found += ["x" * (self.octets + 1), WIDE * (self.octets // 4) + "x", "é" * (self.octets // 2) + "x"]
-        if self.choices:
-            found += ["", *(word for choice in self.choices for word in (choice.upper(), choice + " ", choice + "\n"))]
-        return found
-
-
-@dataclass(frozen=True)
-class Whole:
-    """A whole number."""
-
-    good_: tuple[int, ...]
-    bad_: tuple[int, ...] = ()
-
-    def good(self) -> list[int]:
-        return list(self.good_)
-
-    def bad(self) -> list[Any]:
-        return [*self.bad_, True, False, 5.0, 5.5, float("nan"), float("inf"), "5", "", " 5", b"5", "five"]
-
-
-ID = Text()
-NAME = Text(128, controls=False)
-LINK = Text(128, empty=False)
-PLACE = Text(512, controls=False)
-
-TABLE: dict[str, dict[str, Text | Whole]] = {
-    "job_claim": {
-        "kind": Text(64, controls=False, empty=False),
-        "lease_seconds": Whole((1, 300, 3600), (0, -1, 3601, 10**30, -(10**30))),
-    },
-    "job_complete": {"job_id": ID, "outcome": Text(choices=("completed", "failed")), "result_ref": Text(octets=2_048)},
-    "job_create": {
-        "kind": Text(64, controls=False, empty=False),
-        "lane_id": LINK,
-        "payload": Text(octets=1_048_576),
-        "project": NAME,
-    },
-    "job_release": {"job_id": ID},
-    "lane_create": {
-        "quorum_id": ID,
-        "assignee_client_id": LINK,
-        "base_ref": PLACE,
-        "branch": PLACE,
-        "depends_on": LINK,
-        "repo": PLACE,
-        "task_id": LINK,
-        "worktree": PLACE,
-    },
-    "lane_list": {
-        "limit": Whole((1, 50, 100, 0, -1, 101, 10**30, -(10**30))),
-        "project": Text(controls=False),
-        "quorum_id": ID,
-        "state": Text(),
-    },
-    "lane_merge": {"lane_id": ID, "outcome": Text(choices=("merged", "conflicted", "skipped")), "result_commit": NAME},
-    "lane_review": {"lane_id": ID, "decision": Text(choices=("submit", "approve", "request-changes"))},
-    "lane_set_state": {"lane_id": ID, "state": Text()},
-}
-
-REQUIRED: dict[str, dict[str, str]] = {
-    "job_claim": {},
-    "job_complete": {"job_id": MISSING, "outcome": "failed"},
-    "job_create": {"kind": "k"},
-    "job_release": {"job_id": MISSING},
-    "lane_create": {"quorum_id": MISSING},
-    "lane_list": {},
-    "lane_merge": {"lane_id": MISSING, "outcome": "skipped"},
-    "lane_review": {"lane_id": MISSING, "decision": "submit"},
-    "lane_set_state": {"lane_id": MISSING, "state": "open"},
-}
-
-EMPTY_IS_ABSENT = {
-    "job_complete": {"result_ref"},
-    "job_create": {"payload", "project"},
-    "lane_create": {"repo", "branch", "base_ref", "worktree"},
-    "lane_merge": {"result_commit"},
-}
-
-EACH = [(tool, name) for tool, arguments in TABLE.items() for name in arguments]
 each_argument = pytest.mark.parametrize(("tool", "name"), EACH, ids=[f"{tool}.{name}" for tool, name in EACH])
 each_tool = pytest.mark.parametrize("tool", TABLE)
 
@@ -241,7 +133,7 @@ def test_an_argument_of_another_tool_is_unknown(tool: str) -> None:
 @on_one_engine
 @each_tool
 def test_arguments_come_before_the_caller_and_the_role(queue: Queue, tool: str) -> None:
-    callers = cast(queue) | {"nonsense": queue.shampoo.client("\ud800"), "long": queue.shampoo.client("x" * 129)}
+    callers = add_roles(queue) | {"nonsense": queue.shampoo.client("\ud800"), "long": queue.shampoo.client("x" * 129)}
     some = next(iter(TABLE[tool]))
     calls: list[dict[str, Any]] = [{"no_such": 1}, {some: ["x"]}, *([{}] if REQUIRED[tool] else [])]
     for arguments in calls:
@@ -252,7 +144,7 @@ def test_arguments_come_before_the_caller_and_the_role(queue: Queue, tool: str) 
 @on_one_engine
 @each_tool
 def test_the_caller_comes_before_the_role_and_the_entry(queue: Queue, tool: str) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     strangers: list[Any] = [
         "unknown",
         "disabled",
@@ -276,7 +168,7 @@ def test_the_caller_comes_before_the_role_and_the_entry(queue: Queue, tool: str)
 def test_whether_an_entry_exists_never_matters_to_its_arguments(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
-    lane_id, quorum_id = lane(queue, conductor), quorum_with(queue)
+    lane_id, quorum_id = create_lane(queue, conductor), quorum_with(queue)
     for tool, name, real in (
         ("job_complete", "job_id", job_id),
         ("lane_merge", "lane_id", lane_id),
@@ -286,14 +178,14 @@ def test_whether_an_entry_exists_never_matters_to_its_arguments(queue: Queue) ->
             REQUIRED[tool] | {name: known, "decision" if tool == "lane_review" else "outcome": "?"}
             for known in (real, MISSING, "")
         ]
-        refused_alike(queue, "invalid_argument", conductor, tool, many)
+        rejected_identically(queue, "invalid_argument", conductor, tool, many)
     many = [{"quorum_id": known, "repo": "\n"} for known in (quorum_id, MISSING, "")]
-    refused_alike(queue, "invalid_argument", conductor, "lane_create", many)
+    rejected_identically(queue, "invalid_argument", conductor, "lane_create", many)
 
 
 @on_one_engine
 def test_an_unknown_tool_comes_before_everything(queue: Queue) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     names: list[Any] = [
         "",
         "job_Claim",

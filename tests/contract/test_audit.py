@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.storage.keys import BY_NAME, KEYS
-from tests.contract.helpers import PROJECT, lane, quorum_with
+from tests.contract.helpers import PROJECT, create_lane, quorum_with
 from tests.support import audit
 from tests.support.queue import Clock, Queue
 from tests.support.retention import Pruner
@@ -55,9 +55,11 @@ def rich(queue: Queue, clock: Clock, trimmed: bool = False) -> None:
     quorum_id, closed = quorum_with(queue, "w", "c"), quorum_with(queue, "w", project="a:b")
     registry.add_task("t")
     registry.add_task("ended")
-    stream = lane(queue, conductor, quorum_id=quorum_id, assignee_client_id="w", task_id="t", branch="b")
-    lane(queue, conductor, quorum_id=quorum_id, state="done", review="approved", depends_on=stream, repo="r")
-    conductor.lane_merge(lane_id=lane(queue, conductor, quorum_id=closed), outcome="skipped", result_commit="abc")
+    stream = create_lane(queue, conductor, quorum_id=quorum_id, assignee_client_id="w", task_id="t", branch="b")
+    create_lane(queue, conductor, quorum_id=quorum_id, state="done", review="approved", depends_on=stream, repo="r")
+    conductor.lane_merge(
+        lane_id=create_lane(queue, conductor, quorum_id=closed), outcome="skipped", result_commit="abc"
+    )
     registry.close_task("ended")
     registry.close_quorum(closed)
     for kind in ("exhausted", "expiring"):

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Event, admin, replay
 from shampoo_queue.contract import FIELDS_BY_EVENT, TOOLS
-from tests.contract.helpers import MISSING, PROJECT, lane, quorum_with, rejected
+from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected
 from tests.support.queue import Clock, Queue
 
 FIELDS = ("event", "entity_id", "project", "actor", "holder", "at", "from", "to", "attempts", "fence", "request_id")
@@ -248,7 +248,7 @@ def test_what_cannot_be_a_place_in_the_history_is_refused(queue: Queue) -> None:
 
 def test_what_is_refused_repeated_empty_or_merely_read_is_no_event(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = lane(queue, conductor, quorum_id=quorum_with(queue))
+    lane_id = create_lane(queue, conductor, quorum_id=quorum_with(queue))
     (job_id,) = queue.create(conductor, project=PROJECT)
     claim = conductor.job_claim(request_id="r", lease_seconds=10)
     conductor.lane_set_state(lane_id=lane_id, state="cancelled", request_id="s")

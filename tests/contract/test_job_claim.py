@@ -9,7 +9,15 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.storage.codec import format_timestamp
-from tests.contract.helpers import PROJECT, cast, everybody, last_event, outcome, raw, rejected, repeats
+from tests.contract.helpers import (
+    PROJECT,
+    add_roles,
+    assert_idempotent,
+    expected_by_role,
+    last_event,
+    rejected,
+    result_code,
+)
 from tests.support.queue import Clock, Queue
 
 
@@ -49,10 +57,10 @@ def test_a_claim_gives_the_job_a_lease_and_a_fence(queue: Queue, clock: Clock) -
 
 
 def test_every_role_gets_its_answer(queue: Queue) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     queue.create(callers["conductor"], len(callers), project=PROJECT)
-    answers = {role: outcome(caller.job_claim) for role, caller in callers.items()}
-    assert answers == everybody("done")
+    answers = {role: result_code(caller.job_claim) for role, caller in callers.items()}
+    assert answers == expected_by_role("done")
     owners = {facts["owner"] for key, (_, facts) in queue.contents().items() if ":job:" in key and "owner" in facts}
     assert owners == {"worker", "participant", "star", "conductor", "star conductor"}
 
@@ -60,26 +68,26 @@ def test_every_role_gets_its_answer(queue: Queue) -> None:
 def test_nothing_available_and_nothing_authorised_answer_alike(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "", conductor=True)
     callers = [queue.principal("bare"), queue.principal("o", "q"), queue.principal("b", conductor=True)]
-    empty = [(caller.call("job_claim"), raw(queue)) for caller in callers]
+    empty = [(caller.call("job_claim"), queue.contents()) for caller in callers]
     queue.create(conductor, project=PROJECT)
     queue.create(conductor)
-    before = raw(queue)
+    before = queue.contents()
     for caller, (answer, _) in zip(callers, empty, strict=True):
         again = caller.call("job_claim")
         assert dict(again) == dict(answer) == {"claimed": False}
         assert (again.meta.fence, again.meta.replayed, again.meta.damaged) == (None, False, ())
-        assert raw(queue) == before
+        assert queue.contents() == before
     assert empty[0][1] == empty[2][1]
 
 
 def test_an_empty_claim_writes_nothing(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     queue.create(conductor, project=PROJECT, kind="other")
-    before = raw(queue)
+    before = queue.contents()
     assert worker.call("job_claim", {"kind": "k"}, request_id="r") == {"claimed": False}
     claim = worker.job_claim(kind="k")
     assert (claim.claimed, bool(claim), claim.job_id, claim.fence) == (False, False, "", None)
-    assert raw(queue) == before
+    assert queue.contents() == before
 
 
 def test_the_lease_is_live_until_its_last_millisecond(queue: Queue, clock: Clock) -> None:
@@ -314,7 +322,9 @@ def test_a_live_lease_is_not_taken_over_because_an_index_says_so(queue: Queue, c
 def test_a_repeat_claims_nothing_more(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     first, second = queue.create(conductor, 2, project=PROJECT, payload="x")
-    answer = repeats(queue, conductor, "job_claim", {"kind": "k"}, {"kind": "l"}, {}, {"kind": "k", "lease_seconds": 1})
+    answer = assert_idempotent(
+        queue, conductor, "job_claim", {"kind": "k"}, {"kind": "l"}, {}, {"kind": "k", "lease_seconds": 1}
+    )
     assert answer["job_id"] == first
     assert conductor.job_claim().job_id == second
 
@@ -337,10 +347,10 @@ def test_an_empty_claim_is_not_remembered(queue: Queue, clock: Clock) -> None:
 
 def _gone(queue: Queue, client: Client) -> None:
     """A repeat of a claim that holds no longer answers false, takes nothing else, and writes nothing."""
-    before = raw(queue)
+    before = queue.contents()
     again = client.call("job_claim", request_id="r")
     assert (dict(again), again.meta.fence) == ({"claimed": False}, None)
-    assert raw(queue) == before
+    assert queue.contents() == before
 
 
 def test_a_claim_is_repeated_only_while_its_lease_is_live(queue: Queue, clock: Clock) -> None:

@@ -10,16 +10,15 @@ from shampoo_queue.operations.batches import JobOutcome
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
-    cast,
-    claimed,
-    everybody,
+    add_roles,
+    claim_new_job,
+    expected_by_role,
     last_event,
-    not_remembered,
-    odd_ids,
-    outcome,
-    raw,
-    refused_alike,
+    reject_then_retry,
     rejected,
+    rejected_identically,
+    result_code,
+    unknown_ids,
 )
 from tests.support.queue import Clock, Queue
 
@@ -27,7 +26,7 @@ from tests.support.queue import Clock, Queue
 @pytest.mark.parametrize("state", ["completed", "failed"])
 def test_an_owner_ends_its_job(queue: Queue, clock: Clock, state: str) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker)
+    job_id, fence = claim_new_job(queue, conductor, worker)
     clock.advance(1)
     answer = worker.call("job_complete", {"job_id": job_id, "outcome": state, "result_ref": "verdict:1"}, fence=fence)
     assert answer == {"job_id": job_id, "state": state}
@@ -53,7 +52,7 @@ def test_an_owner_ends_its_job(queue: Queue, clock: Clock, state: str) -> None:
 def test_a_result_ref_comes_to_rest_byte_for_byte(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     for result_ref in ("nul \0\n", "\U0001f600" * 512, "[]", " "):
-        job_id, _ = claimed(queue, conductor, conductor)
+        job_id, _ = claim_new_job(queue, conductor, conductor)
         conductor.job_complete(job_id=job_id, outcome="completed", result_ref=result_ref)
         assert (queue.shampoo.ops.job(job_id) or {})["result_ref"] == result_ref
 
@@ -61,19 +60,19 @@ def test_a_result_ref_comes_to_rest_byte_for_byte(queue: Queue, clock: Clock) ->
 @pytest.mark.parametrize("given", [{}, {"result_ref": ""}, {"result_ref": None}], ids=str)
 def test_an_absent_result_ref_is_not_kept(queue: Queue, given: dict[str, str]) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    job_id, _ = claimed(queue, conductor, conductor)
+    job_id, _ = claim_new_job(queue, conductor, conductor)
     conductor.call("job_complete", {"job_id": job_id, "outcome": "failed", **given})
     assert "result_ref" not in (queue.shampoo.ops.job(job_id) or {})
 
 
 def test_every_role_gets_its_answer(queue: Queue) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     holder = queue.principal("holder", PROJECT)
     answers = {}
     for role, caller in callers.items():
-        job_id, _ = claimed(queue, callers["conductor"], holder)
-        answers[role] = outcome(caller.job_complete, job_id=job_id, outcome="completed")
-    assert answers == everybody(
+        job_id, _ = claim_new_job(queue, callers["conductor"], holder)
+        answers[role] = result_code(caller.job_complete, job_id=job_id, outcome="completed")
+    assert answers == expected_by_role(
         "job_not_claimed",
         outsider="job_not_found",
         bare_conductor="job_not_found",
@@ -84,7 +83,7 @@ def test_every_role_gets_its_answer(queue: Queue) -> None:
 
 def test_an_owner_who_is_disabled_is_unauthenticated(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker)
+    job_id, fence = claim_new_job(queue, conductor, worker)
     queue.shampoo.registry.disable_principal("w")
     rejected(queue, "unauthenticated", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
     rejected(queue, "unauthenticated", worker.job_complete, job_id=MISSING, outcome="completed")
@@ -94,12 +93,12 @@ def test_a_job_that_is_missing_or_out_of_scope_is_not_found(queue: Queue, clock:
     conductor, outsider = queue.principal("c", PROJECT, conductor=True), queue.principal("o", "q", conductor=True)
     worker = queue.principal("w", PROJECT)
     (queued,) = queue.create(conductor, kind="later", project=PROJECT)
-    ended, fence = claimed(queue, conductor, worker)
+    ended, fence = claim_new_job(queue, conductor, worker)
     worker.job_complete(job_id=ended, outcome="failed")
-    running, _ = claimed(queue, conductor, worker)
-    names = [*odd_ids(running), running, queued, ended]
+    running, _ = claim_new_job(queue, conductor, worker)
+    names = [*unknown_ids(running), running, queued, ended]
     for facts in ({"outcome": "completed"}, {"outcome": "failed", "result_ref": "x"}):
-        refused_alike(queue, "job_not_found", outsider, "job_complete", [{"job_id": n, **facts} for n in names])
+        rejected_identically(queue, "job_not_found", outsider, "job_complete", [{"job_id": n, **facts} for n in names])
     rejected(queue, "job_not_found", outsider.job_complete, job_id=ended, outcome="completed", fence=fence + 1)
     queue.shampoo.registry.revoke("w", PROJECT)
     rejected(queue, "job_not_found", worker.job_complete, job_id=ended, outcome="failed")
@@ -108,29 +107,29 @@ def test_a_job_that_is_missing_or_out_of_scope_is_not_found(queue: Queue, clock:
 
 def test_an_odd_id_names_nothing_for_its_owner_either(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "*", conductor=True)
-    job_id, _ = claimed(queue, conductor, conductor)
-    many = [{"job_id": name, "outcome": "completed"} for name in odd_ids(job_id)]
-    refused_alike(queue, "job_not_found", conductor, "job_complete", many)
+    job_id, _ = claim_new_job(queue, conductor, conductor)
+    many = [{"job_id": name, "outcome": "completed"} for name in unknown_ids(job_id)]
+    rejected_identically(queue, "job_not_found", conductor, "job_complete", many)
 
 
 def test_the_same_outcome_again_is_idempotent(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker, lease_seconds=1)
+    job_id, fence = claim_new_job(queue, conductor, worker, lease_seconds=1)
     call = {"job_id": job_id, "outcome": "completed", "result_ref": "first"}
     worker.call("job_complete", call, request_id="r")
     clock.advance(10_000)
-    before = raw(queue)
+    before = queue.contents()
     for client, fence_, request_id in ((worker, fence, "r"), (worker, None, "s"), (conductor, None, None)):
         again = client.call("job_complete", call | {"result_ref": "second"}, request_id=request_id, fence=fence_)
         assert again == {"job_id": job_id, "state": "completed", "idempotent": True}
         assert again.meta.replayed
-    assert raw(queue) == before
+    assert queue.contents() == before
 
 
 def test_an_ended_job_takes_no_other_outcome_owner_or_fence(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     other = queue.principal("o", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker)
+    job_id, fence = claim_new_job(queue, conductor, worker)
     worker.job_complete(job_id=job_id, outcome="completed")
     for client in (worker, conductor, other):
         rejected(queue, "job_already_terminal", client.job_complete, job_id=job_id, outcome="failed", fence=fence)
@@ -144,7 +143,7 @@ def test_an_ended_job_takes_no_other_outcome_owner_or_fence(queue: Queue, clock:
 
 def test_a_queued_job_is_not_claimed_whatever_the_fence_and_the_role(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker)
+    job_id, fence = claim_new_job(queue, conductor, worker)
     worker.job_release(job_id=job_id)
     (untouched,) = queue.create(conductor, project=PROJECT)
     for client in (worker, conductor):
@@ -156,7 +155,7 @@ def test_a_queued_job_is_not_claimed_whatever_the_fence_and_the_role(queue: Queu
 def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     other = queue.principal("o", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker)
+    job_id, fence = claim_new_job(queue, conductor, worker)
     for client in (worker, other, conductor):
         for differing in (fence - 1, fence + 1, 0, -fence):
             rejected(queue, "lease_expired", client.job_complete, job_id=job_id, outcome="failed", fence=differing)
@@ -166,7 +165,7 @@ def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock
 def test_an_expired_lease_cannot_complete(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     other = queue.principal("o", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker, lease_seconds=10)
+    job_id, fence = claim_new_job(queue, conductor, worker, lease_seconds=10)
     clock.advance(10)
     rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed")
     rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
@@ -184,14 +183,14 @@ def test_a_conductor_may_complete_its_own_expired_claim(queue: Queue, clock: Clo
 
 def test_the_last_millisecond_of_a_lease_can_complete(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, _ = claimed(queue, conductor, worker, lease_seconds=10)
+    job_id, _ = claim_new_job(queue, conductor, worker, lease_seconds=10)
     clock.advance(9.999)
     assert worker.job_complete(job_id=job_id, outcome="completed").state == "completed"
 
 
 def test_a_conductor_completes_anybodys_claim_whatever_the_lease(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker, lease_seconds=10)
+    job_id, fence = claim_new_job(queue, conductor, worker, lease_seconds=10)
     clock.advance(10)
     assert conductor.job_complete(job_id=job_id, outcome="failed", fence=fence).state == "failed"
     assert (queue.shampoo.ops.job(job_id) or {})["owner"] == "w"
@@ -203,7 +202,7 @@ def test_a_fence_tells_two_claims_of_one_principal_apart(queue: Queue, clock: Cl
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.registry.add_principal("w", grants=[PROJECT])
     first, second = (queue.shampoo.client("w", holder=holder) for holder in ("one", "two"))
-    job_id, old = claimed(queue, conductor, first, lease_seconds=1)
+    job_id, old = claim_new_job(queue, conductor, first, lease_seconds=1)
     clock.advance(1)
     new = second.job_claim().fence
     rejected(queue, "lease_expired", first.job_complete, job_id=job_id, outcome="failed", fence=old)
@@ -215,7 +214,7 @@ def test_without_a_fence_a_claim_belongs_to_the_principal(queue: Queue, clock: C
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.registry.add_principal("w", grants=[PROJECT])
     first, second = (queue.shampoo.client("w", holder=holder) for holder in ("one", "two"))
-    job_id, _ = claimed(queue, conductor, first)
+    job_id, _ = claim_new_job(queue, conductor, first)
     assert second.job_complete(job_id=job_id, outcome="completed").state == "completed"
     assert last_event(queue, job_id)["holder"] == "two"
 
@@ -236,7 +235,7 @@ def test_a_job_on_its_last_attempt_ends_like_any_other(queue: Queue, clock: Cloc
 
 def test_a_request_id_of_another_call_is_refused_before_the_look_up(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    job_id, _ = claimed(queue, conductor, conductor)
+    job_id, _ = claim_new_job(queue, conductor, conductor)
     conductor.job_create(kind="k", project=PROJECT, request_id="r")
     for name in (job_id, MISSING):
         rejected(queue, "request_id_reused", conductor.job_complete, job_id=name, outcome="failed", request_id="r")
@@ -248,7 +247,7 @@ def test_a_refused_completion_is_not_remembered(queue: Queue, clock: Clock) -> N
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     (job_id,) = queue.create(conductor, project=PROJECT)
     call = {"job_id": job_id, "outcome": "completed"}
-    again = not_remembered(queue, "job_not_claimed", worker, "job_complete", call)
+    again = reject_then_retry(queue, "job_not_claimed", worker, "job_complete", call)
     worker.job_claim()
     assert again() == {"job_id": job_id, "state": "completed"}
 
@@ -265,10 +264,10 @@ def test_a_failure_keeps_its_reason(queue: Queue, clock: Clock) -> None:
     assert (job["state"], job["reason"], job["result_ref"]) == ("failed", "no disk", "log:1")
     event = last_event(queue, claim.job_id)
     assert (event["event"], event["reason"], event["fence"]) == ("job.failed", "no disk", claim.fence)
-    before = raw(queue)
+    before = queue.contents()
     again = worker.fail(claim, reason="another")
     assert (again.state, again.idempotent) == ("failed", True)
-    assert raw(queue) == before
+    assert queue.contents() == before
     rejected(queue, "job_already_terminal", worker.complete, claim)
 
 

@@ -12,17 +12,17 @@ from shampoo_queue.storage.codec import format_timestamp
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
-    cast,
-    everybody,
-    lane,
+    add_roles,
+    assert_idempotent,
+    create_lane,
+    expected_by_role,
     last_event,
-    not_remembered,
-    odd_ids,
-    outcome,
     quorum_with,
-    refused_alike,
+    reject_then_retry,
     rejected,
-    repeats,
+    rejected_identically,
+    result_code,
+    unknown_ids,
 )
 from tests.support.queue import Clock, Queue
 
@@ -84,11 +84,11 @@ def test_an_absent_and_an_empty_payload_are_the_same(queue: Queue, clock: Clock)
 
 
 def test_every_role_gets_its_answer(queue: Queue) -> None:
-    callers = cast(queue)
-    tagged = {role: outcome(c.job_create, kind="k", project=PROJECT) for role, c in callers.items()}
-    assert tagged == everybody("denied", conductor="done")
-    untagged = {role: outcome(c.job_create, kind="k") for role, c in callers.items()}
-    assert untagged == everybody("denied")
+    callers = add_roles(queue)
+    tagged = {role: result_code(c.job_create, kind="k", project=PROJECT) for role, c in callers.items()}
+    assert tagged == expected_by_role("denied", conductor="done")
+    untagged = {role: result_code(c.job_create, kind="k") for role, c in callers.items()}
+    assert untagged == expected_by_role("denied")
 
 
 def test_a_disabled_conductor_is_unauthenticated(queue: Queue) -> None:
@@ -101,9 +101,9 @@ def test_a_disabled_conductor_is_unauthenticated(queue: Queue) -> None:
 
 def test_a_worker_is_denied_whatever_it_names(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT, "*")
-    existing = lane(queue, conductor)
+    existing = create_lane(queue, conductor)
     named = [{}, {"project": PROJECT}, {"project": "q"}, {"lane_id": existing}, {"lane_id": MISSING}]
-    refused_alike(queue, "denied", worker, "job_create", [{"kind": "k", **facts} for facts in named])
+    rejected_identically(queue, "denied", worker, "job_create", [{"kind": "k", **facts} for facts in named])
 
 
 def test_a_star_is_no_explicit_grant(queue: Queue) -> None:
@@ -124,7 +124,7 @@ def test_untagged_work_needs_the_empty_grant(queue: Queue, given: dict[str, str]
 
 
 def test_a_star_is_no_project_for_anyone(queue: Queue) -> None:
-    callers = cast(queue) | {"c": queue.principal("c", "*", "p", conductor=True)}
+    callers = add_roles(queue) | {"c": queue.principal("c", "*", "p", conductor=True)}
     for caller in callers.values():
         rejected(queue, "invalid_argument", caller.job_create, kind="k", project="*", lane_id=MISSING)
     everything = queue.principal("e", "**", "a*", conductor=True)
@@ -134,16 +134,16 @@ def test_a_star_is_no_project_for_anyone(queue: Queue) -> None:
 
 def test_a_lane_that_names_nothing_is_not_found(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    existing = lane(queue, conductor)
-    names = [name for name in odd_ids(existing) if 0 < len(name) <= 128]
-    refused_alike(
+    existing = create_lane(queue, conductor)
+    names = [name for name in unknown_ids(existing) if 0 < len(name) <= 128]
+    rejected_identically(
         queue, "lane_not_found", conductor, "job_create", [{"kind": "k", "project": "q", "lane_id": n} for n in names]
     )
 
 
 def test_a_lane_comes_before_the_project_and_the_project_before_the_grant(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    elsewhere = lane(queue, queue.principal("d", "q", conductor=True), quorum_id=quorum_with(queue, project="q"))
+    elsewhere = create_lane(queue, queue.principal("d", "q", conductor=True), quorum_id=quorum_with(queue, project="q"))
     rejected(queue, "lane_not_found", conductor.job_create, kind="k", lane_id=MISSING, project="r")
     rejected(queue, "project_mismatch", conductor.job_create, kind="k", lane_id=elsewhere, project="r")
     rejected(queue, "project_mismatch", conductor.job_create, kind="k", lane_id=elsewhere, project=PROJECT)
@@ -153,7 +153,7 @@ def test_a_lane_comes_before_the_project_and_the_project_before_the_grant(queue:
 
 def test_a_job_inherits_the_project_of_its_lane(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    of_lane = lane(queue, conductor)
+    of_lane = create_lane(queue, conductor)
     for project in (None, "", PROJECT):
         job_id = conductor.job_create(kind="k", lane_id=of_lane, project=project, payload="x").job_id
         job = queue.shampoo.ops.job(job_id) or {}
@@ -163,7 +163,7 @@ def test_a_job_inherits_the_project_of_its_lane(queue: Queue, clock: Clock) -> N
 
 def test_a_job_of_an_untagged_lane_is_untagged(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "", conductor=True)
-    untagged = lane(queue, conductor, quorum_id=quorum_with(queue, project=""))
+    untagged = create_lane(queue, conductor, quorum_id=quorum_with(queue, project=""))
     job_id = conductor.job_create(kind="k", lane_id=untagged).job_id
     assert last_event(queue, job_id)["project"] == ""
     rejected(queue, "project_mismatch", conductor.job_create, kind="k", lane_id=untagged, project=PROJECT)
@@ -172,7 +172,7 @@ def test_a_job_of_an_untagged_lane_is_untagged(queue: Queue) -> None:
 def test_a_lane_is_looked_at_once_and_never_moved(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
-    ended = lane(queue, conductor, state="cancelled", quorum_id=quorum_id)
+    ended = create_lane(queue, conductor, state="cancelled", quorum_id=quorum_id)
     queue.shampoo.registry.close_quorum(quorum_id)
     before = queue.shampoo.ops.lane(ended)
     job_id = conductor.job_create(kind="k", lane_id=ended).job_id
@@ -184,7 +184,7 @@ def test_a_lane_is_looked_at_once_and_never_moved(queue: Queue) -> None:
 def test_a_repeat_creates_nothing(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"kind": "k", "project": PROJECT, "payload": "x"}
-    repeats(
+    assert_idempotent(
         queue,
         conductor,
         "job_create",
@@ -212,7 +212,7 @@ def test_what_is_the_same_as_absent_is_the_same_call(queue: Queue) -> None:
 
 def test_a_refused_creation_is_not_remembered(queue: Queue) -> None:
     conductor = queue.principal("c", conductor=True)
-    again = not_remembered(queue, "denied", conductor, "job_create", {"kind": "k", "project": PROJECT})
+    again = reject_then_retry(queue, "denied", conductor, "job_create", {"kind": "k", "project": PROJECT})
     queue.shampoo.registry.grant("c", PROJECT)
     again()
 

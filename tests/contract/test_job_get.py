@@ -10,7 +10,17 @@ import pytest
 
 from shampoo_queue.contract.errors import Internal
 from shampoo_queue.storage.codec import format_timestamp
-from tests.contract.helpers import MISSING, PROJECT, cast, everybody, face, lane, odd_ids, outcome, raw, rejected
+from tests.contract.helpers import (
+    MISSING,
+    PROJECT,
+    add_roles,
+    create_lane,
+    error_fingerprint,
+    expected_by_role,
+    rejected,
+    result_code,
+    unknown_ids,
+)
 from tests.support.queue import Clock, Queue
 
 
@@ -52,7 +62,7 @@ def test_a_job_is_followed_from_its_creation_to_its_end(queue: Queue, clock: Clo
 
 def test_a_job_of_a_lane_names_it(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = lane(queue, conductor)
+    lane_id = create_lane(queue, conductor)
     told = conductor.job(conductor.job_create(kind="k", lane_id=lane_id).job_id)
     assert (told.lane_id, told.project) == (lane_id, PROJECT)
 
@@ -60,23 +70,23 @@ def test_a_job_of_a_lane_names_it(queue: Queue, clock: Clock) -> None:
 def test_looking_writes_nothing(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
-    before = raw(queue)
+    before = queue.contents()
     conductor.job(job_id)
-    assert raw(queue) == before
+    assert queue.contents() == before
 
 
 def test_every_role_gets_its_answer(queue: Queue, clock: Clock) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     (job_id,) = queue.create(callers["conductor"], project=PROJECT)
-    answers = {role: outcome(caller.job, job_id) for role, caller in callers.items()}
-    assert answers == everybody("done", outsider="job_not_found", bare_conductor="job_not_found")
+    answers = {role: result_code(caller.job, job_id) for role, caller in callers.items()}
+    assert answers == expected_by_role("done", outsider="job_not_found", bare_conductor="job_not_found")
 
 
 def test_missing_malformed_and_foreign_jobs_are_told_apart_by_nobody(queue: Queue, clock: Clock) -> None:
     conductor, outsider = queue.principal("c", PROJECT, conductor=True), queue.principal("o", "q")
     (job_id,) = queue.create(conductor, project=PROJECT)
-    names = [job_id, MISSING, *odd_ids(job_id)]
-    assert len({face(rejected(queue, "job_not_found", outsider.job, name)) for name in names}) == 1
+    names = [job_id, MISSING, *unknown_ids(job_id)]
+    assert len({error_fingerprint(rejected(queue, "job_not_found", outsider.job, name)) for name in names}) == 1
     for name in names[1:]:
         rejected(queue, "job_not_found", conductor.job, name)
     odd: list[Any] = [5, None, [job_id]]

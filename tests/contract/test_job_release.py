@@ -10,24 +10,23 @@ from shampoo_queue.storage.codec import format_timestamp
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
-    cast,
-    claimed,
-    everybody,
+    add_roles,
+    assert_idempotent,
+    claim_new_job,
+    expected_by_role,
     last_event,
-    not_remembered,
-    odd_ids,
-    outcome,
-    raw,
-    refused_alike,
+    reject_then_retry,
     rejected,
-    repeats,
+    rejected_identically,
+    result_code,
+    unknown_ids,
 )
 from tests.support.queue import Clock, Queue
 
 
 def test_an_owner_gives_its_job_back_and_keeps_the_attempts(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker)
+    job_id, fence = claim_new_job(queue, conductor, worker)
     clock.advance(1)
     answer = worker.call("job_release", {"job_id": job_id}, fence=fence)
     assert answer == {"job_id": job_id, "state": "queued"}
@@ -49,14 +48,14 @@ def test_an_owner_gives_its_job_back_and_keeps_the_attempts(queue: Queue, clock:
 
 
 def test_every_role_gets_its_answer(queue: Queue) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     holder = queue.principal("holder", PROJECT)
     answers = {}
     for role, caller in callers.items():
         (job_id,) = queue.create(callers["conductor"], kind=role, project=PROJECT)
         assert holder.job_claim(kind=role).job_id == job_id
-        answers[role] = outcome(caller.job_release, job_id=job_id)
-    assert answers == everybody(
+        answers[role] = result_code(caller.job_release, job_id=job_id)
+    assert answers == expected_by_role(
         "job_not_claimed",
         outsider="job_not_found",
         bare_conductor="job_not_found",
@@ -67,7 +66,7 @@ def test_every_role_gets_its_answer(queue: Queue) -> None:
 
 def test_an_owner_who_is_disabled_is_unauthenticated(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker)
+    job_id, fence = claim_new_job(queue, conductor, worker)
     queue.shampoo.registry.disable_principal("w")
     rejected(queue, "unauthenticated", worker.job_release, job_id=job_id, fence=fence)
     rejected(queue, "unauthenticated", worker.job_release, job_id=MISSING)
@@ -77,11 +76,11 @@ def test_a_job_that_is_missing_or_out_of_scope_is_not_found(queue: Queue, clock:
     conductor, outsider = queue.principal("c", PROJECT, conductor=True), queue.principal("o", "q", conductor=True)
     worker = queue.principal("w", PROJECT)
     (queued,) = queue.create(conductor, kind="later", project=PROJECT)
-    ended, _ = claimed(queue, conductor, worker)
+    ended, _ = claim_new_job(queue, conductor, worker)
     worker.job_complete(job_id=ended, outcome="failed")
-    running, fence = claimed(queue, conductor, worker)
-    many = [{"job_id": name} for name in (*odd_ids(running), running, queued, ended)]
-    refused_alike(queue, "job_not_found", outsider, "job_release", many)
+    running, fence = claim_new_job(queue, conductor, worker)
+    many = [{"job_id": name} for name in (*unknown_ids(running), running, queued, ended)]
+    rejected_identically(queue, "job_not_found", outsider, "job_release", many)
     rejected(queue, "job_not_found", outsider.job_release, job_id=running, fence=fence + 1)
     queue.shampoo.registry.revoke("w", PROJECT)
     rejected(queue, "job_not_found", worker.job_release, job_id=running, fence=fence)
@@ -89,13 +88,15 @@ def test_a_job_that_is_missing_or_out_of_scope_is_not_found(queue: Queue, clock:
 
 def test_an_odd_id_names_nothing_for_its_owner_either(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "*", conductor=True)
-    job_id, _ = claimed(queue, conductor, conductor)
-    refused_alike(queue, "job_not_found", conductor, "job_release", [{"job_id": name} for name in odd_ids(job_id)])
+    job_id, _ = claim_new_job(queue, conductor, conductor)
+    rejected_identically(
+        queue, "job_not_found", conductor, "job_release", [{"job_id": name} for name in unknown_ids(job_id)]
+    )
 
 
 def test_a_job_that_stands_otherwise_is_not_claimed_whatever_the_fence(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    ended, fence = claimed(queue, conductor, worker)
+    ended, fence = claim_new_job(queue, conductor, worker)
     worker.job_complete(job_id=ended, outcome="completed")
     (queued,) = queue.create(conductor, project=PROJECT)
     for client in (worker, conductor):
@@ -107,7 +108,7 @@ def test_a_job_that_stands_otherwise_is_not_claimed_whatever_the_fence(queue: Qu
 def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     other = queue.principal("o", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker)
+    job_id, fence = claim_new_job(queue, conductor, worker)
     for client in (worker, other, conductor):
         rejected(queue, "lease_expired", client.job_release, job_id=job_id, fence=fence + 1)
         rejected(queue, "lease_expired", client.job_release, job_id=job_id, fence=0)
@@ -118,7 +119,7 @@ def test_a_differing_fence_is_an_expired_lease_for_everybody(queue: Queue, clock
 def test_an_owner_may_release_after_its_lease_expired_until_somebody_took_over(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     other = queue.principal("o", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker, lease_seconds=1)
+    job_id, fence = claim_new_job(queue, conductor, worker, lease_seconds=1)
     clock.advance(1_000)
     rejected(queue, "job_not_claimed", other.job_release, job_id=job_id)
     assert worker.job_release(job_id=job_id, fence=fence).state == "queued"
@@ -131,7 +132,7 @@ def test_an_owner_may_release_after_its_lease_expired_until_somebody_took_over(q
 
 def test_a_conductor_releases_anybodys_claim(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, fence = claimed(queue, conductor, worker)
+    job_id, fence = claim_new_job(queue, conductor, worker)
     assert conductor.job_release(job_id=job_id, fence=fence).state == "queued"
     assert last_event(queue, job_id)["actor"] == "c"
     rejected(queue, "job_not_claimed", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
@@ -149,19 +150,19 @@ def test_a_job_released_on_its_last_attempt_is_not_claimable(queue: Queue, clock
 
 def test_a_repeat_releases_no_later_claim(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    job_id, _ = claimed(queue, conductor, worker)
-    repeats(queue, worker, "job_release", {"job_id": job_id}, {"job_id": MISSING})
+    job_id, _ = claim_new_job(queue, conductor, worker)
+    assert_idempotent(queue, worker, "job_release", {"job_id": job_id}, {"job_id": MISSING})
     worker.job_claim()
-    before = raw(queue)
+    before = queue.contents()
     again = worker.call("job_release", {"job_id": job_id}, request_id="again")
     assert (again, again.meta.replayed) == ({"job_id": job_id, "state": "queued"}, True)
-    assert raw(queue) == before
+    assert queue.contents() == before
 
 
 def test_a_refused_release_is_not_remembered(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     (job_id,) = queue.create(conductor, project=PROJECT)
-    again = not_remembered(queue, "job_not_claimed", worker, "job_release", {"job_id": job_id})
+    again = reject_then_retry(queue, "job_not_claimed", worker, "job_release", {"job_id": job_id})
     worker.job_claim()
     assert again() == {"job_id": job_id, "state": "queued"}
 

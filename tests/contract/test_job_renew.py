@@ -9,7 +9,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.storage.codec import format_timestamp
-from tests.contract.helpers import MISSING, PROJECT, cast, odd_ids, outcome, raw, rejected
+from tests.contract.helpers import MISSING, PROJECT, add_roles, rejected, result_code, unknown_ids
 from tests.support.queue import Clock, Queue
 
 Pair = tuple[Client, Client]
@@ -34,12 +34,12 @@ def lease_until(queue: Queue, job_id: str) -> Any:
 def test_a_lease_is_renewed_for_the_time_it_was_claimed_for(queue: Queue, clock: Clock, pair: Pair) -> None:
     claimed = claim(queue, pair)
     clock.advance(50)
-    before, events = raw(queue), queue.events()
+    before, events = queue.contents(), queue.events()
     renewed = pair[1].renew(claimed)
     assert (renewed.job_id, renewed.lease_until) == (claimed.job_id, format_timestamp(clock.now + 60_000))
     assert lease_until(queue, claimed.job_id) == format_timestamp(clock.now + 60_000)
     assert queue.events() == events
-    changed = {key.decode().removeprefix(f"shampoo:{{{queue.profile}}}:") for key, value in raw(queue).items()
+    changed = {key.decode().removeprefix(f"shampoo:{{{queue.profile}}}:") for key, value in queue.contents().items()
                if before.get(key) != value}  # fmt: skip
     assert changed == {f"job:{claimed.job_id}", f"ready:{PROJECT}:k", f"kinds:{PROJECT}", "projects", "projects_of:k",
                        "running:k"}  # fmt: skip
@@ -86,9 +86,9 @@ def test_a_lease_can_be_renewed_in_its_last_millisecond_and_not_after(queue: Que
 def test_a_renewal_may_be_repeated(queue: Queue, clock: Clock, pair: Pair) -> None:
     claimed = claim(queue, pair)
     first = pair[1].renew(claimed)
-    before = raw(queue)
+    before = queue.contents()
     assert pair[1].renew(claimed).lease_until == first.lease_until
-    assert raw(queue) == before
+    assert queue.contents() == before
 
 
 def test_no_renewal_is_remembered(queue: Queue, clock: Clock, pair: Pair) -> None:
@@ -100,13 +100,13 @@ def test_no_renewal_is_remembered(queue: Queue, clock: Clock, pair: Pair) -> Non
 
 
 def test_every_role_gets_its_answer(queue: Queue, clock: Clock) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     answers = {}
     for role, caller in callers.items():
         (job_id,) = queue.create(callers["conductor"], kind=role, project=PROJECT)
         claimed = queue.principal(f"holder of {role}", PROJECT).job_claim(kind=role)
         assert claimed.job_id == job_id
-        answers[role] = outcome(caller.renew, claimed)
+        answers[role] = result_code(caller.renew, claimed)
     assert answers == dict.fromkeys(callers, "job_not_claimed") | {
         "unknown": "unauthenticated",
         "disabled": "unauthenticated",
@@ -127,7 +127,7 @@ def test_a_disabled_owner_and_one_whose_grant_was_revoked_renew_nothing(queue: Q
 
 def test_an_id_that_names_nothing_is_not_found(queue: Queue, clock: Clock, pair: Pair) -> None:
     claimed = claim(queue, pair)
-    for name in (MISSING, *odd_ids(claimed.job_id)):
+    for name in (MISSING, *unknown_ids(claimed.job_id)):
         other = claimed.model_copy(update={"job_id": name})
         other = other.model_copy(update={"meta": claimed.meta})
         rejected(queue, "job_not_found", pair[1].renew, other)

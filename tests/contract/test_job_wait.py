@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.operations.batches import JobOutcome
-from tests.contract.helpers import PROJECT, raw, rejected
+from tests.contract.helpers import PROJECT, rejected
 from tests.contract.idle import LOOK, STAY, Idle
 from tests.support.queue import Clock, Queue
 
@@ -43,10 +43,10 @@ def test_who_finds_nothing_waits_and_is_woken_once(queue: Queue, clock: Clock, c
 
 def test_who_would_find_something_does_not_wait(queue: Queue, conductor: Client, idle: Idle) -> None:
     queue.create(conductor, project=PROJECT, kind="k")
-    before = raw(queue)
+    before = queue.contents()
     for kinds in ((), ("k",), ("l", "k")):
         assert idle.wait("w", "one", *kinds) == "now"
-        assert raw(queue) == before
+        assert queue.contents() == before
     assert idle.waits("w", "one", "l")
     assert idle.look("w", "one", "k") == "now"
     assert not idle.is_registered("one")

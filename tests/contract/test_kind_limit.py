@@ -11,7 +11,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.operations.jobs import CLAIM
 from shampoo_queue.storage.commands import Operation
-from tests.contract.helpers import PROJECT, last_event, raw, rejected
+from tests.contract.helpers import PROJECT, last_event, rejected
 from tests.contract.idle import Idle
 from tests.support.queue import Clock, Queue
 
@@ -46,10 +46,10 @@ def test_no_more_run_than_the_limit_says_and_an_end_makes_room(queue: Queue, clo
 
 def test_a_limit_is_told_in_history_and_only_when_it_changes(queue: Queue, clock: Clock) -> None:
     assert queue.shampoo.ops.limit_kind("k", 3)
-    before = raw(queue)
+    before = queue.contents()
     assert queue.shampoo.ops.limit_kind("k", 3) is False
     assert queue.shampoo.ops.limit_kind("never", None) is False
-    assert {key: value for key, value in raw(queue).items() if b":replay:" not in key} == {
+    assert {key: value for key, value in queue.contents().items() if b":replay:" not in key} == {
         key: value for key, value in before.items() if b":replay:" not in key
     }
     assert queue.shampoo.ops.limit_kind("k", None)
@@ -97,9 +97,9 @@ def test_fifty_kinds_may_have_a_limit(queue: Queue, clock: Clock) -> None:
 def test_a_repeat_changes_no_later_limit(queue: Queue, clock: Clock) -> None:
     assert queue.run_script("kind_limit", *BY_HAND, "k", "4") == 1
     queue.shampoo.ops.limit_kind("k", 9)
-    before = raw(queue)
+    before = queue.contents()
     assert queue.run_script("kind_limit", *BY_HAND, "k", "4") == 1
-    assert raw(queue) == before
+    assert queue.contents() == before
     rejected(queue, "request_id_reused", queue.run_script, "kind_limit", *BY_HAND[:4], "f" * 24, "", "k", "5")
 
 
@@ -317,17 +317,17 @@ def test_expire_mends_what_counts_as_running(queue: Queue, clock: Clock, broken:
     queue.shampoo.ops.limit_kind("k", 1)
     queue.create(conductor, 2, project=PROJECT)
     claim = conductor.job_claim()
-    sound, key = raw(queue), queue.key("running", "k")
+    sound, key = queue.contents(), queue.key("running", "k")
     if broken == "lost":
         queue.command("DEL", key)
     elif broken == "stray":
         queued = next(job for job in queue.create(conductor, project=PROJECT))
-        sound = raw(queue)
+        sound = queue.contents()
         queue.command("ZADD", key, clock.now + 10**6, queued)
     else:
         queue.command("ZADD", key, clock.now + 10**6, claim.job_id)
     assert queue.shampoo.ops.expire().reindexed == 1
-    assert raw(queue) == sound
+    assert queue.contents() == sound
     assert queue.shampoo.ops.expire().reindexed == 0
     assert claims(conductor) == []
 

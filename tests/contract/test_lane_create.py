@@ -11,16 +11,16 @@ from shampoo_queue.operations.arguments import creation_digest
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
-    cast,
-    everybody,
+    add_roles,
+    assert_idempotent,
+    expected_by_role,
     last_event,
-    not_remembered,
-    odd_ids,
-    outcome,
     quorum_with,
-    refused_alike,
+    reject_then_retry,
     rejected,
-    repeats,
+    rejected_identically,
+    result_code,
+    unknown_ids,
 )
 from tests.support.queue import Clock, Queue
 
@@ -61,10 +61,10 @@ def test_a_lane_is_created_open_and_inherits_the_project(queue: Queue, clock: Cl
 
 
 def test_every_role_gets_its_answer(queue: Queue) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     quorum_id = quorum_with(queue, *callers.keys() - {"unknown"})
-    answers = {role: outcome(caller.lane_create, quorum_id=quorum_id) for role, caller in callers.items()}
-    assert answers == everybody("denied", bare_conductor="unknown_lane", conductor="done")
+    answers = {role: result_code(caller.lane_create, quorum_id=quorum_id) for role, caller in callers.items()}
+    assert answers == expected_by_role("denied", bare_conductor="unknown_lane", conductor="done")
 
 
 def test_a_conductor_needs_no_participation(queue: Queue) -> None:
@@ -75,8 +75,8 @@ def test_a_conductor_needs_no_participation(queue: Queue) -> None:
 def test_a_worker_is_denied_whatever_it_names(queue: Queue) -> None:
     worker = queue.principal("w", PROJECT, "*")
     quorum_id = quorum_with(queue, "w")
-    many = [{"quorum_id": name} for name in (quorum_id, quorum_with(queue, project="q"), *odd_ids(quorum_id))]
-    refused_alike(queue, "denied", worker, "lane_create", many)
+    many = [{"quorum_id": name} for name in (quorum_id, quorum_with(queue, project="q"), *unknown_ids(quorum_id))]
+    rejected_identically(queue, "denied", worker, "lane_create", many)
 
 
 def test_a_quorum_that_is_missing_or_out_of_scope_is_unknown(queue: Queue) -> None:
@@ -84,15 +84,15 @@ def test_a_quorum_that_is_missing_or_out_of_scope_is_unknown(queue: Queue) -> No
     hidden, closed = quorum_with(queue, "c"), quorum_with(queue)
     queue.shampoo.registry.close_quorum(closed)
     links = {"assignee_client_id": "nobody", "task_id": "none", "depends_on": MISSING}
-    names = [hidden, closed, quorum_with(queue, project=""), *odd_ids(hidden)]
+    names = [hidden, closed, quorum_with(queue, project=""), *unknown_ids(hidden)]
     many = [{"quorum_id": name, **more} for name in names for more in ({}, links)]
-    refused_alike(queue, "unknown_lane", conductor, "lane_create", many)
+    rejected_identically(queue, "unknown_lane", conductor, "lane_create", many)
 
 
 def test_an_odd_id_names_nothing_for_its_conductor_either(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "*", conductor=True)
-    many = [{"quorum_id": name} for name in odd_ids(quorum_with(queue))]
-    refused_alike(queue, "unknown_lane", conductor, "lane_create", many)
+    many = [{"quorum_id": name} for name in unknown_ids(quorum_with(queue))]
+    rejected_identically(queue, "unknown_lane", conductor, "lane_create", many)
 
 
 def test_a_star_is_no_explicit_grant_and_comes_before_the_quorums_state(queue: Queue) -> None:
@@ -100,7 +100,9 @@ def test_a_star_is_no_explicit_grant_and_comes_before_the_quorums_state(queue: Q
     open_, closed = quorum_with(queue), quorum_with(queue, project="")
     queue.shampoo.registry.close_quorum(closed)
     links = {"assignee_client_id": "nobody", "task_id": "none", "depends_on": MISSING}
-    refused_alike(queue, "denied", conductor, "lane_create", [{"quorum_id": q, **links} for q in (open_, closed)])
+    rejected_identically(
+        queue, "denied", conductor, "lane_create", [{"quorum_id": q, **links} for q in (open_, closed)]
+    )
     queue.shampoo.registry.grant("c", "")
     rejected(queue, "quorum_not_open", conductor.lane_create, quorum_id=closed)
 
@@ -154,9 +156,9 @@ def test_a_dependency_that_is_missing_or_foreign_is_refused_alike(queue: Queue) 
     own = conductor.lane_create(quorum_id=quorum_id).lane_id
     others = [conductor.lane_create(quorum_id=other).lane_id for other in (sister, foreign)]
     queue.shampoo.registry.revoke("c", "q")
-    names = [*others, *(name for name in odd_ids(own) if 0 < len(name) <= 128), quorum_id]
+    names = [*others, *(name for name in unknown_ids(own) if 0 < len(name) <= 128), quorum_id]
     many = [{"quorum_id": quorum_id, "depends_on": name} for name in names]
-    refused_alike(queue, "dependency_not_in_quorum", conductor, "lane_create", many)
+    rejected_identically(queue, "dependency_not_in_quorum", conductor, "lane_create", many)
 
 
 def test_an_ended_lane_can_be_depended_on(queue: Queue) -> None:
@@ -191,7 +193,9 @@ def test_a_repeat_creates_nothing(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"quorum_id": quorum_with(queue), "branch": "b"}
     other = call | {"quorum_id": quorum_with(queue)}
-    answer = repeats(queue, conductor, "lane_create", call, other, call | {"branch": "c"}, call | {"task_id": "t"})
+    answer = assert_idempotent(
+        queue, conductor, "lane_create", call, other, call | {"branch": "c"}, call | {"task_id": "t"}
+    )
     queue.shampoo.registry.close_quorum(call["quorum_id"])
     assert conductor.call("lane_create", call, request_id="again") == answer
     assert queue.events().count("lane.created") == 1
@@ -200,6 +204,6 @@ def test_a_repeat_creates_nothing(queue: Queue) -> None:
 def test_a_refused_creation_is_not_remembered(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"quorum_id": quorum_with(queue), "task_id": "t"}
-    again = not_remembered(queue, "task_not_found", conductor, "lane_create", call)
+    again = reject_then_retry(queue, "task_not_found", conductor, "lane_create", call)
     queue.shampoo.registry.add_task("t")
     assert again()["state"] == "open"

@@ -10,17 +10,17 @@ import pytest
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
-    cast,
-    everybody,
-    lane,
+    add_roles,
+    assert_idempotent,
+    create_lane,
+    expected_by_role,
     last_event,
-    not_remembered,
-    odd_ids,
-    outcome,
     quorum_with,
-    refused_alike,
+    reject_then_retry,
     rejected,
-    repeats,
+    rejected_identically,
+    result_code,
+    unknown_ids,
 )
 from tests.support.queue import Clock, Queue
 
@@ -37,7 +37,7 @@ def gate_is_met(outcome: str, state: str, review: str, commit: str) -> bool:
 
 def test_a_merge_is_recorded_and_moves_nothing_else(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = lane(queue, conductor, state="done", review="approved")
+    lane_id = create_lane(queue, conductor, state="done", review="approved")
     before = queue.shampoo.ops.lane(lane_id) or {}
     clock.advance(1)
     answer = conductor.call("lane_merge", {"lane_id": lane_id, "outcome": "merged", "result_commit": "abc123"})
@@ -56,13 +56,13 @@ def test_a_merge_is_recorded_and_moves_nothing_else(queue: Queue, clock: Clock) 
 
 
 def test_every_role_gets_its_answer(queue: Queue) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     quorum_id = quorum_with(queue, *callers.keys() - {"unknown"})
     answers = {}
     for role, caller in callers.items():
-        lane_id = lane(queue, callers["conductor"], quorum_id=quorum_id, assignee_client_id="participant")
-        answers[role] = outcome(caller.lane_merge, lane_id=lane_id, outcome="skipped")
-    assert answers == everybody("denied", bare_conductor="done", conductor="done", star_conductor="done")
+        lane_id = create_lane(queue, callers["conductor"], quorum_id=quorum_id, assignee_client_id="participant")
+        answers[role] = result_code(caller.lane_merge, lane_id=lane_id, outcome="skipped")
+    assert answers == expected_by_role("denied", bare_conductor="done", conductor="done", star_conductor="done")
 
 
 def test_each_outcome_has_its_gate(queue: Queue) -> None:
@@ -70,12 +70,12 @@ def test_each_outcome_has_its_gate(queue: Queue) -> None:
     quorum_id = quorum_with(queue)
     for state, review in product(STATES, REVIEWS):
         shut = [(o, c) for o, c in product(OUTCOMES, ("", "abc")) if not gate_is_met(o, state, review, c)]
-        lane_id = lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
+        lane_id = create_lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
         many: list[dict[str, Any]] = [{"lane_id": lane_id, "outcome": o, "result_commit": c} for o, c in shut]
-        refused_alike(queue, "lane_not_mergeable", conductor, "lane_merge", many)
+        rejected_identically(queue, "lane_not_mergeable", conductor, "lane_merge", many)
         for name, commit in product(OUTCOMES, ("", "abc")):
             if (name, commit) not in shut:
-                fresh = lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
+                fresh = create_lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
                 answer = conductor.lane_merge(lane_id=fresh, outcome=name, result_commit=commit)
                 assert answer.merge_state == name
 
@@ -83,22 +83,22 @@ def test_each_outcome_has_its_gate(queue: Queue) -> None:
 @pytest.mark.parametrize("given", [{}, {"result_commit": ""}, {"result_commit": None}], ids=str)
 def test_merged_needs_a_commit(queue: Queue, given: dict[str, str]) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = lane(queue, conductor, state="done", review="approved")
+    lane_id = create_lane(queue, conductor, state="done", review="approved")
     call = {"lane_id": lane_id, "outcome": "merged", **given}
     rejected(queue, "lane_not_mergeable", conductor.call, "lane_merge", call)
 
 
 def test_a_recorded_merge_is_final(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = lane(queue, conductor, state="done", review="approved")
+    lane_id = create_lane(queue, conductor, state="done", review="approved")
     conductor.lane_merge(lane_id=lane_id, outcome="merged", result_commit="abc")
     many = [{"lane_id": lane_id, "outcome": name, "result_commit": c} for name, c in product(OUTCOMES, ("abc", "def"))]
-    refused_alike(queue, "lane_not_mergeable", conductor, "lane_merge", many)
+    rejected_identically(queue, "lane_not_mergeable", conductor, "lane_merge", many)
 
 
 def test_conflicted_and_skipped_may_be_superseded(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = lane(queue, conductor, state="in_progress", review="approved")
+    lane_id = create_lane(queue, conductor, state="in_progress", review="approved")
     state, commits = "", []
     for name, commit in (
         ("skipped", None),
@@ -119,38 +119,40 @@ def test_conflicted_and_skipped_may_be_superseded(queue: Queue) -> None:
 
 
 def test_a_bad_outcome_comes_before_everything(queue: Queue) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     for role in ("unknown", "disabled", "worker", "conductor"):
         many = [{"lane_id": MISSING, "outcome": name} for name in ("", "Merged", "merge", "skipped ", "done")]
-        refused_alike(queue, "invalid_argument", callers[role], "lane_merge", many)
+        rejected_identically(queue, "invalid_argument", callers[role], "lane_merge", many)
 
 
 def test_a_worker_is_denied_whatever_it_names(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT, "*")
-    lane_id = lane(queue, conductor, quorum_id=quorum_with(queue, "w"), assignee_client_id="w")
-    many = [{"lane_id": name, "outcome": o} for name in (lane_id, *odd_ids(lane_id)) for o in OUTCOMES]
-    refused_alike(queue, "denied", worker, "lane_merge", many)
+    lane_id = create_lane(queue, conductor, quorum_id=quorum_with(queue, "w"), assignee_client_id="w")
+    many = [{"lane_id": name, "outcome": o} for name in (lane_id, *unknown_ids(lane_id)) for o in OUTCOMES]
+    rejected_identically(queue, "denied", worker, "lane_merge", many)
 
 
 def test_a_lane_that_names_nothing_is_unknown(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "*", conductor=True)
-    many = [{"lane_id": name, "outcome": o} for name in odd_ids(lane(queue, conductor)) for o in OUTCOMES]
-    refused_alike(queue, "unknown_lane", conductor, "lane_merge", many)
+    many = [{"lane_id": name, "outcome": o} for name in unknown_ids(create_lane(queue, conductor)) for o in OUTCOMES]
+    rejected_identically(queue, "unknown_lane", conductor, "lane_merge", many)
 
 
 def test_a_conductor_who_is_disabled_is_unauthenticated(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = lane(queue, conductor)
+    lane_id = create_lane(queue, conductor)
     queue.shampoo.registry.disable_principal("c")
     many = [{"lane_id": name, "outcome": "skipped"} for name in (lane_id, MISSING)]
-    refused_alike(queue, "unauthenticated", conductor, "lane_merge", many)
+    rejected_identically(queue, "unauthenticated", conductor, "lane_merge", many)
 
 
 def test_a_repeat_records_nothing(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    call = {"lane_id": lane(queue, conductor, state="in_progress"), "outcome": "skipped", "result_commit": "a"}
+    call = {"lane_id": create_lane(queue, conductor, state="in_progress"), "outcome": "skipped", "result_commit": "a"}
     others = (call | {"outcome": "conflicted"}, call | {"result_commit": "b"}, call | {"lane_id": MISSING})
-    repeats(queue, conductor, "lane_merge", call, *others, {k: v for k, v in call.items() if k != "result_commit"})
+    assert_idempotent(
+        queue, conductor, "lane_merge", call, *others, {k: v for k, v in call.items() if k != "result_commit"}
+    )
     conductor.lane_merge(lane_id=call["lane_id"], outcome="conflicted")
     again = conductor.call("lane_merge", call, request_id="again")
     assert (again["merge_state"], again.meta.replayed) == ("skipped", True)
@@ -159,7 +161,7 @@ def test_a_repeat_records_nothing(queue: Queue) -> None:
 
 def test_a_refused_merge_is_not_remembered(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    call = {"lane_id": lane(queue, conductor), "outcome": "conflicted"}
-    again = not_remembered(queue, "lane_not_mergeable", conductor, "lane_merge", call)
+    call = {"lane_id": create_lane(queue, conductor), "outcome": "conflicted"}
+    again = reject_then_retry(queue, "lane_not_mergeable", conductor, "lane_merge", call)
     conductor.lane_set_state(lane_id=call["lane_id"], state="in_progress")
     assert again()["merge_state"] == "conflicted"

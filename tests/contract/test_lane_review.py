@@ -7,17 +7,17 @@ import pytest
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
-    cast,
-    everybody,
-    lane,
+    add_roles,
+    assert_idempotent,
+    create_lane,
+    expected_by_role,
     last_event,
-    not_remembered,
-    odd_ids,
-    outcome,
     quorum_with,
-    refused_alike,
+    reject_then_retry,
     rejected,
-    repeats,
+    rejected_identically,
+    result_code,
+    unknown_ids,
 )
 from tests.support.queue import Clock, Queue
 
@@ -33,7 +33,9 @@ VERDICTS = ("approve", "request-changes")
 
 def test_a_lane_is_submitted_sent_back_and_approved(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    lane_id = lane(queue, conductor, quorum_id=quorum_with(queue, "w"), assignee_client_id="w", state="in_progress")
+    lane_id = create_lane(
+        queue, conductor, quorum_id=quorum_with(queue, "w"), assignee_client_id="w", state="in_progress"
+    )
     before = queue.shampoo.ops.lane(lane_id) or {}
     state = ""
     for client, decision in (
@@ -62,29 +64,29 @@ def test_a_lane_is_submitted_sent_back_and_approved(queue: Queue, clock: Clock) 
 
 @pytest.mark.parametrize("assignee", ["participant", "outsider", "star", "worker"])
 def test_every_role_gets_its_answer_on_submit(queue: Queue, assignee: str) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     quorum_id = quorum_with(queue, "participant", "outsider")
     answers = {}
     for role, caller in callers.items():
-        lane_id = lane(queue, callers["conductor"], quorum_id=quorum_id, assignee_client_id=assignee)
-        answers[role] = outcome(caller.lane_review, lane_id=lane_id, decision="submit")
+        lane_id = create_lane(queue, callers["conductor"], quorum_id=quorum_id, assignee_client_id=assignee)
+        answers[role] = result_code(caller.lane_review, lane_id=lane_id, decision="submit")
     conductors = {"bare_conductor": "done", "conductor": "done", "star_conductor": "done"}
-    hidden = everybody("unknown_lane", participant="denied", star="denied", **conductors)
+    hidden = expected_by_role("unknown_lane", participant="denied", star="denied", **conductors)
     visible = {assignee: "done"} if assignee in ("participant", "star") else {}
     assert answers == hidden | visible
 
 
 def test_every_role_gets_its_answer_on_a_verdict(queue: Queue) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     quorum_id = quorum_with(queue, "participant")
     for decision in VERDICTS:
         answers = {}
         for role, caller in callers.items():
-            lane_id = lane(
+            lane_id = create_lane(
                 queue, callers["conductor"], quorum_id=quorum_id, assignee_client_id="participant", review="pending"
             )
-            answers[role] = outcome(caller.lane_review, lane_id=lane_id, decision=decision)
-        assert answers == everybody("denied", bare_conductor="done", conductor="done", star_conductor="done")
+            answers[role] = result_code(caller.lane_review, lane_id=lane_id, decision=decision)
+        assert answers == expected_by_role("denied", bare_conductor="done", conductor="done", star_conductor="done")
 
 
 def test_a_review_goes_from_each_state_only_where_it_may(queue: Queue) -> None:
@@ -92,7 +94,7 @@ def test_a_review_goes_from_each_state_only_where_it_may(queue: Queue) -> None:
     quorum_id = quorum_with(queue)
     for review in REVIEWS:
         for decision in ("submit", *VERDICTS):
-            lane_id = lane(queue, conductor, review=review, quorum_id=quorum_id)
+            lane_id = create_lane(queue, conductor, review=review, quorum_id=quorum_id)
             call = {"lane_id": lane_id, "decision": decision}
             if (review, decision) in LEGAL:
                 assert conductor.call("lane_review", call)["review_state"] == LEGAL[review, decision]
@@ -104,26 +106,26 @@ def test_a_review_goes_from_each_state_only_where_it_may(queue: Queue) -> None:
 def test_a_review_goes_on_whatever_the_execution_state(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     for state in ("open", "in_progress", "done", "failed", "cancelled"):
-        lane_id = lane(queue, conductor, state=state, review="approved")
+        lane_id = create_lane(queue, conductor, state=state, review="approved")
         assert (queue.shampoo.ops.lane(lane_id) or {})["state"] == state
 
 
 def test_a_bad_decision_comes_before_everything(queue: Queue) -> None:
-    callers = cast(queue)
+    callers = add_roles(queue)
     for role in ("unknown", "disabled", "worker", "conductor"):
         many = [{"lane_id": MISSING, "decision": d} for d in ("", "Approve", "approved", "pending", "submit ", "merge")]
-        refused_alike(queue, "invalid_argument", callers[role], "lane_review", many)
+        rejected_identically(queue, "invalid_argument", callers[role], "lane_review", many)
 
 
 def test_a_verdict_is_denied_before_any_look_up(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     worker = queue.principal("w", PROJECT, "*")
     quorum_id = quorum_with(queue, "w")
-    names = [lane(queue, conductor, quorum_id=quorum_id, review=review) for review in ("", "pending")]
-    names += [lane(queue, conductor), *odd_ids(names[0])]
+    names = [create_lane(queue, conductor, quorum_id=quorum_id, review=review) for review in ("", "pending")]
+    names += [create_lane(queue, conductor), *unknown_ids(names[0])]
     for decision in VERDICTS:
         many = [{"lane_id": name, "decision": decision} for name in names]
-        refused_alike(queue, "denied", worker, "lane_review", many)
+        rejected_identically(queue, "denied", worker, "lane_review", many)
 
 
 def test_a_lane_that_is_missing_or_hidden_is_unknown(queue: Queue) -> None:
@@ -131,41 +133,41 @@ def test_a_lane_that_is_missing_or_hidden_is_unknown(queue: Queue) -> None:
     worker = queue.principal("w", PROJECT)
     apart, foreign = quorum_with(queue), quorum_with(queue, "w", project="q")
     names = [
-        lane(queue, conductor, quorum_id=quorum_id, review=review, assignee_client_id="w")
+        create_lane(queue, conductor, quorum_id=quorum_id, review=review, assignee_client_id="w")
         for quorum_id in (apart, foreign)
         for review in ("", "approved")
     ]
-    many = [{"lane_id": name, "decision": "submit"} for name in (*names, *odd_ids(names[0]))]
-    refused_alike(queue, "unknown_lane", worker, "lane_review", many)
+    many = [{"lane_id": name, "decision": "submit"} for name in (*names, *unknown_ids(names[0]))]
+    rejected_identically(queue, "unknown_lane", worker, "lane_review", many)
 
 
 def test_an_odd_id_names_nothing_for_a_conductor_either(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "*", conductor=True)
-    lane_id = lane(queue, conductor, review="pending")
-    many = [{"lane_id": n, "decision": d} for n in odd_ids(lane_id) for d in ("submit", *VERDICTS)]
-    refused_alike(queue, "unknown_lane", conductor, "lane_review", many)
+    lane_id = create_lane(queue, conductor, review="pending")
+    many = [{"lane_id": n, "decision": d} for n in unknown_ids(lane_id) for d in ("submit", *VERDICTS)]
+    rejected_identically(queue, "unknown_lane", conductor, "lane_review", many)
 
 
 def test_a_submit_by_another_is_denied_before_the_review_is_looked_at(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     quorum_id = quorum_with(queue, "w")
-    names = [lane(queue, conductor, quorum_id=quorum_id, review=r, assignee_client_id="c") for r in REVIEWS]
-    names.append(lane(queue, conductor, quorum_id=quorum_id))
-    refused_alike(queue, "denied", worker, "lane_review", [{"lane_id": n, "decision": "submit"} for n in names])
+    names = [create_lane(queue, conductor, quorum_id=quorum_id, review=r, assignee_client_id="c") for r in REVIEWS]
+    names.append(create_lane(queue, conductor, quorum_id=quorum_id))
+    rejected_identically(queue, "denied", worker, "lane_review", [{"lane_id": n, "decision": "submit"} for n in names])
 
 
 def test_an_assignee_hears_that_the_review_is_closed(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     quorum_id = quorum_with(queue, "w")
     for review in ("pending", "approved"):
-        lane_id = lane(queue, conductor, quorum_id=quorum_id, review=review, assignee_client_id="w")
+        lane_id = create_lane(queue, conductor, quorum_id=quorum_id, review=review, assignee_client_id="w")
         rejected(queue, "review_closed", worker.lane_review, lane_id=lane_id, decision="submit")
 
 
 def test_leaving_the_quorum_or_losing_the_grant_hides_a_lane_from_the_next_call(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     quorum_id, registry = quorum_with(queue, "w"), queue.shampoo.registry
-    call = {"lane_id": lane(queue, conductor, quorum_id=quorum_id, assignee_client_id="w"), "decision": "submit"}
+    call = {"lane_id": create_lane(queue, conductor, quorum_id=quorum_id, assignee_client_id="w"), "decision": "submit"}
     registry.remove_participant(quorum_id, "w")
     rejected(queue, "unknown_lane", worker.call, "lane_review", call)
     registry.add_participant(quorum_id, "w")
@@ -180,8 +182,10 @@ def test_leaving_the_quorum_or_losing_the_grant_hides_a_lane_from_the_next_call(
 
 def test_a_repeat_decides_nothing(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    call = {"lane_id": lane(queue, conductor), "decision": "submit"}
-    repeats(queue, conductor, "lane_review", call, call | {"decision": "approve"}, call | {"lane_id": MISSING})
+    call = {"lane_id": create_lane(queue, conductor), "decision": "submit"}
+    assert_idempotent(
+        queue, conductor, "lane_review", call, call | {"decision": "approve"}, call | {"lane_id": MISSING}
+    )
     conductor.lane_review(lane_id=call["lane_id"], decision="request-changes")
     again = conductor.call("lane_review", call, request_id="again")
     assert (again["review_state"], again.meta.replayed) == ("pending", True)
@@ -190,7 +194,7 @@ def test_a_repeat_decides_nothing(queue: Queue) -> None:
 
 def test_a_refused_review_is_not_remembered(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    call = {"lane_id": lane(queue, conductor), "decision": "approve"}
-    again = not_remembered(queue, "nothing_under_review", conductor, "lane_review", call)
+    call = {"lane_id": create_lane(queue, conductor), "decision": "approve"}
+    again = reject_then_retry(queue, "nothing_under_review", conductor, "lane_review", call)
     conductor.lane_review(lane_id=call["lane_id"], decision="submit")
     assert again()["review_state"] == "approved"

@@ -14,7 +14,7 @@ from redis import Redis
 from shampoo_queue import Client, admin
 from shampoo_queue.contract import LANE_STATES
 from tests.conftest import REAL
-from tests.contract.helpers import PROJECT, lane, quorum_with
+from tests.contract.helpers import PROJECT, create_lane, quorum_with
 from tests.support.queue import Queue
 
 every_engine = pytest.mark.parametrize("engine", ["memory", *REAL], indirect=True)
@@ -150,7 +150,7 @@ def test_a_fresh_profile_knows_of_every_lane(queue: Queue) -> None:
     first, second = quorum_with(queue), quorum_with(queue)
     assert known(queue) == {}
     for many, quorum_id in enumerate((first, first, second, first), 1):
-        lane_id = lane(queue, conductor, quorum_id=quorum_id)
+        lane_id = create_lane(queue, conductor, quorum_id=quorum_id)
         seq = float(queue.command("HGET", queue.key("lane", lane_id), "seq"))
         has = known(queue)
         assert (has[""], has[quorum_id]) == (many, seq)
@@ -160,11 +160,11 @@ def test_a_fresh_profile_knows_of_every_lane(queue: Queue) -> None:
 @every_engine
 def test_a_lost_lane_and_an_unknown_one_do_not_make_up_for_each_other(queue: Queue) -> None:
     conductor, worker, quorums = worker_in(queue, MANY)
-    made = [lane(queue, conductor, quorum_id=quorum_id) for quorum_id in quorums]
+    made = [create_lane(queue, conductor, quorum_id=quorum_id) for quorum_id in quorums]
     lost = queue.key("lanes", "open", "all", "")
     seq = queue.command("ZSCORE", lost, made[4])
     queue.command("ZREM", lost, made[4])
-    made += [lane(queue, conductor, quorum_id=quorum_id) for quorum_id in (quorums[0], quorum_with(queue, "w"))]
+    made += [create_lane(queue, conductor, quorum_id=quorum_id) for quorum_id in (quorums[0], quorum_with(queue, "w"))]
     assert listed(worker) == made[::-1]
     queue.command("ZADD", lost, int(seq), made[4])
     assert listed(worker) == made[::-1]
@@ -175,7 +175,7 @@ def test_a_lost_lane_and_an_unknown_one_do_not_make_up_for_each_other(queue: Que
 def test_a_key_of_another_type_stops_no_lane(queue: Queue) -> None:
     conductor, worker, quorums = worker_in(queue, MANY)
     _another_type(queue)
-    made = [lane(queue, conductor, quorum_id=quorum_id) for quorum_id in quorums]
+    made = [create_lane(queue, conductor, quorum_id=quorum_id) for quorum_id in quorums]
     assert listed(worker) == made[::-1]
     assert queue.command("GET", queue.key("newest")) == b"x"
     mend(queue)
@@ -199,7 +199,7 @@ def commands(queue: Queue, call: Callable[[], object]) -> dict[str, int]:
 @pytest.mark.parametrize("engine", ["redis7"], indirect=True)
 def test_a_thousand_quorums_are_asked_for_in_one_command(queue: Queue) -> None:
     conductor, worker, quorums = worker_in(queue, 1000)
-    made = [lane(queue, conductor, quorum_id=quorum_id) for quorum_id in quorums]
+    made = [create_lane(queue, conductor, quorum_id=quorum_id) for quorum_id in quorums]
     for limit in (1, 50, 100):
         counted = commands(queue, partial(worker.lane_list, limit=limit))
         assert counted["zmscore"] == 1
@@ -212,7 +212,7 @@ def test_a_thousand_quorums_are_asked_for_in_one_command(queue: Queue) -> None:
     queue.command("ZINCRBY", queue.key("newest"), 1, "")
     assert commands(queue, worker.lane_list)["zrange"] >= 5000
     queue.command("ZINCRBY", queue.key("newest"), -1, "")
-    made += [lane(queue, conductor, quorum_id=quorum_with(queue, "w")) for _ in range(3)]
+    made += [create_lane(queue, conductor, quorum_id=quorum_with(queue, "w")) for _ in range(3)]
     assert commands(queue, worker.lane_list)["zmscore"] == 2
     assert listed(worker) == made[:-101:-1]
 
@@ -220,5 +220,5 @@ def test_a_thousand_quorums_are_asked_for_in_one_command(queue: Queue) -> None:
 @pytest.mark.parametrize("engine", ["redis7"], indirect=True)
 def test_few_quorums_are_opened_at_once(queue: Queue) -> None:
     conductor, worker, quorums = worker_in(queue, 8)
-    lane(queue, conductor, quorum_id=quorums[0])
+    create_lane(queue, conductor, quorum_id=quorums[0])
     assert commands(queue, worker.lane_list).keys().isdisjoint({"zscore", "zmscore", "zcard"})

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client
-from tests.contract.helpers import MISSING, PROJECT, lane, last_event, odd_ids, raw, rejected
+from tests.contract.helpers import MISSING, PROJECT, create_lane, last_event, rejected, unknown_ids
 from tests.support.queue import Clock, Queue
 
 BY_HAND = ("operator", "host/1", "~abcdefghijkl.0.1", "abcdefghijkl.0", "0123456789abcdef01234567", "")
@@ -122,9 +122,9 @@ def test_a_repeated_requeue_takes_back_no_later_claim(queue: Queue, clock: Clock
     queue.shampoo.ops.cancel(job_id, "wait")
     assert queue.run_script("job_requeue", *BY_HAND, job_id) == [b"queued"]
     conductor.job_claim()
-    before = raw(queue)
+    before = queue.contents()
     assert queue.run_script("job_requeue", *BY_HAND, job_id) == [b"queued", b"replay"]
-    assert raw(queue) == before
+    assert queue.contents() == before
     elsewhere = (*BY_HAND[:4], "f" * 24, "")
     rejected(queue, "request_id_reused", queue.run_script, "job_requeue", *elsewhere, MISSING)
     rejected(queue, "request_id_reused", queue.run_script, "job_cancel", *elsewhere, MISSING, "why")
@@ -186,7 +186,7 @@ def test_an_ended_job_is_not_cancelled(queue: Queue, outcome: str) -> None:
 def test_an_id_that_names_nothing_is_not_found(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
-    for name in odd_ids(job_id):
+    for name in unknown_ids(job_id):
         rejected(queue, "job_not_found", queue.shampoo.ops.requeue, name)
         rejected(queue, "job_not_found", queue.shampoo.ops.cancel, name, "why")
         assert (queue.shampoo.ops.job(name), queue.shampoo.ops.payload(name)) == (None, "")
@@ -207,9 +207,9 @@ def test_a_repeated_cancel_ends_no_later_claim(queue: Queue, clock: Clock) -> No
     (job_id,) = queue.create(conductor, project=PROJECT)
     assert queue.run_script("job_cancel", *BY_HAND, job_id, "why") == [b"failed"]
     queue.shampoo.ops.requeue(job_id)
-    before = raw(queue)
+    before = queue.contents()
     assert queue.run_script("job_cancel", *BY_HAND, job_id, "why") == [b"failed", b"replay"]
-    assert raw(queue) == before
+    assert queue.contents() == before
 
 
 INDEXES = ("ready", "kinds", "projects", "projects_of", "exhausted", "jobs_of")
@@ -232,10 +232,10 @@ def busy(queue: Queue, clock: Clock) -> Client:
 
 def test_expire_counts_what_expired_and_changes_nothing_that_is_sound(queue: Queue, clock: Clock) -> None:
     conductor = busy(queue, clock)
-    before = raw(queue)
+    before = queue.contents()
     found = queue.shampoo.ops.expire()
     assert (found.expired, found.exhausted, found.reindexed, found.damaged) == (1, 2, 0, ())
-    assert raw(queue) == before
+    assert queue.contents() == before
     assert conductor.job_claim(kind="k")
 
 
@@ -264,16 +264,16 @@ def test_expire_does_nothing_where_there_is_nothing(queue: Queue) -> None:
 @pytest.mark.parametrize("family", [*INDEXES, "all of them"])
 def test_expire_puts_back_what_a_lost_key_made_invisible(queue: Queue, clock: Clock, family: str) -> None:
     conductor = busy(queue, clock)
-    stream = lane(queue, conductor)
+    stream = create_lane(queue, conductor)
     _, ended = (conductor.job_create(kind="m", lane_id=stream).job_id for _ in range(2))
     queue.shampoo.ops.cancel(ended, "enough")
-    before = raw(queue)
+    before = queue.contents()
     families = INDEXES if family == "all of them" else (family,)
     start = queue.key("profile").removesuffix("profile")
     lost = [key for key in queue.contents() if key.removeprefix(start).partition(":")[0] in families]
     queue.command("DEL", *lost)
     assert queue.shampoo.ops.expire().reindexed > 0
-    assert raw(queue) == before
+    assert queue.contents() == before
     assert queue.shampoo.ops.expire().reindexed == 0
 
 
@@ -293,7 +293,7 @@ def test_a_lost_index_hides_no_work_but_its_own(queue: Queue, clock: Clock, gran
 def test_expire_finds_what_was_edited_beyond_use_and_sees_it_mended(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
-    sound = raw(queue)
+    sound = queue.contents()
     queue.command("HSET", queue.key("job", job_id), "state", "nowhere")
     for _ in range(2):
         assert queue.shampoo.ops.expire().damaged == (job_id,)
@@ -301,7 +301,7 @@ def test_expire_finds_what_was_edited_beyond_use_and_sees_it_mended(queue: Queue
     assert not conductor.job_claim()
     queue.command("HSET", queue.key("job", job_id), "state", "queued")
     assert queue.shampoo.ops.expire().damaged == ()
-    assert raw(queue) == sound
+    assert queue.contents() == sound
     assert conductor.job_claim().job_id == job_id
 
 
@@ -309,9 +309,9 @@ def test_expire_finds_what_was_edited_beyond_use_and_sees_it_mended(queue: Queue
 def test_expire_goes_through_many_jobs_in_batches(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     created = queue.create(conductor, 600, project=PROJECT)
-    before = raw(queue)
+    before = queue.contents()
     queue.command("DEL", queue.key("ready", PROJECT, "k"), queue.key("kinds", PROJECT), queue.key("projects"))
     queue.command("DEL", queue.key("projects_of", "k"))
     assert queue.shampoo.ops.expire().reindexed == 600
-    assert raw(queue) == before
+    assert queue.contents() == before
     assert conductor.job_claim().job_id == created[0]

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from shampoo_queue.transport import scripts
-from tests.contract.helpers import MISSING, PROJECT, lane, quorum_with
+from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with
 from tests.contract.test_scripts import move
 from tests.support.queue import Clock, Queue
 
@@ -26,8 +26,8 @@ def provocations(queue: Queue, clock: Clock) -> Provoked:
     registry.close_task("ended")
     quorum, closed = quorum_with(queue), quorum_with(queue)
     registry.close_quorum(closed)
-    stream = lane(queue, c, quorum_id=quorum)
-    in_review = lane(queue, c, quorum_id=quorum, review="pending")
+    stream = create_lane(queue, c, quorum_id=quorum)
+    in_review = create_lane(queue, c, quorum_id=quorum, review="pending")
     expired, ended, waiting = (queue.create(c, kind=kind, project=PROJECT)[0] for kind in ("l", "e", "w"))
     w.job_claim(kind="l", lease_seconds=1)
     w.job_claim(kind="e")

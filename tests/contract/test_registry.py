@@ -10,7 +10,7 @@ from shampoo_queue import Principal, Quorum, Task
 from shampoo_queue.contract import limit
 from shampoo_queue.operations.arguments import creation_digest
 from shampoo_queue.transport import scripts
-from tests.contract.helpers import MISSING, PROJECT, lane, last_event, odd_ids, quorum_with, raw, rejected
+from tests.contract.helpers import MISSING, PROJECT, create_lane, last_event, quorum_with, rejected, unknown_ids
 from tests.support.queue import Clock, Queue
 
 NOW = "2027-01-15T08:00:00.000Z"
@@ -19,9 +19,9 @@ WIDE = "\U0001f600"
 
 def changed_nothing(queue: Queue, call: Any, *args: Any, **kwargs: Any) -> None:
     """Hold that a change which changes nothing says so, and is no event."""
-    before = raw(queue)
+    before = queue.contents()
     assert call(*args, **kwargs) is False
-    assert raw(queue) == before
+    assert queue.contents() == before
 
 
 def test_principals_are_listed_in_the_order_in_which_they_were_added(queue: Queue, clock: Clock) -> None:
@@ -96,21 +96,21 @@ def test_a_repeated_change_is_made_once(
     assert made(move, *BY_HAND) == 1
     if undo:
         assert made(undo, *BY_HAND[:2], "~abcdefghijkl.1.2", "abcdefghijkl.1", "f" * 24, "") == 1
-    before = raw(queue)
+    before = queue.contents()
     assert made(move, *BY_HAND) == 1
-    assert raw(queue) == before
+    assert queue.contents() == before
     rejected(queue, "request_id_reused", made, move, *BY_HAND[:4], "f" * 24, "")
 
 
 def test_a_quorum_is_opened_once_under_one_id(queue: Queue, clock: Clock) -> None:
     opening = (QUORUM, PROJECT, creation_digest(QUORUM, PROJECT))
     assert queue.run_script("quorum_open", *BY_HAND, *opening) == 1
-    before = raw(queue)
+    before = queue.contents()
     assert (
         queue.run_script("quorum_open", *BY_HAND[:2], "~abcdefghijkl.1.2", "abcdefghijkl.1", "f" * 24, "", *opening)
         == 0
     )
-    assert raw(queue) == before
+    assert queue.contents() == before
 
 
 def test_a_change_to_a_principal_is_told_in_its_history(queue: Queue) -> None:
@@ -210,7 +210,7 @@ def test_a_closed_quorum_still_takes_and_loses_participants(queue: Queue) -> Non
 def test_an_unknown_quorum_is_refused(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
-    for quorum_id in (*odd_ids(registry.open_quorum(PROJECT)), 7, None):
+    for quorum_id in (*unknown_ids(registry.open_quorum(PROJECT)), 7, None):
         name: Any = quorum_id
         rejected(queue, "unknown_quorum", registry.close_quorum, name)
         rejected(queue, "unknown_quorum", registry.add_participant, name, "nobody")
@@ -249,9 +249,9 @@ def test_tasks_are_added_closed_and_listed_in_order(queue: Queue, clock: Clock) 
     assert registry.add_task("t") == "t"
     made = registry.add_task()
     assert len(made) == 36
-    before = raw(queue)
+    before = queue.contents()
     assert registry.add_task("t") == "t"
-    assert raw(queue) == before
+    assert queue.contents() == before
     assert registry.close_task("t") is True
     changed_nothing(queue, registry.close_task, "t")
     rejected(queue, "unknown_task", registry.add_task, "t")
@@ -326,7 +326,7 @@ def test_every_change_holds_on_a_connection_that_was_open_before(queue: Queue, c
 
 def test_a_task_closed_later_leaves_its_lanes_alone(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = lane(queue, conductor, task_id=queue.shampoo.registry.add_task("t"))
+    lane_id = create_lane(queue, conductor, task_id=queue.shampoo.registry.add_task("t"))
     before = queue.shampoo.ops.lane(lane_id)
     queue.shampoo.registry.close_task("t")
     assert queue.shampoo.ops.lane(lane_id) == before

@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import TOOLS, limit
 from shampoo_queue.operations.request_ids import slot_of
-from tests.contract.helpers import MISSING, PROJECT, lane, quorum_with, rejected
+from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected
 from tests.support.queue import Clock, Queue
 
 CREATE: dict[str, Any] = {"kind": "k", "project": PROJECT}
@@ -199,14 +199,14 @@ def test_an_id_is_looked_up_after_the_caller_and_before_the_entry(queue: Queue, 
 def test_every_writing_tool_refuses_an_id_that_is_taken(queue: Queue, tool: Any) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     arguments = written(quorum_with(queue), MISSING, MISSING)
-    conductor.call("lane_set_state", {"lane_id": lane(queue, conductor), "state": "cancelled"}, request_id="r")
+    conductor.call("lane_set_state", {"lane_id": create_lane(queue, conductor), "state": "cancelled"}, request_id="r")
     rejected(queue, "request_id_reused", conductor.call, tool.name, arguments[tool.name], request_id="r")
 
 
 @pytest.mark.parametrize("tool", [tool.name for tool in TOOLS if tool.writes])
 def test_who_was_disabled_is_told_no_remembered_answer(queue: Queue, tool: str) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id, (job_id,) = lane(queue, conductor), queue.create(conductor, project=PROJECT)
+    lane_id, (job_id,) = create_lane(queue, conductor), queue.create(conductor, project=PROJECT)
     if tool in ("job_complete", "job_release"):
         conductor.job_claim()
     arguments = written(quorum_with(queue), job_id, lane_id)[tool]

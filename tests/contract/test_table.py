@@ -15,9 +15,9 @@ import pytest
 from shampoo_queue import AsyncClient, Client, contract
 from shampoo_queue.contract import TOOLS, argument_schema, result_schema, validate_arguments
 from shampoo_queue.transport import scripts
+from tests.contract.argument_cases import REQUIRED, TABLE
 from tests.contract.helpers import MISSING, PROJECT, quorum_with, rejected
 from tests.contract.schema import faults
-from tests.contract.test_arguments import REQUIRED, TABLE
 from tests.support.queue import Clock, Queue
 
 HERE = Path(__file__).parent

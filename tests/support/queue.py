@@ -1,4 +1,4 @@
-"""A profile under test: its clients, its raw keys, and a clock that can be moved."""
+"""A profile under test, with access to its raw keys and a fake server clock."""
 
 from __future__ import annotations
 
@@ -13,23 +13,20 @@ from typing import Any
 from redis.cluster import key_slot  # type: ignore[attr-defined]
 
 from shampoo_queue import Client, Shampoo
-from shampoo_queue.storage.commands import Command, Operation, ScriptCall
+from shampoo_queue.storage.commands import Command, ScriptCall, run_step
 from shampoo_queue.storage.keys import build_key, prefix
 from shampoo_queue.transport import scripts
 from tests.support import audit
 
 _numbers = itertools.count(1)
-_lua: list[Path] = []
+_clock_folders: list[Path] = []
 
 
-def test_lua(folder: Path) -> None:
+def copy_scripts_with_clock(folder: Path) -> None:
     """Copy the scripts with a clock that reads the key ``test-clock`` of the profile instead of the server's time."""
     shutil.copytree(scripts.folder(), folder, dirs_exist_ok=True)
     (folder / "_clock.lua").write_text("local now = tonumber(redis.call('GET', P .. 'test-clock'))\n")
-    _lua.append(folder)
-
-
-test_lua.__test__ = False  # type: ignore[attr-defined]
+    _clock_folders.append(folder)
 
 
 def use_scripts(profile: str, folder: Path | None) -> None:
@@ -47,7 +44,7 @@ class Engine:
 
 
 class Clock:
-    """The server's clock of one profile, in milliseconds, standing still between moves of it."""
+    """A fake server clock for one profile. `now` is in milliseconds since the epoch."""
 
     def __init__(self, queue: Queue, now: int) -> None:
         self._queue = queue
@@ -70,7 +67,7 @@ class Queue:
         self.shampoo = self.connect()
 
     def connect(self, **options: Any) -> Shampoo:
-        """Open the same profile once more, on the same clock."""
+        """Open another connection to this profile."""
         options.setdefault("operator", "operator")
         return Shampoo.connect(self.engine.url, profile=self.profile, **options)
 
@@ -90,65 +87,63 @@ class Queue:
     @property
     def connection_options(self) -> dict[str, Any]:
         """The redis-py options of a connection to this profile's server: ``host`` and ``port``, or ``path``."""
-        route = self.shampoo._transport.route
+        route = self.shampoo.transport.route
         return dict(route.create_pool(route.node, asynchronous=False).connection_kwargs)
 
     def stop_clock(self, now: int = 1_800_000_000_000) -> Clock:
-        self.use_scripts(_lua[-1])
+        self.use_scripts(_clock_folders[-1])
         return Clock(self, now)
 
     def principal(self, client_id: str, *grants: str, conductor: bool = False, holder: str | None = "h") -> Client:
-        """Register a principal and give its client."""
+        """Register a principal and return its client."""
         self.shampoo.registry.add_principal(client_id, conductor=conductor, grants=grants)
         return self.shampoo.client(client_id, holder=holder)
 
-    def create(self, client: Client, count: int = 1, kind: str = "k", **facts: Any) -> list[str]:
-        """Create jobs and give their ids."""
-        return [client.job_create(kind=kind, **facts).job_id for _ in range(count)]
+    def create(self, client: Client, count: int = 1, kind: str = "k", **arguments: Any) -> list[str]:
+        """Create jobs and return their IDs."""
+        return [client.job_create(kind=kind, **arguments).job_id for _ in range(count)]
 
     def key(self, name: str, *parts: str) -> str:
         return build_key(self.profile, name, *parts)
 
     @property
     def slot(self) -> int:
-        """The slot of the profile in a cluster, whichever of its nodes live."""
+        """The profile's cluster hash slot, computed without contacting a node."""
         return int(key_slot(self.key("profile").encode()))
 
     def command(self, *arguments: str | int) -> Any:
         """Send one plain command to the server that holds the profile."""
-        return self.shampoo.execute(_one(Command(tuple(arguments))))
+        return self.shampoo.execute(run_step(Command(tuple(arguments))))
 
     def run_script(self, script: str, *arguments: str) -> Any:
         """Run a script with raw arguments."""
-        return self.shampoo.execute(_one(ScriptCall(script, arguments)))
+        return self.shampoo.execute(run_step(ScriptCall(script, arguments)))
 
     def events(self, entity_id: str | None = None) -> list[str]:
-        """The names of the events of one entity, or of the whole profile, oldest first."""
+        """Return the event names of one entity, or of the whole profile, oldest first."""
         return [event["event"] for event in self.shampoo.history(entity_id, limit=1000)]
 
     def snapshot(self) -> audit.Snapshot:
         """Read every key of the profile, in one round trip: type, content, time to live."""
-        found = self.command("EVAL", _SNAPSHOT, 1, self.key("profile"), f"{prefix(self.profile)}*")
-        return {key.decode(): (kind.decode(), _read(kind, content), int(ttl)) for key, kind, ttl, content in found}
+        rows = self.command("EVAL", _SNAPSHOT, 1, self.key("profile"), f"{prefix(self.profile)}*")
+        return {
+            key.decode(): (kind.decode(), _decode_value(kind, content), int(ttl)) for key, kind, ttl, content in rows
+        }
 
     def problems(self) -> list[str]:
-        """What the audit says of the raw keys."""
+        """Audit the raw keys and return the inconsistencies."""
         return audit.problems(self.profile, self.snapshot())
 
     def contents(self) -> dict[str, Any]:
-        """The raw keys without times to live, to compare before and after."""
+        """Return a snapshot without TTLs, for comparing before and after a call."""
         return {key: (kind, content) for key, (kind, content, _) in self.snapshot().items()}
 
     def close(self) -> None:
-        """Delete the profile's keys and let go of the server."""
+        """Delete the profile's keys and disconnect."""
         keys = list(self.snapshot())
         for n in range(0, len(keys), 500):
             self.command("DEL", *keys[n : n + 500])
         self.shampoo.close()
-
-
-def _one(move: ScriptCall | Command) -> Operation[Any]:
-    return (yield move)
 
 
 # Reading key by key would cost three round trips each, twice a test.
@@ -171,19 +166,19 @@ return found
 """
 
 
-def _read(kind: bytes, content: Any) -> Any:
+def _decode_value(kind: bytes, content: Any) -> Any:
     if kind == b"hash":
-        flat = _decoded(content)
+        flat = _decode_all(content)
         return dict(zip(flat[::2], flat[1::2], strict=True))
     if kind == b"zset":
-        flat = _decoded(content)
+        flat = _decode_all(content)
         return [(member, float(score)) for member, score in zip(flat[::2], flat[1::2], strict=True)]
     if kind == b"list":
-        return _decoded(content)
+        return _decode_all(content)
     if kind == b"stream":
-        return [(number.decode(), _decoded(fields)) for number, fields in content]
+        return [(number.decode(), _decode_all(fields)) for number, fields in content]
     return content.decode()
 
 
-def _decoded(parts: Iterable[Any]) -> list[str]:
+def _decode_all(parts: Iterable[Any]) -> list[str]:
     return [part.decode() if isinstance(part, bytes) else str(part) for part in parts]

@@ -24,13 +24,13 @@ from shampoo_queue.operations.arguments import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_code
-from tests.conftest import no_redis
 from tests.contract import lua
 from tests.project.deploy.load import opened
 from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
+from tests.support.programs import require
 from tests.support.queue import Queue
-from tests.support.servers import Server, redis, valkey
+from tests.support.servers import Server, valkey
 from tests.system.faults.cases import Stage, call_every_tool, clear, nothing
 from tests.system.faults.flavours import Blocking
 
@@ -82,9 +82,7 @@ def test_the_files_are_what_would_be_generated() -> None:
 @pytest.fixture(scope="module", params=["redis", "valkey"])
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     """A server with the users of all roles, from the files as an operator writes them."""
-    program = redis() if request.param == "redis" else valkey()
-    if program is None:
-        no_redis()
+    program = require("redis-server") if request.param == "redis" else valkey()
     folder = tmp_path_factory.mktemp("lists")
     (folder / "deploy").symlink_to(FILES.parent)
     block = next(part for part in SHELL.findall(README.read_text("utf-8")) if "users.acl" in part)

@@ -8,18 +8,15 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.contract.errors import JobNotClaimed, LeaseExpired
-from tests.conftest import no_redis
 from tests.project.deploy.load import Load, every_event, opened, peopled
+from tests.support.programs import require
 from tests.support.queue import Queue
-from tests.support.servers import Server, redis, valkey, wait_until
+from tests.support.servers import Server, valkey, wait_until
 
 
 @pytest.fixture(params=["redis", "valkey"])
 def binary(request: pytest.FixtureRequest) -> str:
-    found = redis() if request.param == "redis" else valkey()
-    if found is None:
-        no_redis()
-    return found
+    return require("redis-server") if request.param == "redis" else valkey()
 
 
 def snapshot(server: Server, target: Server) -> None:

@@ -10,11 +10,11 @@ import pytest
 
 from shampoo_queue import admin
 from shampoo_queue.contract.errors import Unavailable
-from tests.conftest import no_redis
 from tests.project.deploy.load import Load, every_event, opened, peopled
 from tests.project.deploy.test_moving import move_atomically
+from tests.support.programs import require
 from tests.support.queue import Queue
-from tests.support.servers import Cluster, redis, valkey
+from tests.support.servers import Cluster, valkey
 from tests.system.faults.cases import TOOLS, Stage
 from tests.system.faults.flavours import Blocking
 from tests.system.faults.test_round_trips import LISTING
@@ -29,9 +29,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str
     started: dict[str, Cluster] = {}
 
     def start(kind: str) -> Cluster:
-        program = valkey() if kind == "valkey" else redis()
-        if program is None:
-            no_redis()
+        program = valkey() if kind == "valkey" else require("redis-server")
         if kind not in started:
             started[kind] = Cluster(program, tmp_path_factory.mktemp(kind))
             started[kind].start()

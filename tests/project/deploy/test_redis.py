@@ -12,9 +12,9 @@ import pytest
 from redis.exceptions import ResponseError
 
 from shampoo_queue import Shampoo, ToolError
-from tests.conftest import no_redis
 from tests.project.deploy.programs import DEPLOY
-from tests.support.servers import HOST, Cluster, SentinelTrio, Server, free_port, redis, valkey, wait_until
+from tests.support.programs import require
+from tests.support.servers import HOST, Cluster, SentinelTrio, Server, free_port, valkey, wait_until
 
 REDIS = DEPLOY / "redis"
 SERVERS = sorted(REDIS.rglob("*.conf"))
@@ -27,10 +27,7 @@ def binary(request: pytest.FixtureRequest) -> str:
     """Redis 7.0 as the system has it, and the Valkey of the wheel."""
     if request.param == "valkey":
         return valkey()
-    found = redis()
-    if found is None:
-        no_redis()
-    return found
+    return require("redis-server")
 
 
 def configured(binary: str, folder: Path, name: str, *options: str, maxmemory: str = "64mb") -> Server:

@@ -21,8 +21,9 @@ from shampoo_queue.transport import scripts
 from tests.conftest import IN_CI
 from tests.project.deploy.load import opened
 from tests.support.cli import Cli
+from tests.support.programs import require
 from tests.support.queue import Queue
-from tests.support.servers import Server, redis, valkey, wait_until
+from tests.support.servers import Server, valkey, wait_until
 
 PAGE = generate.ROOT / "docs" / "redis-cli.md"
 
@@ -36,7 +37,7 @@ def examples() -> list[tuple[str, list[str]]]:
 
 @pytest.fixture(scope="module", params=["redis", pytest.param("valkey", marks=pytest.mark.slow)])
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    program = redis() if request.param == "redis" else valkey()
+    program = require("redis-server") if request.param == "redis" else valkey()
     if program is None or shutil.which("redis-cli") is None:
         assert not IN_CI, "redis-server and redis-cli are always there in CI"
         pytest.skip("there is no redis-cli on PATH: apt-get install redis-tools")

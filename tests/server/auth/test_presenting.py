@@ -22,12 +22,12 @@ from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.commands import Command
+from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport import scripts
 from tests.conftest import REAL
 from tests.contract.helpers import MISSING, PROJECT, quorum_with, rejected
 from tests.server.auth.cast import DISOWNED, SPOILED, TAKING_TOKENS, client, forged, presented, raw
-from tests.support.queue import Clock, Queue, _one
+from tests.support.queue import Clock, Queue
 from tests.support.servers import wait_until
 from tests.system.faults.test_round_trips import calls as sent
 
@@ -270,7 +270,7 @@ def test_an_operator_behind_a_door_is_bound_by_its_role_and_its_grants(queue: Qu
 def way(queue: Queue, token_id: str) -> Any:
     """Read what leads from a token's id to its profile."""
     command = Command(("GET", keys.build_key(keys.GLOBAL_PROFILE, "token", token_id)), outside=True)
-    return queue.shampoo.execute(_one(command))
+    return queue.shampoo.execute(run_step(command))
 
 
 def test_the_way_to_the_profile_lies_outside_of_it(queue: Queue, clock: Clock) -> None:

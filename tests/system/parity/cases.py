@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue import contract
+from tests.contract.argument_cases import CONTROLS, EACH, REQUIRED, TABLE
 from tests.contract.helpers import MISSING, PROJECT
-from tests.contract.test_arguments import CONTROLS, EACH, REQUIRED, TABLE
 from tests.system.parity.doors import NOTHING, Beside
 
 LAST = -(10**6)  # as a fence: that of the last claim; one less is an older one

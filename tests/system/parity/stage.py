@@ -7,7 +7,7 @@ import re
 import time
 from typing import Any
 
-from tests.contract.helpers import PROJECT, lane
+from tests.contract.helpers import PROJECT, create_lane
 from tests.support.queue import Clock, Queue
 from tests.system.parity.doors import Door
 
@@ -44,10 +44,10 @@ def _entries(queue: Queue, clock: Clock) -> dict[str, str]:
     ids = {"quorum": registry.open_quorum(PROJECT, ["w"]), "foreign quorum": registry.open_quorum("q", ["x"])}
     ids["closed quorum"] = registry.open_quorum(PROJECT, ["w"])
     registry.close_quorum(ids["closed quorum"])
-    ids["lane"] = lane(queue, c, quorum_id=ids["quorum"], assignee_client_id="w")
-    ids["reviewed lane"] = lane(queue, c, quorum_id=ids["quorum"], review="pending")
-    ids["done lane"] = lane(queue, c, quorum_id=ids["quorum"], state="done", review="approved")
-    ids["foreign lane"] = lane(queue, c, quorum_id=ids["foreign quorum"])
+    ids["lane"] = create_lane(queue, c, quorum_id=ids["quorum"], assignee_client_id="w")
+    ids["reviewed lane"] = create_lane(queue, c, quorum_id=ids["quorum"], review="pending")
+    ids["done lane"] = create_lane(queue, c, quorum_id=ids["quorum"], state="done", review="approved")
+    ids["foreign lane"] = create_lane(queue, c, quorum_id=ids["foreign quorum"])
     for name, kind, project in (("expired", "l", PROJECT), ("ended", "e", PROJECT), ("waiting", "w", PROJECT)):
         (ids[f"{name} job"],) = queue.create(c, kind=kind, project=project)
     (ids["foreign job"],) = queue.create(c, kind="f", project="q")

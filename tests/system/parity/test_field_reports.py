@@ -13,8 +13,8 @@ import pytest
 
 from shampoo_queue import contract
 from shampoo_queue.contract import tokens
+from tests.contract.argument_cases import EMPTY_IS_ABSENT, REQUIRED
 from tests.contract.helpers import PROJECT
-from tests.contract.test_arguments import EMPTY_IS_ABSENT, REQUIRED
 from tests.support.http_server import answer
 from tests.support.queue import Engine, Queue
 from tests.system.parity.cases import STORY

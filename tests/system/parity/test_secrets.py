@@ -14,11 +14,11 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.conftest import no_redis
 from tests.contract.helpers import PROJECT
 from tests.support.cli import PROGRAM
+from tests.support.programs import require
 from tests.support.queue import Engine, Queue
-from tests.support.servers import Server, free_port, redis
+from tests.support.servers import Server, free_port
 from tests.system.parity.doors import HANDSHAKE, NOTHING, Agent, Http, message
 from tests.system.parity.serving import Serve, environment, serve
 
@@ -33,9 +33,7 @@ def disguises(secret: str) -> list[str]:
 @pytest.fixture
 def locked(tmp_path: Path) -> Iterator[Server]:
     """A server that wants a password."""
-    program = redis()
-    if program is None:
-        no_redis()
+    program = require("redis-server")
     with Server(program, tmp_path) as started:
         started.call("CONFIG", "SET", "requirepass", MARKER)
         yield started

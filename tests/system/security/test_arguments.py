@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from shampoo_queue import Client, ToolError
 from shampoo_queue.contract import BY_NAME
-from tests.contract.helpers import MISSING, PROJECT, raw, unchanged
+from tests.contract.helpers import MISSING, PROJECT, unchanged
 from tests.support.queue import Queue
 from tests.system.model.arguments import ARGUMENTS, normalize_arguments
 
@@ -64,7 +64,7 @@ def calls(draw: st.DrawFn) -> tuple[str, dict[str, Any]]:
 def check(queue: Queue, clients: list[Client], tool: str, arguments: dict[str, Any]) -> None:
     """Make a call as each client: what the model accepts gets past the arguments, and a refusal writes nothing."""
     for client in clients:
-        before = raw(queue)
+        before = queue.contents()
         try:
             answer = client.call(tool, arguments)
         except ToolError as error:

@@ -9,7 +9,7 @@ from collections import Counter
 
 import pytest
 
-from tests.contract.helpers import PROJECT, raw, unchanged
+from tests.contract.helpers import PROJECT, unchanged
 from tests.support.queue import Queue
 from tests.system.parity.doors import HANDSHAKE, MODERN, NOTHING, message
 from tests.system.parity.serving import Serve
@@ -51,7 +51,7 @@ def fuzz(queue: Queue, serving: Serve, seed: int, count: int) -> None:
     for request in sound:
         assert sent(serving.port, request)[0] in (200, 303, 403), request
     for _ in range(count):
-        before, broken = raw(queue), damaged(chance, chance.choice(sound))
+        before, broken = queue.contents(), damaged(chance, chance.choice(sound))
         statuses = sent(serving.port, broken)
         assert not [status for status in statuses if status >= 500], broken
         if not {200, 303} & set(statuses):

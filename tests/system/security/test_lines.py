@@ -7,7 +7,7 @@ import random
 import pytest
 
 from shampoo_queue.cli.app import COMMANDS
-from tests.contract.helpers import raw, unchanged
+from tests.contract.helpers import unchanged
 from tests.support.cli import Cli
 from tests.support.queue import Queue
 
@@ -38,7 +38,7 @@ def hold(queue: Queue, seed: int, count: int) -> None:
     cli, chance = Cli(queue), random.Random(seed)
     for _ in range(count):
         line = [chance.choice(ENDING), *chance.choices([*KNOWN.split(), *ODD], k=chance.randint(0, 6))]
-        before = raw(queue)
+        before = queue.contents()
         ended = cli.run(*line, input=b"\xff{")
         assert ended.status in (0, 1, 2), f"{line}: {ended.err}"
         assert "internal" not in ended.err and "\x1b" not in ended.err, f"{line}: {ended.err}"

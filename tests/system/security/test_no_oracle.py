@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from tests.conftest import REAL, no_redis
+from tests.conftest import REAL, program
 from tests.support.queue import Engine, Queue
-from tests.support.servers import Server, redis, valkey
+from tests.support.servers import Server
 from tests.system.parity.conftest import Open
 from tests.system.parity.doors import HANDSHAKE, NOTHING, Door, Http, Python, message
 from tests.system.security.calls import Calls, walk
@@ -143,12 +143,10 @@ def compare(server: Server, calls: int, **how: Any) -> None:
         world.queue.close()
 
 
-@pytest.mark.parametrize("program", [valkey, redis], ids=["valkey", "redis7"])
-def test_a_call_costs_the_same_commands_whatever_is_hidden(program: Callable[[], str | None], tmp_path: Path) -> None:
+@pytest.mark.parametrize("binary", ["valkey", "redis"])
+def test_a_call_costs_the_same_commands_whatever_is_hidden(binary: str, tmp_path: Path) -> None:
     """The exact form of "it takes no longer", but for one command."""
-    found = program()
-    if found is None:
-        no_redis()
+    found = program(binary)
     with Server(found, tmp_path) as server:
         for settings in (False, True):
             compare(server, 200, settings=settings)
