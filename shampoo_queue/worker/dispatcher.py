@@ -252,9 +252,10 @@ class Dispatcher:
     def _collect_finished(self) -> None:
         """Free the slots of finished handlers, and queue their results unless the job was lost or timed out."""
         self._collect_posted = False  # cleared first, so a handler that this pass misses posts again
-        self._adopt_prefetched()
         while self._finished:
             lease, result = self._finished.popleft()
+            if self._prefetched:  # the fetcher may have started this very job during the loop
+                self._adopt_prefetched()
             if self._slots.release(lease) and self._settle(lease):
                 self._results.add(lease, result)
 

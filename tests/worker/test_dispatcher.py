@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import random
 import threading
 import time
@@ -148,3 +149,32 @@ def test_prefetch_never_claims_without_a_free_slot(harness: Harness, concurrency
             jobs.append(harness.create(kind=rng.choice("abc")))
             time.sleep(rng.choice([0, 0, 0.002, 0.005]))
         assert {harness.wait(job_id).attempts for job_id in jobs} == {1}
+
+
+def test_job_prefetched_and_finished_while_results_are_collected_is_completed(
+    harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker = Worker()
+    prefetched = []
+
+    @worker.handles("k", attempts=1)
+    def fail_first_job(job: Job) -> None:
+        if job.json() == ["first"]:
+            harness.await_idle()
+            raise ValueError
+        gate.arrive()
+
+    def stall_dispatcher(record: logging.LogRecord) -> bool:
+        if record.exc_info:  # the dispatcher logs a failure in the middle of collecting results
+            prefetched.append(harness.create())
+            gate.await_arrival()
+            time.sleep(0.05)  # lets the handler return
+        return True
+
+    monkeypatch.setattr(logging.getLogger("shampoo_queue.worker"), "filters", [stall_dispatcher])
+    first = harness.create("first")
+    with harness.run(worker) as run:
+        harness.wait(first)
+        wait_until(lambda: not worker.stats().running, "the slots are free", 10)
+        run.stop()
+    assert harness.job(prefetched[0]).state == "completed"
