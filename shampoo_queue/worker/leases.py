@@ -189,8 +189,8 @@ class LeaseRenewer(_TimerThread):
             raise
         except ToolError as error:
             self._on_lost(lease, error.message)
-        else:
-            lease.extend(sent_at)
+            raise Lost(lease.stop_reason or error.message) from None
+        lease.extend(sent_at)
         if lease.stop_reason:
             raise Lost(lease.stop_reason)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from queue import SimpleQueue
 from typing import Any
 
 import pytest
@@ -173,6 +174,27 @@ def test_check_raises_lost_after_completion(harness: Harness) -> None:
     harness.burst(worker)
     with pytest.raises(Lost):
         jobs[0].check()
+
+
+def test_rejected_check_raises_even_if_the_lease_was_settled_meanwhile(
+    harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jobs: SimpleQueue[Job] = SimpleQueue()
+    worker = make_worker()
+    worker.on_claim(jobs.put)
+    job_id = harness.create("wait", gate.path)
+    renew = Client.renew
+
+    def renew_after_completion(*args: Any) -> Any:
+        gate.open()
+        harness.wait(job_id)
+        return renew(*args)
+
+    with harness.run(worker):
+        job = jobs.get(timeout=TIMEOUT)
+        monkeypatch.setattr(Client, "renew", renew_after_completion)
+        with pytest.raises(Lost):
+            job.check()
 
 
 def test_check_on_the_event_loop_suggests_acheck(harness: Harness) -> None:
