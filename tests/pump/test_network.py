@@ -1,4 +1,4 @@
-"""Which addresses may be connected, in every spelling, and that the judged address is the connected one."""
+"""SSRF protection and name resolution."""
 
 from __future__ import annotations
 
@@ -14,11 +14,10 @@ from hypothesis import strategies as st
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.deliver import DeliveryResult
 from shampoo_queue.pump.network import Address, ResolutionError, SystemResolver, blocked_reason, parse_networks
-from tests.pump.core import QUICK, send
+from tests.pump.helpers import SHORT_CONNECT, send
 from tests.pump.sink import Sink
-from tests.support.servers import wait_until
 
-INNER = [
+NON_PUBLIC = [
     "0.0.0.0",
     "0.1.2.3",
     "10.0.0.1",
@@ -89,7 +88,7 @@ PUBLIC = [
     "::ffff:8.8.8.8",
     "64:ff9b::8.8.8.8",
 ]
-SPELLINGS_OF_LOOPBACK = [
+LOOPBACK_NOTATIONS = [
     "127.0.0.1",
     "127.1",
     "127.0.1",
@@ -115,24 +114,24 @@ SPELLINGS_OF_LOOPBACK = [
 ]
 
 
-@pytest.mark.parametrize("text", INNER)
-def test_an_inner_address_is_not_public(text: str) -> None:
+@pytest.mark.parametrize("text", NON_PUBLIC)
+def test_non_public_address_is_blocked(text: str) -> None:
     assert blocked_reason(ipaddress.ip_address(text))
 
 
 @pytest.mark.parametrize("text", PUBLIC)
-def test_a_public_address_is(text: str) -> None:
+def test_public_address_is_allowed(text: str) -> None:
     assert blocked_reason(ipaddress.ip_address(text)) is None
 
 
 @settings(deadline=None)
 @given(st.ip_addresses())
-def test_what_python_calls_inner_is_inner_here_too(address: Address) -> None:
+def test_everything_python_considers_non_global_is_blocked(address: Address) -> None:
     wraps = isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None
     assert address.is_global or wraps or blocked_reason(address)
 
 
-def test_an_allowed_network_opens_what_is_inside_it_and_nothing_else() -> None:
+def test_allowed_network_permits_only_its_own_addresses() -> None:
     allowed = parse_networks(["10.1.0.0/16", " fd00::/8 "])
     inside = ["10.1.2.3", "::ffff:10.1.2.3", "64:ff9b::10.1.2.3", "fd12::1"]
     outside = ["10.2.0.1", "::ffff:10.2.0.1", "127.0.0.1", "fe80::1", "fd12::1%eth0"]
@@ -141,100 +140,94 @@ def test_an_allowed_network_opens_what_is_inside_it_and_nothing_else() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "10.0.0.1/8", "10.0.0.0/33", "example.com", "::/129"])
-def test_what_is_no_network_is_a_configuration_error(text: str) -> None:
+def test_invalid_cidr_is_rejected(text: str) -> None:
     with pytest.raises(ConfigurationError, match="not a network"):
         parse_networks([text])
 
 
-@pytest.mark.parametrize("host", SPELLINGS_OF_LOOPBACK)
-def test_no_spelling_of_an_inner_address_is_connected(host: str) -> None:
-    with Sink() as sink:
-        result = send(f"http://{host}:{sink.port}/", allowed=())
-        with socket.create_connection(("127.0.0.1", sink.port)):  # one of ours, behind which no other can be unseen
-            wait_until(lambda: sink.connections > 0, "the sink has seen it")
-        assert sink.connections == 1
-    # Where this system cannot read the spelling at all, there is nothing to connect to either.
+@pytest.mark.parametrize("host", LOOPBACK_NOTATIONS)
+def test_loopback_is_never_dialed_in_any_notation(host: str, sink: Sink) -> None:
+    result = send(f"http://{host}:{sink.port}/", allowed=())
+    send(sink.uri())  # connections are accepted in order, so any earlier one has now been counted
+    assert sink.connections == 1
+    # Some systems do not resolve every notation.
     assert result.text in ("network: the name does not resolve",) or result.text.startswith("blocked: ")
     assert host not in result.text
 
 
-def test_a_refusal_is_final_names_the_rule_and_not_the_address() -> None:
+def test_blocked_address_fails_with_the_rule_but_not_the_address() -> None:
     result = send("http://localhost/", allowed=())
     assert result == DeliveryResult("failed", "blocked: the address is not public (loopback)")
 
 
-def test_allowed_spellings_reach_the_sink() -> None:
-    with Sink() as sink:
-        for host in ("127.0.0.1", "2130706433", "localhost", "[::ffff:127.0.0.1]"):
-            assert send(f"http://{host}:{sink.port}/").text == "http:200"
-        assert {request.headers["host"] for request in sink.requests} == {
-            f"127.0.0.1:{sink.port}",
-            f"2130706433:{sink.port}",
-            f"localhost:{sink.port}",
-            f"[::ffff:127.0.0.1]:{sink.port}",
-        }
+def test_host_header_keeps_the_original_notation(sink: Sink) -> None:
+    for host in ("127.0.0.1", "2130706433", "localhost", "[::ffff:127.0.0.1]"):
+        assert send(f"http://{host}:{sink.port}/").text == "http:200"
+    assert {request.headers["host"] for request in sink.requests} == {
+        f"127.0.0.1:{sink.port}",
+        f"2130706433:{sink.port}",
+        f"localhost:{sink.port}",
+        f"[::ffff:127.0.0.1]:{sink.port}",
+    }
 
 
-class Answers:
-    """A name server that gives another answer each time."""
+class FakeResolver:
+    """Returns the next scripted list of addresses on each call."""
 
-    def __init__(self, *answers: list[str]) -> None:
-        self.answers = list(answers)
-        self.asked = 0
+    def __init__(self, *replies: list[str]) -> None:
+        self.replies = list(replies)
+        self.calls = 0
 
     async def __call__(self, host: str, port: int) -> list[Address]:
-        self.asked += 1
-        return [ipaddress.ip_address(text) for text in self.answers.pop(0)]
+        self.calls += 1
+        return [ipaddress.ip_address(text) for text in self.replies.pop(0)]
 
 
-def test_a_name_that_changes_its_answer_after_the_check_is_never_asked_again() -> None:
-    with Sink() as sink:
-        answers = Answers(["127.0.0.1"], ["10.0.0.1"])
-        assert send(f"http://rebound.example:{sink.port}/", resolve=answers).text == "http:200"
-        assert answers.asked == 1
-        answers = Answers(["10.0.0.1"], ["127.0.0.1"])
-        assert send(f"http://rebound.example:{sink.port}/", resolve=answers).outcome == "failed"
-        assert (answers.asked, sink.connections) == (1, 1)
+def test_dns_rebinding_has_no_effect(sink: Sink) -> None:
+    resolver = FakeResolver(["127.0.0.1"], ["10.0.0.1"])
+    assert send(f"http://rebound.example:{sink.port}/", resolve=resolver).text == "http:200"
+    assert resolver.calls == 1
+    resolver = FakeResolver(["10.0.0.1"], ["127.0.0.1"])
+    assert send(f"http://rebound.example:{sink.port}/", resolve=resolver).outcome == "failed"
+    assert (resolver.calls, sink.connections) == (1, 1)
 
 
-def test_of_several_addresses_only_the_permitted_are_connected() -> None:
-    with Sink() as sink:
-        both = Answers(["10.0.0.1", "169.254.169.254", "127.0.0.1"])
-        assert send(f"http://two.example:{sink.port}/", resolve=both).text == "http:200"
-        with socket.create_server(("127.0.0.2", sink.port)) as forbidden:
-            forbidden.setblocking(False)
-            both, allowed = Answers(["127.0.0.2", "127.0.0.1"]), parse_networks(["127.0.0.1/32"])
-            found = send(f"http://two.example:{sink.port}/", resolve=both, allowed=allowed)
-            assert found.text == "http:200"
-            with pytest.raises(BlockingIOError):
-                forbidden.accept()
-    none = Answers(["10.0.0.1", "169.254.169.254", "::1"])
+def test_only_permitted_addresses_of_a_host_are_dialed(sink: Sink) -> None:
+    both = FakeResolver(["10.0.0.1", "169.254.169.254", "127.0.0.1"])
+    assert send(f"http://two.example:{sink.port}/", resolve=both).text == "http:200"
+    with socket.create_server(("127.0.0.2", sink.port)) as forbidden:
+        forbidden.setblocking(False)
+        both, allowed = FakeResolver(["127.0.0.2", "127.0.0.1"]), parse_networks(["127.0.0.1/32"])
+        result = send(f"http://two.example:{sink.port}/", resolve=both, allowed=allowed)
+        assert result.text == "http:200"
+        with pytest.raises(BlockingIOError):
+            forbidden.accept()
+    none = FakeResolver(["10.0.0.1", "169.254.169.254", "::1"])
     assert send("http://none.example/", resolve=none).text == (
         "blocked: the address is not public (link-local, loopback, private)"
     )
 
 
-def test_an_address_that_does_not_answer_leaves_time_for_the_next() -> None:
-    with Sink() as sink:
-        answers = Answers(["127.0.0.2", "127.0.0.1"])
-        assert send(f"http://two.example:{sink.port}/", resolve=answers).text == "http:200"
+def test_next_address_is_tried_after_a_failure(sink: Sink) -> None:
+    resolver = FakeResolver(["127.0.0.2", "127.0.0.1"])
+    assert send(f"http://two.example:{sink.port}/", resolve=resolver).text == "http:200"
 
 
-def test_a_name_that_does_not_resolve_is_tried_again() -> None:
+def test_unresolvable_name_is_retried() -> None:
     result = send("http://no-such-name.invalid/")
     assert (result.outcome, result.text, result.responded) == ("retry", "network: the name does not resolve", False)
 
 
-def test_a_name_server_that_is_silent_ends_with_the_time_to_connect() -> None:
+def test_dns_lookup_is_bounded_by_the_connect_timeout() -> None:
     async def silent(host: str, port: int) -> list[Address]:
         await asyncio.sleep(60)
         return []
 
-    result = send("http://example.com/", resolve=silent, limits=QUICK)
+    result = send("http://example.com/", resolve=silent, limits=SHORT_CONNECT)
     assert (result.outcome, result.text) == ("retry", "network: DNS lookup timed out")
 
 
-def test_one_name_is_looked_up_once_however_many_wait_and_outlives_who_gives_up() -> None:
+def test_concurrent_lookups_are_shared_and_survive_cancellation() -> None:
     async def main() -> None:
         resolve = SystemResolver()
         before = threading.active_count()
@@ -242,8 +235,8 @@ def test_one_name_is_looked_up_once_however_many_wait_and_outlives_who_gives_up(
         await asyncio.sleep(0)
         assert threading.active_count() <= before + 1
         waiting.pop().cancel()
-        found = await asyncio.gather(*waiting)
-        assert all(ipaddress.ip_address("127.0.0.1") in addresses for addresses in found)
+        result = await asyncio.gather(*waiting)
+        assert all(ipaddress.ip_address("127.0.0.1") in addresses for addresses in result)
         with pytest.raises(ResolutionError):
             await resolve("no-such-name.invalid", 80)
 

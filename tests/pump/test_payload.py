@@ -1,4 +1,4 @@
-"""What a payload may say, and what is refused before anything is connected."""
+"""Payload parsing and validation."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 from shampoo_queue.pump.payload import BadPayload, Origin, parse
 
 
-def said(**fields: Any) -> str:
+def make_payload(**fields: Any) -> str:
     return json.dumps({"uri": "http://example.com/hook", **fields})
 
 
-def error(payload: str) -> str:
-    with pytest.raises(BadPayload) as refused:
+def parse_error(payload: str) -> str:
+    with pytest.raises(BadPayload) as raised:
         parse(payload)
-    return str(refused.value)
+    return str(raised.value)
 
 
 def test_a_uri_alone_posts_the_payload_itself_as_json() -> None:
@@ -34,15 +34,15 @@ def test_a_uri_alone_posts_the_payload_itself_as_json() -> None:
 
 @pytest.mark.parametrize("body", ["", "ü", "a\r", "\n", "\x00", '{"a":  1}'])
 def test_a_body_is_sent_byte_for_byte_as_plain_text(body: str) -> None:
-    delivery = parse(said(body=body, method="PUT"))
+    delivery = parse(make_payload(body=body, method="PUT"))
     assert delivery.body == body.encode()
     assert delivery.method == "PUT"
     assert dict(delivery.headers) == ({"Content-Type": "text/plain; charset=utf-8"} if body else {})
 
 
-def test_the_senders_own_headers_stand_and_the_content_type_is_theirs_to_say() -> None:
-    given = {"content-type": "text/csv", "Authorization": "Bearer x", "X-Empty": ""}
-    assert parse(said(headers=given)).headers == tuple(given.items())
+def test_custom_headers_are_kept_and_override_the_content_type() -> None:
+    headers = {"content-type": "text/csv", "Authorization": "Bearer x", "X-Empty": ""}
+    assert parse(make_payload(headers=headers)).headers == tuple(headers.items())
 
 
 @pytest.mark.parametrize(
@@ -55,40 +55,40 @@ def test_the_senders_own_headers_stand_and_the_content_type_is_theirs_to_say() -
         ("http://2130706433/%2e", Origin("http", "2130706433", 80), "/%2e"),
     ],
 )
-def test_a_uri_is_taken_apart_as_it_is_written(uri: str, origin: Origin, target: str) -> None:
-    delivery = parse(said(uri=uri))
+def test_uri_is_split_without_normalizing_the_path(uri: str, origin: Origin, target: str) -> None:
+    delivery = parse(make_payload(uri=uri))
     assert (delivery.origin, delivery.target) == (origin, target)
 
 
 @pytest.mark.parametrize(
-    "payload, why",
+    "payload, message",
     [
         ("", "not a JSON document"),
         ("not json", "not a JSON document"),
-        ("[" * 100_000, "not a JSON document"),
+        pytest.param("[" * 100_000, "not a JSON document", id="nested"),
         ("[]", "not a JSON object"),
         ("{}", "uri is missing"),
         ('{"uri": "http://example.com", "uri": "http://example.org"}', "duplicate key in a JSON object"),
         ('{"uri": "http://example.com", "n": NaN}', "NaN and Infinity are not JSON"),
-        (said(uri=5), "uri must be a string"),
-        (said(uri=None), "uri is missing"),
-        (said(body=5), "body must be a string"),
-        (said(body=None), "body must be a string"),
-        (said(body="\ud800"), "body contains a lone surrogate and cannot be encoded as UTF-8"),
-        (said(method="post"), "method must be one of DELETE, GET, PATCH, POST, PUT"),
-        (said(method="POST / HTTP/1.1\r\nX: y"), "method must be one of DELETE, GET, PATCH, POST, PUT"),
-        (said(method=["POST"]), "method must be one of DELETE, GET, PATCH, POST, PUT"),
-        (said(headers=[]), "headers must be an object of strings"),
-        (said(headers={str(n): "" for n in range(65)}), "too many headers: the limit is 64"),
-        (said(headers={"A": 1}), "the header A must be a string"),
-        (said(headers={"A": "1", "a": "2"}), "duplicate header name"),
+        (make_payload(uri=5), "uri must be a string"),
+        (make_payload(uri=None), "uri is missing"),
+        (make_payload(body=5), "body must be a string"),
+        (make_payload(body=None), "body must be a string"),
+        (make_payload(body="\ud800"), "body contains a lone surrogate and cannot be encoded as UTF-8"),
+        (make_payload(method="post"), "method must be one of DELETE, GET, PATCH, POST, PUT"),
+        (make_payload(method="POST / HTTP/1.1\r\nX: y"), "method must be one of DELETE, GET, PATCH, POST, PUT"),
+        (make_payload(method=["POST"]), "method must be one of DELETE, GET, PATCH, POST, PUT"),
+        (make_payload(headers=[]), "headers must be an object of strings"),
+        (make_payload(headers={str(n): "" for n in range(65)}), "too many headers: the limit is 64"),
+        (make_payload(headers={"A": 1}), "the header A must be a string"),
+        (make_payload(headers={"A": "1", "a": "2"}), "duplicate header name"),
     ],
 )
-def test_a_payload_that_cannot_be_delivered_says_why(payload: str, why: str) -> None:
-    assert error(payload) == why
+def test_invalid_payload_is_rejected(payload: str, message: str) -> None:
+    assert parse_error(payload) == message
 
 
-def test_a_number_of_a_million_digits_in_the_payload_costs_nothing() -> None:
+def test_huge_numbers_are_accepted() -> None:
     payload = f'{{"uri": "http://example.com", "n": {"9" * 1_000_000}}}'
     assert parse(payload).body == payload.encode()
 
@@ -142,12 +142,12 @@ def test_a_number_of_a_million_digits_in_the_payload_costs_nothing() -> None:
         f"http://{'a.' * 127}aa/",
     ],
 )
-def test_a_uri_that_is_no_plain_http_address_is_refused(uri: str) -> None:
-    assert "uri" in error(said(uri=uri))
+def test_invalid_uri_is_rejected(uri: str) -> None:
+    assert "uri" in parse_error(make_payload(uri=uri))
 
 
-def test_a_refused_uri_with_credentials_is_not_repeated() -> None:
-    assert error(said(uri="http://user:hunter2@example.com/")) == (
+def test_error_does_not_leak_uri_credentials() -> None:
+    assert parse_error(make_payload(uri="http://user:hunter2@example.com/")) == (
         "uri must not contain credentials: send them in a header"
     )
 
@@ -174,26 +174,30 @@ def test_a_refused_uri_with_credentials_is_not_repeated() -> None:
         "shampoo-attempt",
     ],
 )
-def test_headers_that_frame_or_name_the_delivery_may_not_be_set(name: str) -> None:
-    assert error(said(headers={name: "x"})) == f"the header {name} may not be set"
+def test_reserved_headers_are_rejected(name: str) -> None:
+    assert parse_error(make_payload(headers={name: "x"})) == f"the header {name} may not be set"
 
 
 @pytest.mark.parametrize("name", ["", "a b", "a:b", "a\r\nb", "ä", "a\x00", "a" * 257, "(a)"])
-def test_a_header_name_that_is_no_token_is_refused(name: str) -> None:
-    assert error(said(headers={name: "x"})) == "invalid header name"
+def test_invalid_header_name_is_rejected(name: str) -> None:
+    assert parse_error(make_payload(headers={name: "x"})) == "invalid header name"
 
 
 @pytest.mark.parametrize("value", ["a\r\nB: c", "a\nb", "a\rb", "\x00", "\x7f", "ä", " a", "a ", "a\tb", "\ud800"])
-def test_a_header_value_that_could_end_the_header_is_refused(value: str) -> None:
-    assert "must be printable ASCII" in error(said(headers={"X-A": value}))
+def test_header_injection_is_rejected(value: str) -> None:
+    assert "must be printable ASCII" in parse_error(make_payload(headers={"X-A": value}))
 
 
 @settings(deadline=None)
 @given(st.text(), st.text(), st.text(), st.dictionaries(st.text(), st.text(), max_size=3), st.text())
-def test_whatever_a_payload_holds_it_is_read_or_refused(
+def test_arbitrary_input_yields_safe_headers_or_bad_payload(
     uri: str, method: str, body: str, headers: dict[str, str], noise: str
 ) -> None:
-    for payload in (said(uri=uri, method=method, body=body, headers=headers), said(headers=headers), noise):
+    for payload in (
+        make_payload(uri=uri, method=method, body=body, headers=headers),
+        make_payload(headers=headers),
+        noise,
+    ):
         try:
             delivery = parse(payload)
         except BadPayload:
@@ -204,9 +208,9 @@ def test_whatever_a_payload_holds_it_is_read_or_refused(
 
 @settings(deadline=None)
 @given(st.from_regex(r"https?://[a-z0-9.:@\[\]%/\\?#-]{0,40}", fullmatch=True))
-def test_a_read_uri_has_one_host_that_no_other_reader_would_read_otherwise(uri: str) -> None:
+def test_accepted_uri_has_an_unambiguous_host(uri: str) -> None:
     try:
-        delivery = parse(said(uri=uri))
+        delivery = parse(make_payload(uri=uri))
     except BadPayload:
         return
     assert f"{delivery.origin.scheme}://" == uri[: len(delivery.origin.scheme) + 3]

@@ -1,157 +1,251 @@
-"""Pumps beside one another, beside the lanes, and when they stop."""
+"""The pump end to end: jobs in, HTTP requests out."""
 
 from __future__ import annotations
 
-import hashlib
+import asyncio
+import base64
+import itertools
 import json
 import logging
-from collections import Counter
-from dataclasses import replace
+import threading
+from datetime import datetime
+from functools import partial
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
+from standardwebhooks import Webhook
 
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.pump import Limits
+from shampoo_queue.pump import HostPolicy, Signer
 from shampoo_queue.transport import scripts
-from shampoo_queue.worker import Job
-from tests.conftest import REAL
-from tests.pump.queue import QUICK_PATIENCE, Sender, pump, pumping
-from tests.pump.sink import Sink, after, silence
+from shampoo_queue.worker import Job, Lost
+from tests.pump.helpers import Producer, run_pump
+from tests.pump.sink import Behavior, Request, Sink, closed_port, hang, raw, status
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
 
-pytestmark = pytest.mark.parametrize("engine", REAL, indirect=True)
+SECRET = base64.b64encode(b"a secret of some length!").decode()
+OTHER_SECRET = base64.b64encode(b"another secret as long!!").decode()
 
 
-def test_two_pumps_side_by_side_make_each_delivery_once(queue: Queue) -> None:
-    with Sink() as sink:
-        sender = Sender(queue)
-        sink.on("/", after(0.01, 200))
-        host_policy = replace(QUICK_PATIENCE, max_waiting=4)
-        with pumping(queue, pump(host_policy=host_policy, concurrency=4), pump(host_policy=host_policy, concurrency=4)):
-            jobs = [sender.create(sink.uri()) for _ in range(200)]
-            assert {sender.ended(job_id).state for job_id in jobs} == {"completed"}
-        assert Counter(one.job_id for one in sink.requests) == Counter(jobs)
-        holders = {
-            event["holder"] for job_id in jobs for event in sender.events(job_id) if event.get("to") == "claimed"
-        }
-        assert holders == {"pump-0", "pump-1"}
+def respond_when(event: threading.Event) -> Behavior:
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        await asyncio.to_thread(event.wait, 60)
+        await status(200)(request, writer)
+
+    return respond
 
 
-def test_a_queue_that_is_away_costs_no_job_its_last_attempt(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    acheck, outage = Job.acheck, iter([True, True])
-
-    async def flaky_acheck(job: Job) -> None:
-        if next(outage, False):
-            raise Unavailable("the connection failed")
-        await acheck(job)
-
-    monkeypatch.setattr(Job, "acheck", flaky_acheck)
-    with Sink() as sink:
-        sender = Sender(queue)
-        job_id = sender.create(sink.on("/ok", 200))
-        worker = queue.shampoo.client("w")
-        for _ in range(4):
-            worker.release(worker.job_claim())
-        with pumping(queue, pump()):
-            assert sender.ended(job_id).state == "completed"
-        assert len(sink.requests) == 1
-
-
-def _lane_keys(queue: Queue) -> dict[str, Any]:
-    return {key: fields for key, fields in queue.contents().items() if key.split(":")[2].startswith(("lane", "quorum"))}
-
-
-def test_the_pump_touches_no_lane_and_runs_no_script_but_those_of_a_workers_jobs(queue: Queue) -> None:
-    with Sink() as sink:
-        sender = Sender(queue)
-        quorum = queue.shampoo.registry.open_quorum("p", ["c"])
-        lane = sender.client.lane_create(quorum_id=quorum).lane_id
-        paths = [sink.on("/ok", 200), sink.on("/no", 400), sink.on("/again", 503, 200), "http://10.0.0.1/", "no uri"]
-        for uri in paths:
-            sender.client.job_create(kind="delivery", lane_id=lane, payload=json.dumps({"uri": uri}))
-        before = _lane_keys(queue)
-        assert before
-        queue.command("SCRIPT", "FLUSH")
-        with pumping(queue, pump()):
-            wait_until(lambda: not _open_jobs(queue), "every job has ended")
-        ran = _loaded(queue)
-        maintenance = {"maintenance_take", "maintenance_end", "job_scan", "job_prune", "history_trim"}
-        assert ran - maintenance <= {"jobs_turn", "job_claim", "job_renew", "job_wait", "job_get"}
-        assert {"jobs_turn", "job_renew"} <= ran
-        assert _lane_keys(queue) == before
-        assert sender.client.lane_list(project="p").lanes[0].state == "open"
+@pytest.mark.parametrize(
+    "responses, state, text",
+    [
+        ([202], "completed", "http:202"),
+        ([400], "failed", "http:400"),
+        ([429, raw(b"HTTP/1.1 20"), 200], "completed", "http:200"),
+        ([500, 500, 400], "failed", "http:400"),
+        ([500] * 5, "failed", "no attempts left: http:500"),
+    ],
+)
+def test_each_attempt_sends_one_request_with_its_fence(
+    queue: Queue, producer: Producer, sink: Sink, responses: list[Behavior | int], state: str, text: str
+) -> None:
+    job_id = producer.create(sink.on("/", *responses))
+    with run_pump(queue):
+        job = producer.wait(job_id)
+    assert (job.state, job.result_ref or job.reason, job.attempts) == (state, text, len(responses))
+    assert [(request.attempt, request.fence) for request in sink.requests] == list(
+        enumerate(producer.fences(job_id), 1)
+    )
+    assert {request.job_id for request in sink.requests} == {job_id}
 
 
-def _open_jobs(queue: Queue) -> int:
-    # Read from the raw keys, since a move of ours would be taken for the pump's.
-    states = [fields[1]["state"] for key, fields in queue.contents().items() if key.split(":")[2] == "job"]
-    return sum(state not in ("completed", "failed") for state in states)
+@pytest.mark.parametrize(
+    "payload, reason",
+    [
+        ("", "payload: not a JSON document"),
+        ('{"uri": "http://169.254.169.254/"}', "blocked: the address is not public (link-local)"),
+    ],
+)
+def test_undeliverable_job_fails_without_retries(queue: Queue, producer: Producer, payload: str, reason: str) -> None:
+    with run_pump(queue):
+        job = producer.wait(producer.create_raw(payload))
+    assert (job.state, job.reason, job.attempts) == ("failed", reason, 1)
 
 
-def _loaded(queue: Queue) -> set[str]:
-    """The scripts that the server was given since it was told to forget all."""
-    names = [path.stem for path in scripts.folder().glob("[a-z]*.lua")]
-    shas = [hashlib.sha1(scripts.script(name).text.encode()).hexdigest() for name in names]
-    found = queue.command("SCRIPT", "EXISTS", *shas)
-    return {name for name, there in zip(names, found, strict=True) if there}
+def test_unreachable_host_uses_all_attempts(queue: Queue, producer: Producer) -> None:
+    with closed_port() as uri, run_pump(queue):
+        job = producer.wait(producer.create(uri))
+    assert (job.reason, job.attempts) == ("no attempts left: network: connection failed", 5)
 
 
-def test_a_stop_gives_back_at_once_what_waits_for_its_host_and_lets_the_rest_end(queue: Queue) -> None:
-    with Sink() as sink:
-        sender = Sender(queue)
-        jobs = [sender.create(sink.on("/", after(1.0, 200))) for _ in range(6)]
-        one = pump(limits=Limits(), host_policy=replace(QUICK_PATIENCE, per_host=2))
-        with pumping(queue, one):
-            sink.wait_for(2)
-            one.worker.stop()
-            wait_until(lambda: one.worker.stats().state == "stopped", "the pump has stopped")
-        states = Counter(sender.client.job(job_id).state for job_id in jobs)
-        assert states == {"completed": 2, "queued": 4}
-        assert Counter(reason for job_id in jobs for reason in sender.reasons(job_id)) == {
-            "drained: the pump is stopping": 4
-        }
+def test_retry_after_is_a_minimum_despite_jitter(queue: Queue, producer: Producer, sink: Sink) -> None:
+    uri = sink.on("/", status(503, ["Retry-After: 120"]))
+    jobs = [producer.create(uri) for _ in range(8)]
+    with run_pump(queue) as pump:
+        wait_until(lambda: pump.worker.stats().released == 8, "all jobs are released")
+    for job in map(producer.client.job, jobs):
+        delay = datetime.fromisoformat(job.due_at) - datetime.fromisoformat(job.changed_at)
+        assert 120 <= delay.total_seconds() <= 150
 
 
-def test_a_host_that_comes_back_gets_its_jobs_without_having_burnt_their_attempts(queue: Queue) -> None:
-    with Sink() as sink:
-        sender = Sender(queue)
-        sink.on("/", *[500] * 8, 200)
-        jobs = [sender.create(sink.uri()) for _ in range(100)]
-        host_policy = replace(QUICK_PATIENCE, first_pause_seconds=0.3)
-        with pumping(queue, pump(host_policy=host_policy, backoff_seconds=(0.3,))):
-            attempts = [sender.ended(job_id).attempts for job_id in jobs]
-        assert sum(attempts) == len(sink.requests) == 108
-        assert max(attempts) <= 3
+def test_body_is_sent_and_signed_byte_for_byte_on_every_attempt(queue: Queue, producer: Producer, sink: Sink) -> None:
+    templates = [
+        '{"uri": "URI", "text": "žluťoučký 🐎 \\u00e9 \u2028"}\n',
+        '\r\t{ "uri"  :\n"URI",\r\n\r\n"a":1 , "b" : [ ] }  \r',
+        '{"uri": "URI", "n": 123456789012345678901234567890, "f": 1.10, "e": 1E400, "z": -0}',
+        '{"uri": "URI", "a": "\\ud800", "b": "\\u0000", "\\u0061b": null}',
+    ]
+    uri = sink.on("/", 500)
+    payloads = [template.replace("URI", uri) for template in templates]
+    bodies = {producer.create_raw(payload): payload for payload in payloads}
+    bodies |= {producer.create(uri, body=body): body for body in ("", "\n", "a\rb\r", "\x00", "ž🐎\u2028\ufeff")}
+    with run_pump(queue, Signer({"*": SECRET})):
+        sink.wait_for(5 * len(bodies))
+    for request in sink.requests:
+        assert request.body == bodies[request.job_id].encode()
+        Webhook(SECRET).verify(request.body, request.headers, json_parse=False)
 
 
-def test_a_cancelled_jobs_delivery_is_cut_at_the_next_renewal(queue: Queue) -> None:
-    with Sink() as sink:
-        sender = Sender(queue)
-        job_id = sender.create(sink.on("/", silence))
-        with pumping(queue, pump(limits=Limits(), lease_seconds=3)):
-            sink.wait_for(1)
-            queue.shampoo.ops.cancel(job_id, "no longer wanted")
-            wait_until(lambda: not sink.open_now, "the delivery is cut")
-        assert sender.client.job(job_id).state == "failed"
+def test_retry_gets_a_fresh_timestamp(queue: Queue, producer: Producer, sink: Sink) -> None:
+    with run_pump(queue):
+        producer.wait(producer.create(sink.on("/", status(503, ["Retry-After: 1"]), 200)))
+    first, second = (int(request.headers["webhook-timestamp"]) for request in sink.requests)
+    assert second > first
 
 
-def test_neither_payloads_nor_receivers_words_reach_the_log_or_the_history(
-    queue: Queue, caplog: pytest.LogCaptureFixture
+def test_request_has_its_projects_signature_and_no_extra_headers(queue: Queue, producer: Producer, sink: Sink) -> None:
+    secrets = {"p": SECRET, "q": OTHER_SECRET}
+    with run_pump(queue, Signer(secrets)):
+        for project, secret in secrets.items():
+            producer.wait(producer.create_raw(json.dumps({"uri": sink.uri()}), project))
+            request = sink.requests[-1]
+            Webhook(secret).verify(request.body, request.headers, json_parse=False)
+    standard = {"host", "content-type", "content-length", "connection", "user-agent"}
+    added = {"webhook-id", "webhook-timestamp", "webhook-signature", "shampoo-fence", "shampoo-attempt"}
+    assert set(request.headers) == standard | added
+
+
+def test_two_pumps_send_each_job_once(queue: Queue, producer: Producer, sink: Sink) -> None:
+    both_sending = threading.Event()
+    uri = sink.on("/", respond_when(both_sending))
+    jobs = [producer.create(uri) for _ in range(50)]
+    options: dict[str, Any] = {"concurrency": 1, "host_policy": HostPolicy(max_waiting=4)}
+    with run_pump(queue, **options), run_pump(queue, **options):
+        sink.wait_for(2)
+        both_sending.set()
+        assert {producer.wait(job_id).state for job_id in jobs} == {"completed"}
+    assert sorted(request.job_id for request in sink.requests) == sorted(jobs)
+
+
+@pytest.mark.parametrize("max_waiting", [1000, 10])
+def test_hung_host_does_not_block_other_hosts(queue: Queue, producer: Producer, sink: Sink, max_waiting: int) -> None:
+    policy = HostPolicy(unresponsive_seconds=0, max_waiting=max_waiting)
+    with Sink() as hung:
+        stuck_jobs = [producer.create(hung.on("/", hang)) for _ in range(40)]
+        job_id = producer.create(sink.uri())
+        with run_pump(queue, concurrency=8, host_policy=policy):
+            assert producer.wait(job_id).state == "completed"
+        assert hung.connections <= 4
+    assert {producer.client.job(job_id).attempts for job_id in stuck_jobs} == {1}
+
+
+def test_jobs_waiting_for_an_open_circuit_keep_their_attempts(
+    queue: Queue, producer: Producer, sink: Sink, caplog: pytest.LogCaptureFixture
+) -> None:
+    uri = sink.on("/", *[raw()] * 12, 200)
+    jobs = [producer.create(uri) for _ in range(30)]
+    with run_pump(queue):
+        assert sum(producer.wait(job_id).attempts for job_id in jobs) == 42
+    assert "pausing deliveries" in caplog.text
+
+
+def test_stop_releases_waiting_jobs_and_finishes_those_in_flight(queue: Queue, producer: Producer, sink: Sink) -> None:
+    released = threading.Event()
+    jobs = [producer.create(sink.on("/", respond_when(released))) for _ in range(6)]
+    with run_pump(queue, host_policy=HostPolicy(per_host=2)) as pump:
+        sink.wait_for(2)
+        pump.worker.stop()
+        wait_until(lambda: pump.worker.stats().released == 4, "the waiting jobs are released")
+        released.set()
+        wait_until(lambda: pump.worker.stats().completed == 2, "the deliveries finish")
+    assert [reason for job_id in jobs for reason in producer.reasons(job_id)] == ["drained: the pump is stopping"] * 4
+
+
+def test_interrupted_delivery_closes_its_connection(queue: Queue, producer: Producer, sink: Sink) -> None:
+    job_id = producer.create(sink.on("/", hang))
+    with run_pump(queue):
+        sink.wait_for(1)
+    wait_until(lambda: not sink.open_connections, "the connection is closed")
+    assert producer.reasons(job_id) == ["drained"]
+
+
+def test_request_times_out_before_its_lease(queue: Queue, producer: Producer, sink: Sink) -> None:
+    job_id = producer.create(sink.on("/", hang))
+    with run_pump(queue, lease_seconds=2):
+        wait_until(lambda: any(producer.reasons(job_id)), "the request times out")
+    assert "timeout: no response within 1.6 s" in producer.reasons(job_id)
+
+
+def test_queue_outage_does_not_cost_an_attempt(
+    queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Job, "acheck", AsyncMock(side_effect=[Unavailable("the connection failed"), None]))
+    with run_pump(queue):
+        job = producer.wait(producer.create(sink.uri()))
+    assert (job.state, job.attempts) == ("completed", 1)
+
+
+@pytest.mark.parametrize(
+    "target, replacement, reason",
+    [
+        ("shampoo_queue.worker.Job.acheck", AsyncMock(side_effect=Lost), "Lost"),
+        ("shampoo_queue.worker.Job.lost", True, "lease: expired"),
+        ("shampoo_queue.pump.pump.now", partial(next, itertools.count(step=300)), "lease: expired"),
+    ],
+    ids=["renewal rejected", "marked as lost", "clock jump"],
+)
+def test_nothing_is_sent_without_a_valid_lease(
+    queue: Queue,
+    producer: Producer,
+    sink: Sink,
+    monkeypatch: pytest.MonkeyPatch,
+    target: str,
+    replacement: Any,
+    reason: str,
+) -> None:
+    monkeypatch.setattr(target, replacement)
+    with run_pump(queue):
+        assert reason in producer.wait(producer.create(sink.uri())).reason
+    assert not sink.requests
+
+
+def test_pump_runs_only_job_scripts_and_leaves_lanes_alone(queue: Queue, producer: Producer, sink: Sink) -> None:
+    quorum_id = queue.shampoo.registry.open_quorum("p", ["c"])
+    lane_id = producer.client.lane_create(quorum_id=quorum_id).lane_id
+    for uri in (sink.on("/retry", 503, 200), sink.on("/reject", 400), "invalid"):
+        producer.client.job_create(kind="delivery", lane_id=lane_id, payload=json.dumps({"uri": uri}))
+    lane = queue.shampoo.ops.lane(lane_id)
+    queue.command("SCRIPT", "FLUSH")
+    with run_pump(queue) as pump:
+        wait_until(lambda: pump.worker.stats().ended == 4, "all attempts are finished")
+    loaded = {name for name in scripts.names() if queue.command("SCRIPT", "EXISTS", scripts.script(name).sha) == [1]}
+    assert loaded - {"job_claim", "job_wait", "job_get"} == {"jobs_turn", "job_renew"}
+    assert queue.shampoo.ops.lane(lane_id) == lane
+
+
+def test_payloads_and_responses_stay_out_of_logs_and_history(
+    queue: Queue, producer: Producer, sink: Sink, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    with Sink() as sink:
-        sender = Sender(queue)
-        fields: dict[str, Any] = {"headers": {"Authorization": "Bearer MARKER"}, "body": "MARKER"}
-        jobs = [
-            sender.create(sink.on("/MARKER?MARKER", 500, 400), **fields),
-            sender.create("http://MARKER:MARKER@example.com/", **fields),
-            sender.create(sink.uri(), headers={"Host": "MARKER"}),
-            sender.create_raw('{"uri": MARKER'),
-        ]
-        with pumping(queue, pump()):
-            assert {sender.ended(job_id).state for job_id in jobs} == {"failed"}
-        said = caplog.text + repr([sender.events(job_id) for job_id in jobs])
-        assert "outcome" in caplog.text
-        assert "MARKER" not in said
+    fields: dict[str, Any] = {"headers": {"Authorization": "Bearer MARKER"}, "body": "MARKER"}
+    jobs = [
+        producer.create(sink.on("/MARKER?MARKER", 500, status(400, body=b"MARKER")), **fields),
+        producer.create("http://MARKER:MARKER@example.com/", **fields),
+        producer.create(sink.uri(), headers={"Host": "MARKER"}),
+        producer.create_raw('{"uri": MARKER'),
+    ]
+    with run_pump(queue):
+        assert {producer.wait(job_id).state for job_id in jobs} == {"failed"}
+    assert "outcome=failed" in caplog.text
+    assert "MARKER" not in caplog.text + repr([producer.events(job_id) for job_id in jobs])

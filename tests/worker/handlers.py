@@ -109,7 +109,8 @@ def _fork(job: Job, child_action: str) -> str:
 
 
 def handle(job: Job) -> Any:
-    action, *args = job.json() or ("return", None)
+    script: list[Any] = job.json() or ["return", None]
+    action, *args = script
     actions: dict[str, Callable[[], Any]] = {
         "return": lambda: args[0],
         "raise": lambda: _raise(ERRORS[args[0]]()),

@@ -21,6 +21,8 @@ def cli(harness: Harness, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cl
     """The command line, in an empty working directory."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", sys.path.copy())
+    # The command would take the test session's threads for stuck handlers, and exit this process.
+    monkeypatch.setattr("shampoo_queue.cli.work._join_threads", lambda: True)
     return Cli(harness.queue)
 
 

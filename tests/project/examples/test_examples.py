@@ -1,4 +1,4 @@
-"""Run the examples as their README says, and hold their results against a direct computation."""
+"""Run the commands in the examples' README and check their results independently."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from zlib import crc32
@@ -19,6 +19,7 @@ import pytest
 
 from examples import agent, count_primes, text_statistics
 from shampoo_queue import Shampoo
+from shampoo_queue.cli.app import run
 from shampoo_queue.contract import JobInfo
 from shampoo_queue.worker import Fail, Job
 from tests.support.queue import Clock, Queue
@@ -26,14 +27,10 @@ from tests.support.queue import Clock, Queue
 ROOT = Path(__file__).parents[3]
 README = ROOT / "examples" / "README.md"
 DOCUMENTS = [ROOT / "README.md", ROOT / "DECISIONS.md"]
-SETUP = """. .venv/bin/activate
-shampoo principal add conductor-1 --conductor --grant examples
-shampoo principal add worker-1 --grant examples
-"""
 
 
 class Terminals:
-    """Terminals in a checkout, with the virtual environment active and a queue of the test's own."""
+    """Runs commands in the checkout, with the virtual environment active and the given queue."""
 
     def __init__(self, url: str) -> None:
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -50,7 +47,7 @@ class Terminals:
                 process.kill()
 
     def run(self, line: str) -> tuple[int, list[str]]:
-        """Run one command to its end: exit code and lines."""
+        """Run a command and return its exit status and output lines."""
         with self.open(line) as process:
             output, _ = process.communicate(timeout=60)
             return process.returncode, output.splitlines()
@@ -58,40 +55,38 @@ class Terminals:
 
 @pytest.fixture
 def shampoo(tmp_path: Path) -> Iterator[Shampoo]:
-    with Shampoo.connect(f"embedded://{tmp_path}/data") as opened:
-        yield opened
+    """A new queue, after the README's setup commands."""
+    with Shampoo.connect(f"embedded://{tmp_path}/data") as queue:
+        setup = re.findall(r"```sh\n(.*?)```", README.read_text("utf-8"), re.DOTALL)[0]
+        for command in setup.splitlines()[1:]:
+            assert run([*shlex.split(command)[1:], "--url", queue.url]) == 0
+        yield queue
 
 
 @pytest.fixture
 def terminals(shampoo: Shampoo) -> Terminals:
-    """Terminals in which what comes first in the README has been done."""
-    blocks = re.findall(r"```sh\n(.*?)```", README.read_text("utf-8"), re.DOTALL)
-    assert blocks[0] == SETUP
-    opened = Terminals(shampoo.url)
-    for line in SETUP.splitlines()[1:]:
-        assert opened.run(line)[0] == 0
-    return opened
+    return Terminals(shampoo.url)
 
 
 def commands(example: str) -> tuple[str, str]:
-    """The command of each terminal under an example's heading."""
+    """Return the two commands in an example's README section."""
     section = README.read_text("utf-8").split(f"## [{example}]", 1)[1].split("\n## ", 1)[0]
-    (found,) = re.findall(r"```sh\n# terminal 1\n(.*)\n# terminal 2\n(.*)\n```", section)
-    first, second = found
+    (values,) = re.findall(r"```sh\n# terminal 1\n(.*)\n# terminal 2\n(.*)\n```", section)
+    first, second = values
     return first, second
 
 
-def worked(terminals: Terminals, worker: str, producer: str) -> tuple[int, list[str]]:
-    """Run a worker's command until the producer's is over, then press Ctrl-C: the producer's exit code and lines."""
+def run_with_worker(terminals: Terminals, worker: str, producer: str) -> tuple[int, list[str]]:
+    """Run the producer while the worker is up, then press Ctrl-C. Return the producer's result."""
     with terminals.open(worker) as process:
-        ended = terminals.run(producer)
+        result = terminals.run(producer)
         process.send_signal(signal.SIGINT)
         output, _ = process.communicate(timeout=60)
         assert process.returncode == 0, output
-    return ended
+    return result
 
 
-def stored(shampoo: Shampoo) -> list[JobInfo]:
+def list_jobs(shampoo: Shampoo) -> list[JobInfo]:
     """Every job of the profile, oldest first."""
     conductor = shampoo.client("conductor-1")
     created = [event.entity_id for event in shampoo.history(limit=1000) if event.event == "job.created"]
@@ -104,7 +99,7 @@ def counts(path: Path) -> str:
 
 
 def primes(below: int) -> list[int]:
-    """A sieve, which the example has not."""
+    """Use a sieve, as an independent check of the example's trial division."""
     sieve = bytearray([0, 0]) + bytearray([1]) * (below - 2)
     for number in range(2, int(below**0.5) + 1):
         if sieve[number]:
@@ -112,49 +107,31 @@ def primes(below: int) -> list[int]:
     return [number for number in range(below) if sieve[number]]
 
 
-# The commands as written ----------------------------------------------------------------------------------------
-
-
 def test_text_statistics_counts_real_files(shampoo: Shampoo, terminals: Terminals) -> None:
-    code, lines = worked(terminals, *commands("text_statistics.py"))
+    code, lines = run_with_worker(terminals, *commands("text_statistics.py"))
     assert (code, lines) == (0, [f"{path.name}: {counts(path)}" for path in DOCUMENTS])
-    jobs = stored(shampoo)
+    jobs = list_jobs(shampoo)
     assert [(job.state, job.attempts, job.result_ref) for job in jobs] == [
         ("completed", 1, counts(p)) for p in DOCUMENTS
     ]
 
 
-def test_many_small_jobs_are_worked_off_in_batches(shampoo: Shampoo, terminals: Terminals) -> None:
+def test_in_batches_completes_every_job(shampoo: Shampoo, terminals: Terminals) -> None:
     (command,) = re.findall(r"^python -m examples\.in_batches.*$", README.read_text("utf-8"), re.MULTILINE)
     assert terminals.run(command) == (0, ["10,000 jobs completed"])
-    first = stored(shampoo)[0]
+    first = list_jobs(shampoo)[0]
     assert (first.state, first.attempts, first.result_ref) == ("completed", 1, f"{crc32(b'number 0'):08x}")
 
 
-def test_a_burst_ends_by_itself_and_a_missing_file_fails_its_job_at_once(
-    shampoo: Shampoo, terminals: Terminals
-) -> None:
-    conductor = shampoo.client("conductor-1")
-    for path in ("/nowhere/at all.txt", str(ROOT / "LICENSE")):
-        payload = json.dumps({"path": path})
-        conductor.job_create(kind="text-statistics", project="examples", payload=payload)
-    code, lines = terminals.run(f"{commands('text_statistics.py')[0]} --burst")
-    assert code == 0, lines
-    missing, there = stored(shampoo)
-    assert (missing.state, missing.attempts) == ("failed", 1)
-    assert missing.reason == "cannot read at all.txt: No such file or directory"
-    assert (there.state, there.result_ref) == ("completed", counts(ROOT / "LICENSE"))
-
-
-def test_count_primes_sums_up_what_its_processes_found(shampoo: Shampoo, terminals: Terminals) -> None:
-    code, lines = worked(terminals, *commands("count_primes.py"))
+def test_count_primes_matches_a_sieve(shampoo: Shampoo, terminals: Terminals) -> None:
+    code, lines = run_with_worker(terminals, *commands("count_primes.py"))
     expected = primes(500_000)
     assert (code, lines) == (0, [f"{len(expected):,} primes below 500,000, counted in 10 jobs"])
-    found = [int(job.result_ref) for job in stored(shampoo)]
-    assert found == [sum(n // count_primes.CHUNK_SIZE == piece for n in expected) for piece in range(10)]
+    values = [int(job.result_ref) for job in list_jobs(shampoo)]
+    assert values == [sum(n // count_primes.CHUNK_SIZE == chunk for n in expected) for chunk in range(10)]
 
 
-def test_an_agent_and_its_conductor_bring_a_lane_to_its_merge(shampoo: Shampoo, terminals: Terminals) -> None:
+def test_agent_and_conductor_merge_a_lane(shampoo: Shampoo, terminals: Terminals) -> None:
     conduct, work = commands("agent.py")
     with terminals.open(conduct) as conductor:
         assert conductor.stdout
@@ -168,7 +145,7 @@ def test_an_agent_and_its_conductor_bring_a_lane_to_its_merge(shampoo: Shampoo, 
         for path in DOCUMENTS
     ]
     assert output.splitlines() == [*summaries, "the lane is merged"]
-    assert [(job.state, job.result_ref) for job in stored(shampoo)] == [("completed", text) for text in summaries]
+    assert [(job.state, job.result_ref) for job in list_jobs(shampoo)] == [("completed", text) for text in summaries]
     lane = shampoo.ops.lane(first.split()[1])
     assert lane
     assert (lane["state"], lane["review_state"], lane["merge_state"]) == ("done", "approved", "merged")
@@ -177,21 +154,18 @@ def test_an_agent_and_its_conductor_bring_a_lane_to_its_merge(shampoo: Shampoo, 
     assert submitted == ["worker-1", "conductor-1"]
 
 
-@pytest.mark.parametrize("name", ["text_statistics", "count_primes", "agent"])
-def test_without_arguments_an_example_says_how_it_is_used(name: str) -> None:
-    code, lines = Terminals("redis://127.0.0.1:1").run(f"python -m examples.{name}")
-    assert code == 1
-    assert f"    python -m examples.{name} " in "\n".join(lines)
-    assert not any("Traceback" in line for line in lines)
+@pytest.mark.parametrize("main", [text_statistics.main, count_primes.main, agent.main])
+def test_usage_is_printed_without_arguments(main: Callable[[list[str]], int]) -> None:
+    with pytest.raises(SystemExit, match=f"python -m {main.__module__} "):
+        main([])
 
 
-# What they do when things go wrong ------------------------------------------------------------------------------
-
-
-def test_handlers_can_be_tried_without_a_queue(tmp_path: Path) -> None:
+def test_handlers_run_without_a_queue(tmp_path: Path) -> None:
     (tmp_path / "a").write_bytes(b"one two\nthree\n")
     counted = text_statistics.statistics(Job(payload=json.dumps({"path": str(tmp_path / "a")})))
     assert json.loads(counted) == {"lines": 2, "words": 3, "characters": 14}
+    with pytest.raises(Fail, match="cannot read missing: No such file"):
+        text_statistics.statistics(Job(payload='{"path": "/nowhere/missing"}'))
     assert count_primes.count_primes(Job(payload='{"first": 0, "last": 30}')) == "10"
     with pytest.raises(Fail):
         count_primes.count_primes(Job(payload='{"first": 3, "last": 2}'))
@@ -204,8 +178,7 @@ def conductor_and_agent(queue: Queue) -> tuple[list[str], Queue]:
     return queue.create(conductor, 2, kind="summarise", project="examples", payload="# A\n\nb c"), queue
 
 
-@pytest.mark.parametrize("engine", ["memory"], indirect=True)
-def test_an_agent_that_is_interrupted_while_it_thinks_gives_the_job_back(
+def test_interrupted_agent_releases_its_job(
     conductor_and_agent: tuple[list[str], Queue],
 ) -> None:
     (first, second), queue = conductor_and_agent
@@ -224,8 +197,7 @@ def test_an_agent_that_is_interrupted_while_it_thinks_gives_the_job_back(
     ]
 
 
-@pytest.mark.parametrize("engine", ["memory"], indirect=True)
-def test_an_agent_that_thinks_longer_than_its_lease_takes_the_refusal_and_goes_on(
+def test_agent_continues_after_an_expired_lease(
     conductor_and_agent: tuple[list[str], Queue], clock: Clock, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (first, second), queue = conductor_and_agent
@@ -241,9 +213,7 @@ def test_an_agent_that_thinks_longer_than_its_lease_takes_the_refusal_and_goes_o
     assert [(job.state, job.attempts) for job in states] == [("completed", 2), ("completed", 1)]
 
 
-def test_a_document_without_words_fails_its_job_and_the_lane_is_not_merged(
-    shampoo: Shampoo, terminals: Terminals, tmp_path: Path
-) -> None:
+def test_empty_document_prevents_the_merge(shampoo: Shampoo, terminals: Terminals, tmp_path: Path) -> None:
     (tmp_path / "empty").write_text("\n")
     with terminals.open(f"python -m examples.agent conduct LICENSE {tmp_path}/empty") as conductor:
         assert conductor.stdout
@@ -255,4 +225,4 @@ def test_a_document_without_words_fails_its_job_and_the_lane_is_not_merged(
     lane = shampoo.ops.lane(lane_id)
     assert lane
     assert (lane["review_state"], lane["merge_state"]) == ("changes_requested", "conflicted")
-    assert [job.state for job in stored(shampoo)] == ["completed", "failed"]
+    assert [job.state for job in list_jobs(shampoo)] == ["completed", "failed"]

@@ -1,0 +1,143 @@
+"""``shampoo pump``: options, environment variables, startup errors and signals."""
+
+from __future__ import annotations
+
+import base64
+import json
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from standardwebhooks import Webhook
+
+from tests.pump.helpers import Producer
+from tests.pump.sink import Sink
+from tests.support.cli import PROGRAM, Cli
+from tests.support.queue import Queue
+
+KEY = b"MARKER-SECRET-MARKER-SECRET!"
+SECRET = "whsec_" + base64.b64encode(KEY).decode()
+SENSITIVE = (KEY.decode(), SECRET, SECRET.removeprefix("whsec_"), KEY.hex(), "MARKER-PAYLOAD")
+
+
+@pytest.fixture(autouse=True)
+def ignore_test_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the command from taking the sink's thread for a stuck handler and exiting this process."""
+    monkeypatch.setattr("shampoo_queue.cli.work._join_threads", lambda: True)
+
+
+def secrets_file(folder: Path, content: str | None = None) -> str:
+    path = folder / "secrets.json"
+    path.write_text(json.dumps({"*": SECRET}) if content is None else content)
+    path.chmod(0o600)
+    return str(path)
+
+
+def test_burst_sends_signed_deliveries_and_leaks_no_secret(
+    queue: Queue, tmp_path: Path, sink: Sink, producer: Producer
+) -> None:
+    done = producer.create(sink.uri(), body="MARKER-PAYLOAD")
+    failed = producer.create(sink.on("/no", 400), body="MARKER-PAYLOAD")
+    blocked = producer.create("http://10.0.0.1/MARKER-PAYLOAD")
+    arguments = ["pump", "--as", "w", "--allow-network", "127.0.0.0/8", "--burst", "--secrets"]
+    result = Cli(queue).process(*arguments, secrets_file(tmp_path))
+    assert (result.status, result.out) == (0, b"")
+    for job_id, outcome in ((done, "completed"), (failed, "failed"), (blocked, "failed")):
+        assert sum(f"id={job_id}" in line and f"outcome={outcome}" in line for line in result.err.splitlines()) == 1
+        assert producer.client.job(job_id).state == outcome
+    for request in sink.requests:
+        Webhook(SECRET).verify(request.body, request.headers, json_parse=False)
+    output = result.err + repr(queue.shampoo.history(limit=1000)) + repr([item.raw_headers for item in sink.requests])
+    assert not [text for text in SENSITIVE if text in output]
+
+
+def test_options_can_come_from_the_environment(queue: Queue, tmp_path: Path, sink: Sink, producer: Producer) -> None:
+    job_id = producer.create(sink.uri())
+    result = Cli(queue).run(
+        "pump",
+        "--burst",
+        env={
+            "SHAMPOO_CLIENT": "w",
+            "SHAMPOO_PUMP_ALLOW_NETWORKS": "10.0.0.0/8, 127.0.0.0/8,",
+            "SHAMPOO_PUMP_SECRETS": secrets_file(tmp_path),
+        },
+    )
+    assert result.status == 0
+    assert producer.client.job(job_id).state == "completed"
+    assert "webhook-signature" in sink.requests[0].headers
+
+
+def test_defaults_block_loopback_and_warn_about_missing_secrets(queue: Queue, sink: Sink, producer: Producer) -> None:
+    job_id = producer.create(sink.uri())
+    result = Cli(queue).run("pump", "--as", "w", "--burst")
+    assert result.status == 0
+    assert result.err.count("deliveries are unsigned") == 1
+    assert producer.client.job(job_id).reason == "blocked: the address is not public (loopback)"
+    assert not sink.connections
+
+
+@pytest.mark.parametrize(
+    "arguments, message",
+    [
+        (["--allow-network", "10.0.0.1/8"], "configuration: not a network in CIDR form: 10.0.0.1/8 has host bits set"),
+        (["--secrets", "/nowhere"], "configuration: the secrets file cannot be read: No such file or directory"),
+        (["--secrets", "FILE"], "configuration: a secret of project 'p' is not base64, with or without the whsec_"),
+        (["--secrets", "TWICE"], "configuration: invalid secrets file: duplicate key in a JSON object"),
+        (["--lease", "0"], "Usage: "),
+        (["--concurrency", "0"], "Usage: "),
+        (["--kind", ""], "configuration: handler for ''"),
+    ],
+)
+def test_invalid_options_fail_at_startup(queue: Queue, tmp_path: Path, arguments: list[str], message: str) -> None:
+    contents = {"FILE": f'{{"p": "{KEY.decode()}"}}', "TWICE": f'{{"p": "{SECRET}", "p": "{SECRET}"}}'}
+    argv = [secrets_file(tmp_path, contents[item]) if item in contents else item for item in arguments]
+    result = Cli(queue).run("pump", "--as", "w", *argv)
+    assert result.status == 2
+    assert result.err.startswith(message)
+    assert not [text for text in SENSITIVE if text in result.err]
+
+
+@pytest.mark.parametrize("path", ["/nowhere", __file__])
+def test_unreadable_ca_file_error_names_the_variable(queue: Queue, path: str) -> None:
+    result = Cli(queue).run("pump", "--as", "w", "--burst", env={"SSL_CERT_FILE": path})
+    assert result.error == "2 configuration"
+    assert "from SSL_CERT_FILE" in result.err
+
+
+def test_project_without_a_secret_fails_without_sending(
+    queue: Queue, tmp_path: Path, sink: Sink, producer: Producer
+) -> None:
+    job_id = producer.create(sink.uri())
+    arguments = ["pump", "--as", "w", "--allow-network", "127.0.0.0/8", "--burst", "--secrets"]
+    result = Cli(queue).run(*arguments, secrets_file(tmp_path, "{}"))
+    assert result.status == 0
+    assert "are unsigned" not in result.err
+    assert producer.client.job(job_id).reason == "signing: no secret is configured for the project of this job"
+    assert not sink.connections
+
+
+def test_missing_extra_suggests_the_install_command(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "httpcore2", None)
+    result = Cli(queue).run("pump", "--as", "w")
+    assert result.error == "2 configuration"
+    assert "pip install 'shampoo_queue[pump]'" in result.err
+
+
+def test_unknown_principal_is_rejected(queue: Queue) -> None:
+    result = Cli(queue).run("pump", "--as", "nobody", "--burst")
+    assert result.status == 1
+    assert "unauthenticated" in result.err
+
+
+def test_sigterm_stops_an_idle_pump(queue: Queue, sink: Sink, producer: Producer) -> None:
+    cli = Cli(queue)
+    argv = [*PROGRAM, "pump", "--as", "w", "--allow-network", "127.0.0.1/32"]
+    with subprocess.Popen(argv, env=cli.environment(), stderr=subprocess.PIPE) as process:
+        try:
+            assert producer.wait(producer.create(sink.uri())).state == "completed"
+            process.send_signal(signal.SIGTERM)
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
