@@ -25,14 +25,13 @@ from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_code
 from tests.contract import lua
-from tests.project.deploy.load import opened
 from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
+from tests.support.load import open_queue
 from tests.support.programs import require
 from tests.support.queue import Queue
 from tests.support.servers import Server, valkey
-from tests.system.faults.cases import Stage, call_every_tool, clear, nothing
-from tests.system.faults.flavours import Blocking
+from tests.support.writes import Scenario, Session, call_every_tool, noop
 
 ROLES = {role.name: role for role in acl.ROLES}
 WRITING = [name for name in scripts.names() if not acl.reading(name)]
@@ -104,15 +103,15 @@ _PASSWORDS: dict[str, str] = {}
 
 @pytest.fixture
 def queue(server: Server) -> Iterator[Queue]:
-    queue = opened(server.url, PROFILE)
+    queue = open_queue(server.url, PROFILE)
     yield queue
     queue.close()
     server.call("DEL", *server.call("KEYS", f"{keys.prefix(keys.GLOBAL_PROFILE)}*"), "none")
 
 
 @pytest.fixture
-def stage(queue: Queue) -> Stage:
-    return Stage(queue)
+def scenario(queue: Queue) -> Scenario:
+    return Scenario(queue)
 
 
 def url_of(server: Server, role: str) -> str:
@@ -129,108 +128,108 @@ _TOKEN = "AAAAAAAAAAAA"
 _OF_NOTHING = hashlib.sha1(b"", usedforsecurity=False).hexdigest()
 
 
-def opened_quorum(stage: Stage) -> None:
-    stage.quorum = stage.queue.shampoo.registry.open_quorum("p", ["w"])
+def opened_quorum(scenario: Scenario) -> None:
+    scenario.quorum = scenario.queue.shampoo.registry.open_quorum("p", ["w"])
 
 
-def issued(stage: Stage) -> None:
-    stage.task = stage.queue.shampoo.registry.issue_token("w").token_id
+def issued(scenario: Scenario) -> None:
+    scenario.task = scenario.queue.shampoo.registry.issue_token("w").token_id
 
 
-def added_task(stage: Stage) -> None:
-    stage.task = stage.queue.shampoo.registry.add_task()
+def added_task(scenario: Scenario) -> None:
+    scenario.task = scenario.queue.shampoo.registry.add_task()
 
 
-def people(stage: Stage) -> None:
+def people(scenario: Scenario) -> None:
     """Let everybody be as a move of the registry wants to change it."""
-    registry = stage.queue.shampoo.registry
+    registry = scenario.queue.shampoo.registry
     registry.grant("w", "q")
     registry.set_conductor("w2", False)
     registry.enable_principal("w2")
 
 
-def mistyped(stage: Stage) -> None:
+def mistyped(scenario: Scenario) -> None:
     """Put a key of another type where a hash must be."""
-    stage.queue.command("SET", stage.queue.key("kind", "x"), "1")
+    scenario.queue.command("SET", scenario.queue.key("kind", "x"), "1")
 
 
-def not_kept_up(stage: Stage) -> None:
-    stage.queue.command("DEL", stage.queue.key("maintenance"))
+def not_kept_up(scenario: Scenario) -> None:
+    scenario.queue.command("DEL", scenario.queue.key("maintenance"))
 
 
-def kept_up(stage: Stage) -> None:
-    stage.queue.command("SET", stage.queue.key("maintenance"), "u", "PX", "60000")
+def kept_up(scenario: Scenario) -> None:
+    scenario.queue.command("SET", scenario.queue.key("maintenance"), "u", "PX", "60000")
 
 
-def set_aside(stage: Stage) -> None:
+def set_aside(scenario: Scenario) -> None:
     """Lose an index entry, so that there is something to put back."""
-    stage.queued()
-    stage.queue.command("DEL", stage.queue.key("ready", "p", "k"))
+    scenario.create_jobs()
+    scenario.queue.command("DEL", scenario.queue.key("ready", "p", "k"))
 
 
-def pruned(stage: Stage) -> list[str]:
-    return [str(stage.queue.command("HGET", stage.queue.key("profile"), "pruned") or b"0", "ascii")]
+def pruned(scenario: Scenario) -> list[str]:
+    return [str(scenario.queue.command("HGET", scenario.queue.key("profile"), "pruned") or b"0", "ascii")]
 
 
-def oldest(stage: Stage) -> list[str]:
+def oldest(scenario: Scenario) -> list[str]:
     """Trim the oldest event."""
-    queue = stage.queue
+    queue = scenario.queue
     (entry,) = queue.command("XRANGE", queue.key("history"), "-", "+", "COUNT", "1")
     number = entry[0].decode().partition("-")[0]
     return [(queue.command("HGET", queue.key("profile"), "checkpoint") or b"0").decode(), number, number, "", "0"]
 
 
-Prepare = Callable[[Stage], None]
-Arguments = Callable[[Stage], list[str]]
+Prepare = Callable[[Scenario], None]
+Arguments = Callable[[Scenario], list[str]]
 
 # Every script that writes: what there must be, and arguments with which it writes something.
 RUNS: dict[str, tuple[Prepare, Arguments]] = {
     "doctor_clear": (mistyped, lambda _: ["kind:x", "hash"]),
     "doctor_repair": (
-        nothing,
+        noop,
         lambda _: ["0", _OF_NOTHING, "said", "1", "2", "HSET", "turns", "q", str(next(_numbers))],
     ),
-    "drain_set": (nothing, lambda _: ["holder", f"host-{next(_numbers)}", "drained"]),
-    "history_trim": (nothing, oldest),
-    "job_cancel": (Stage.queued, lambda stage: [stage.job, "why"]),
-    "job_claim": (Stage.queued, lambda _: ["", "60000"]),
-    "job_complete": (Stage.claimed, lambda stage: [stage.job, "completed", ""]),
-    "job_create": (nothing, lambda _: [str(uuid.uuid4()), "k", "x", "p", "", "d"]),
-    "job_expire": (set_aside, lambda stage: [stage.job]),
-    "job_hand_back": (Stage.claimed, lambda stage: [stage.job, ""]),
-    "job_prune": (nothing, lambda stage: [*pruned(stage), str(int(pruned(stage)[0]) + 1)]),
-    "job_release": (Stage.claimed, lambda stage: [stage.job]),
-    "job_renew": (Stage.claimed, lambda stage: [stage.job, "90000"]),
-    "job_requeue": (Stage.failed, lambda stage: [stage.job]),
-    "call_close": (nothing, lambda _: []),
-    "job_wait": (nothing, lambda _: [f"waiter-{next(_numbers)}", "60000", "none"]),
-    "jobs_create": (nothing, lambda _: [str(uuid.uuid4()), "k", "x", "p", "", "d", "0", "c"]),
+    "drain_set": (noop, lambda _: ["holder", f"host-{next(_numbers)}", "drained"]),
+    "history_trim": (noop, oldest),
+    "job_cancel": (Scenario.create_jobs, lambda scenario: [scenario.job, "why"]),
+    "job_claim": (Scenario.create_jobs, lambda _: ["", "60000"]),
+    "job_complete": (Scenario.claim_job, lambda scenario: [scenario.job, "completed", ""]),
+    "job_create": (noop, lambda _: [str(uuid.uuid4()), "k", "x", "p", "", "d"]),
+    "job_expire": (set_aside, lambda scenario: [scenario.job]),
+    "job_hand_back": (Scenario.claim_job, lambda scenario: [scenario.job, ""]),
+    "job_prune": (noop, lambda scenario: [*pruned(scenario), str(int(pruned(scenario)[0]) + 1)]),
+    "job_release": (Scenario.claim_job, lambda scenario: [scenario.job]),
+    "job_renew": (Scenario.claim_job, lambda scenario: [scenario.job, "90000"]),
+    "job_requeue": (Scenario.fail_job, lambda scenario: [scenario.job]),
+    "call_close": (noop, lambda _: []),
+    "job_wait": (noop, lambda _: [f"waiter-{next(_numbers)}", "60000", "none"]),
+    "jobs_create": (noop, lambda _: [str(uuid.uuid4()), "k", "x", "p", "", "d", "0", "c"]),
     "jobs_turn": (
-        Stage.claimed,
-        lambda stage: ["k", "60000", "1", stage.job, "completed", str(stage.fence), "", "", "0"],
+        Scenario.claim_job,
+        lambda scenario: ["k", "60000", "1", scenario.job, "completed", str(scenario.claim.fence), "", "", "0"],
     ),
-    "kind_limit": (nothing, lambda _: ["k", str(next(_numbers))]),
-    "kind_pause": (nothing, lambda _: [f"k{next(_numbers)}", "paused"]),
-    "lane_create": (nothing, lambda stage: [str(uuid.uuid4()), stage.quorum, *[""] * 7, "d"]),
-    "lane_merge": (Stage.in_progress, lambda stage: [stage.lane, "conflicted", ""]),
-    "lane_review": (Stage.in_progress, lambda stage: [stage.lane, "submit"]),
-    "lane_set_state": (Stage.opened, lambda stage: [stage.lane, "in_progress"]),
-    "principal_add": (nothing, lambda _: [f"p{next(_numbers)}", "0", "p"]),
-    "principal_grant": (nothing, lambda _: ["w", f"p{next(_numbers)}"]),
+    "kind_limit": (noop, lambda _: ["k", str(next(_numbers))]),
+    "kind_pause": (noop, lambda _: [f"k{next(_numbers)}", "paused"]),
+    "lane_create": (noop, lambda scenario: [str(uuid.uuid4()), scenario.quorum, *[""] * 7, "d"]),
+    "lane_merge": (Scenario.start_lane, lambda scenario: [scenario.lane, "conflicted", ""]),
+    "lane_review": (Scenario.start_lane, lambda scenario: [scenario.lane, "submit"]),
+    "lane_set_state": (Scenario.create_lane, lambda scenario: [scenario.lane, "in_progress"]),
+    "principal_add": (noop, lambda _: [f"p{next(_numbers)}", "0", "p"]),
+    "principal_grant": (noop, lambda _: ["w", f"p{next(_numbers)}"]),
     "principal_revoke": (people, lambda _: ["w", "q"]),
     "principal_set_conductor": (people, lambda _: ["w2", "1"]),
     "principal_set_state": (people, lambda _: ["w2", "disabled"]),
-    "profile_pause": (nothing, lambda _: ["paused", "why"]),
-    "profile_set": (nothing, lambda _: ["max_jobs", str(next(_numbers))]),
-    "project_limit": (nothing, lambda _: ["p", "max_jobs", str(1_000 + next(_numbers))]),
-    "quorum_add_participant": (opened_quorum, lambda stage: [stage.quorum, "w2"]),
-    "quorum_close": (opened_quorum, lambda stage: [stage.quorum]),
-    "quorum_open": (nothing, lambda _: [str(uuid.uuid4()), "p", "d", "w"]),
-    "quorum_remove_participant": (opened_quorum, lambda stage: [stage.quorum, "w"]),
-    "task_add": (nothing, lambda _: [f"t{next(_numbers)}"]),
-    "task_close": (added_task, lambda stage: [stage.task]),
-    "token_issue": (nothing, lambda _: [f"{next(_numbers):012d}", "w", "tools", "d" * 64, "", "", "0"]),
-    "token_revoke": (issued, lambda stage: [stage.task]),
+    "profile_pause": (noop, lambda _: ["paused", "why"]),
+    "profile_set": (noop, lambda _: ["max_jobs", str(next(_numbers))]),
+    "project_limit": (noop, lambda _: ["p", "max_jobs", str(1_000 + next(_numbers))]),
+    "quorum_add_participant": (opened_quorum, lambda scenario: [scenario.quorum, "w2"]),
+    "quorum_close": (opened_quorum, lambda scenario: [scenario.quorum]),
+    "quorum_open": (noop, lambda _: [str(uuid.uuid4()), "p", "d", "w"]),
+    "quorum_remove_participant": (opened_quorum, lambda scenario: [scenario.quorum, "w"]),
+    "task_add": (noop, lambda _: [f"t{next(_numbers)}"]),
+    "task_close": (added_task, lambda scenario: [scenario.task]),
+    "token_issue": (noop, lambda _: [f"{next(_numbers):012d}", "w", "tools", "d" * 64, "", "", "0"]),
+    "token_revoke": (issued, lambda scenario: [scenario.task]),
     "maintenance_end": (kept_up, lambda _: ["u", "1", "1"]),
     "maintenance_leave": (kept_up, lambda _: ["u"]),
     "maintenance_take": (not_kept_up, lambda _: ["u", "60000"]),
@@ -243,11 +242,11 @@ WITH_A_FENCE = ("job_hand_back", "job_renew")
 FOR_TOKENS = ("job_requeue", "token_revoke")
 
 
-def run(client: Redis, name: str, stage: Stage, arguments: list[str], token: str = "") -> Any:
+def run(client: Redis, name: str, scenario: Scenario, arguments: list[str], token: str = "") -> Any:
     """Run a script as the Redis user of a client."""
     sha = client.script_load(scripts.script(name).text)
     caller = str(tokens.read(token)) if token else "c" if name in BY_CONDUCTORS else "w"
-    fence = str(stage.fence) if name in WITH_A_FENCE else ""
+    fence = str(scenario.claim.fence) if name in WITH_A_FENCE else ""
     known_as = f"~{uuid.uuid4().hex[:12]}.0.1"
     head = (caller, "h", known_as, known_as[1:].rpartition(".")[0], "0" * 24, fence)
     return client.evalsha(sha, 1, keys.build_key(PROFILE, "profile"), *head, *arguments)
@@ -255,26 +254,26 @@ def run(client: Redis, name: str, stage: Stage, arguments: list[str], token: str
 
 @pytest.mark.parametrize("name", WRITING)
 def test_a_script_runs_wholly_in_its_roles_and_leaves_nothing_in_others(
-    server: Server, stage: Stage, name: str
+    server: Server, scenario: Scenario, name: str
 ) -> None:
     prepare, arguments = RUNS[name]
-    registry = stage.queue.shampoo.registry
+    registry = scenario.queue.shampoo.registry
     for role in ROLES.values():
-        clear(stage)
-        prepare(stage)
+        scenario.cancel_jobs()
+        prepare(scenario)
         token = registry.issue_token("w" if name == "token_revoke" else "c").token
-        before, given = stage.queue.contents(), arguments(stage)
+        before, given = scenario.queue.contents(), arguments(scenario)
         with client_of(server, role.name) as client:
             presented = token if name in FOR_TOKENS and role.name == "door" else ""
             if presented or name not in role.scripts or role.name == "read":
                 with pytest.raises(RedisError) as error:
-                    run(client, name, stage, given)
+                    run(client, name, scenario, given)
                 assert error_code(error.value) == "NOPERM", error.value
-                assert stage.queue.contents() == before
+                assert scenario.queue.contents() == before
             if name in role.scripts and role.name != "read":
-                run(client, name, stage, given, presented)
-                assert stage.queue.contents() != before
-                stage.queue.shampoo.ops.resume_profile()
+                run(client, name, scenario, given, presented)
+                assert scenario.queue.contents() != before
+                scenario.queue.shampoo.ops.resume_profile()
 
 
 @pytest.mark.parametrize("role", ROLES)
@@ -285,29 +284,29 @@ def test_a_role_may_name_the_keys_that_scripts_name_in_a_cluster(server: Server,
 
 
 @pytest.mark.parametrize("role", ["client", "door", "operator"])
-def test_every_tool_works(server: Server, stage: Stage, role: str) -> None:
-    mode = Blocking(stage.queue, url_of(server, role))
-    call_every_tool(mode, stage)
-    assert not mode.client("w").claim_wait(timeout=0.05)
-    mode.close()
-    assert stage.queue.problems() == []
+def test_every_tool_works(server: Server, scenario: Scenario, role: str) -> None:
+    mode = Session(Shampoo.connect(url_of(server, role), profile=scenario.queue.profile))
+    call_every_tool(mode, scenario)
+    assert not mode.worker.claim_wait(timeout=0.05)
+    mode.shampoo.close()
+    assert scenario.queue.problems() == []
 
 
-def test_a_client_may_not_administer_nor_read_beside_its_work(server: Server, stage: Stage) -> None:
-    stage.claimed()
+def test_a_client_may_not_administer_nor_read_beside_its_work(server: Server, scenario: Scenario) -> None:
+    scenario.claim_job()
     with Shampoo.connect(url_of(server, "client"), profile=PROFILE) as shampoo:
-        before = stage.queue.contents()
+        before = scenario.queue.contents()
         for act in (
             lambda: shampoo.registry.add_principal("x"),
-            lambda: shampoo.ops.requeue(stage.job),
-            lambda: shampoo.ops.cancel(stage.job, "why"),
+            lambda: shampoo.ops.requeue(scenario.job),
+            lambda: shampoo.ops.cancel(scenario.job, "why"),
             lambda: shampoo.ops.pause_profile(),
             lambda: shampoo.ops.expire(),
             lambda: shampoo.registry.tokens(),
         ):
             with pytest.raises(errors.Unavailable, match="lacks a permission"):
                 act()
-        assert stage.queue.contents() == before
+        assert scenario.queue.contents() == before
     with (
         Shampoo.connect(url_of(server, "client"), profile="another") as shampoo,
         pytest.raises(errors.Unavailable, match="lacks a permission"),
@@ -327,29 +326,29 @@ def test_a_client_may_not_administer_nor_read_beside_its_work(server: Server, st
     assert server.call("KEYS", "shampoo:{another}:*") == []
 
 
-def test_a_reader_reads_everything_and_writes_nothing(server: Server, stage: Stage) -> None:
-    stage.claimed()
-    before = stage.queue.contents()
+def test_a_reader_reads_everything_and_writes_nothing(server: Server, scenario: Scenario) -> None:
+    scenario.claim_job()
+    before = scenario.queue.contents()
     with Shampoo.connect(url_of(server, "read"), profile=PROFILE) as shampoo:
-        assert [event["event"] for event in shampoo.history(stage.job)] == ["job.created", "job.claimed"]
-        assert (shampoo.ops.job(stage.job) or {})["owner"] == "w"
+        assert [event["event"] for event in shampoo.history(scenario.job)] == ["job.created", "job.claimed"]
+        assert (shampoo.ops.job(scenario.job) or {})["owner"] == "w"
         assert [principal.client_id for principal in shampoo.registry.principals()] == ["c", "w", "w2"]
         with pytest.raises(errors.Unavailable, match="lacks a permission"):
             shampoo.client("c").job_create(kind="k", project="p")
     with client_of(server, "read") as client:
-        assert client.hget(stage.queue.key("job", stage.job), "owner") == "w"
-        assert client.memory_usage(stage.queue.key("history")) > 0
+        assert client.hget(scenario.queue.key("job", scenario.job), "owner") == "w"
+        assert client.memory_usage(scenario.queue.key("history")) > 0
         writing = {str(name) for name in server.call("ACL", "CAT", "write")}
         may = set(re.findall(r"\+([a-z|]+)", ROLES["read"].rule()))
         assert not writing & may
         for command in (
-            ("DEL", stage.queue.key("history")),
-            ("HSET", stage.queue.key("profile"), "seq", "1"),
+            ("DEL", scenario.queue.key("history")),
+            ("HSET", scenario.queue.key("profile"), "seq", "1"),
             ("FLUSHDB",),
         ):
             with pytest.raises(NoPermissionError):
                 client.execute_command(*command)
-    assert stage.queue.contents() == before
+    assert scenario.queue.contents() == before
 
 
 LOOKS = (
@@ -367,16 +366,16 @@ LOOKS = (
 
 
 @pytest.mark.parametrize("role", ["read", "operator"])
-def test_the_command_line_looks_at_everything(server: Server, stage: Stage, role: str) -> None:
-    stage.claimed()
-    for line in (*LOOKS, ("job", "show", stage.job), ("explain", stage.job), ("history", stage.job)):
-        ended = Cli(stage.queue).run(*line, env={"SHAMPOO_URL": url_of(server, role)})
+def test_the_command_line_looks_at_everything(server: Server, scenario: Scenario, role: str) -> None:
+    scenario.claim_job()
+    for line in (*LOOKS, ("job", "show", scenario.job), ("explain", scenario.job), ("history", scenario.job)):
+        ended = Cli(scenario.queue).run(*line, env={"SHAMPOO_URL": url_of(server, role)})
         assert (ended.status, "permission" in ended.err) == (0, False), (line, ended.err)
 
 
-def test_the_command_line_keeps_a_profile_as_an_operator(server: Server, stage: Stage) -> None:
-    stage.failed()
-    stage.queue.shampoo.ops.change_setting("keep_jobs", 0)
+def test_the_command_line_keeps_a_profile_as_an_operator(server: Server, scenario: Scenario) -> None:
+    scenario.fail_job()
+    scenario.queue.shampoo.ops.change_setting("keep_jobs", 0)
     for line in (
         ("doctor", "--repair"),
         ("prune",),
@@ -384,21 +383,21 @@ def test_the_command_line_keeps_a_profile_as_an_operator(server: Server, stage: 
         ("pause", "--whole-profile"),
         ("resume", "--whole-profile"),
     ):
-        ended = Cli(stage.queue).run(*line, env={"SHAMPOO_URL": url_of(server, "operator")})
+        ended = Cli(scenario.queue).run(*line, env={"SHAMPOO_URL": url_of(server, "operator")})
         assert ended.status == 0, (line, ended.err)
-    assert stage.queue.problems() == []
+    assert scenario.queue.problems() == []
 
 
-def test_a_server_for_others_needs_no_more_than_the_doors_have(server: Server, stage: Stage) -> None:
-    registry = stage.queue.shampoo.registry
+def test_a_server_for_others_needs_no_more_than_the_doors_have(server: Server, scenario: Scenario) -> None:
+    registry = scenario.queue.shampoo.registry
     registry.grant("c", "*")
     tool, own, scrape = (registry.issue_token("c", scope=scope) for scope in ("tools", "ops:write", "metrics"))
-    stage.failed()
+    scenario.fail_job()
     with RunningServer(url_of(server, "door")) as door:
 
         async def pages() -> None:
             visitor = await door.desk.admit(own.token)
-            await visitor.requeue(stage.job)
+            await visitor.requeue(scenario.job)
             assert len((await visitor.tokens())[0]) == 3
             cookie, _ = await door.desk.sessions.begin(own.token)
             assert await door.desk.sessions.find(cookie) is not None
@@ -409,24 +408,24 @@ def test_a_server_for_others_needs_no_more_than_the_doors_have(server: Server, s
         assert b"shampoo_jobs" in door.ask("GET", "/metrics", token=scrape.token).body
         asyncio.run_coroutine_threadsafe(pages(), door.loop).result(60)
         assert door.call("job_claim", {}, tool.token).status == 401
-    stage.queue.shampoo.ops.change_setting("keep_jobs", 0)
-    stage.worker.job_complete(job_id=stage.worker.job_claim().job_id, outcome="completed")
+    scenario.queue.shampoo.ops.change_setting("keep_jobs", 0)
+    scenario.worker.job_complete(job_id=scenario.worker.job_claim().job_id, outcome="completed")
     with Shampoo.connect(url_of(server, "door"), profile=PROFILE) as shampoo:
         shampoo.execute(Maintenance(PROFILE).once())
-        assert stage.queue.events()[-1] == "profile.pruned"
+        assert scenario.queue.events()[-1] == "profile.pruned"
     with (
         Shampoo.connect(url_of(server, "client"), profile=PROFILE) as shampoo,
         pytest.raises(errors.Unavailable, match="lacks a permission"),
     ):
         shampoo.execute(Maintenance(PROFILE).once())
-    assert stage.queue.problems() == []
+    assert scenario.queue.problems() == []
 
 
-def test_an_operator_does_all_of_an_operators_work(server: Server, stage: Stage) -> None:
-    stage.failed()
+def test_an_operator_does_all_of_an_operators_work(server: Server, scenario: Scenario) -> None:
+    scenario.fail_job()
     with Shampoo.connect(url_of(server, "operator"), profile=PROFILE, operator="o") as shampoo:
         ops, registry = shampoo.ops, shampoo.registry
-        ops.requeue(stage.job)
+        ops.requeue(scenario.job)
         ops.pause_kind("k")
         ops.resume_kind("k")
         ops.drain("project", "p")
@@ -437,7 +436,7 @@ def test_an_operator_does_all_of_an_operators_work(server: Server, stage: Stage)
         ops.change_setting("max_jobs", 10_000)
         token = registry.issue_token("w")
         registry.revoke_token(token.token_id)
-        assert shampoo.history(stage.job)
+        assert shampoo.history(scenario.job)
     with client_of(server, "operator") as client:
         for command in (
             ("CONFIG", "GET", "*"),
@@ -448,4 +447,4 @@ def test_an_operator_does_all_of_an_operators_work(server: Server, stage: Stage)
         ):
             with pytest.raises(NoPermissionError):
                 client.execute_command(*command)
-    assert stage.queue.problems() == []
+    assert scenario.queue.problems() == []

@@ -24,10 +24,9 @@ from tests.project.deploy import test_access_lists as lists
 from tests.project.deploy.test_access_lists import FILES, LOOKS, PROFILE, README, ROLES, client_of, url_of
 from tests.support.cli import Cli
 from tests.support.servers import Server, wait_until
-from tests.system.faults.cases import Stage, call_every_tool
-from tests.system.faults.flavours import Blocking
+from tests.support.writes import Scenario, Session, call_every_tool
 
-server, queue, stage = lists.server, lists.queue, lists.stage
+server, queue, scenario = lists.server, lists.queue, lists.scenario
 
 SOURCES = Path(acl.__file__).parent
 # How a command is sent from Python, outside of scripts.
@@ -69,54 +68,54 @@ def running(url: str, *line: str, folder: Path) -> Iterator[subprocess.Popen[byt
         assert process.returncode == 0, said.decode()
 
 
-def test_a_server_serves_prunes_and_is_scraped_as_the_door(server: Server, stage: Stage, tmp_path: Path) -> None:
-    token = stage.queue.shampoo.registry.issue_token("w").token
-    stage.claimed()
-    stage.worker.job_complete(job_id=stage.job, outcome="completed")
-    stage.queue.shampoo.ops.change_setting("keep_jobs", 0)
+def test_a_server_serves_prunes_and_is_scraped_as_the_door(server: Server, scenario: Scenario, tmp_path: Path) -> None:
+    token = scenario.queue.shampoo.registry.issue_token("w").token
+    scenario.claim_job()
+    scenario.worker.job_complete(job_id=scenario.job, outcome="completed")
+    scenario.queue.shampoo.ops.change_setting("keep_jobs", 0)
     with (
         nothing_refused(server),
         running(url_of(server, "door"), "--json", "serve", "--port", "0", "--open-metrics", folder=tmp_path) as serving,
     ):
         assert serving.stdout is not None
         doors = json.loads(serving.stdout.readline())["url"]
-        wait_until(lambda: "profile.pruned" in stage.queue.events(), "it is pruned")
+        wait_until(lambda: "profile.pruned" in scenario.queue.events(), "it is pruned")
         with urllib.request.urlopen(f"{doors}/metrics", timeout=60) as scraped:
             assert b"\nshampoo_up 1" in scraped.read()
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         call = urllib.request.Request(f"{doors}/v1/tools/job_claim", b"{}", headers)
         with urllib.request.urlopen(call, timeout=60) as answered:
             assert json.load(answered)["claimed"]
-    assert stage.queue.problems() == []
+    assert scenario.queue.problems() == []
 
 
-def test_workers_and_a_pump_work_as_clients(server: Server, stage: Stage, tmp_path: Path) -> None:
+def test_workers_and_a_pump_work_as_clients(server: Server, scenario: Scenario, tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(
         "from shampoo_queue.worker import Job, Worker\n\nworker = Worker()\n\n\n"
         '@worker.handles("mine")\ndef handle(job: Job) -> None:\n    pass\n'
     )
     (tmp_path / "secrets.json").write_text('{"*": null}')
     url = url_of(server, "client")
-    mine = [stage.conductor.job_create(kind="mine", project="p").job_id]
-    stage.conductor.job_create(kind="delivery", project="p", payload='{"uri":"http://127.0.0.1:1/"}')
+    mine = [scenario.conductor.job_create(kind="mine", project="p").job_id]
+    scenario.conductor.job_create(kind="delivery", project="p", payload='{"uri":"http://127.0.0.1:1/"}')
     with (
         nothing_refused(server),
         running(url, "work", "mine:worker", "--as", "w", "--no-maintenance", folder=tmp_path),
         running(url, "pump", "--as", "w2", "--secrets", "secrets.json", "--no-maintenance", folder=tmp_path),
     ):
-        wait_until(lambda: stage.queue.events(mine[0])[-1:] == ["job.completed"], "the job is done")
-        mine.append(stage.conductor.job_create(kind="mine", project="p").job_id)  # by whom the worker is woken
-        wait_until(lambda: stage.queue.events(mine[1])[-1:] == ["job.completed"], "the next one is done")
-        wait_until(lambda: stage.queue.events().count("job.claimed") == 3, "the pump has claimed")
-    assert stage.queue.problems() == []
+        wait_until(lambda: scenario.queue.events(mine[0])[-1:] == ["job.completed"], "the job is done")
+        mine.append(scenario.conductor.job_create(kind="mine", project="p").job_id)  # by whom the worker is woken
+        wait_until(lambda: scenario.queue.events(mine[1])[-1:] == ["job.completed"], "the next one is done")
+        wait_until(lambda: scenario.queue.events().count("job.claimed") == 3, "the pump has claimed")
+    assert scenario.queue.problems() == []
 
 
 @pytest.mark.parametrize("role", ["client", "door", "operator"])
-def test_the_tools_are_refused_nothing(server: Server, stage: Stage, role: str) -> None:
+def test_the_tools_are_refused_nothing(server: Server, scenario: Scenario, role: str) -> None:
     with nothing_refused(server):
-        mode = Blocking(stage.queue, url_of(server, role))
-        call_every_tool(mode, stage)
-        mode.close()
+        mode = Session(Shampoo.connect(url_of(server, role), profile=scenario.queue.profile))
+        call_every_tool(mode, scenario)
+        mode.shampoo.close()
         url = url_of(server, role)
         with Shampoo.connect(url, profile=PROFILE, durability="replicated:1", durability_seconds=0.01) as waiting:
             for _ in range(2):  # the second one is answered from memory, and writes something so that it can wait
@@ -125,31 +124,31 @@ def test_the_tools_are_refused_nothing(server: Server, stage: Stage, role: str) 
 
 
 @pytest.mark.parametrize("role", ["read", "operator"])
-def test_looking_is_refused_nothing(server: Server, stage: Stage, role: str) -> None:
-    stage.claimed()
+def test_looking_is_refused_nothing(server: Server, scenario: Scenario, role: str) -> None:
+    scenario.claim_job()
     # A doctor keeps others from pruning meanwhile where it may, and goes without where it only reads.
     with nothing_refused(server, but="set" if role == "read" else ""):
-        for line in (*LOOKS, ("job", "show", stage.job), ("explain", stage.job)):
-            ended = Cli(stage.queue).run(*line, env={"SHAMPOO_URL": url_of(server, role)})
+        for line in (*LOOKS, ("job", "show", scenario.job), ("explain", scenario.job)):
+            ended = Cli(scenario.queue).run(*line, env={"SHAMPOO_URL": url_of(server, role)})
             assert ended.status == 0, (line, ended.err)
 
 
-def test_an_explanation_that_lacks_a_right_is_no_word_of_damage(server: Server, stage: Stage) -> None:
+def test_an_explanation_that_lacks_a_right_is_no_word_of_damage(server: Server, scenario: Scenario) -> None:
     """What a client may not read is not broken: the healthy job beside it."""
-    stage.queued()
+    scenario.create_jobs()
     env = {"SHAMPOO_URL": url_of(server, "client")}
-    for asked in ((stage.job,), ("--claim", "w")):
-        ended = Cli(stage.queue).run("explain", *asked, env=env)
+    for asked in ((scenario.job,), ("--claim", "w")):
+        ended = Cli(scenario.queue).run("explain", *asked, env=env)
         assert (ended.status, ended.out) == (3, b""), ended
         assert "lacks a permission" in ended.err
     with client_of(server, "client") as client:
         server.call("ACL", "SETUSER", f"client-{PROFILE}", "-get")
         try:
             with pytest.raises(ResponseError, match=r"can't run|ACL failure"):
-                lists.run(client, "job_claim", stage, ["", "60000"])
+                lists.run(client, "job_claim", scenario, ["", "60000"])
         finally:
             server.call("ACL", "SETUSER", f"client-{PROFILE}", "+get")
-    assert server.call("ZCARD", stage.queue.key("damaged")) == 0
+    assert server.call("ZCARD", scenario.queue.key("damaged")) == 0
 
 
 # By what a user may at all ----------------------------------------------------------------------------------------
@@ -231,10 +230,10 @@ def _dry_run(asking: Any, user: str, name: str) -> str:
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_what_reaches_beyond_the_keys_is_refused(server: Server, stage: Stage, role: str) -> None:
-    stage.claimed()
-    own = keys.build_key(PROFILE, "job", stage.job)
-    before = stage.queue.contents()
+def test_what_reaches_beyond_the_keys_is_refused(server: Server, scenario: Scenario, role: str) -> None:
+    scenario.claim_job()
+    own = keys.build_key(PROFILE, "job", scenario.job)
+    before = scenario.queue.contents()
     with client_of(server, role) as client:
         for line in (
             *("FUNCTION FLUSH", "FUNCTION DELETE x", "FUNCTION LOAD x", "FUNCTION RESTORE x", "FCALL x 0"),
@@ -252,7 +251,7 @@ def test_what_reaches_beyond_the_keys_is_refused(server: Server, stage: Stage, r
         ):
             with pytest.raises(NoPermissionError):
                 client.execute_command(*line.split())
-    assert stage.queue.contents() == before
+    assert scenario.queue.contents() == before
 
 
 # What the text says ----------------------------------------------------------------------------------------------

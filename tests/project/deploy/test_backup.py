@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.contract.errors import JobNotClaimed, LeaseExpired
-from tests.project.deploy.load import Load, every_event, opened, peopled
+from tests.support.load import Load, add_principals, full_history, open_queue
 from tests.support.programs import require
 from tests.support.queue import Queue
 from tests.support.servers import Server, valkey, wait_until
@@ -58,24 +58,24 @@ def test_a_backup_taken_under_load_is_a_sound_queue_of_that_instant(
     options, take = WAYS[way]
     with Server(binary, tmp_path, *options) as server, Server(binary, tmp_path / "copy", *options) as target:
         target.stop()
-        queue = opened(server.url)
-        peopled(queue)
+        queue = open_queue(server.url)
+        add_principals(queue)
         held = holding(queue)
         waiting = queue.create(queue.shampoo.client("c"), kind="later", project="p")
         with Load(server.url, queue.profile) as load:
-            load.go_on(rounds, 90)
+            load.wait_for_progress(rounds, 90)
             shutil.rmtree(target.folder / "appendonlydir", ignore_errors=True)
             take(server, target)
             number = int(queue.command("HGET", queue.key("profile"), "seq"))
             late = queue.shampoo.client("w", holder="h").job_claim(kind="later", lease_seconds=600)
-            load.go_on(rounds, 90)
+            load.wait_for_progress(rounds, 90)
         load.check(queue)
-        told = every_event(queue)
+        told = full_history(queue)
         server.kill()
 
         target.start()
-        copy = opened(target.url, queue.profile)
-        restored = every_event(copy)
+        copy = open_queue(target.url, queue.profile)
+        restored = full_history(copy)
         assert restored == told[: len(restored)]
         assert 0 < len(restored) <= number < len(told)
         assert copy.problems() == []
@@ -93,12 +93,12 @@ def test_a_backup_taken_under_load_is_a_sound_queue_of_that_instant(
 
         # What ended later runs again, under a higher fence, and only that.
         ended = {event["entity_id"] for event in restored if event["event"] == "job.completed"}
-        fences = dict(load.won)
+        fences = dict(load.claims)
         again = run_all(copy)
         assert not again.keys() & ended
         assert all(fence > fences.get(job_id, 0) for job_id, fence in again.items())
         with Load(target.url, copy.profile) as after:
-            after.go_on()
+            after.wait_for_progress()
         after.check(copy)
         copy.shampoo.close()
         queue.shampoo.close()

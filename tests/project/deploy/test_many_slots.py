@@ -8,17 +8,15 @@ from contextlib import ExitStack
 
 import pytest
 
-from shampoo_queue import admin
+from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import Unavailable
-from tests.project.deploy.load import Load, every_event, opened, peopled
 from tests.project.deploy.test_moving import move_atomically
+from tests.support.cluster import move_slot
+from tests.support.load import Load, add_principals, open_queue
 from tests.support.programs import require
 from tests.support.queue import Queue
 from tests.support.servers import Cluster, valkey
-from tests.system.faults.cases import TOOLS, Stage
-from tests.system.faults.flavours import Blocking
-from tests.system.faults.test_round_trips import LISTING
-from tests.system.faults.test_script_cache import move_slot
+from tests.support.writes import TOOL_WRITES, Scenario, Session, Write, noop
 
 Move = Callable[[Cluster, Queue], None]
 
@@ -51,16 +49,16 @@ def paused(cluster: Cluster, queue: Queue) -> None:
 
 
 def unprepared(cluster: Cluster, queue: Queue) -> None:
-    move_slot(cluster, queue.slot, at_once=20)
+    move_slot(cluster, queue.slot, batch_size=20)
 
 
 def moved(cluster: Cluster, move: Move, profiles: int, rounds: int, threads: int) -> None:
     """Move the slot of each profile so many times, with so many threads at work in each; then judge all of them."""
     with ExitStack() as stack:
-        queues = [opened(cluster.url) for _ in range(profiles)]
+        queues = [open_queue(cluster.url) for _ in range(profiles)]
         for queue in queues:
             stack.callback(queue.close)
-            peopled(queue)
+            add_principals(queue)
         loads = [Load(cluster.url, queue.profile, threads) for queue in queues]
         with ExitStack() as working:
             for load in loads:
@@ -69,23 +67,9 @@ def moved(cluster: Cluster, move: Move, profiles: int, rounds: int, threads: int
                 for queue in queues:
                     move(cluster, queue)
                 for load in loads:
-                    load.go_on()
+                    load.wait_for_progress()
         for queue, load in zip(queues, loads, strict=True):
-            judge(queue, load)
-
-
-def judge(queue: Queue, load: Load) -> None:
-    """Complete what is left, then demand one creation and one completion of every job, and a sound profile."""
-    worker = queue.shampoo.client("w")
-    while left := worker.claim_many(100, kind="load", lease_seconds=60):
-        for claim in left:
-            worker.complete(claim)
-    load.check(queue)
-    count = Counter((event["event"], event["entity_id"]) for event in every_event(queue))
-    known = {job_id for name, job_id in count if name == "job.created"}
-    assert known == set(load.created) and len(load.created) == len(known) > 0
-    assert [job_id for job_id in known if count["job.completed", job_id] != 1] == []
-    assert admin.doctor(queue.shampoo) == []
+            load.drain_and_check(queue)
 
 
 WAYS = {
@@ -114,25 +98,28 @@ def test_no_call_meets_half_a_profile_while_its_slot_moves_key_by_key(
 ) -> None:
     """Nobody paused it: whichever keys have gone, the server refuses, and nothing is told that is not so."""
     cluster = clusters(kind)
-    queue = opened(cluster.url)
-    stage, refusals = Stage(queue), Counter[str]()
-    stage.claimed()
-    stage.in_progress()
+    queue = open_queue(cluster.url)
+    scenario, refusals = Scenario(queue), Counter[str]()
+    scenario.claim_job()
+    scenario.start_lane()
     before = queue.contents()
-    mode = Blocking(queue, cluster.url, retry_seconds=0)
+    mode = Session(Shampoo.connect(cluster.url, retry_seconds=0, profile=queue.profile))
 
     def every_tool() -> None:
-        for case in [*TOOLS, LISTING]:
+        for case in [
+            *TOOL_WRITES,
+            Write("lane_list", noop, lambda session, _: session.conductor.lane_list(), noop, []),
+        ]:
             with pytest.raises(Unavailable, match="is moving to another node") as refused:
-                case.act(mode, stage)
+                case.run(mode, scenario)
             assert (refused.value.retryable, refused.value.outcome_unknown) == (True, False)
             refusals[case.name] += 1
 
-    move_slot(cluster, queue.slot, at_once=1, meanwhile=every_tool)
+    move_slot(cluster, queue.slot, batch_size=1, between_batches=every_tool)
     assert set(refusals.values()) == {len(before) + 1}
     assert queue.contents() == before
-    assert stage.worker.job_complete(job_id=stage.job, outcome="completed").state == "completed"
-    mode.close()
+    assert scenario.worker.job_complete(job_id=scenario.job, outcome="completed").state == "completed"
+    mode.shampoo.close()
     queue.close()
 
 

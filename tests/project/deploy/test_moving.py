@@ -7,31 +7,31 @@ from collections.abc import Iterator
 import pytest
 
 from tests.conftest import program
-from tests.project.deploy.load import Load, opened
+from tests.support.cluster import move_slot, owns_slot
+from tests.support.load import Load, open_queue
 from tests.support.queue import Queue
-from tests.support.servers import Cluster, Server, wait_until
-from tests.system.faults.cases import Stage
-from tests.system.faults.test_script_cache import move_slot
+from tests.support.servers import Cluster, wait_until
+from tests.support.writes import Scenario
 
 
-def everything(queue: Queue) -> Stage:
+def everything(queue: Queue) -> Scenario:
     """Put something of every family that is moved into a profile, and more than one page of what can be long."""
-    stage = Stage(queue)
-    stage.approved()
-    stage.claimed()
-    conductor, shampoo = stage.conductor, queue.shampoo
+    scenario = Scenario(queue)
+    scenario.approve_lane()
+    scenario.claim_job()
+    conductor, shampoo = scenario.conductor, queue.shampoo
     conductor.create_many([{"kind": "k0", "project": "p", "payload": "x" * n} for n in range(540)])
     queue.create(conductor, 3, kind="k1", project="p")
-    conductor.job_create(kind="in-a-lane", lane_id=stage.lane)
+    conductor.job_create(kind="in-a-lane", lane_id=scenario.lane)
     shampoo.registry.add_principal("many", grants=[f"project-{n}" for n in range(600)])
     shampoo.ops.limit_kind("k1", 3)
     shampoo.ops.change_project_setting("p", "max_jobs", 1_000_000)
     shampoo.ops.drain("holder", "host-7")
     shampoo.registry.issue_token("w")
     for _ in range(5):
-        exhausting = stage.worker.job_claim(kind="k0", lease_seconds=60)
-        stage.worker.release(exhausting)
-    return stage
+        exhausting = scenario.worker.job_claim(kind="k0", lease_seconds=60)
+        scenario.worker.release(exhausting)
+    return scenario
 
 
 @pytest.fixture(scope="module", params=["valkey"])
@@ -43,7 +43,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 @pytest.fixture
 def spread(cluster: Cluster) -> Iterator[Queue]:
     """A fresh profile in the cluster."""
-    queue = opened(cluster.url)
+    queue = open_queue(cluster.url)
     yield queue
     queue.close()
 
@@ -54,13 +54,8 @@ def move_atomically(cluster: Cluster, slot: int) -> None:
     here, there = cluster.nodes[holder], cluster.nodes[(holder + 1) % 3]
     here.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", there.call("CLUSTER", "MYID"))
     wait_until(
-        lambda: bool(there.call("CLUSTER", "COUNTKEYSINSLOT", slot)) and holds(there, slot), "the slot has moved"
+        lambda: bool(there.call("CLUSTER", "COUNTKEYSINSLOT", slot)) and owns_slot(there, slot), "the slot has moved"
     )
-
-
-def holds(node: Server, slot: int) -> bool:
-    mine = node.call("CLUSTER", "MYID")
-    return any(first <= slot <= last and owner[2] == mine for first, last, owner, *_ in node.call("CLUSTER", "SLOTS"))
 
 
 def test_a_slot_moves_as_a_whole_under_load(cluster: Cluster, spread: Queue) -> None:
@@ -70,7 +65,7 @@ def test_a_slot_moves_as_a_whole_under_load(cluster: Cluster, spread: Queue) -> 
     with Load(cluster.url, spread.profile) as load:
         for _ in range(3):
             move_atomically(cluster, slot)
-            load.go_on()
+            load.wait_for_progress()
     load.check(spread)
 
 
@@ -86,7 +81,7 @@ def test_a_slot_moves_key_by_key_while_its_profile_is_paused(cluster: Cluster, s
             move_slot(cluster, slot)
             assert int(spread.command("HGET", spread.key("profile"), "seq")) == number
             spread.shampoo.ops.resume_profile()
-            load.go_on()
+            load.wait_for_progress()
     load.check(spread)
 
 
@@ -102,5 +97,5 @@ def test_a_slot_moves_to_and_fro_for_a_long_time_under_load(cluster: Cluster, sp
                 spread.shampoo.ops.pause_profile()
                 move_slot(cluster, slot)
                 spread.shampoo.ops.resume_profile()
-            load.go_on(10)
+            load.wait_for_progress(10)
     load.check(spread)

@@ -19,8 +19,8 @@ from shampoo_queue.contract import errors
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from tests.conftest import IN_CI
-from tests.project.deploy.load import opened
 from tests.support.cli import Cli
+from tests.support.load import open_queue
 from tests.support.programs import require
 from tests.support.queue import Queue
 from tests.support.servers import Server, valkey, wait_until
@@ -47,7 +47,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def queue(server: Server) -> Iterator[Queue]:
-    queue = opened(server.url, "default")
+    queue = open_queue(server.url, "default")
     yield queue
     queue.close()
 
