@@ -151,9 +151,14 @@ def _finish_events(scanner: Scanner) -> None:
     if state.expect and not history.expected_head_seen:
         message = f"event {state.expect[0]} was not found among events {history.start + 1} to {history.end}"
         _report(scanner, "unexpected_head", message)
-    records = RecordChecker(scanner)
-    records.run(map(records.check_absent, sorted(history.without_record)))
-    history.without_record.clear()
+
+
+def scan_absent_records(scanner: Scanner) -> bool:
+    """Check a page of the entities that had no record after their latest event."""
+    pending = scanner.state.history.without_record
+    numbers = [pending.pop() for _ in range(min(len(pending), EVENTS_PER_PAGE))]
+    scanner.run(map(RecordChecker(scanner).check_absent, numbers))
+    return bool(pending)
 
 
 def _report_missing(scanner: Scanner, last: int) -> None:

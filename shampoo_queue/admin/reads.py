@@ -1,6 +1,6 @@
 """How checks read Redis, and how they parse data that may be corrupt.
 
-A check is a generator without I/O. It yields a list of reads, receives their values, and returns findings. The reads
+A check is a generator. It yields a list of reads, receives their values, and returns findings. The reads
 of one yield run in one script, so they are a consistent snapshot even on a live queue. A check that proposes a fix must
 base it on its last snapshot, because the repair script writes only if that snapshot is still current.
 """

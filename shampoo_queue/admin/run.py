@@ -23,12 +23,13 @@ _STAGES: dict[str, Callable[[Scanner], bool]] = {
     "keys": check_profile.scan_keys,
     "history": check_history.find_bounds,
     "events": check_history.scan_events,
+    "absent": check_history.scan_absent_records,
     "checkpoint": check_history.scan_checkpoint,
     "totals": check_counters.compare_history_totals,
     "indexes": check_indexes.scan_indexes,
     "counters": check_counters.recount_jobs,
 }
-_ORDER = {"doctor": (*_STAGES, _DONE), "verify": ("profile", "history", "events", "checkpoint", _DONE)}
+_ORDER = {"doctor": (*_STAGES, _DONE), "verify": ("profile", "history", "events", "absent", "checkpoint", _DONE)}
 
 
 @dataclass(frozen=True, slots=True)
