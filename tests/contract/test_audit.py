@@ -207,7 +207,7 @@ def test_a_key_outside_the_table_is_named(queue: Queue, clock: Clock) -> None:
         queue.command("SET", key, "x")
         found = queue.problems()
         queue.command("DEL", key)
-        assert [sentence for sentence in found if repr(key) in sentence and "outside the table" in sentence]
+        assert [sentence for sentence in found if repr(key) in sentence and "not in the storage layout" in sentence]
 
 
 @on_two_engines
