@@ -77,7 +77,7 @@ def test_what_drains_a_full_queue_still_runs_when_memory_is_full() -> None:
 
 def test_what_only_reads_says_so() -> None:
     reading = {name for name in NAMES if move(name).shebang == "#!lua flags=no-writes"}
-    assert reading >= {"job_get", "lane_list", "history_read", "registry_list"}
+    assert reading >= {"job_get", "lane_list", "doctor_read", "registry_list"}
     assert {tool.name for tool in contract.TOOLS if not tool.writes} == {"lane_list"}
 
 
@@ -169,7 +169,7 @@ PLANTED: list[tuple[str, Callable[[str], str], str]] = [
     ("lane_list", edit("'HGETALL', key_joined", "has_state and 'HGETALL' or 'HKEYS', key_joined"), "not written out"),
     ("lane_list", edit("redis.call('HGETALL'", "redis.pcall('HGETALL'"), "redis.pcall"),
     ("lane_list", edit("local heap = {}", "local heap = { math.random() }"), "beside its arguments"),
-    ("history_read", edit(", 'COUNT', most", ""), "no bound"),
+    ("history_trim", edit("'-', '+', 'COUNT', 1", "'-', '+'"), "no bound"),
     ("job_get", edit("bytes - 1", "-1"), "no bound"),
     ("job_list", edit(", 'COUNT', 100", ""), "no bound"),
     ("claims_list", edit("'BYSCORE', 'LIMIT', 0, share,", "'BYSCORE',"), "no bound"),
