@@ -15,10 +15,10 @@ tests:
       - { series: 'shampoo_jobs{profile="p", kind="k", status="expired", instance="a"}', values: "0 1 0x18" }
       - { series: 'shampoo_jobs{profile="p", kind="k", status="exhausted", instance="a"}', values: "0x20" }
       - { series: 'shampoo_damaged_jobs{profile="p", instance="a"}', values: "0x20" }
-      - { series: 'shampoo_tool_calls_total{tool="job_claim", door="http", code="ok", instance="a"}', values: "0+600x20" }
-      - { series: 'shampoo_tool_calls_total{tool="job_claim", door="http", code="unavailable", instance="a"}', values: "0+6x20" }
-      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", door="http", le="0.005"}', values: "0+600x20" }
-      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", door="http", le="+Inf"}', values: "0+600x20" }
+      - { series: 'shampoo_tool_calls_total{tool="job_claim", interface="http", code="ok", instance="a"}', values: "0+600x20" }
+      - { series: 'shampoo_tool_calls_total{tool="job_claim", interface="http", code="unavailable", instance="a"}', values: "0+6x20" }
+      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", interface="http", le="0.005"}', values: "0+600x20" }
+      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", interface="http", le="+Inf"}', values: "0+600x20" }
       - { series: 'shampoo_auth_failures_total{instance="a"}', values: "0+1x20" }
       - { series: 'shampoo_redis_memory_used_bytes{instance="a"}', values: "99x20" }
       - { series: 'shampoo_redis_memory_max_bytes{instance="a"}', values: "0x20" }
@@ -111,14 +111,14 @@ tests:
   - name: calls fail, are slow, and bring bad credentials
     interval: 1m
     input_series:
-      - { series: 'shampoo_tool_calls_total{tool="job_claim", door="http", code="ok", instance="a"}', values: "0+90x30" }
-      - { series: 'shampoo_tool_calls_total{tool="job_claim", door="http", code="unavailable", instance="a"}', values: "0+10x30" }
-      - { series: 'shampoo_tool_calls_total{tool="job_create", door="mcp", code="internal", instance="a"}', values: "_x25 1x5" }
-      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", door="http", le="0.5"}', values: "0+90x30" }
-      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", door="http", le="1"}', values: "0+100x30" }
-      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", door="http", le="+Inf"}', values: "0+100x30" }
-      - { series: 'shampoo_tool_seconds_bucket{tool="job_claim", door="http", le="0.5"}', values: "0x30" }
-      - { series: 'shampoo_tool_seconds_bucket{tool="job_claim", door="http", le="+Inf"}', values: "0+900x30" }
+      - { series: 'shampoo_tool_calls_total{tool="job_claim", interface="http", code="ok", instance="a"}', values: "0+90x30" }
+      - { series: 'shampoo_tool_calls_total{tool="job_claim", interface="http", code="unavailable", instance="a"}', values: "0+10x30" }
+      - { series: 'shampoo_tool_calls_total{tool="job_create", interface="mcp", code="internal", instance="a"}', values: "_x25 1x5" }
+      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", interface="http", le="0.5"}', values: "0+90x30" }
+      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", interface="http", le="1"}', values: "0+100x30" }
+      - { series: 'shampoo_tool_seconds_bucket{tool="job_complete", interface="http", le="+Inf"}', values: "0+100x30" }
+      - { series: 'shampoo_tool_seconds_bucket{tool="job_claim", interface="http", le="0.5"}', values: "0x30" }
+      - { series: 'shampoo_tool_seconds_bucket{tool="job_claim", interface="http", le="+Inf"}', values: "0+900x30" }
       - { series: 'shampoo_auth_failures_total{instance="a"}', values: "0+60x30" }
     alert_rule_test:
       - { eval_time: 20m, alertname: ShampooInternalErrors }

@@ -36,21 +36,20 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
         raise ConfigurationError("--with-extensions cannot be combined with --remote: set it on the remote server")
     if token is None and invocation.caller is None:
         raise click.UsageError("Set SHAMPOO_TOKEN, or name a principal with --as.")
-    require_extra("mcp", "mcp", "starlette", "prometheus_client")
-    from shampoo_queue.server import stdio
+    require_extra("mcp", "mcp", "cachetools", "limits", "starlette", "prometheus_client")
+    from shampoo_queue.server.mcp import stdio
+    from shampoo_queue.server.service import ToolService
 
     if sys.stdout.isatty():
         streams.log("waiting for an MCP client on stdin; this command is normally started by the client")
     if remote is not None and token is not None:
-        server = stdio.over_http(remote, token, allow_http=allow_http, holder=invocation.holder)
+        server = stdio.serve_remote(remote, token, allow_http=allow_http, holder=invocation.holder)
     else:
-        server = stdio.over_redis(
-            invocation.resolve_url(),
+        server = stdio.serve_local(
+            ToolService(invocation.resolve_url(), extensions=with_extensions, durability=invocation.write_options),
             token=token,
             client_id=invocation.caller or "",
             profile=invocation.profile,
-            extensions=with_extensions,
             holder=invocation.holder,
-            durability=invocation.write_options,
         )
     asyncio.run(server)

@@ -1,96 +1,67 @@
-"""``shampoo serve``: open the doors for everyone else until told to stop."""
+"""`shampoo serve`."""
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
-from importlib.util import find_spec
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import Command, current
-from shampoo_queue.cli.output import ExitStatus, LineHandler
+from shampoo_queue.cli.options import Command, current, require_extra
+from shampoo_queue.cli.output import ExitStatus, LineHandler, exit_now, redirect_logger
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.server.logs import redact_tokens
 
-if TYPE_CHECKING:
-    from shampoo_queue.server.jwt import Verifier
+if TYPE_CHECKING:  # the server's dependencies are optional and slow to import
+    from shampoo_queue.server.auth import Verifier
 
-EXTRA = ("jinja2", "prometheus_client", "starlette", "uvicorn")
-LEVELS = ("debug", "info", "warning", "error")
-
-_STATUSES = """\b
+_EXIT_STATUSES = """\b
 Exit status:
-  0    stopped
-  2    wrong usage or configuration
-  3    the queue is unavailable at the start
-  130  ended at once by a second signal
-
-The options of 'shampoo --help' may stand here too; of which profile a call is, its token says."""
+  0    stopped gracefully
+  2    invalid usage or configuration
+  3    Redis was unavailable at startup
+  130  aborted by a second signal"""
 
 
-@click.command(cls=Command, epilog=_STATUSES)
-@click.option("--host", default="127.0.0.1", show_default=True, help="The address to listen on.")
-@click.option(
-    "--port", type=click.IntRange(0, 65535), default=8080, show_default=True, help="The port; 0 takes a free one."
-)
+@click.command(cls=Command, epilog=_EXIT_STATUSES, context_settings={"show_default": True})
+@click.option("--host", default="127.0.0.1", help="Address to listen on.")
+@click.option("--port", type=click.IntRange(0, 65535), default=8080, help="Port to listen on; 0 picks a free one.")
 @click.option("--tls-cert", metavar="FILE", help="Serve HTTPS with this certificate chain (PEM).")
-@click.option("--tls-key", metavar="FILE", help="The certificate's key (PEM).")
+@click.option("--tls-key", metavar="FILE", help="Private key for --tls-cert (PEM).")
+@click.option("--behind-proxy", is_flag=True, help="Trust a proxy to terminate TLS and set X-Forwarded-For.")
+@click.option("--allow-host", "hosts", metavar="NAME", multiple=True, help="Also accept this Host header. Repeatable.")
+@click.option("--allow-origin", "origins", metavar="ORIGIN", multiple=True, help="Allow this CORS origin. Repeatable.")
+@click.option("--with-extensions", is_flag=True, help="Also expose job_renew, job_get and the other extension tools.")
+@click.option("--open-metrics", is_flag=True, help="Serve /metrics to loopback clients without a token.")
+@click.option("--jwt-issuer", metavar="URL", help="Also accept JSON Web Tokens from this issuer.")
+@click.option("--jwt-audience", metavar="URL", help="Required JWT audience, ideally this server's URL.")
+@click.option("--jwt-keys", metavar="FILE|URL", help="The issuer's key set (JWKS).")
+@click.option("--jwt-profile", metavar="NAME", default="default", help="Profile that JWT callers use.")
+@click.option("--jwt-client-claim", metavar="NAME", default="sub", help="JWT claim that contains the client ID.")
 @click.option(
-    "--behind-proxy",
-    is_flag=True,
-    help="A proxy of ours stands in front, does TLS, and adds the caller's address to X-Forwarded-For.",
-)
-@click.option("--allow-host", "hosts", metavar="NAME", multiple=True, help="Answer to this Host too; may be repeated.")
-@click.option(
-    "--allow-origin", "origins", metavar="ORIGIN", multiple=True, help="Let pages of this origin call; may be repeated."
-)
-@click.option("--with-extensions", is_flag=True, help="Offer job_renew, job_get and the other extension tools too.")
-@click.option("--open-metrics", is_flag=True, help="Give /metrics to programs on this machine without a token.")
-@click.option("--jwt-issuer", metavar="URL", help="Let in JSON Web Tokens of this issuer too.")
-@click.option("--jwt-audience", metavar="URL", help="What they must be meant for: best the URL of this server.")
-@click.option("--jwt-keys", metavar="FILE|URL", help="The issuer's key set.")
-@click.option("--jwt-profile", metavar="NAME", default="default", show_default=True, help="The profile that they name.")
-@click.option(
-    "--jwt-client-claim", metavar="NAME", default="sub", show_default=True, help="Which claim holds the principal."
-)
-@click.option(
-    "--calls-per-second", type=click.FloatRange(min=0, min_open=True), help="The most of one principal; no bound."
+    "--calls-per-second", type=click.FloatRange(0.001, 1e6), help="Rate limit per principal. Unlimited by default."
 )
 @click.option(
     "--failed-logins-per-minute",
     type=click.IntRange(min=1),
     default=60,
-    show_default=True,
-    help="The most failed attempts of one address, or of one token from there.",
+    help="Authentication failures allowed per address and token.",
 )
 @click.option(
     "--limit-concurrency",
     type=click.IntRange(min=1),
     default=1000,
-    show_default=True,
-    help="The most calls at once, and the most claims that wait for work.",
+    help="Maximum concurrent requests and, separately, maximum waiting claims.",
 )
-@click.option(
-    "--grace",
-    type=click.FloatRange(min=0),
-    metavar="SECONDS",
-    default=20,
-    show_default=True,
-    help="What running calls get at a stop.",
-)
-@click.option(
-    "--no-maintenance", is_flag=True, help="Do not prune the profiles beside the calls; another process does."
-)
+@click.option("--grace", type=click.FloatRange(min=0), metavar="SECONDS", default=20, help="Shutdown grace period.")
+@click.option("--no-maintenance", is_flag=True, help="Leave pruning of old jobs and history to another process.")
 @click.option(
     "--log-level",
-    type=click.Choice(LEVELS),
+    type=click.Choice(("debug", "info", "warning", "error")),
     default="info",
-    show_default=True,
-    help="How much goes to standard error; info is one line a call.",
+    help="Minimum level to log to stderr; info logs every request.",
 )
 def serve(
     host: str,
@@ -108,88 +79,70 @@ def serve(
     grace: float,
     no_maintenance: bool,
     log_level: str,
-    **jwt: str | None,
+    **jwt_options: Any,
 ) -> None:
-    """Serve the tools to everyone else: HTTP, MCP, metrics and pages.
+    """Serve the HTTP API, MCP, metrics and dashboard.
 
-    Every caller brings a token of 'shampoo token issue', which names its principal and its profile. Many such servers
-    may stand side by side on one Redis.
+    Callers authenticate with a token from 'shampoo token issue', which determines their principal and profile. Several
+    servers can share one Redis.
 
-    The URL that is served goes to standard error, and with --json to standard output as well. SIGTERM or Ctrl-C asks
-    to stop: no new calls, and the grace time for those that run; a second one ends at once.
+    The URL is printed to stderr, and with --json also to stdout. On SIGTERM or Ctrl-C, the server rejects new requests
+    and gives open ones --grace seconds to finish. A second signal exits immediately.
     """
-    if not all(find_spec(name) for name in EXTRA):
-        raise ConfigurationError("the server needs more packages: pip install 'shampoo_queue[serve]'")
     if open_metrics and behind_proxy:
-        raise ConfigurationError("--open-metrics does not go with --behind-proxy: every call would come from here")
-    from shampoo_queue.client import DEFAULT_URL
-    from shampoo_queue.server import serve
+        raise ConfigurationError("--open-metrics cannot be combined with --behind-proxy: every client could look local")
+    require_extra("serve", "cachetools", "jinja2", "limits", "prometheus_client", "starlette", "uvicorn")
+    from shampoo_queue.server.app import create_app
+    from shampoo_queue.server.middleware import RequestPolicy
+    from shampoo_queue.server.run import Server, ServerConfig, bind, format_url
+    from shampoo_queue.server.service import ToolService
 
-    place = serve.Place(host, port, tls_cert, tls_key, behind_proxy, grace)
-    target, durability = current().resolve_url(), current().write_options
-    with closing(serve.bind(place)) as listening, _logged(log_level):
-        from shampoo_queue.server import app
-        from shampoo_queue.server.desk import Desk
-        from shampoo_queue.server.guard import Rules
-
-        desk = Desk(
-            DEFAULT_URL if target is None else target,
+    verifier = _create_verifier(**jwt_options)
+    config = ServerConfig(host, port, tls_cert, tls_key, behind_proxy, grace, maintenance=not no_maintenance)
+    own_host = f"[{host}]" if ":" in host else host
+    policy = RequestPolicy((own_host, *hosts), origins, behind_proxy, limit_concurrency, open_metrics)
+    handler = LineHandler(lambda *lines: streams.log(*map(redact_tokens, lines)))
+    level = logging.getLevelNamesMapping()[log_level.upper()]
+    with (
+        bind(config) as listener,
+        redirect_logger(logging.getLogger("shampoo_queue"), level, handler),
+        # uvicorn's warnings are only about malformed requests.
+        redirect_logger(logging.getLogger("uvicorn.error"), logging.ERROR, handler),
+    ):
+        service = ToolService(
+            current().resolve_url(),
             extensions=with_extensions,
-            waits=limit_concurrency,
-            verifiers=_verifiers(jwt),
+            verifier=verifier,
             failed_per_minute=failed_logins_per_minute,
             calls_per_second=calls_per_second,
-            durability=durability,
+            max_long_polls=limit_concurrency,
+            durability=current().write_options,
         )
-        bound = f"[{host}]" if ":" in host else host
-        rules = Rules((bound, *hosts), origins, behind_proxy, limit_concurrency, open_metrics)
-        url = serve.url(place, listening)
-        doors, announce = app.build(desk, rules), lambda: _announce(url)
-        serve.serve(desk, doors, place, listening, started=announce, at_once=_end, keeps_up=not no_maintenance)
+        url = format_url(config, listener)
+        server = Server(
+            create_app(service, policy),
+            service,
+            config,
+            on_ready=lambda: _announce(url),
+            on_abort=lambda: exit_now(ExitStatus.INTERRUPTED),
+        )
+        server.run_as_main(listener)
 
 
-def _verifiers(given: Mapping[str, str | None]) -> list[Verifier]:
-    """Give who checks JSON Web Tokens, when that is asked for."""
-    issuer, audience, keys = (given[f"jwt_{name}"] for name in ("issuer", "audience", "keys"))
-    if not (issuer or audience or keys):
-        return []
-    if not (issuer and audience and keys):
-        raise ConfigurationError("--jwt-issuer, --jwt-audience and --jwt-keys go together")
-    if not (find_spec("jwt") and find_spec("cryptography")):
-        raise ConfigurationError("JSON Web Tokens need more packages: pip install 'shampoo_queue[jwt]'")
+def _create_verifier(
+    jwt_issuer: str | None, jwt_audience: str | None, jwt_keys: str | None, jwt_profile: str, jwt_client_claim: str
+) -> Verifier | None:
+    if not (jwt_issuer or jwt_audience or jwt_keys):
+        return None
+    if not (jwt_issuer and jwt_audience and jwt_keys):
+        raise ConfigurationError("--jwt-issuer, --jwt-audience and --jwt-keys must be used together")
+    require_extra("jwt", "jwt", "cryptography")
     from shampoo_queue.server.jwt import JwtVerifier
 
-    profile, claim = given["jwt_profile"] or "", given["jwt_client_claim"] or ""
-    return [JwtVerifier(issuer, audience, keys, profile=profile, client_claim=claim)]
+    return JwtVerifier(jwt_issuer, jwt_audience, jwt_keys, profile=jwt_profile, client_claim=jwt_client_claim)
 
 
 def _announce(url: str) -> None:
-    from shampoo_queue.server.serve import speed
-
-    streams.log(f"serving {url} with {speed()}")
+    streams.log(f"serving {url}")
     if current().json:
         streams.write_json({"url": url, "pid": os.getpid()})
-
-
-def _end() -> None:
-    streams.flush()
-    os._exit(ExitStatus.INTERRUPTED)
-
-
-@contextmanager
-def _logged(level: str) -> Iterator[None]:
-    """Send the server's log to standard error, line by line, in the place of what other commands show there."""
-    from shampoo_queue.server.answers import hidden
-
-    handler = LineHandler(lambda *lines: streams.log(*map(hidden, lines)))
-    logs = [(logging.getLogger("shampoo_queue"), level), (logging.getLogger("uvicorn.error"), "warning")]
-    before = [(log, log.handlers, log.level, log.propagate) for log, _ in logs]
-    for log, least in logs:
-        log.handlers, log.propagate = [handler], False
-        log.setLevel(max(LEVELS.index(least), LEVELS.index(level)) * 10 + 10)
-    try:
-        yield
-    finally:
-        for log, handlers, former, propagate in before:
-            log.handlers, log.propagate = handlers, propagate
-            log.setLevel(former)

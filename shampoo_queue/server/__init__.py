@@ -1,4 +1,4 @@
-"""The doors for everyone else: HTTP, MCP, metrics and pages, each a thin adapter over one `Desk`.
+"""The HTTP API, MCP server, metrics and dashboard, each a thin adapter over `service.ToolService`.
 
-``shampoo serve`` runs them all in one process; many such processes may stand side by side on one Redis.
+``shampoo serve`` runs them in one process. All state is in Redis, so any number of servers can share it.
 """

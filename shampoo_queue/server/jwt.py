@@ -1,42 +1,35 @@
-"""Admit callers by JSON Web Tokens that somebody else issues: the mode of an OAuth resource server, beside our tokens.
+"""Verify JSON Web Tokens from an external issuer, as an OAuth resource server. Requires the ``jwt`` extra.
 
-Nothing here issues tokens. A JSON Web Token cannot be revoked: it is good until it expires, so its life should be
-short. What its subject may do, roles and grants, stays the principal's, and is read by every call.
+A JWT cannot be revoked, so it should be short-lived. It only names a principal: roles and grants are still read from
+Redis on every call.
 """
 
 from __future__ import annotations
 
 import asyncio
-import base64
-import binascii
-import http.client
 import json
 import logging
-import socket
-import ssl
-import threading
+import math
+import re
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 from urllib.parse import urlsplit
 
-from starlette.requests import Request
-from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
+import jwt
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.contract.tokens import SCOPES
-from shampoo_queue.operations.arguments import is_unicode
+from shampoo_queue.server.auth import Identity
+from shampoo_queue.server.http import is_loopback
 from shampoo_queue.storage import keys
 
 log = logging.getLogger("shampoo_queue.server")
 
-# The algorithms that may sign, each with the kind of key and the curve it needs. None is symmetric: whoever knows the
-# key with which signatures are checked, and everybody does, could sign too.
+# The key type and curve of each algorithm. Symmetric algorithms are excluded because the key set is public.
 ALGORITHMS: dict[str, tuple[str, str | None]] = {
     **dict.fromkeys(("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"), ("RSA", None)),
     "ES256": ("EC", "P-256"),
@@ -44,41 +37,34 @@ ALGORITHMS: dict[str, tuple[str, str | None]] = {
     "ES512": ("EC", "P-521"),
     "EdDSA": ("OKP", "Ed25519"),
 }
-_LONGEST_TOKEN = 8_192  # characters
-_LARGEST_SET = 256 * 1024  # bytes of a key set
-_MOST_KEYS = 100
-_LAST_INSTANT = 10**12  # seconds since 1970
-_FRESH_SECONDS = 600.0  # a key that was withdrawn is good no longer than this
-_STALE_SECONDS = 86_400.0  # unless the set cannot be had; then no longer than this
-_FETCH_SECONDS = 5.0
-
-
-@dataclass(frozen=True, slots=True)
-class Claims:
-    """What a credential says of who presents it. ``expires_at`` is in seconds since 1970, None for never."""
-
-    client_id: str
-    profile: str
-    scope: str
-    expires_at: float | None
-
-
-class Verifier(Protocol):
-    """Whoever can tell by a credential who presents it; ``profile`` is where its callers are led."""
-
-    profile: str
-
-    async def visitor_of(self, credential: str) -> Claims | None:
-        """Give what a credential says; None when it is no good, whatever is wrong with it."""
+FETCH_SECONDS = 5.0
+_FRESH_SECONDS = 600.0  # how long a withdrawn key stays valid
+_STALE_SECONDS = 86_400.0  # the same, while the issuer is unreachable
+_MAX_KEYS = 100
+_MIN_RSA_BITS = 2048
+_MAX_EXPIRY = 10**12  # Unix seconds
+_TOKEN = re.compile(r"[A-Za-z0-9._-]{1,8192}")
+_CLIENT_ID = re.compile(rf"[^\0\ud800-\udfff]{{1,{limit('project')}}}")
+_PARSE_ERRORS = (jwt.PyJWTError, KeyError, ValueError, TypeError, OverflowError, RecursionError)
 
 
 class JwtVerifier:
-    """Admit whoever presents a JSON Web Token of one issuer that is meant for this server.
+    """Accepts the JWTs that one issuer signs for this server.
 
-    ``audience`` is what ``aud`` must hold: best the URL at which clients reach this server. ``jwks`` is the issuer's
-    key set, a file or an https URL (http only for a server on this machine). ``client_claim`` names the claim that
-    holds the client_id, ``scope_claim`` the one that holds the scopes, apart by blanks or as a list; of those that are
-    ours, the first in the order of `SCOPES` counts, for a caller has one. Raises `ConfigurationError`.
+    Args:
+        issuer: The required ``iss`` claim.
+        audience: The required ``aud`` claim, ideally this server's public URL.
+        jwks: The issuer's key set: a file or an HTTPS URL. Plain HTTP is allowed on loopback.
+        profile: The profile that all of the issuer's tokens belong to.
+        client_claim: The claim that contains the client ID.
+        scope_claim: The claim that contains the scopes, as a list or separated by spaces. If it names several of ours,
+            the first in `SCOPES` applies.
+        algorithms: The allowed signature algorithms.
+        leeway_seconds: The tolerated clock skew.
+        refresh_seconds: The minimum interval between fetches of the key set.
+
+    Raises:
+        ConfigurationError: An argument is invalid.
     """
 
     def __init__(
@@ -94,222 +80,113 @@ class JwtVerifier:
         leeway_seconds: float = 30.0,
         refresh_seconds: float = 30.0,
     ) -> None:
-        if unknown := set(algorithms) - ALGORITHMS.keys():
-            named = ", ".join(sorted(unknown))
-            raise ConfigurationError(f"tokens cannot be signed with {named}: use {', '.join(ALGORITHMS)}")
-        if not issuer or not audience or not algorithms:
-            raise ConfigurationError("an issuer, an audience and an algorithm must be given")
+        if not algorithms or not set(algorithms) <= ALGORITHMS.keys():
+            raise ConfigurationError(f"JWT algorithms must be one or more of {', '.join(ALGORITHMS)}")
+        if not issuer or not audience:
+            raise ConfigurationError("a JWT issuer and audience are required")
         if not keys.PROFILE.fullmatch(profile):
-            raise ConfigurationError(f"{profile!r} cannot be the name of a profile")
-        self._issuer, self._audience, self.profile = issuer, audience, profile
+            raise ConfigurationError(f"invalid profile name {profile!r}")
+        self.issuer, self.audience, self.profile = issuer, audience, profile
         self._client_claim, self._scope_claim = client_claim, scope_claim
-        self._algorithms, self._leeway = tuple(algorithms), leeway_seconds
-        self._keys = KeySet(jwks, refresh_seconds)
+        self._algorithms = tuple(algorithms)
+        self._leeway_seconds = leeway_seconds
+        self._keys = _KeyCache(str(jwks), refresh_seconds)
 
-    def metadata(self) -> dict[str, Any]:
-        """Give the document of RFC 9728, served at ``/.well-known/oauth-protected-resource``."""
-        return {
-            "resource": self._audience,
-            "authorization_servers": [self._issuer],
-            "scopes_supported": list(SCOPES),
-            "bearer_methods_supported": ["header"],
-            "resource_name": "SHAMPOO work queue",
-        }
-
-    async def visitor_of(self, credential: str) -> Claims | None:
-        """Give what a token says when it is genuine, meant for this server and in its time; else None.
-
-        Raises `Unavailable` when the issuer's keys were never to be had.
-        """
-        header = self._header(credential)
-        if header is None:
+    async def verify(self, credential: str) -> Identity | None:
+        """Return a valid token's identity, otherwise None. Raises `Unavailable` without a usable key set."""
+        if not _TOKEN.fullmatch(credential):
             return None
-        key = await self._keys.find(header.get("kid"), header["alg"])
-        claims = None if key is None else self._decoded(credential, key)
-        return None if claims is None else self._claims(claims)
-
-    def _header(self, credential: str) -> dict[str, Any] | None:
-        """Read what a token says of itself, before anything of it is believed."""
-        parts = credential.split(".")
-        if len(credential) > _LONGEST_TOKEN or len(parts) != 3:
-            return None
-        header, claims = _part(parts[0]), _part(parts[1])
-        if header is None or claims is None or claims.get("iss") != self._issuer:
-            return None
-        known = header.get("alg") in self._algorithms and isinstance(header.get("kid", ""), str)
-        return header if known and "crit" not in header else None
-
-    def _decoded(self, credential: str, key: Any) -> dict[str, Any] | None:
-        import jwt
-
         try:
-            claims: dict[str, Any] = jwt.decode(
+            unverified = jwt.decode_complete(credential, options={"verify_signature": False})
+            header = unverified["header"]
+            # Checked early, so that unrelated tokens cannot trigger a fetch.
+            if unverified["payload"]["iss"] != self.issuer or header["alg"] not in self._algorithms or "crit" in header:
+                return None
+            key = await self._keys.get(header.get("kid"), header["alg"])
+            if key is None:
+                return None
+            claims = jwt.decode(
                 credential,
                 key,
                 algorithms=[key.algorithm_name],
-                issuer=self._issuer,
-                audience=self._audience,
-                leeway=self._leeway,
+                issuer=self.issuer,
+                audience=self.audience,
+                leeway=self._leeway_seconds,
                 options={"require": ["exp", "iss", "aud"]},
             )
-        except (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError):
+        except _PARSE_ERRORS:
             return None
-        return claims
+        return self._parse_identity(claims)
 
-    def _claims(self, claims: dict[str, Any]) -> Claims | None:
+    def _parse_identity(self, claims: dict[str, Any]) -> Identity | None:
         client_id, scopes = claims.get(self._client_claim), claims.get(self._scope_claim)
-        given = scopes.split(" ") if isinstance(scopes, str) else scopes if isinstance(scopes, list) else []
-        scope = next((name for name in SCOPES if name in given), None)
-        if scope is None or not isinstance(client_id, str) or not 1 <= len(client_id) <= limit("project"):
+        if isinstance(scopes, str):
+            scopes = scopes.split(" ")
+        if not isinstance(scopes, list) or not isinstance(client_id, str) or not _CLIENT_ID.fullmatch(client_id):
             return None
-        if not is_unicode(client_id) or "\0" in client_id:
+        if not isinstance(claims["exp"], int | float) or claims["exp"] > _MAX_EXPIRY:
             return None
-        ends_at = claims["exp"]
-        if not isinstance(ends_at, int | float) or ends_at > _LAST_INSTANT:
-            return None
-        return Claims(client_id, self.profile, scope, float(ends_at))
+        return next((Identity(client_id, self.profile, scope) for scope in SCOPES if scope in scopes), None)
 
 
-def _part(encoded: str) -> dict[str, Any] | None:
-    """Read one part of a token: base64url of a JSON object."""
-    try:
-        found = json.loads(base64.b64decode(encoded + "=" * (-len(encoded) % 4), b"-_", validate=True))
-    except (ValueError, binascii.Error, RecursionError):
-        return None
-    return found if isinstance(found, dict) else None
+class _KeyCache:
+    """The issuer's signing keys.
 
+    PyJWKClient fetches them. Its own cache is off, because it would reject every token during an issuer outage and
+    would not throttle failed fetches.
+    """
 
-class KeySet:
-    """The keys of an issuer, kept for a while. An unknown one has the set read anew, but not too often."""
+    def __init__(self, source: str, refresh_seconds: float) -> None:
+        url = urlsplit(source)
+        if url.scheme == "http" and not is_loopback(url.hostname or ""):
+            raise ConfigurationError("the JWT key set must be a file or an https URL")
+        self._source = source
+        self._refresh_seconds = refresh_seconds
+        self._keys: list[jwt.PyJWK] = []
+        self._attempted_at = self._loaded_at = -math.inf
+        self._lock = asyncio.Lock()
 
-    def __init__(self, source: str | Path, refresh_seconds: float) -> None:
-        self._source, self._refresh_seconds = str(source), refresh_seconds
-        scheme, host = urlsplit(self._source).scheme, urlsplit(self._source).hostname
-        if scheme == "http" and host not in ("127.0.0.1", "::1", "localhost"):
-            raise ConfigurationError("a key set is read from a file or over https")
-        self._keys: list[dict[str, Any]] = []
-        self._made: dict[tuple[str, str], Any] = {}
-        self._tried_at = self._read_at = float("-inf")
-        self._reading = asyncio.Lock()
-
-    async def find(self, kid: str | None, algorithm: str) -> Any:
-        """Give the key that a token names and its algorithm can use; None when there is none. Raises `Unavailable`."""
-        key = self._find(kid, algorithm)
-        # Who has a key does not wait for another's reading of the set.
-        if key is None or (now() - self._read_at > _FRESH_SECONDS and not self._reading.locked()):
+    async def get(self, key_id: str | None, algorithm: str) -> jwt.PyJWK | None:
+        """Return the matching key, refreshing the set if it is old or has no match."""
+        # A request with a cached key does not wait for another request's refresh.
+        due = now() - self._loaded_at > _FRESH_SECONDS and not self._lock.locked()
+        if due or self._find(key_id, algorithm) is None:
             await self._refresh()
-            key = self._find(kid, algorithm)
-        if now() - self._read_at > _STALE_SECONDS:
-            raise Unavailable("the keys of the issuer cannot be had")
-        return key
+        if now() - self._loaded_at > _STALE_SECONDS:
+            raise Unavailable("cannot load the JWT issuer's keys")
+        return self._find(key_id, algorithm)
 
-    def _find(self, kid: str | None, algorithm: str) -> Any:
-        fitting = [key for key in self._keys if _fits(key, algorithm) and kid in (None, key.get("kid"))]
-        if len(fitting) != 1:  # without a kid, only a set of one key says which is meant
-            return None
-        named = (str(fitting[0].get("kid")), algorithm)
-        if named not in self._made:
-            self._made[named] = _made(fitting[0], algorithm)
-        return self._made[named]
+    def _find(self, key_id: str | None, algorithm: str) -> jwt.PyJWK | None:
+        matches = [key for key in self._keys if key.algorithm_name == algorithm and key_id in (None, key.key_id)]
+        return matches[0] if len(matches) == 1 else None
 
     async def _refresh(self) -> None:
-        """Read the set anew, unless that was tried a moment ago; when it fails, what was read before stays."""
-        async with self._reading:
-            if now() - self._tried_at < self._refresh_seconds:
+        async with self._lock:
+            if now() - self._attempted_at < self._refresh_seconds:
                 return
-            self._tried_at = now()
+            self._attempted_at = now()
             try:
-                async with asyncio.timeout(_FETCH_SECONDS):
-                    found = _keys_of(await asyncio.to_thread(_read, self._source))
-            except (OSError, ValueError, TypeError, http.client.HTTPException, RecursionError) as error:
-                # What the error says may hold what was read; its name is enough.
-                log.warning("the key set of the issuer cannot be read: %s", type(error).__name__)
-                return
-            self._keys, self._made, self._read_at = found, {}, now()
+                self._keys = await asyncio.wait_for(asyncio.to_thread(self._load), FETCH_SECONDS)
+                self._loaded_at = now()
+            except (OSError, *_PARSE_ERRORS) as error:
+                log.warning("cannot load the JWT key set: %s", type(error).__name__)  # the message may quote the body
+
+    def _load(self) -> list[jwt.PyJWK]:
+        if urlsplit(self._source).scheme in ("http", "https"):
+            document = jwt.PyJWKClient(self._source, cache_jwk_set=False, timeout=FETCH_SECONDS).fetch_data()
+        else:
+            document = json.loads(Path(self._source).read_bytes())
+        entries = [entry for entry in document["keys"] if isinstance(entry, dict) and entry.get("use", "sig") == "sig"]
+        return [key for entry in entries[:_MAX_KEYS] for key in _parse_key(entry)]
 
 
-def _fits(key: dict[str, Any], algorithm: str) -> bool:
-    kind, curve = ALGORITHMS[algorithm]
-    return key["kty"] == kind and curve in (None, key.get("crv")) and key.get("alg", algorithm) == algorithm
-
-
-def _made(key: dict[str, Any], algorithm: str) -> Any:
-    """Make a key usable; None when it is none, or so short that its signatures can be forged."""
-    import jwt
-
-    try:
-        made = jwt.PyJWK(key, algorithm)
-    except (jwt.PyJWTError, ValueError, TypeError):
-        return None
-    return None if key["kty"] == "RSA" and made.key.key_size < 2048 else made
-
-
-def _keys_of(content: bytes) -> list[dict[str, Any]]:
-    found = json.loads(content)
-    listed = found.get("keys") if isinstance(found, dict) else None
-    if listed is None:
-        raise ValueError("no key set")
-    signing = [key for key in list(listed) if isinstance(key, dict) and key.get("use", "sig") == "sig"]
-    return [key for key in signing if key.get("kty") in ("RSA", "EC", "OKP")][:_MOST_KEYS]
-
-
-def _read(source: str) -> bytes:
-    """Read a file or fetch a URL, in a thread. No redirect is followed: only the host that was named is believed."""
-    url = urlsplit(source)
-    if url.scheme not in ("http", "https"):
-        with Path(source).open("rb") as file:
-            return _bounded(file.read(_LARGEST_SET + 1))
-    if url.scheme == "http":
-        link = http.client.HTTPConnection(url.hostname or "", url.port, timeout=_FETCH_SECONDS)
-    else:
-        context = ssl.create_default_context()
-        link = http.client.HTTPSConnection(url.hostname or "", url.port, timeout=_FETCH_SECONDS, context=context)
-    late = threading.Timer(_FETCH_SECONDS, _cut, (link,))
-    late.start()
-    try:
-        link.request("GET", f"{url.path or '/'}{'?' if url.query else ''}{url.query}", headers={"Accept": "*/*"})
-        answer = link.getresponse()
-        if answer.status != 200:
-            raise ValueError(f"status {answer.status}")
-        return _bounded(answer.read(_LARGEST_SET + 1))
-    finally:
-        late.cancel()
-        link.close()
-
-
-def _cut(link: http.client.HTTPConnection) -> None:
-    """End a reading that takes too long, however steadily the server drips."""
-    with suppress(OSError, AttributeError):
-        link.sock.shutdown(socket.SHUT_RDWR)
-
-
-def _bounded(content: bytes) -> bytes:
-    if len(content) > _LARGEST_SET:
-        raise ValueError("the key set is too large")
-    return content
-
-
-# Where tokens come from -----------------------------------------------------------------------------------------
-
-METADATA = "/.well-known/oauth-protected-resource"
-
-
-def routes(verifiers: Sequence[Verifier]) -> list[Route]:
-    """Give the routes that tell a client where tokens come from; none without an issuer of somebody else's."""
-    documents = [verifier.metadata() for verifier in verifiers if isinstance(verifier, JwtVerifier)]
-    if not documents:
-        return []
-
-    async def endpoint(_request: Request) -> Response:
-        return JSONResponse(documents[0], headers={"cache-control": "no-cache", "x-content-type-options": "nosniff"})
-
-    return [Route(path, endpoint, methods=["GET"]) for path in (METADATA, f"{METADATA}/mcp")]
-
-
-def challenge(verifiers: Sequence[Verifier]) -> bytes:
-    """Give what a 401 asks for; with an issuer, and an audience that is a URL, where to read of it (RFC 9728, 5.1)."""
-    for verifier in verifiers:
-        resource = urlsplit(str(verifier.metadata()["resource"])) if isinstance(verifier, JwtVerifier) else None
-        if resource and resource.scheme in ("http", "https") and resource.netloc.isascii():
-            return f'Bearer resource_metadata="{resource.scheme}://{resource.netloc}{METADATA}"'.encode()
-    return b"Bearer"
+def _parse_key(entry: dict[str, Any]) -> list[jwt.PyJWK]:
+    """Return one key per algorithm that a JWK supports, or none if it is malformed or too weak."""
+    usable = []
+    for algorithm, key_type in ALGORITHMS.items():
+        if (entry.get("kty"), entry.get("crv")) == key_type and entry.get("alg", algorithm) == algorithm:
+            with suppress(*_PARSE_ERRORS):
+                key = jwt.PyJWK(entry, algorithm)
+                if key.key_type != "RSA" or key.key.key_size >= _MIN_RSA_BITS:
+                    usable.append(key)
+    return usable

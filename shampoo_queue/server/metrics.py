@@ -1,224 +1,140 @@
-"""What Prometheus reads: calls counted in this process, and the counts of the queues that the asker may see.
+"""Prometheus metrics: this process's calls, and job counts for the profiles that the scraper may see.
 
-Labels come from closed sets, but for the profile and, of each profile, its 20 largest kinds; the rest are ``other``.
-No label tells of a project, a principal or a token. Every replica reads the same counts, so take ``max``, not ``sum``,
-of those over replicas.
+Label cardinality is bounded, and no label names a project, principal or token. All replicas report the same job counts,
+so aggregate those with ``max``, not ``sum``.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
-from itertools import chain
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Literal
 
-from shampoo_queue.clock import now
-from shampoo_queue.contract import EXTENSIONS, TOOLS
-from shampoo_queue.contract.errors import ERRORS_BY_CODE, REQUEST_ERRORS, ShampooError
+from cachetools import TTLCache
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from shampoo_queue.client import AsyncShampoo
+from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.stats import count_jobs
-from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import Command, Operation
+from shampoo_queue.operations.stats import UNFINISHED_STATUSES, JobCounts, count_jobs
+from shampoo_queue.server.backend import MAX_PROFILES, read_redis_info
+from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.version import __version__
 
-if TYPE_CHECKING:
-    from shampoo_queue.client import AsyncShampoo
+Interface = Literal["http", "mcp", "ui"]
 
-DOORS = ("http", "mcp", "stdio", "ui")
-LARGEST_KINDS = 20
-STATUSES = ("queued", "claimed", "delayed", "expired", "exhausted")
+CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+CACHE_SECONDS = 2.0
+MAX_KINDS = 20  # per profile; smaller kinds are reported together as "other"
 
 _BUCKETS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-_TOOLS = frozenset(tool.name for tool in (*TOOLS, *EXTENSIONS))
-_CODES = frozenset((*ERRORS_BY_CODE, *REQUEST_ERRORS, "ok", "cancelled"))
-_CACHE_SECONDS = 2.0
-_READ_SECONDS = 3.0  # for one profile; less than a scrape's time
-_TOGETHER = 8  # profiles read at the same time
+_READ_TIMEOUT_SECONDS = 3.0  # per profile; below Prometheus's scrape timeout
+_CONCURRENT_READS = 8
+_REDIS_GAUGES = (
+    ("shampoo_redis_memory_used_bytes", "Memory used by Redis.", "used_memory"),
+    ("shampoo_redis_memory_max_bytes", "The Redis memory limit, or 0 if there is none.", "maxmemory"),
+    ("shampoo_redis_clients", "Connections to Redis.", "connected_clients"),
+)
 
 
-@dataclass(slots=True)
-class _Profile:
-    """What one profile tells: its counts by kind, and of its server the facts of INFO by section."""
-
-    status: dict[str, Any]
-    server: dict[str, str]
+@dataclass(frozen=True, slots=True)
+class _Snapshot:
+    counts: JobCounts
+    redis_info: dict[str, str]
 
 
 class Metrics:
-    """The metrics of one process, in a registry of its own. Needs the extra ``[serve]``."""
+    """The metrics of one server process. Each profile is read at most once per `CACHE_SECONDS`."""
 
     def __init__(self) -> None:
-        import prometheus_client as prometheus
-
-        self._prometheus = prometheus
-        self.content_type = "text/plain; version=0.0.4; charset=utf-8"
-        registry = self._registry = prometheus.CollectorRegistry()
-        self._calls = prometheus.Counter(
-            "shampoo_tool_calls", "Tool calls, by what came of them.", ("tool", "door", "code"), registry=registry
+        registry = self._registry = CollectorRegistry()
+        self._calls = Counter(
+            "shampoo_tool_calls", "Tool calls by result code.", ("tool", "interface", "code"), registry=registry
         )
-        self._seconds = prometheus.Histogram(
+        self._durations = Histogram(
             "shampoo_tool_seconds",
-            "How long tool calls took, waits included.",
-            ("tool", "door"),
+            "Tool call duration, including long polls.",
+            ("tool", "interface"),
             registry=registry,
             buckets=_BUCKETS,
         )
-        self._failures = prometheus.Counter(
-            "shampoo_auth_failures", "Calls with a missing or bad credential.", registry=registry
-        )
-        self.in_flight = prometheus.Gauge(
-            "shampoo_tool_calls_in_flight", "Tool calls begun and not ended.", registry=registry
-        )
-        build = prometheus.Gauge(
-            "shampoo_build_info", "Always 1; the version is a label.", ("version",), registry=registry
-        )
-        build.labels(__version__).set(1)
-        prometheus.ProcessCollector(registry=registry)
-        # What labels lead to, since finding it takes longer than counting.
-        self._counted: dict[tuple[str, str, str], tuple[Any, Any]] = {}
-        # Of each profile, when it was looked at last, and what was found if it could be read.
-        self._seen: dict[str, tuple[float, _Profile | None]] = {}
-        self._looking = asyncio.Lock()
+        self.auth_failures = Counter("shampoo_auth_failures", "Missing or invalid credentials.", registry=registry)
+        self.in_flight = Gauge("shampoo_tool_calls_in_flight", "Tool calls in progress.", registry=registry)
+        build_info = Gauge("shampoo_build_info", "Always 1, labeled with the version.", ("version",), registry=registry)
+        build_info.labels(__version__).set(1)
+        ProcessCollector(registry=registry)
+        self._cache: TTLCache[str, _Snapshot | None] = TTLCache(MAX_PROFILES, CACHE_SECONDS)
+        self._scrape_lock = asyncio.Lock()
+        self._read_slots = asyncio.Semaphore(_CONCURRENT_READS)
 
-    def tool_call(self, tool: str, door: str, code: str, seconds: float) -> None:
-        """Count one call and how long it took; ``code`` is ``ok`` or the refusal's."""
-        named = tool, door, code
-        counted = self._counted.get(named)
-        if counted is None:
-            tool, door = tool if tool in _TOOLS else "other", door if door in DOORS else "other"
-            code = code if code in _CODES else "other"
-            counted = self._calls.labels(tool, door, code), self._seconds.labels(tool, door)
-            if named == (tool, door, code):
-                self._counted[named] = counted
-        counted[0].inc()
-        counted[1].observe(seconds)
+    def record_call(self, tool: str, interface: Interface, code: str, seconds: float) -> None:
+        """Record a tool call. ``tool`` must be a known name or ``other``; ``code`` is ``ok`` or an error code."""
+        self._calls.labels(tool, interface, code).inc()
+        self._durations.labels(tool, interface).observe(seconds)
 
-    def auth_failed(self) -> None:
-        """Count one call with a missing or bad credential."""
-        self._failures.inc()
+    async def render(self, queues: Mapping[str, AsyncShampoo]) -> bytes:
+        """Return the process metrics and the counts of ``queues``, keyed by profile, in Prometheus text format.
 
-    async def text(self, queues: Mapping[str, AsyncShampoo]) -> bytes:
-        """Give what this process counts, and the counts of these queues and no others, in Prometheus' text format.
-
-        Each queue is read at most every 2 seconds. With a Redis that is away, or with no queues, ``shampoo_up`` is 0
-        and what comes from there is missing.
+        A profile that cannot be read is omitted and sets ``shampoo_up`` to 0.
         """
-        async with self._looking:
-            await self._look({name: queue for name, queue in queues.items() if not self._is_fresh(name)})
-            self._seen = {name: seen for name, seen in self._seen.items() if name in queues or self._is_fresh(name)}
-            found = {name: self._seen[name][1] for name in queues}
-        rendered: bytes = self._prometheus.generate_latest(_Told(self._registry, _Queues(found)))
-        return rendered
+        async with self._scrape_lock:
+            snapshots = await asyncio.gather(*(self._read(profile, queue) for profile, queue in queues.items()))
+        collector = _QueueCollector(dict(zip(queues, snapshots, strict=True)))
+        return generate_latest(self._registry) + generate_latest(collector)
 
-    def _is_fresh(self, name: str) -> bool:
-        return name in self._seen and now() - self._seen[name][0] < _CACHE_SECONDS
-
-    async def _look(self, queues: Mapping[str, AsyncShampoo]) -> None:
-        together = asyncio.Semaphore(_TOGETHER)
-
-        async def read(queue: AsyncShampoo) -> _Profile | None:
-            async with together:
-                try:
-                    async with asyncio.timeout(_READ_SECONDS):
-                        return await queue.execute(_read(queue.in_memory))
-                except (ShampooError, TimeoutError):
-                    return None
-
-        found = await asyncio.gather(*map(read, queues.values()))
-        self._seen |= {name: (now(), one) for name, one in zip(queues, found, strict=True)}
+    async def _read(self, profile: str, queue: AsyncShampoo) -> _Snapshot | None:
+        with suppress(KeyError):
+            return self._cache[profile]
+        snapshot = None
+        with suppress(ShampooError, TimeoutError):
+            async with self._read_slots, asyncio.timeout(_READ_TIMEOUT_SECONDS):
+                counts = await queue.execute(count_jobs(Operator("metrics")))
+                snapshot = _Snapshot(counts, await read_redis_info(queue, "memory", "clients", "commandstats"))
+        self._cache[profile] = snapshot
+        return snapshot
 
 
-def _read(in_memory: bool) -> Operation[_Profile]:
-    """Read one profile in an operator's name, and what its server, if there is one, says of itself."""
-    status = asdict((yield from count_jobs(Operator("metrics"))))
-    if in_memory:
-        return _Profile(status, {})
-    info = yield Command(("INFO", "memory", "clients", "commandstats"))
-    lines = (line.split(":", 1) for line in decode_text(info).splitlines() if ":" in line)
-    return _Profile(status, dict(lines))
+class _QueueCollector(Collector):
+    def __init__(self, snapshots: Mapping[str, _Snapshot | None]) -> None:
+        self._snapshots = {profile: snapshot for profile, snapshot in snapshots.items() if snapshot}
+        self._up = bool(snapshots) and all(snapshots.values())
 
-
-class _Told:
-    """Several collectors rendered as one."""
-
-    def __init__(self, *collectors: Any) -> None:
-        self._collectors = collectors
-
-    def collect(self) -> Iterable[Any]:
-        """Give the metrics of each, in turn."""
-        return chain.from_iterable(collector.collect() for collector in self._collectors)
-
-
-class _Queues:
-    """Render what was found of the queues of one scrape; None for one that could not be read."""
-
-    def __init__(self, found: Mapping[str, _Profile | None]) -> None:
-        self._profiles = {name: one for name, one in found.items() if one is not None}
-        self._up = bool(found) and len(self._profiles) == len(found)
-
-    def collect(self) -> Iterable[Any]:
-        """Give the metrics of the queues and of their server."""
-        from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
-
-        up = GaugeMetricFamily("shampoo_up", "1 when every profile could be read, else 0.")
-        up.add_metric((), int(self._up))
-        yield up
-        jobs = GaugeMetricFamily("shampoo_jobs", "Jobs without an outcome.", labels=("profile", "kind", "status"))
+    def collect(self) -> Iterator[Metric]:
+        yield GaugeMetricFamily("shampoo_up", "1 if every profile could be read, otherwise 0.", int(self._up))
+        jobs = GaugeMetricFamily("shampoo_jobs", "Unfinished jobs.", labels=("profile", "kind", "status"))
         oldest = GaugeMetricFamily(
-            "shampoo_oldest_queued_seconds", "How long the earliest claimable job stands.", labels=("profile", "kind")
+            "shampoo_oldest_queued_seconds", "Wait time of the oldest claimable job.", labels=("profile", "kind")
         )
-        damaged = GaugeMetricFamily(
-            "shampoo_damaged_jobs", "Jobs set aside because they were edited beyond use.", labels=("profile",)
-        )
+        damaged = GaugeMetricFamily("shampoo_damaged_jobs", "Jobs quarantined as corrupt.", labels=("profile",))
         partial = GaugeMetricFamily(
-            "shampoo_counts_partial", "1 when there is more than one look counts.", labels=("profile",)
+            "shampoo_counts_partial", "1 if counting hit its limit, so the counts may be too low.", labels=("profile",)
         )
-        for profile, one in self._profiles.items():
-            for kind, row in _by_kind(one.status["kinds"]).items():
-                for status in STATUSES:
-                    jobs.add_metric((profile, kind, status), row[status])
-                oldest.add_metric((profile, kind), row["oldest_seconds"])
-            damaged.add_metric((profile,), one.status["damaged"] or 0)
-            partial.add_metric((profile,), int(one.status["partial"]))
+        for profile, snapshot in self._snapshots.items():
+            rows_by_kind: dict[str, list[Any]] = defaultdict(list)
+            for rank, row in enumerate(snapshot.counts.kinds):
+                rows_by_kind[row["kind"] if rank < MAX_KINDS else "other"].append(row)
+            for kind, rows in rows_by_kind.items():
+                for status in UNFINISHED_STATUSES:
+                    jobs.add_metric((profile, kind, status), sum(row[status] for row in rows))
+                oldest.add_metric((profile, kind), max(row["oldest_seconds"] for row in rows))
+            damaged.add_metric((profile,), snapshot.counts.damaged or 0)
+            partial.add_metric((profile,), int(snapshot.counts.partial))
         yield from (jobs, oldest, damaged, partial)
-        # The profiles of a process stand on one server; on a cluster this is the node of the first.
-        for one in [one for one in self._profiles.values() if one.server][:1]:
-            for name, meaning, value in _of_server(one.server):
-                family = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-                metric = family(name.removesuffix("_total"), meaning)
-                metric.add_metric((), value)
-                yield metric
+        # Profiles share one Redis. On a cluster, this reports the first profile's node.
+        first = next(iter(self._snapshots.values()), None)
+        if first and first.redis_info:
+            yield from _collect_redis_metrics(first.redis_info)
 
 
-def _by_kind(rows: list[dict[str, Any]]) -> dict[str, dict[str, float]]:
-    """Keep the largest kinds apart and put the rest, and a kind that is called so, together as ``other``."""
-    kinds: dict[str, dict[str, float]] = defaultdict(lambda: dict.fromkeys((*STATUSES, "oldest_seconds"), 0.0))
-    for n, row in enumerate(rows):
-        kind = kinds[row["kind"] if n < LARGEST_KINDS else "other"]
-        for status in STATUSES:
-            kind[status] += row[status]
-        kind["oldest_seconds"] = max(kind["oldest_seconds"], row["oldest_seconds"])
-    return kinds
-
-
-def _of_server(info: Mapping[str, str]) -> Iterable[tuple[str, str, float]]:
-    """Give the metrics of the server: name, meaning, value."""
-    scripts = dict(part.split("=", 1) for part in info.get("cmdstat_evalsha", "").split(",") if "=" in part)
-    yield "shampoo_redis_memory_used_bytes", "Memory that Redis uses.", _float(info.get("used_memory"))
-    yield (
-        "shampoo_redis_memory_max_bytes",
-        "Memory that Redis may use; 0 without a limit.",
-        _float(info.get("maxmemory")),
-    )
-    yield "shampoo_redis_clients", "Connections to Redis.", _float(info.get("connected_clients"))
-    yield "shampoo_redis_script_calls_total", "Scripts that Redis ran.", _float(scripts.get("calls"))
-    yield "shampoo_redis_script_seconds_total", "Time that Redis spent in them.", _float(scripts.get("usec")) / 1e6
-
-
-def _float(digits: str | None) -> float:
-    try:
-        return float(digits or 0)
-    except ValueError:
-        return 0.0
+def _collect_redis_metrics(info: Mapping[str, str]) -> Iterator[Metric]:
+    for name, description, field in _REDIS_GAUGES:
+        yield GaugeMetricFamily(name, description, decode_int(info.get(field, "")))
+    evalsha = dict(part.split("=", 1) for part in info.get("cmdstat_evalsha", "").split(",") if "=" in part)
+    calls, microseconds = decode_int(evalsha.get("calls", "")), decode_int(evalsha.get("usec", ""))
+    yield CounterMetricFamily("shampoo_redis_script_calls", "Scripts run by Redis.", calls)
+    yield CounterMetricFamily("shampoo_redis_script_seconds", "Time Redis spent running scripts.", microseconds / 1e6)

@@ -1,44 +1,46 @@
-"""One server of the doors for each engine, and tokens for principals of a fresh profile."""
+"""A shared HTTP server, and tokens for the profile under test."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import cache
 
 import pytest
 
+from shampoo_queue.server.middleware import RequestPolicy
+from tests.server.helpers import (
+    issue_token,
+)
 from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
 
 
-@pytest.fixture(scope="session")
-def doors() -> Iterator[dict[str, RunningServer]]:
-    started: dict[str, RunningServer] = {}
-    yield started
-    for door in started.values():
-        door.__exit__()
+@pytest.fixture(scope="package")
+def start_shared_server() -> Iterator[Callable[[str], RunningServer]]:
+    policy = RequestPolicy(hosts=["shampoo.example"], origins=["https://board.example/"])
+    with ExitStack() as stack:
+        yield cache(lambda url: stack.enter_context(RunningServer(url, policy, failed_per_minute=1_000_000)))
 
 
 @pytest.fixture
-def door(engine: Engine, doors: dict[str, RunningServer]) -> RunningServer:
-    """A server that serves every profile of the engine."""
-    if engine.name not in doors:
-        doors[engine.name] = RunningServer(engine.url, failed_per_minute=1_000_000).__enter__()
-    return doors[engine.name]
+def server(engine: Engine, start_shared_server: Callable[[str], RunningServer]) -> RunningServer:
+    """An HTTP server for every profile on the engine."""
+    return start_shared_server(engine.url)
 
 
 @pytest.fixture
 def conductor(queue: Queue) -> str:
-    """The token of a conductor with project p and untagged work."""
-    return token(queue, "boss", conductor=True)
+    """A token for the conductor ``boss``."""
+    return issue_token(queue, "boss", conductor=True)
 
 
 @pytest.fixture
 def worker(queue: Queue) -> str:
-    """The token of a principal with project p and untagged work."""
-    return token(queue, "worker")
+    """A token for the ordinary principal ``worker``."""
+    return issue_token(queue, "worker")
 
 
-def token(queue: Queue, client_id: str, *, scope: str = "tools", conductor: bool = False) -> str:
-    """Register a principal and give a token of it."""
-    queue.principal(client_id, "", "p", conductor=conductor)
-    return queue.shampoo.registry.issue_token(client_id, scope=scope).token
+@pytest.fixture
+def anyio_backend() -> str:
+    return "asyncio"

@@ -1,29 +1,31 @@
-"""A real server of the doors in this process, and a client that can send any bytes to it."""
+"""The real HTTP server on a background thread, and a client that can send it arbitrary bytes."""
 
 from __future__ import annotations
 
-import asyncio
 import json
+import signal
 import socket
 import threading
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import IO, Any, Self
 
-from starlette.routing import Router
+from starlette.types import ASGIApp, Receive, Scope, Send
 
-from shampoo_queue.server import health, rest
-from shampoo_queue.server.desk import Desk
-from shampoo_queue.server.guard import Guard, Rules
-from shampoo_queue.server.serve import Place, Server, bind
+from shampoo_queue.server.app import create_app
+from shampoo_queue.server.middleware import RequestPolicy
+from shampoo_queue.server.run import Server, ServerConfig, bind
+from shampoo_queue.server.service import ToolService
 
-SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
+
+Headers = Mapping[str, str] | list[tuple[str, str]] | None
 
 
 @dataclass
-class Reply:
-    """An answer as it came."""
+class Response:
+    """An HTTP response, with lowercase header names."""
 
     status: int
     headers: dict[str, str]
@@ -35,131 +37,132 @@ class Reply:
 
     @property
     def error(self) -> tuple[int, str]:
-        """The status and the code of a refusal, whose body must have the one form."""
-        found = self.json
-        assert set(found) == {"error"} and set(found["error"]) == {"code", "message"}, found
-        return self.status, found["error"]["code"]
+        """The status and error code. Asserts that the body is the standard error document."""
+        document = self.json
+        assert set(document) == {"error"} and set(document["error"]) == {"code", "message"}, document
+        return self.status, document["error"]["code"]
 
 
 class RunningServer:
-    """The routes of the tools and of health behind their guard, served by uvicorn in a thread of its own."""
+    """Serves on a free port inside a ``with`` block. ``options`` go to `ToolService`.
 
-    def __init__(self, target: str, rules: Rules | None = None, place: Place | None = None, **options: Any) -> None:
-        self.desk = Desk(target, **options)
-        rules = rules or Rules()
-        routes = [*rest.routes(self.desk), *health.routes(self.desk, open_metrics=rules.open_metrics)]
-        self.guard = Guard(Router(routes, redirect_slashes=False), self.desk, rules)
-        self._socket = bind(Place(port=0))
-        self.port = int(self._socket.getsockname()[1])
-        self._ready = threading.Event()
-        self._failed: BaseException | None = None
-        self.server = Server(self.guard, place or Place(port=0), self._ready.set)
-        self._thread = threading.Thread(target=self._run, name="door")
+    ``default_token`` is added to requests without one, for third-party clients that cannot set headers.
+    """
+
+    def __init__(
+        self,
+        redis_url: str,
+        policy: RequestPolicy | None = None,
+        *,
+        grace_seconds: float = TIMEOUT_SECONDS,
+        maintenance: bool = False,
+        default_token: str | None = None,
+        **options: Any,
+    ) -> None:
+        self.service = ToolService(redis_url, **options)
+        app = create_app(self.service, policy or RequestPolicy())
+        if default_token:
+            app = _add_default_token(app, default_token)
+        config = ServerConfig(port=0, grace_seconds=grace_seconds, maintenance=maintenance)
+        self._listener = bind(config)
+        self.port: int = self._listener.getsockname()[1]
+        self.url = f"http://127.0.0.1:{self.port}"
+        self._ready: Future[None] = Future()
+        self.uvicorn = Server(app, self.service, config, lambda: self._ready.set_result(None))
+        self._thread = threading.Thread(target=self._run, name="http-server", daemon=True)
 
     def _run(self) -> None:
         try:
-            with asyncio.Runner(loop_factory=self.server.config.get_loop_factory()) as runner:
-                runner.run(self._main())
-        except BaseException as error:
-            self._failed = error
-        finally:
-            self._ready.set()
-
-    async def _main(self) -> None:
-        self.loop = asyncio.get_running_loop()
-        async with self.desk:
-            await self.server._serve([self._socket])
+            with self._listener:
+                self.uvicorn.run([self._listener])
+        except Exception as error:
+            self._ready.set_exception(error)
 
     def __enter__(self) -> Self:
         self._thread.start()
-        assert self._ready.wait(SECONDS)
-        if self._failed:
-            raise self._failed
+        self._ready.result(TIMEOUT_SECONDS)
         return self
 
     def __exit__(self, *_: object) -> None:
-        def leave() -> None:
-            self.guard.leave()
-            self.server.should_exit = True
+        if not self.service.draining.is_set():
+            self.stop()
+        self.uvicorn.should_exit = True
+        self.join()
 
-        if self._thread.is_alive():
-            self.loop.call_soon_threadsafe(leave)
-        self._thread.join(SECONDS)
-        assert not self._thread.is_alive(), "the server does not stop"
-        self._socket.close()
+    def stop(self) -> None:
+        """Begin a graceful shutdown, as SIGTERM does."""
+        self.uvicorn.handle_exit(signal.SIGTERM, None)
 
-    def soon(self, act: Callable[[], object]) -> None:
-        """Let the server's loop do something."""
-        self.loop.call_soon_threadsafe(act)
+    def join(self) -> None:
+        """Wait for the server to exit."""
+        self._thread.join(TIMEOUT_SECONDS)
+        assert not self._thread.is_alive(), "the server did not stop"
 
-    # Asking ---------------------------------------------------------------------------------------------------
+    def connect(self) -> socket.socket:
+        """Open a TCP connection."""
+        return socket.create_connection(("127.0.0.1", self.port), TIMEOUT_SECONDS)
 
-    @contextmanager
-    def connected(self) -> Iterator[socket.socket]:
-        with socket.create_connection(("127.0.0.1", self.port), SECONDS) as connection:
-            yield connection
-
-    def send(self, raw: bytes) -> Reply:
-        """Send bytes as they are on a connection of their own, and read one answer."""
-        with self.connected() as connection:
+    def send(self, raw: bytes) -> Response:
+        """Send bytes on a new connection and read one response."""
+        with self.connect() as connection:
             connection.sendall(raw)
-            return answer(connection)
+            return read_response(connection)
 
-    def ask(
-        self,
-        method: str,
-        path: str,
-        body: bytes | None = None,
-        headers: Mapping[str, str] | list[tuple[str, str]] | None = None,
-        token: str | None = None,
-    ) -> Reply:
-        return self.send(self.spelled(method, path, body, headers, token))
+    def request(
+        self, method: str, path: str, body: bytes | None = None, headers: Headers = None, token: str | None = None
+    ) -> Response:
+        """Send one request; see `encode`."""
+        return self.send(self.encode(method, path, body, headers, token))
 
-    def spelled(
-        self,
-        method: str,
-        path: str,
-        body: bytes | None = None,
-        headers: Mapping[str, str] | list[tuple[str, str]] | None = None,
-        token: str | None = None,
+    def encode(
+        self, method: str, path: str, body: bytes | None = None, headers: Headers = None, token: str | None = None
     ) -> bytes:
-        """Write a request as it goes over the wire."""
+        """Serialize a request without validating it. Host and the content headers have defaults."""
         pairs = list(headers.items() if isinstance(headers, Mapping) else headers or [])
         names = {name.lower() for name, _ in pairs}
         if "host" not in names:
             pairs.append(("Host", f"127.0.0.1:{self.port}"))
         if token is not None:
             pairs.append(("Authorization", f"Bearer {token}"))
-        if body is not None and "content-length" not in names and "transfer-encoding" not in names:
+        if body is not None and not names & {"content-length", "transfer-encoding"}:
             pairs.append(("Content-Length", str(len(body))))
         if body is not None and "content-type" not in names:
             pairs.append(("Content-Type", "application/json"))
         head = "".join(f"{name}: {value}\r\n" for name, value in pairs)
         return f"{method} {path} HTTP/1.1\r\n{head}\r\n".encode() + (body or b"")
 
-    def call(self, tool: str, arguments: Any, token: str | None, **headers: str) -> Reply:
-        """Call a tool; a header's name is written with underscores."""
-        named = {name.replace("_", "-"): value for name, value in headers.items()}
-        return self.ask("POST", f"/v1/tools/{tool}", json.dumps(arguments).encode(), named, token)
+    def call(self, tool: str, arguments: Any, token: str | None, **headers: str) -> Response:
+        """Call a tool. Underscores in header names become hyphens."""
+        headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        return self.request("POST", f"/v1/tools/{tool}", json.dumps(arguments).encode(), headers, token)
 
 
-def answer(connection: socket.socket) -> Reply:
-    """Read one answer; interim ones are passed over."""
-    return answers(connection, 1)[0]
+def _add_default_token(app: ASGIApp, token: str) -> ASGIApp:
+    async def wrapper(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "http" and b"authorization" not in dict(scope["headers"]):
+            scope["headers"].append((b"authorization", f"Bearer {token}".encode()))
+        await app(scope, receive, send)
+
+    return wrapper
 
 
-def answers(connection: socket.socket, count: int) -> list[Reply]:
-    """Read so many answers."""
+def read_response(connection: socket.socket) -> Response:
+    """Read one response, skipping informational ones."""
+    return read_responses(connection, 1)[0]
+
+
+def read_responses(connection: socket.socket, count: int) -> list[Response]:
+    """Read the responses to pipelined requests."""
     with connection.makefile("rb") as stream:
-        return [_read(stream) for _ in range(count)]
+        return [_parse_response(stream) for _ in range(count)]
 
 
-def _read(stream: IO[bytes]) -> Reply:
+def _parse_response(stream: IO[bytes]) -> Response:
     while line := stream.readline():
         status, headers = int(line.split()[1]), {}
-        while (line := stream.readline().strip()) != b"":
+        while line := stream.readline().strip():
             name, _, value = line.decode("latin-1").partition(":")
             headers[name.lower()] = value.strip()
         if status >= 200:
-            return Reply(status, headers, stream.read(int(headers.get("content-length", 0))))
-    raise ConnectionError("closed without an answer")
+            return Response(status, headers, stream.read(int(headers.get("content-length", 0))))
+    raise ConnectionError("the connection closed without a response")

@@ -1,37 +1,42 @@
-"""The pages under ``/ui``: what the queue holds and what was done, for people; complete without a script."""
+"""The dashboard under ``/ui`` and the tool catalogue at ``/tools``. Every page works without JavaScript."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from functools import partial
 
 from starlette.routing import BaseRoute, Route
 
-from shampoo_queue.server.ui import actions, pages, signing, static
-from shampoo_queue.server.ui.door import Door, lead_to
+from shampoo_queue.server.service import ToolService
+from shampoo_queue.server.ui import actions, views
+from shampoo_queue.server.ui.catalogue import show_catalogue
+from shampoo_queue.server.ui.login import SIGN_IN_PATH, Login
+from shampoo_queue.server.ui.rendering import redirect_to, serve_static
 
-if TYPE_CHECKING:
-    from shampoo_queue.server.desk import Desk
 
-
-def routes(desk: Desk) -> list[BaseRoute]:
-    """Give the routes of the pages of one desk."""
-    door = Door(desk)
-    shown = pages.Pages(door)
-    moves = actions.Actions(door)
+def build_routes(service: ToolService) -> list[BaseRoute]:
+    """Return the dashboard's routes."""
+    login = Login(service)
+    view, action = login.protect_view, login.protect_action
     return [
-        Route("/", lead_to("/ui")),
-        Route("/ui", door.page(shown.overview)),
-        Route("/ui/jobs", door.page(shown.jobs)),
-        Route("/ui/jobs/{job_id}", door.page(shown.job)),
-        Route("/ui/jobs/{job_id}/{move}", door.action(moves.job), methods=["POST"]),
-        Route("/ui/lanes", door.page(shown.lanes)),
-        Route("/ui/lanes/{lane_id}", door.page(shown.lane)),
-        Route("/ui/lanes/{lane_id}/{move}", door.action(moves.lane), methods=["POST"]),
-        Route("/ui/history", door.page(shown.history)),
-        Route("/ui/principals", door.page(shown.principals)),
-        Route("/ui/tokens/{token_id}/revoke", door.action(moves.revoke), methods=["POST"]),
-        *actions.addresses(),
-        *signing.routes(door),
-        *static.routes(),
-        Route("/ui/{rest:path}", door.missing),
+        Route("/", redirect_to("/ui")),
+        Route("/tools", show_catalogue),
+        Route("/ui", view(views.show_overview)),
+        Route("/ui/jobs", view(views.show_jobs)),
+        Route("/ui/jobs/{job_id}", view(views.show_job)),
+        Route("/ui/lanes", view(views.LaneBoard().show)),
+        Route("/ui/lanes/{lane_id}", view(views.show_lane)),
+        Route("/ui/history", view(views.show_history)),
+        Route("/ui/principals", view(views.show_principals)),
+        Route("/ui/jobs/{job_id}/{action}", action(partial(actions.update_job, service)), methods=["POST"]),
+        Route("/ui/lanes/{lane_id}/{action}", action(partial(actions.update_lane, service)), methods=["POST"]),
+        Route("/ui/tokens/{token_id}/revoke", action(actions.revoke_token), methods=["POST"]),
+        Route(SIGN_IN_PATH, login.sign_in, methods=["GET", "POST"]),
+        Route("/ui/sign-out", login.sign_out, methods=["POST"]),
+        # Opening a form's URL, for example from the browser history, leads to the page with the form.
+        *(Route(f"/ui/jobs/{{id}}/{name}", redirect_to("/ui/jobs/{id}")) for name in actions.JOB_ACTIONS),
+        *(Route(f"/ui/lanes/{{id}}/{name}", redirect_to("/ui/lanes/{id}")) for name in actions.LANE_ACTIONS),
+        Route("/ui/tokens/{token_id}/revoke", redirect_to("/ui/principals")),
+        Route("/ui/sign-out", redirect_to("/ui")),
+        Route("/ui/static/{name}", serve_static),
+        Route("/ui/{rest:path}", login.show_not_found),
     ]

@@ -1,101 +1,133 @@
-"""Make moves from the pages: each a move of the contract or of an operator, in the name of who is signed in."""
+"""Dashboard forms, and which of them to show. Hiding a form is a convenience: the Lua scripts enforce the rules."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
 
+from shampoo_queue.contract import LANE_TRANSITIONS
 from shampoo_queue.contract.errors import CallError, InvalidArgument, NotFound
-from shampoo_queue.server.ui import words
-from shampoo_queue.server.ui.door import Door, Form, back, lead_to
+from shampoo_queue.operations.controls import Controls
+from shampoo_queue.operations.registry import RegistryOperations, Token
+from shampoo_queue.server.auth import RequestContext, Role
+from shampoo_queue.server.service import ToolService
+from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
+from shampoo_queue.server.ui.login import Form
+from shampoo_queue.server.ui.rendering import redirect_with_flash
+from shampoo_queue.server.ui.sessions import Session
 
-if TYPE_CHECKING:
-    from shampoo_queue.server.sessions import Session
-
-JOB_MOVES = ("release", "fail", "requeue")
-LANE_MOVES = ("state", "review", "merge")
-
-
-def addresses() -> list[BaseRoute]:
-    """Lead who loads a form's address, for instance after signing in again, to the page that has the form."""
-    return [
-        *(Route(f"/ui/jobs/{{job_id}}/{move}", lead_to("/ui/jobs/{job_id}")) for move in JOB_MOVES),
-        *(Route(f"/ui/lanes/{{lane_id}}/{move}", lead_to("/ui/lanes/{lane_id}")) for move in LANE_MOVES),
-        Route("/ui/tokens/{token_id}/revoke", lead_to("/ui/principals")),
-        Route("/ui/sign-out", lead_to("/ui")),
-    ]
+JOB_ACTIONS = ("release", "fail", "requeue")
+# The tool behind each action, and the form fields that become its arguments.
+LANE_ACTIONS = {
+    "state": ("lane_set_state", ["state"]),
+    "review": ("lane_review", ["decision"]),
+    "merge": ("lane_merge", ["outcome", "result_commit"]),
+}
+_REVIEW_DECISIONS = {"": ("submit",), "changes_requested": ("submit",), "pending": ("approve", "request-changes")}
 
 
-class Actions:
-    """What the forms of the pages do."""
+@dataclass(frozen=True, slots=True)
+class LaneChoices:
+    """The execution states, review decisions and merge outcomes that a user can choose for a lane."""
 
-    def __init__(self, door: Door) -> None:
-        self._door = door
+    states: tuple[str, ...] = ()
+    decisions: tuple[str, ...] = ()
+    outcomes: tuple[str, ...] = ()
 
-    async def job(self, request: Request, session: Session, form: Form) -> Response:
-        """Release a job, complete it as failed, or requeue it."""
-        job_id, move = request.path_params["job_id"], request.path_params["move"]
-        visitor = session.visitor
-        path = words.job_at(job_id)
-        try:
-            if move == "release":
-                await visitor.act("job_release", {"job_id": job_id}, fence=_fence(form))
-                return back(session, path, "released")
-            if move == "fail":
-                arguments = {"job_id": job_id, "outcome": "failed", "result_ref": form.get("result_ref", "")}
-                await visitor.act("job_complete", arguments, fence=_fence(form))
-                return back(session, path, "failed")
-            if move == "requeue":
-                await visitor.requeue(job_id, fence=_fence(form))
-                return back(session, path, "requeued")
-        except CallError as error:
-            return _said_on(session, path, error)
+
+async def update_job(service: ToolService, request: Request, session: Session, form: Form) -> Response:
+    """Release, fail or requeue a job."""
+    job_id, action = request.path_params["job_id"], request.path_params["action"]
+    context, fence = session.context, _parse_fence(form)
+    try:
+        if action == "release":
+            await service.call(context, "job_release", {"job_id": job_id}, fence=fence, interface="ui")
+        elif action == "fail":
+            arguments = {"job_id": job_id, "outcome": "failed", "result_ref": form.get("result_ref", "")}
+            await service.call(context, "job_complete", arguments, fence=fence, interface="ui")
+        elif action == "requeue":
+            await context.execute(Controls(context.operator, context.identity.profile).requeue(job_id, fence=fence))
+        else:
+            raise NotFound
+    except CallError as error:
+        return _flash_or_raise(session, build_job_url(job_id), error)
+    return redirect_with_flash(session, build_job_url(job_id), action)
+
+
+async def update_lane(service: ToolService, request: Request, session: Session, form: Form) -> Response:
+    """Change a lane's execution, review or merge state."""
+    lane_id, action = request.path_params["lane_id"], request.path_params["action"]
+    if action not in LANE_ACTIONS:
         raise NotFound
-
-    async def lane(self, request: Request, session: Session, form: Form) -> Response:
-        """Move a lane's execution state, its review, or record its merge."""
-        lane_id, move = request.path_params["lane_id"], request.path_params["move"]
-        act, path = session.visitor.act, words.lane_at(lane_id)
-        try:
-            if move == "state":
-                await act("lane_set_state", {"lane_id": lane_id, "state": form.get("state", "")})
-                return back(session, path, "moved")
-            if move == "review":
-                await act("lane_review", {"lane_id": lane_id, "decision": form.get("decision", "")})
-                return back(session, path, "reviewed")
-            if move == "merge":
-                arguments = {"lane_id": lane_id, "outcome": form.get("outcome", "")}
-                await act("lane_merge", {**arguments, "result_commit": form.get("result_commit", "")})
-                return back(session, path, "merged")
-        except CallError as error:
-            return _said_on(session, path, error)
-        raise NotFound
-
-    async def revoke(self, request: Request, session: Session, form: Form) -> Response:
-        """Revoke a token."""
-        path = "/ui/principals"
-        try:
-            changed = await session.visitor.revoke_token(request.path_params["token_id"])
-        except CallError as error:
-            return _said_on(session, path, error)
-        return back(session, path, "revoked" if changed else "unchanged")
+    tool, fields = LANE_ACTIONS[action]
+    arguments = {"lane_id": lane_id} | {field: form.get(field, "") for field in fields}
+    try:
+        await service.call(session.context, tool, arguments, interface="ui")
+    except CallError as error:
+        return _flash_or_raise(session, build_lane_url(lane_id), error)
+    return redirect_with_flash(session, build_lane_url(lane_id), action)
 
 
-def _fence(form: Form) -> int | None:
-    """Give the acquisition that the page showed, so that a late click never touches a later one."""
+async def revoke_token(request: Request, session: Session, _form: Form) -> Response:
+    """Revoke a token."""
+    context = session.context
+    registry = RegistryOperations(context.operator, context.identity.profile)
+    try:
+        changed = await context.execute(registry.revoke_token(request.path_params["token_id"]))
+    except CallError as error:
+        return _flash_or_raise(session, "/ui/principals", error)
+    return redirect_with_flash(session, "/ui/principals", "revoke" if changed else "already_revoked")
+
+
+def _parse_fence(form: Form) -> int | None:
+    """Return the fence that the page displayed, so that a stale page cannot affect a newer claim."""
     fence = form.get("fence", "")
-    if not fence:
-        return None
-    if not fence.isascii() or not fence.isdigit() or len(fence) > 18:
-        raise InvalidArgument("fence must be a whole number")
-    return int(fence)
+    if not re.fullmatch("[0-9]{0,18}", fence):
+        raise InvalidArgument("fence must be an integer")
+    return int(fence) if fence else None
 
 
-def _said_on(session: Session, path: str, error: CallError) -> Response:
-    """Let the entry's own page say a refusal; what needs its detail, or hides the entry, has a page of its own."""
-    if error.http_status in (403, 409):
-        return back(session, path, error.code)
-    raise error
+def _flash_or_raise(session: Session, path: str, error: CallError) -> Response:
+    """Report a denial or conflict on the original page. Other errors get the error page."""
+    if error.http_status not in (403, 409):
+        raise error
+    return redirect_with_flash(session, path, error.code)
+
+
+def list_job_actions(context: RequestContext, role: Role, job: Mapping[str, Any]) -> set[str]:
+    """Return the `JOB_ACTIONS` that would currently succeed for this user."""
+    owns, claimed = job["owner"] == context.identity.client_id, job["state"] == "claimed"
+    allowed = {
+        "release": claimed and (role.conductor or owns),
+        "fail": claimed and (role.conductor or (owns and job["status"] == "claimed")),
+        "requeue": role.conductor and (job["status"] == "exhausted" or job["state"] == "failed"),
+    }
+    return {action for action in JOB_ACTIONS if allowed[action] and context.has_scope("ops:write")}
+
+
+def list_lane_choices(context: RequestContext, role: Role, lane: Mapping[str, Any]) -> LaneChoices:
+    """Return the lane updates that would currently succeed for this user."""
+    if not context.has_scope("ops:write"):
+        return LaneChoices()
+    decisions = _REVIEW_DECISIONS.get(lane["review_state"], ())
+    if not role.conductor:
+        can_submit = "submit" in decisions and lane["assignee"] == context.identity.client_id
+        return LaneChoices(decisions=decisions if can_submit else ())
+    allowed = {
+        "merged": lane["state"] == "done" and lane["review_state"] == "approved",
+        "conflicted": lane["state"] in ("in_progress", "done"),
+        "skipped": lane["state"] != "done",
+    }
+    outcomes = tuple(outcome for outcome in allowed if allowed[outcome] and lane["merge_state"] != "merged")
+    return LaneChoices(LANE_TRANSITIONS.get(lane["state"], ()), decisions, outcomes)
+
+
+def can_revoke(context: RequestContext, role: Role, token: Token) -> bool:
+    """Return whether the user may revoke a token: their own, or any as a conductor with access to all projects."""
+    owns = token.client_id == context.identity.client_id
+    return context.has_scope("ops:write") and (owns or (role.conductor and role.all_projects))

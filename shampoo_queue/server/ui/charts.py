@@ -1,22 +1,26 @@
-"""Draw the last hour as small charts of SVG, with their figures as text beside them."""
+"""Compute SVG geometry for the overview's charts from per-minute statistics, oldest first."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from statistics import fmean
+from typing import Any, NamedTuple
 
-from shampoo_queue.server.ui import words
+from shampoo_queue.server.ui.filters import format_count, format_milliseconds
 
-WIDTH, HEIGHT = 600, 120  # of the drawing's own units; the page stretches it
-_ENDS = {"wait_ms": ("claimed",), "run_ms": ("completed", "failed")}  # the moves that end each length
-_STEPS = (10, 12, 15, 20, 25, 30, 40, 50, 60, 80, 100)
+WIDTH, HEIGHT = 600, 120  # viewBox units
+_MINUTES_PER_ROW = 5
+_COUNTERS = ("created", "completed", "failed")
+_SAMPLE_COUNTERS = {"wait_ms": ("claimed",), "run_ms": ("completed", "failed")}  # the events behind each duration
+_AXIS_STEPS = (10, 12, 15, 20, 25, 30, 40, 50, 60, 80, 100)
+
+Minutes = Sequence[Mapping[str, Any]]
 
 
-@dataclass(frozen=True, slots=True)
-class Bar:
-    """One minute's stack: two rectangles on each other."""
+class Bar(NamedTuple):
+    """One minute's failed jobs stacked on its completed jobs."""
 
     x: float
     width: float
@@ -27,112 +31,98 @@ class Bar:
 
 
 @dataclass(frozen=True, slots=True)
-class Throughput:
-    """What was created, completed and failed in each minute."""
+class ThroughputChart:
+    """Bars for finished jobs and a polyline for created jobs. ``exact`` is false if events were sampled."""
 
-    bars: tuple[Bar, ...]
+    bars: list[Bar]
     created: str
-    most: int
+    axis_max: int
     totals: dict[str, float]
     exact: bool
-
-    @property
-    def empty(self) -> bool:
-        return not any(self.totals.values())
+    empty: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Length:
-    """A mean length of time in each minute; minutes without one are gaps."""
+class DurationChart:
+    """Polylines of the mean duration per minute, with gaps where there is no data."""
 
-    lines: tuple[str, ...]
-    most_ms: float
+    lines: list[str]
+    axis_max_ms: int
     last_ms: float | None
     mean_ms: float | None
     exact: bool
-
-    @property
-    def empty(self) -> bool:
-        return self.mean_ms is None
+    empty: bool
 
 
-def throughput(minutes: Sequence[dict[str, Any]]) -> Throughput:
-    """Draw the counts of minutes, oldest first."""
-    ends = [minute["completed"] + minute["failed"] for minute in minutes]
-    most = _round_up(max([*ends, *(minute["created"] for minute in minutes), 1]))
+def plot_throughput(minutes: Minutes) -> ThroughputChart:
+    """Plot the jobs created, completed and failed per minute."""
+    axis_max = _choose_axis_max([max(minute["created"], minute["completed"] + minute["failed"]) for minute in minutes])
     step = WIDTH / max(1, len(minutes))
-    bars = []
-    for n, minute in enumerate(minutes):
-        done, failed = (minute[name] / most * HEIGHT for name in ("completed", "failed"))
-        if done or failed:
-            top = HEIGHT - done
-            bars.append(Bar(_r(n * step + 1), _r(step - 2), _r(top), _r(done), _r(top - failed), _r(failed)))
-    created = _points([(n * step + step / 2, minute["created"] / most) for n, minute in enumerate(minutes)])
-    totals = {name: sum(minute[name] for minute in minutes) for name in ("created", "claimed", "completed", "failed")}
-    return Throughput(tuple(bars), created, most, totals, _exact(minutes))
+    bars, created = [], []
+    for index, minute in enumerate(minutes):
+        created.append(((index + 0.5) * step, minute["created"] / axis_max))
+        completed, failed = (minute[name] / axis_max * HEIGHT for name in ("completed", "failed"))
+        if completed or failed:
+            geometry = (index * step + 1, step - 2, HEIGHT - completed, completed, HEIGHT - completed - failed, failed)
+            bars.append(Bar(*(round(value, 1) for value in geometry)))
+    totals = {name: sum(minute[name] for minute in minutes) for name in (*_COUNTERS, "claimed")}
+    empty = not any(totals.values())
+    return ThroughputChart(bars, _format_points(created), axis_max, totals, _is_exact(minutes), empty)
 
 
-def length(minutes: Sequence[dict[str, Any]], name: str) -> Length:
-    """Draw the mean length ``name`` (``wait_ms`` or ``run_ms``) of minutes, oldest first."""
-    known = [minute[name] for minute in minutes if minute[name] is not None]
-    most = float(_round_up(max([*known, 1])))
+def plot_durations(minutes: Minutes, field: str) -> DurationChart:
+    """Plot ``wait_ms`` or ``run_ms``."""
+    values = [minute[field] for minute in minutes if minute[field] is not None]
+    axis_max = _choose_axis_max(values)
     step = WIDTH / max(1, len(minutes))
-    lines: list[list[tuple[float, float]]] = [[]]
-    for n, minute in enumerate(minutes):
-        if minute[name] is None:
-            lines.append([])
+    segments: list[list[tuple[float, float]]] = [[]]
+    for index, minute in enumerate(minutes):
+        if minute[field] is None:
+            segments.append([])
         else:
-            lines[-1].append((n * step + step / 2, minute[name] / most))
-    drawn = tuple(_points(line if len(line) > 1 else _dash(line[0], step)) for line in lines if line)
-    return Length(drawn, most, known[-1] if known else None, _mean(minutes, name), _exact(minutes))
+            segments[-1].append(((index + 0.5) * step, minute[field] / axis_max))
+    for segment in segments:
+        if len(segment) == 1:  # a single point would be invisible, so widen it to a dash
+            x, fraction = segment.pop()
+            segment.extend([(x - step / 2, fraction), (x + step / 2, fraction)])
+    lines = [_format_points(segment) for segment in segments if segment]
+    last_ms = values[-1] if values else None
+    return DurationChart(lines, axis_max, last_ms, _average(minutes, field), _is_exact(minutes), empty=not values)
 
 
-def table(minutes: Sequence[dict[str, Any]], together: int = 5) -> list[dict[str, str]]:
-    """Give the same figures in words, as rows of a table, several minutes a row."""
+def tabulate(minutes: Minutes) -> list[dict[str, str]]:
+    """Return the charts' data as formatted table rows of five minutes each."""
     rows = []
-    for n in range(0, len(minutes), together):
-        part = minutes[n : n + together]
-        exact = _exact(part)
-        row = {
-            name: words.count(sum(minute[name] for minute in part), exact)
-            for name in ("created", "completed", "failed")
-        }
-        row |= {name: words.short(_mean(part, name), exact) for name in _ENDS}
-        rows.append({"at": part[0]["at"], **row})
+    for start in range(0, len(minutes), _MINUTES_PER_ROW):
+        group = minutes[start : start + _MINUTES_PER_ROW]
+        exact = _is_exact(group)
+        counts = {name: format_count(sum(minute[name] for minute in group), exact) for name in _COUNTERS}
+        durations = {field: format_milliseconds(_average(group, field), exact) for field in _SAMPLE_COUNTERS}
+        rows.append({"at": group[0]["at"], **counts, **durations})
     return rows
 
 
-def _exact(minutes: Sequence[dict[str, Any]]) -> bool:
+def _is_exact(minutes: Minutes) -> bool:
     return all(minute["sampled"] == minute["events"] for minute in minutes)
 
 
-def _mean(minutes: Sequence[dict[str, Any]], name: str) -> float | None:
-    """Give the mean over minutes, each with the weight of the moves that ended such a length in it."""
-    known = [
-        (minute[name], sum(minute[move] for move in _ENDS[name]) or 1) for minute in minutes if minute[name] is not None
-    ]
-    weight = sum(moves for _, moves in known)
-    return sum(mean * moves for mean, moves in known) / weight if known else None
+def _average(minutes: Minutes, field: str) -> float | None:
+    """Average a duration over minutes, weighted by the number of jobs in each."""
+    measured = [minute for minute in minutes if minute[field] is not None]
+    weights = [sum(minute[name] for name in _SAMPLE_COUNTERS[field]) or 1 for minute in measured]
+    return fmean([minute[field] for minute in measured], weights) if measured else None
 
 
-def _dash(point: tuple[float, float], step: float) -> list[tuple[float, float]]:
-    """Make a lone point visible."""
-    return [(point[0] - step / 2, point[1]), (point[0] + step / 2, point[1])]
+def _format_points(points: list[tuple[float, float]]) -> str:
+    return " ".join(f"{x:.1f},{HEIGHT - fraction * HEIGHT:.1f}" for x, fraction in points)
 
 
-def _points(line: list[tuple[float, float]]) -> str:
-    return " ".join(f"{_r(x)},{_r(HEIGHT - share * HEIGHT)}" for x, share in line)
-
-
-def _round_up(value: float) -> int:
-    """Give the next number that reads well as the top of an axis."""
-    if value <= 10:
-        return math.ceil(value)
-    power = 1
-    while value > 100 * power:
-        power *= 10
-    return next(step * power for step in _STEPS if step * power >= value)
-
-
-def _r(number: float) -> float:
-    return round(number, 1)
+def _choose_axis_max(values: list[float]) -> int:
+    """Return the smallest round number that no value exceeds."""
+    peak = max([1, *values])
+    if peak <= 10:
+        return math.ceil(peak)
+    scale = 1
+    while peak > 100 * scale:
+        scale *= 10
+    return next(step * scale for step in _AXIS_STEPS if step * scale >= peak)

@@ -21,6 +21,9 @@ from shampoo_queue import Shampoo
 from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract import errors, tokens
 from shampoo_queue.operations.arguments import INVALID_ID
+from shampoo_queue.operations.controls import Controls
+from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.server.ui.sessions import SessionStore
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_code
@@ -396,17 +399,18 @@ def test_a_server_for_others_needs_no_more_than_the_doors_have(server: Server, s
     with RunningServer(url_of(server, "door")) as door:
 
         async def pages() -> None:
-            visitor = await door.desk.admit(own.token)
-            await visitor.requeue(scenario.job)
-            assert len((await visitor.tokens())[0]) == 3
-            cookie, _ = await door.desk.sessions.begin(own.token)
-            assert await door.desk.sessions.find(cookie) is not None
-            await visitor.revoke_token(tool.token_id)
+            context = await door.service.auth.identify(own.token)
+            operations = RegistryOperations(context.operator, context.identity.profile)
+            await context.execute(Controls(context.operator, context.identity.profile).requeue(scenario.job))
+            assert len((await context.execute(operations.tokens_page(None)))[0]) == 3
+            sessions = SessionStore(door.service)
+            assert await sessions.get(await sessions.create(own.token)) is not None
+            await context.execute(operations.revoke_token(tool.token_id))
 
-        assert door.ask("GET", "/readyz").status == 200
+        assert door.request("GET", "/readyz").status == 200
         assert door.call("job_create", {"kind": "k", "project": "p"}, tool.token).status == 200
-        assert b"shampoo_jobs" in door.ask("GET", "/metrics", token=scrape.token).body
-        asyncio.run_coroutine_threadsafe(pages(), door.loop).result(60)
+        assert b"shampoo_jobs" in door.request("GET", "/metrics", token=scrape.token).body
+        asyncio.run_coroutine_threadsafe(pages(), door.uvicorn.loop).result(60)
         assert door.call("job_claim", {}, tool.token).status == 401
     scenario.queue.shampoo.ops.change_setting("keep_jobs", 0)
     scenario.worker.job_complete(job_id=scenario.worker.job_claim().job_id, outcome="completed")

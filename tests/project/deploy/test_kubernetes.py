@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.server.guard import Rules
+from shampoo_queue.server.middleware import RequestPolicy
 from tests.project.deploy.programs import DEPLOY, check_line, documents, packaged, program, run, validate
 from tests.project.deploy.test_monitoring import expressions
 from tests.support.http_server import RunningServer
@@ -168,13 +168,13 @@ def test_a_pod_is_scraped_under_whatever_name_and_serves_only_under_its_own(queu
     tool, scrape = (queue.shampoo.registry.issue_token("w", scope=scope).token for scope in ("tools", "metrics"))
     host = {"Host": "serve.shampoo.svc:8080"}
     with RunningServer(queue.engine.url) as door:
-        assert door.ask("GET", "/metrics", headers=host, token=scrape).status == 200
-        assert door.ask("GET", "/metrics", headers=host).error == (401, "unauthenticated")
-        assert door.ask("GET", "/metrics", headers=host, token=tool).error == (403, "denied")
-        assert door.ask("POST", "/v1/tools/job_claim", b"{}", host, tool).error == (400, "bad_request")
-    with RunningServer(queue.engine.url, Rules(open_metrics=True)) as door:
-        assert door.ask("GET", "/metrics", headers=host).error == (400, "bad_request")
-        assert door.ask("GET", "/metrics").status == 200
+        assert door.request("GET", "/metrics", headers=host, token=scrape).status == 200
+        assert door.request("GET", "/metrics", headers=host).error == (401, "unauthenticated")
+        assert door.request("GET", "/metrics", headers=host, token=tool).error == (403, "denied")
+        assert door.request("POST", "/v1/tools/job_claim", b"{}", host, tool).error == (400, "bad_request")
+    with RunningServer(queue.engine.url, RequestPolicy(open_metrics=True)) as door:
+        assert door.request("GET", "/metrics", headers=host).error == (400, "bad_request")
+        assert door.request("GET", "/metrics").status == 200
 
 
 def test_whoever_runs_may_do_little(objects: list[dict[str, Any]]) -> None:

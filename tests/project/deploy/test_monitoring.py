@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 import shutil
@@ -18,9 +17,8 @@ from urllib.parse import quote
 import pytest
 
 from shampoo_queue.contract import TOOLS
-from shampoo_queue.server.metrics import Metrics
 from tests.conftest import REAL
-from tests.server.test_metrics import scrape
+from tests.server.helpers import scrape
 from tests.support.http_server import RunningServer
 from tests.support.programs import require
 from tests.support.queue import Clock, Queue
@@ -42,10 +40,10 @@ def run(*command: str | Path, folder: Path = DEPLOY / "prometheus") -> tuple[int
 def everything(queue: Queue, clock: Clock) -> bytes:
     """Give metrics in which every family has a sample."""
     create_sample_jobs(queue, clock)
-    metrics = Metrics()
-    for tool in TOOLS:
-        metrics.tool_call(tool.name, "http", "ok", 0.01)
-    return asyncio.run(scrape(metrics, queue))
+    with RunningServer(queue.engine.url) as server:
+        for tool in TOOLS:
+            server.service.metrics.record_call(tool.name, "http", "ok", 0.01)
+        return scrape(server, queue)
 
 
 def expressions() -> Iterator[str]:
@@ -164,9 +162,9 @@ def test_a_real_prometheus_scrapes_a_real_server(queue: Queue, tmp_path: Path) -
     tokens = {scope: issue("a", scope=scope).token for scope in ("metrics", "tools")}
     with RunningServer(queue.engine.url) as door:
         body = b'{"kind": "none"}'
-        assert door.ask("POST", "/v1/tools/job_claim", body, token=tokens["tools"]).status == 200
-        assert door.ask("GET", "/metrics", token=tokens["tools"]).status == 403
-        assert door.ask("GET", "/metrics", token=tokens["metrics"][:-1]).status == 401
+        assert door.request("POST", "/v1/tools/job_claim", body, token=tokens["tools"]).status == 200
+        assert door.request("GET", "/metrics", token=tokens["tools"]).status == 403
+        assert door.request("GET", "/metrics", token=tokens["metrics"][:-1]).status == 401
         with scraping(tmp_path, door.port, tokens["metrics"]) as api:
             (target,) = ask(f"{api}/targets", lambda found: [one["health"] for one in found] == ["up"])
             assert target["lastError"] == "" and "shp_" not in json.dumps(target)

@@ -12,7 +12,7 @@ from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
-REASON = f"the profile's keys are of schema {keys.SCHEMA + 1}, not the supported one ({keys.SCHEMA})"
+REASON = f"the profile uses schema {keys.SCHEMA + 1}; this server needs schema {keys.SCHEMA}"
 
 redis7 = pytest.mark.parametrize("engine", ["redis7"], indirect=True)
 
@@ -34,8 +34,8 @@ def test_a_call_is_refused_with_the_reason_which_is_logged_once(newer: Queue, ca
             reply = door.call("job_claim", {}, token)
             assert reply.error == (503, "unavailable")
             assert REASON in reply.json["error"]["message"]
-        assert REASON in door.ask("GET", "/metrics", token=scrape).json["error"]["message"]
-        assert door.ask("GET", "/readyz").status == 200  # it serves other profiles
+        assert REASON in door.request("GET", "/metrics", token=scrape).json["error"]["message"]
+        assert door.request("GET", "/readyz").status == 200  # it serves other profiles
     said = [record.getMessage() for record in caplog.records if "schema" in record.getMessage()]
     assert len(said) == 1
     assert f"profile {newer.profile} has schema {keys.SCHEMA + 1}" in said[0]

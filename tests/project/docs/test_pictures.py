@@ -21,7 +21,7 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from tests.project.docs import terminal
-from tests.server.ui.scene import Scene
+from tests.server.ui.sample_data import SampleData
 from tests.support.queue import Engine, Queue
 
 # Rich's own frame would fetch fonts from another host, and names one in a comment.
@@ -75,7 +75,7 @@ def studio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Studio]:
         queue.profile = "saphira"
         queue.shampoo.close()
         queue.shampoo = queue.connect()
-        Scene(queue).play()
+        SampleData(queue).generate()
         queue.command("DEL", queue.key("test-clock"))  # from here on the server's own, as commands have it
         folder = os.environ.get("SHAMPOO_SCREENSHOTS")
         taken = Path(folder).resolve() if folder else tmp_path_factory.mktemp("images")

@@ -1,4 +1,4 @@
-"""The catalogue page says of each tool what the contract's table says, and finds what is asked."""
+"""The tool catalogue page and its search."""
 
 from __future__ import annotations
 
@@ -9,47 +9,45 @@ import pytest
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
-from shampoo_queue.server import catalogue
-from tests.server.ui.site import Person, Strict
-
-pytestmark = pytest.mark.parametrize("engine", ["redis7"], indirect=True)
+from shampoo_queue.server.ui import catalogue
+from tests.server.ui.helpers import Browser, ParsedPage
 
 
-def shown(html: str) -> list[str]:
-    """Give the names of the tools that are not hidden."""
-    articles = [given for tag, given in Strict(html).tags if tag == "article"]
+def list_visible(html: str) -> list[str]:
+    """Return the names of the visible tools."""
+    articles = [attributes for tag, attributes in ParsedPage(html).tags if tag == "article"]
     assert len(articles) == len(contract.TOOLS)
-    return [given["id"] for given in articles if "hidden" not in given]
+    return [attributes["id"] for attributes in articles if "hidden" not in attributes]
 
 
-def part_of(html: str, tool: str) -> str:
-    return Strict(html[html.index(f'<article class="panel tool" id="{tool}"') :].partition("</article>")[0]).text
+def get_section(html: str, tool: str) -> str:
+    return ParsedPage(html[html.index(f'<article class="panel tool" id="{tool}"') :].partition("</article>")[0]).text
 
 
-def test_it_needs_no_token_and_is_sound(stranger: Person) -> None:
-    answer = stranger.get("/tools")
-    assert answer.status_code == 200
-    assert Strict(answer.text).problems == []
-    assert answer.headers["content-security-policy"].startswith("default-src 'none'")
-    assert "9 documented tools" in answer.text
+def test_catalogue_is_public_and_valid(anonymous: Browser) -> None:
+    response = anonymous.get("/tools")
+    assert response.status_code == 200
+    assert ParsedPage(response.text).problems == []
+    assert response.headers["content-security-policy"].startswith("default-src 'none'")
+    assert "9 documented tools" in response.text
 
 
 @pytest.mark.parametrize("tool", contract.TOOLS, ids=lambda tool: tool.name)
-def test_each_tool_is_told_whole(stranger: Person, tool: contract.Tool) -> None:
-    text = part_of(stranger.get("/tools").text, tool.name)
-    for wanted in (tool.access, tool.summary, tool.boundaries, tool.lifecycle, *tool.events, *tool.result_keys):
-        assert wanted in text
+def test_each_tool_is_fully_described(anonymous: Browser, tool: contract.Tool) -> None:
+    text = get_section(anonymous.get("/tools").text, tool.name)
+    for expected in (tool.access, tool.summary, tool.boundaries, tool.lifecycle, *tool.events, *tool.result_keys):
+        assert expected in text
     for name, schema in contract.argument_schema(tool.name)["properties"].items():
         assert name in text
         for value in re.findall(r'"(?:maxLength|maximum)": (\d+)', json.dumps(schema)):
             assert f"{int(value):,}" in text, f"{name} has a limit"
         for choice in re.findall(r'"enum": \[(.*?)\]', json.dumps(schema)):
-            assert all(one.strip('" ') in text for one in choice.split(","))
+            assert all(item.strip('" ') in text for item in choice.split(","))
     for code in tool.error_codes:
         assert code in text
         assert ERRORS_BY_CODE[code].base_message in text
-    for door in ("HTTP", "Python", "Command line", "MCP"):
-        assert door in text
+    for interface in ("HTTP", "Python", "Command line", "MCP"):
+        assert interface in text
     for call in (
         f"/v1/tools/{tool.name}",
         f"client.{tool.name}(",
@@ -59,16 +57,17 @@ def test_each_tool_is_told_whole(stranger: Person, tool: contract.Tool) -> None:
         assert call in text
 
 
-def test_names_within_a_text_are_shown_as_code(stranger: Person) -> None:
-    html = stranger.get("/tools").text
+def test_backticks_are_rendered(anonymous: Browser) -> None:
+    html = anonymous.get("/tools").text
     assert "``" not in html
-    assert "<code>job_create</code> named a lane that does not exist." in html
     assert html.count("<h4>Errors</h4>") == len(contract.TOOLS)
 
 
-def test_what_every_tool_answers_is_told_once(stranger: Person) -> None:
-    html = stranger.get("/tools").text
-    common = Strict(html[html.index('<section class="panel tool" id="every-tool"') :].partition("</section>")[0]).text
+def test_common_errors_are_listed(anonymous: Browser) -> None:
+    html = anonymous.get("/tools").text
+    common = ParsedPage(
+        html[html.index('<section class="panel tool" id="every-tool"') :].partition("</section>")[0]
+    ).text
     for code in contract.COMMON_ERRORS:
         assert code in common
         assert str(ERRORS_BY_CODE[code].http_status) in common
@@ -76,31 +75,31 @@ def test_what_every_tool_answers_is_told_once(stranger: Person) -> None:
 
 
 @pytest.mark.parametrize(
-    "asked, found",
+    "query, expected",
     [
         ("", [tool.name for tool in contract.TOOLS]),
         ("lease_seconds", ["job_claim"]),
         ("LEASE_EXPIRED", ["job_complete", "job_release"]),
-        ("conductors verdict", ["lane_review"]),
+        ("decision request-changes", ["lane_review"]),
         ("result_commit", ["lane_list", "lane_merge"]),
         ("xyzzy", []),
         ('"><script>', []),
     ],
 )
-def test_it_finds_tools_by_all_words_asked(stranger: Person, asked: str, found: list[str]) -> None:
-    answer = stranger.client.get("/tools", params={"q": asked})
-    assert shown(answer.text) == found
-    assert Strict(answer.text).problems == []
-    assert f"{len(found)} {'tool' if len(found) == 1 else 'tools'}" in answer.text
+def test_search_matches_all_words(anonymous: Browser, query: str, expected: list[str]) -> None:
+    response = anonymous.client.get("/tools", params={"q": query})
+    assert list_visible(response.text) == expected
+    assert ParsedPage(response.text).problems == []
+    assert f"{len(expected)} {'tool' if len(expected) == 1 else 'tools'}" in response.text
 
 
-def test_a_very_long_question_is_cut(stranger: Person) -> None:
-    assert len(stranger.client.get("/tools", params={"q": "x" * 5_000}).text) < 200_000
+def test_long_query_is_truncated(anonymous: Browser) -> None:
+    assert f'value="{"x" * 200}"' in anonymous.client.get("/tools", params={"q": "x" * 5_000}).text
 
 
-def test_the_examples_are_the_tables_own(engine: object) -> None:
-    for entry in catalogue.entries():
+def test_curl_examples_match_the_contract() -> None:
+    for entry in catalogue.build_entries():
         http = entry.examples[0]
         body = http.call.partition("-d ")[2].strip("'")
         assert json.loads(body) == entry.tool.example
-        assert json.loads(http.answer) == entry.tool.example_result
+        assert json.loads(http.result) == entry.tool.example_result

@@ -11,11 +11,10 @@ from typing import Any
 
 import pytest
 
-from tests.server.mcp.serving import EMBEDDED, PROGRAM, Serving
+from tests.support.cli import PROGRAM
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.system.interop import clients
-
-pytestmark = EMBEDDED
 
 HERE = Path(__file__).parent
 BASELINE = HERE / "expected-failures.yml"
@@ -39,15 +38,15 @@ def token(queue: Queue) -> str:
 
 
 @pytest.fixture
-def serving(queue: Queue, token: str) -> Iterator[Serving]:
+def serving(queue: Queue, token: str) -> Iterator[RunningServer]:
     """The doors over HTTP, open for clients that can send no header."""
-    with Serving(queue.engine.url, unlocked=token) as started:
+    with RunningServer(queue.engine.url, default_token=token) as started:
         yield started
 
 
 @pytest.mark.parametrize("scenario, version, checks", SCENARIOS)
 def test_the_conformance_suite_passes_with_the_four_named_baselines(
-    serving: Serving, tmp_path: Path, scenario: str, version: str, checks: int
+    serving: RunningServer, tmp_path: Path, scenario: str, version: str, checks: int
 ) -> None:
     clients.wanted("node")
     suite = clients.package("@modelcontextprotocol/conformance") / "dist/index.js"
@@ -74,7 +73,7 @@ def inspector(*line: str, home: Path) -> subprocess.CompletedProcess[str]:
 @pytest.mark.parametrize("era", ["modern", "legacy"])
 @pytest.mark.parametrize("road", ["http", "stdio"])
 def test_the_inspector_finds_nothing_odd_in_the_schemas_and_calls(
-    queue: Queue, serving: Serving, token: str, tmp_path: Path, road: str, era: str
+    queue: Queue, serving: RunningServer, token: str, tmp_path: Path, road: str, era: str
 ) -> None:
     clients.wanted("node")
     where = {
@@ -101,12 +100,12 @@ def test_the_inspector_finds_nothing_odd_in_the_schemas_and_calls(
 
 def test_the_inspector_is_told_that_a_token_is_wanted(queue: Queue, tmp_path: Path) -> None:
     clients.wanted("node")
-    with Serving(queue.engine.url) as serving:
+    with RunningServer(queue.engine.url) as serving:
         ended = inspector(f"{serving.url}/mcp", "--transport", "http", "--method", "tools/list", home=tmp_path)
     assert ended.returncode == 3
 
 
-def test_the_inspector_puts_a_load_on_it(serving: Serving, token: str, tmp_path: Path) -> None:
+def test_the_inspector_puts_a_load_on_it(serving: RunningServer, token: str, tmp_path: Path) -> None:
     clients.wanted("node")
     where = [f"{serving.url}/mcp", "--transport", "http", "--header", f"Authorization: Bearer {token}"]
     call = ["--method", "tools/call", "--tool-name", "lane_list", "--tool-args-json", "{}"]
@@ -124,7 +123,7 @@ def last_line(ended: subprocess.CompletedProcess[str]) -> str:
     return ended.stdout.strip().splitlines()[-1]
 
 
-def test_the_typescript_sdk_v1_works_a_job(serving: Serving, token: str, tmp_path: Path) -> None:
+def test_the_typescript_sdk_v1_works_a_job(serving: RunningServer, token: str, tmp_path: Path) -> None:
     clients.wanted("node")
     ended = clients.run(clients.node(), HERE / "sdk_v1.cjs", f"{serving.url}/mcp", token, home=tmp_path)
     assert last_line(ended) == "worked a job"
@@ -132,7 +131,7 @@ def test_the_typescript_sdk_v1_works_a_job(serving: Serving, token: str, tmp_pat
 
 @pytest.mark.parametrize("options", [[], ["remote"]], ids=["redis", "bridge"])
 def test_the_typescript_sdk_v1_works_a_job_over_standard_input(
-    queue: Queue, serving: Serving, token: str, tmp_path: Path, options: list[str]
+    queue: Queue, serving: RunningServer, token: str, tmp_path: Path, options: list[str]
 ) -> None:
     clients.wanted("node")
     where = ["--remote", serving.url] if options else ["--url", queue.engine.url]
@@ -143,21 +142,21 @@ def test_the_typescript_sdk_v1_works_a_job_over_standard_input(
 
 @pytest.mark.parametrize("mode, version", [("auto", "2026-07-28"), ("legacy", "2025-11-25")])
 def test_the_typescript_sdk_v2_works_a_job(
-    serving: Serving, token: str, tmp_path: Path, mode: str, version: str
+    serving: RunningServer, token: str, tmp_path: Path, mode: str, version: str
 ) -> None:
     clients.wanted("node")
     ended = clients.run(clients.node(), HERE / "sdk_v2.cjs", f"{serving.url}/mcp", token, mode, home=tmp_path)
     assert last_line(ended) == f"worked a job at {version}"
 
 
-def test_the_python_sdk_1_works_a_job(serving: Serving, token: str, tmp_path: Path) -> None:
+def test_the_python_sdk_1_works_a_job(serving: RunningServer, token: str, tmp_path: Path) -> None:
     clients.wanted("python-sdk")
     python = clients.program("python-sdk", "python")
     ended = clients.run(python, HERE / "python_sdk.py", f"{serving.url}/mcp", token, home=tmp_path)
     assert last_line(ended) == "worked a job at 2025-11-25"
 
 
-def test_an_agent_works_a_job(queue: Queue, serving: Serving, token: str, tmp_path: Path) -> None:
+def test_an_agent_works_a_job(queue: Queue, serving: RunningServer, token: str, tmp_path: Path) -> None:
     clients.wanted("pydantic-ai")
     job_id = queue.shampoo.client("boss").job_create(kind="agent", payload="hello").job_id
     python = clients.program("pydantic-ai", "python")
@@ -166,7 +165,9 @@ def test_an_agent_works_a_job(queue: Queue, serving: Serving, token: str, tmp_pa
     assert queue.events(job_id) == ["job.created", "job.claimed", "job.completed"]
 
 
-def test_mcp_remote_carries_a_client_without_http_to_the_door(serving: Serving, token: str, tmp_path: Path) -> None:
+def test_mcp_remote_carries_a_client_without_http_to_the_door(
+    serving: RunningServer, token: str, tmp_path: Path
+) -> None:
     clients.wanted("node")
     bridge = clients.package("mcp-remote") / "dist/proxy.js"
     where = [

@@ -26,7 +26,7 @@ def door(queue: Queue) -> Iterator[RunningServer]:
 def test_the_document_is_valid(door: RunningServer, queue: Queue, tmp_path: Path) -> None:
     clients.wanted("openapi")
     document = tmp_path / "openapi.json"
-    document.write_bytes(door.ask("GET", "/v1/openapi.json").body)
+    document.write_bytes(door.request("GET", "/v1/openapi.json").body)
     ended = clients.run(clients.program("openapi", "openapi-spec-validator"), document, home=tmp_path)
     assert (ended.returncode, "OK" in ended.stdout) == (0, True), ended.stdout[:2000]
 

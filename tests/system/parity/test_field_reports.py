@@ -15,7 +15,7 @@ from shampoo_queue import contract
 from shampoo_queue.contract import tokens
 from tests.contract.argument_cases import EMPTY_IS_ABSENT, REQUIRED
 from tests.contract.helpers import PROJECT
-from tests.support.http_server import answer
+from tests.support.http_server import read_response
 from tests.support.queue import Engine, Queue
 from tests.system.parity.cases import STORY
 from tests.system.parity.conftest import Open
@@ -171,7 +171,7 @@ def ask(serving: Serve, path: str, lines: list[bytes], body: bytes) -> Any:
     head += [b"Accept: application/json, text/event-stream", b"Content-Length: %d" % len(body), *lines]
     with socket.create_connection(("127.0.0.1", serving.port), 30) as connection:
         connection.sendall(b"\r\n".join(head) + b"\r\n\r\n" + body)
-        return answer(connection)
+        return read_response(connection)
 
 
 @pytest.mark.parametrize("path", ["/v1/tools/job_claim", "/v1/tools/nope", "/mcp"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import chain
@@ -13,8 +14,9 @@ from shampoo_queue.contract.errors import BadRequest, ConfigurationError, Invali
 from shampoo_queue.operations.history import read_event
 from shampoo_queue.pump import payload
 from shampoo_queue.pump.network import parse_networks
-from shampoo_queue.server import answers, jsonrpc
+from shampoo_queue.server import strict_json
 from shampoo_queue.server.jwt import JwtVerifier
+from shampoo_queue.server.mcp import jsonrpc
 from shampoo_queue.transport.topology import route
 
 
@@ -40,7 +42,9 @@ def _text(raw: bytes) -> str:
 
 def _arguments(raw: bytes) -> object:
     """Check the arguments of the tool that the first byte chooses."""
-    return validate_arguments(TOOLS[raw[0] % len(TOOLS)] if raw else TOOLS[0], answers.parse(raw[1:])).provided()
+    return validate_arguments(
+        TOOLS[raw[0] % len(TOOLS)] if raw else TOOLS[0], strict_json.parse_object(raw[1:])
+    ).provided()
 
 
 def _entry(raw: bytes) -> object:
@@ -50,13 +54,15 @@ def _entry(raw: bytes) -> object:
     return read_event((b"7-0", list(fields)))
 
 
-_header = JwtVerifier("https://issuer", "here", Path("none"))._header
+_verifier = JwtVerifier("https://unrelated.example", "here", Path("none"))
 
 PARSERS = {
-    "a body": Parser(answers.parse, (BadRequest,), b'{"kind":"k","payload":"\\u00e9\\ud800","n":[1.5e3,null]}'),
+    "a body": Parser(
+        strict_json.parse_object, (BadRequest,), b'{"kind":"k","payload":"\\u00e9\\ud800","n":[1.5e3,null]}'
+    ),
     "a message": Parser(
-        jsonrpc.read,
-        (jsonrpc.Malformed,),
+        jsonrpc.parse_message,
+        (jsonrpc.MalformedMessage,),
         b'{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"job_claim","arguments":{},'
         b'"_meta":{"shampoo/fence":1}}}',
     ),
@@ -68,7 +74,7 @@ PARSERS = {
     ),
     "a token": Parser(tokens.read, (), tokens.mint().encode()),
     "the head of a JSON Web Token": Parser(
-        lambda raw: _header(_text(raw)),
+        lambda raw: asyncio.run(_verifier.verify(_text(raw))),
         (),
         b"eyJhbGciOiJSUzI1NiIsImtpZCI6ImEifQ.eyJpc3MiOiJodHRwczovL2lzc3VlciJ9.c2lnbmF0dXJl",
     ),

@@ -5,16 +5,15 @@ Pages, logs and deliveries have such tests of their own, in tests/server/ui, tes
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 
 import pytest
 
 from shampoo_queue.cli import streams
-from shampoo_queue.server.metrics import Metrics
-from tests.server.test_metrics import named, scrape
+from tests.server.helpers import read_metric, scrape
 from tests.support.cli import TERMINAL_ESCAPES, Cli, plain
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.system.security.living import live, read
 
@@ -38,8 +37,8 @@ def test_no_command_lets_text_command_the_terminal(queue: Queue, monkeypatch: py
 
 def test_metrics_and_exports_read_back_as_they_were_written(queue: Queue) -> None:
     live(queue, NAME, TERMINAL_ESCAPES)
-    text = asyncio.run(scrape(Metrics(), queue))
-    assert {labels["kind"] for labels, _ in named(text, "shampoo_jobs")} == {NAME}
+    with RunningServer(queue.engine.url) as server:
+        assert set(read_metric(scrape(server, queue), "shampoo_jobs", "kind")) == {NAME}
     lines = [json.loads(line) for line in Cli(queue).run("export").out.split(b"\n")[:-1]]
     assert {line["payload"] for line in lines if "job_id" in line} == {TERMINAL_ESCAPES}
     assert {line["kind"] for line in lines if "job_id" in line} == {NAME}

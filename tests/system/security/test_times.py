@@ -65,7 +65,7 @@ def timed(door: RunningServer, worlds: list[World], tool: str) -> Compared:
         token, requests = world.door.token(client_id), set[bytes]()
         for n in (1, 2):
             given = {name: world.ids.get(f"{value[1:]} {n}", value) for name, value in arguments.items()}
-            requests.add(door.spelled("POST", f"/v1/tools/{tool}", json.dumps(given).encode(), token=token))
+            requests.add(door.encode("POST", f"/v1/tools/{tool}", json.dumps(given).encode(), token=token))
         arms.append(itertools.cycle(sorted(requests)).__next__)
     return compare(door.port, SAMPLES, arms)
 

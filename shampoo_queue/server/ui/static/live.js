@@ -1,25 +1,27 @@
-// Keep the page fresh while somebody looks at it. Without this script every page is complete, only as old as its load.
+// Progressive enhancement: refreshes live panels, updates timers and filters the catalogue. Pages work without it.
 
-const EVERY = 2000; // milliseconds between two polls of a panel
+const POLL_MS = 2000;
 
 const panels = [...document.querySelectorAll("[data-live]")];
-let tag = null;
+const renderedHtml = new Map();
+const clockOffsetMs = Date.parse(document.body.dataset.now) - Date.now() || 0; // server time minus browser time
+let etag = null;
 
-/** Ask for the panels of this very page again, and put those in place that differ. */
+/** Fetch this page's live panels, and show a warning if that fails. */
 async function refresh() {
-  const address = new URL(location.href);
-  address.searchParams.set("part", "live");
+  const url = new URL(location.href);
+  url.searchParams.set("part", "live");
   let fresh = true;
   try {
-    const headers = tag ? { "If-None-Match": tag } : {};
-    const answer = await fetch(address, { headers, redirect: "error", signal: AbortSignal.timeout(5 * EVERY) });
-    if (answer.status === 200) {
-      // A panel that somebody is busy with is asked for again the next time.
-      tag = place(await answer.text()) ? answer.headers.get("ETag") : null;
-    } else if (answer.status === 401) {
-      location.reload(); // the session is over: the server leads to the sign-in page
+    const headers = etag ? { "If-None-Match": etag } : {};
+    const response = await fetch(url, { headers, redirect: "error", signal: AbortSignal.timeout(5 * POLL_MS) });
+    if (response.status === 200) {
+      // Drop the ETag if a panel was skipped, so that the next poll fetches it again.
+      etag = updatePanels(await response.text()) ? response.headers.get("ETag") : null;
+    } else if (response.status === 401) {
+      location.reload(); // the session has ended, so this redirects to the sign-in page
     } else {
-      fresh = answer.status === 304;
+      fresh = response.status === 304;
     }
   } catch {
     fresh = false;
@@ -28,36 +30,33 @@ async function refresh() {
   document.querySelector("[data-stale]").hidden = fresh;
 }
 
-/** Put new panels in place; tell whether none had to wait. */
-function place(html) {
-  const box = document.createElement("template");
-  box.innerHTML = html;
-  let all = true;
-  for (const part of box.content.children) {
-    const panel = panels.find((one) => one.dataset.live === part.dataset.part);
-    if (!panel || panel.last === part.innerHTML) continue;
-    if (isBusy(panel)) {
-      all = false;
+/** Replace the panels that changed. Returns false if one was skipped because it is in use. */
+function updatePanels(html) {
+  const container = document.createElement("template");
+  container.innerHTML = html;
+  let complete = true;
+  for (const fragment of container.content.children) {
+    const panel = panels.find((candidate) => candidate.dataset.live === fragment.dataset.part);
+    if (!panel || renderedHtml.get(panel) === fragment.innerHTML) continue;
+    if (isInUse(panel)) {
+      complete = false;
     } else {
-      panel.last = part.innerHTML;
-      panel.innerHTML = part.innerHTML;
+      renderedHtml.set(panel, fragment.innerHTML);
+      panel.innerHTML = fragment.innerHTML;
     }
   }
-  tick();
-  return all;
+  updateTimers();
+  return complete;
 }
 
-/** Tell whether somebody is in the middle of a panel: in a field or link, an open disclosure, a selection. */
-function isBusy(panel) {
-  const chosen = getSelection();
-  const selecting = !chosen.isCollapsed && panel.contains(chosen.anchorNode);
+/** Whether replacing a panel would lose the user's focus, selection or open form. */
+function isInUse(panel) {
+  const selection = getSelection();
+  const selecting = !selection.isCollapsed && panel.contains(selection.anchorNode);
   return selecting || panel.contains(document.activeElement) || panel.querySelector("details[open]") !== null;
 }
 
-// How far this computer's clock is from the server's.
-const clock = Number(document.body.dataset.now || Date.now()) - Date.now();
-
-function length(milliseconds) {
+function formatDuration(milliseconds) {
   const seconds = Math.round(milliseconds / 1000);
   if (seconds < 60) return `${seconds} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min ${seconds % 60} s`;
@@ -66,42 +65,36 @@ function length(milliseconds) {
 }
 
 /** Count leases down and ages up. */
-function tick() {
-  const now = Date.now() + clock;
-  for (const time of document.querySelectorAll("time[data-counts]")) {
-    const rest = Date.parse(time.dateTime) - now;
-    if (time.dataset.counts === "down") time.textContent = rest > 0 ? `${length(rest)} left` : "expired";
-    else time.textContent = length(Math.max(0, -rest));
+function updateTimers() {
+  const now = Date.now() + clockOffsetMs;
+  for (const timer of document.querySelectorAll("time[data-counts]")) {
+    const remaining = Date.parse(timer.dateTime) - now;
+    if (timer.dataset.counts === "up") timer.textContent = formatDuration(Math.max(0, -remaining));
+    else timer.textContent = remaining > 0 ? `${formatDuration(remaining)} left` : "expired";
   }
 }
 
-let running = false;
-if (panels.length) {
-  setInterval(async () => {
-    if (document.hidden || running) return;
-    running = true;
-    await refresh();
-    running = false;
-  }, EVERY);
-}
-if (document.querySelector("[data-live], time[data-counts]")) setInterval(tick, 1000);
-
-// A flash line belongs to one answer: reloading the page should not say it again.
-const here = new URL(location.href);
-if (here.searchParams.has("flash")) {
-  here.searchParams.delete("flash");
-  history.replaceState(null, "", here);
+async function poll() {
+  if (!document.hidden) await refresh();
+  setTimeout(poll, POLL_MS);
 }
 
-// The catalogue filters as somebody types; without the script its form does the same.
+if (panels.length) setTimeout(poll, POLL_MS);
+if (document.querySelector("[data-live], time[data-counts]")) setInterval(updateTimers, 1000);
+
+// Remove the flash parameter, so that a reload does not repeat the message.
+const pageUrl = new URL(location.href);
+if (pageUrl.searchParams.has("flash")) {
+  pageUrl.searchParams.delete("flash");
+  history.replaceState(null, "", pageUrl);
+}
+
 const search = document.querySelector("input[data-filters]");
 search?.addEventListener("input", () => {
   const words = search.value.toLowerCase().split(/\s+/).filter(Boolean);
-  let shown = 0;
   for (const item of document.querySelectorAll("[data-words]")) {
-    const fits = words.every((word) => item.dataset.words.includes(word));
-    item.hidden = !fits;
-    if (fits && item.matches("article")) shown += 1;
+    item.hidden = !words.every((word) => item.dataset.words.includes(word));
   }
-  document.querySelector("[data-count]").textContent = `${shown} ${shown === 1 ? "tool" : "tools"}`;
+  const count = document.querySelectorAll("article[data-words]:not([hidden])").length;
+  document.querySelector("[data-count]").textContent = `${count} ${count === 1 ? "tool" : "tools"}`;
 });

@@ -1,0 +1,178 @@
+"""The HTTP API: ``POST /v1/tools/{tool}`` and the documents that describe it."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
+from functools import cache, partial
+from typing import Any
+from urllib.parse import urlsplit
+
+from starlette.datastructures import Headers
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response
+from starlette.routing import BaseRoute, Route
+
+from shampoo_queue.contract import Meta, Tool, ToolResult, argument_schema, limit, result_schema
+from shampoo_queue.contract.errors import BadRequest, CallError, Denied, InvalidArgument
+from shampoo_queue.contract.tokens import SCOPES
+from shampoo_queue.server import openapi
+from shampoo_queue.server.auth import Verifier
+from shampoo_queue.server.http import JsonResponse, read_json_body
+from shampoo_queue.server.service import ToolService
+from shampoo_queue.server.strict_json import parse_object
+
+_MAX_WAIT_SECONDS = 30
+_OAUTH_METADATA_PATH = "/.well-known/oauth-protected-resource"
+_SINGLE_HEADERS = ("Content-Encoding", "Content-Type", "Expect", "Idempotency-Key", "Shampoo-Fence", "Shampoo-Holder")
+_WAIT_PREFERENCE = re.compile(r'wait\s*=\s*("?)(?P<seconds>[0-9]+)\1', re.IGNORECASE)
+
+
+def build_routes(service: ToolService) -> list[BaseRoute]:
+    """Return the API's routes, the most frequently used first."""
+    routes: list[BaseRoute] = [
+        Route("/v1/tools/{tool}", partial(_call_tool, service), methods=["POST"]),
+        _serve_document("/v1/tools", partial(_list_tools, service.tools.values())),
+        _serve_document("/v1/openapi.json", partial(openapi.build_document, service.tools.values())),
+    ]
+    if verifier := service.auth.verifier:
+        for path in (_OAUTH_METADATA_PATH, f"{_OAUTH_METADATA_PATH}/mcp"):
+            routes.append(_serve_document(path, partial(_build_oauth_metadata, verifier)))
+    return routes
+
+
+def build_challenge(verifier: Verifier | None) -> str:
+    """Return the WWW-Authenticate value, pointing to the OAuth metadata if there is any (RFC 9728, section 5.1)."""
+    url = urlsplit(verifier.audience if verifier else "")
+    if url.scheme in ("http", "https") and url.netloc.isascii():
+        return f'Bearer resource_metadata="{url.scheme}://{url.netloc}{_OAUTH_METADATA_PATH}"'
+    return "Bearer"
+
+
+async def _call_tool(service: ToolService, request: Request) -> Response:
+    tool = request.path_params["tool"]
+    context = await service.auth.identify_request(request)
+    call = partial(service.call, context, interface="http")
+    if tool not in service.tools:
+        await call(tool, {})  # raises the appropriate error, whatever the body contains
+    try:
+        options = _parse_options(request.headers)
+        arguments = parse_object(await read_json_body(request, context.verify))
+    except CallError:
+        # Authentication and scope errors take precedence over a malformed request.
+        await context.verify()
+        if not context.has_scope("tools:read"):
+            raise Denied from None
+        raise
+
+    wait_seconds = _parse_wait(request.headers) if tool == "job_claim" and service.can_long_poll else None
+    if wait_seconds:
+        claim = call(tool, arguments, wait_seconds=wait_seconds, **options)
+        result = await _wait_for_claim(claim, request, service.draining)
+        if await request.is_disconnected():
+            # With an idempotency key, a retry may already have received this job. Releasing it would then give the
+            # job two owners.
+            if result["claimed"] and "request_id" not in options:
+                with suppress(CallError):  # at worst the lease expires
+                    await call("job_release", {"job_id": result["job_id"]}, fence=result.meta.fence)
+            raise ClientDisconnect
+    else:
+        result = await call(tool, arguments, **options)
+    return JsonResponse(result, headers=_build_result_headers(result.meta, wait_seconds))
+
+
+def _parse_options(headers: Headers) -> dict[str, Any]:
+    """Read the call options. Raises `BadRequest` for a repeated header and `InvalidArgument` for an invalid one."""
+    for name in _SINGLE_HEADERS:
+        if len(headers.getlist(name)) > 1:
+            raise BadRequest(f"duplicate {name} header")
+    options: dict[str, Any] = {}
+    if (key := headers.get("idempotency-key")) is not None:
+        if len(key) > limit("request_id") or not re.fullmatch("[!-~]+", key):
+            raise InvalidArgument(f"Idempotency-Key must be 1 to {limit('request_id')} visible ASCII characters")
+        options["request_id"] = key
+    if (fence := headers.get("shampoo-fence")) is not None:
+        if not re.fullmatch("-?[0-9]{1,18}", fence):
+            raise InvalidArgument("Shampoo-Fence must be an integer of at most 18 digits")
+        options["fence"] = int(fence)
+    if (holder := headers.get("shampoo-holder")) is not None:
+        with suppress(UnicodeDecodeError):  # Starlette assumes Latin-1, but most clients send UTF-8
+            holder = holder.encode("latin-1").decode()
+        if len(holder) > limit("project"):
+            raise InvalidArgument(f"Shampoo-Holder must be at most {limit('project')} characters")
+        options["holder"] = holder
+    return options
+
+
+def _parse_wait(headers: Headers) -> int | None:
+    """Return the seconds of the first valid ``Prefer: wait=N``. RFC 7240 says to ignore anything else."""
+    for preference in ",".join(headers.getlist("prefer")).split(","):
+        if match := _WAIT_PREFERENCE.fullmatch(preference.partition(";")[0].strip()):
+            return min(int(match["seconds"][:9]), _MAX_WAIT_SECONDS)
+    return None
+
+
+def _build_result_headers(meta: Meta, wait_seconds: int | None) -> dict[str, str]:
+    headers = {}
+    if meta.fence is not None:
+        headers["shampoo-fence"] = str(meta.fence)
+    if meta.replayed:
+        headers["idempotency-replayed"] = "true"
+    if meta.durability != "memory":
+        headers["shampoo-durability"] = meta.durability
+    if wait_seconds is not None:
+        headers["preference-applied"] = f"wait={wait_seconds}"
+    return headers
+
+
+async def _wait_for_claim(
+    claim: Coroutine[Any, Any, ToolResult], request: Request, draining: asyncio.Event
+) -> ToolResult:
+    """Run a long poll, ending it early if the client disconnects or the server starts to shut down."""
+    poll = asyncio.create_task(claim)
+    # The body has been read, so the next ASGI message can only be a disconnect.
+    tasks = (poll, asyncio.ensure_future(request.receive()), asyncio.create_task(draining.wait()))
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    return ToolResult(claimed=False) if poll.cancelled() else poll.result()
+
+
+def _serve_document(path: str, build: Callable[[], dict[str, Any]]) -> Route:
+    """Return a route for a public document that is built on first use."""
+    get_document = cache(build)
+
+    async def endpoint(_request: Request) -> Response:
+        return JsonResponse(get_document(), headers={"cache-control": "no-cache"})
+
+    return Route(path, endpoint)
+
+
+def _list_tools(tools: Iterable[Tool]) -> dict[str, Any]:
+    entries = [
+        {
+            "name": tool.name,
+            "access": tool.access,
+            "description": f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
+            "inputSchema": argument_schema(tool),
+            "outputSchema": result_schema(tool),
+            "errors": list(tool.error_codes),
+        }
+        for tool in tools
+    ]
+    return {"tools": entries}
+
+
+def _build_oauth_metadata(verifier: Verifier) -> dict[str, Any]:
+    return {
+        "resource": verifier.audience,
+        "authorization_servers": [verifier.issuer],
+        "scopes_supported": list(SCOPES),
+        "bearer_methods_supported": ["header"],
+        "resource_name": "SHAMPOO work queue",
+    }

@@ -1,0 +1,225 @@
+"""Authentication: map a bearer credential to a principal, and throttle failed attempts.
+
+Access tokens are checked in two steps. `Authenticator.identify` finds the principal, profile and scope that a token ID
+was issued for; these never change and are cached. The secret, expiry and revocation are checked by the Lua script of
+every call, so revocation is immediate and costs no extra round trip.
+
+A `RequestContext` is therefore only a claim of identity. Code that responds without running a script on the caller's
+behalf must call `RequestContext.verify` first.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol
+
+from cachetools import LRUCache, TTLCache, cached
+from limits import RateLimitItemPerMinute
+from limits.storage import MemoryStorage
+from limits.strategies import FixedWindowRateLimiter
+from starlette.requests import Request
+
+from shampoo_queue.client import AsyncShampoo
+from shampoo_queue.contract import tokens
+from shampoo_queue.contract.errors import (
+    ConfigurationError,
+    Denied,
+    RateLimited,
+    ShampooError,
+    Unauthenticated,
+    Unavailable,
+)
+from shampoo_queue.contract.tokens import TokenCredential
+from shampoo_queue.operations.caller import Caller, Operator
+from shampoo_queue.operations.request_ids import RequestIds
+from shampoo_queue.server.backend import Backend
+from shampoo_queue.server.metrics import Metrics
+from shampoo_queue.storage import keys
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Operation, ScriptCall, T
+
+log = logging.getLogger("shampoo_queue.server")
+
+_CACHE_SIZE = 10_000
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """The principal, profile and scope that a credential was issued for."""
+
+    client_id: str
+    profile: str
+    scope: str
+
+
+@dataclass(frozen=True, slots=True)
+class Role:
+    """A principal's current privileges. ``all_projects`` means that it holds the ``*`` grant."""
+
+    conductor: bool
+    all_projects: bool
+
+
+class Verifier(Protocol):
+    """Validates credentials from an external issuer; see `jwt.JwtVerifier`."""
+
+    issuer: str
+    audience: str
+    profile: str
+
+    async def verify(self, credential: str) -> Identity | None:
+        """Return the credential's identity, or None if it is invalid for any reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class RequestContext:
+    """Runs operations on behalf of one caller. ``token`` is None for JWTs and for trusted local callers."""
+
+    identity: Identity
+    token: TokenCredential | None
+    caller: Caller
+    queue: AsyncShampoo
+    record_failure: Callable[[], None]
+
+    @property
+    def token_id(self) -> str:
+        """The public ID of the access token, or an empty string."""
+        return self.token.token_id if self.token else ""
+
+    @property
+    def operator(self) -> Operator:
+        """The caller as an operator. Raises `Denied` without an access token."""
+        if self.token is None:
+            raise Denied("operator actions require an access token")
+        return Operator(self.token)
+
+    def has_scope(self, scope: str) -> bool:
+        """Return whether the credential's scope includes ``scope``."""
+        return scope in tokens.SCOPES[self.identity.scope]
+
+    async def execute(self, operation: Operation[T]) -> T:
+        """Run an operation in the caller's profile, counting authentication failures."""
+        try:
+            return await self.queue.execute(operation)
+        except Unauthenticated:
+            self.record_failure()
+            raise
+        except ConfigurationError as error:
+            # The message may describe the deployment, so only the log gets it.
+            _warn_once_per_minute(str(error))
+            if (schema := self.queue.transport.schema) not in (0, keys.SCHEMA):
+                raise Unavailable(f"the profile uses schema {schema}; this server needs schema {keys.SCHEMA}") from None
+            raise Unavailable from None
+
+    async def verify(self) -> Role:
+        """Check the credential against Redis and return the principal's role.
+
+        Raises:
+            Unauthenticated: The token is wrong, expired or revoked, or the principal is disabled.
+        """
+        _, conductor, all_projects = await self.execute(self.caller.run_script("token_check"))
+        return Role(decode_text(conductor) == "1", decode_text(all_projects) == "1")
+
+    async def verify_if_reachable(self) -> None:
+        """Check the credential like `verify`, but try only once and ignore an outage."""
+        call = next(self.caller.run_script("token_check"))
+        assert isinstance(call, ScriptCall)
+        try:
+            await self.queue.transport.once(call)
+        except Unauthenticated:
+            self.record_failure()
+            raise
+        except ShampooError:
+            pass
+
+
+class Authenticator:
+    """Creates the `RequestContext` for a credential."""
+
+    def __init__(self, backend: Backend, metrics: Metrics, verifier: Verifier | None, failed_per_minute: int) -> None:
+        self.verifier = verifier
+        self._backend = backend
+        self._metrics = metrics
+        self._limiter = FixedWindowRateLimiter(MemoryStorage())
+        self._failure_limit = RateLimitItemPerMinute(failed_per_minute)
+        self._identities: LRUCache[str, Identity] = LRUCache(_CACHE_SIZE)
+        # One sequence per principal: a shared counter would reveal how many calls the others make.
+        self._request_ids: LRUCache[tuple[str, str], RequestIds] = LRUCache(_CACHE_SIZE)
+
+    async def identify_request(self, request: Request) -> RequestContext:
+        """Identify the caller by the Authorization header, and record the token ID for the access log."""
+        headers = request.headers.getlist("authorization")
+        # A repeated header is ambiguous: a proxy might have checked the other one.
+        scheme, _, value = (headers[0] if len(headers) == 1 else "").partition(" ")
+        credential = value.strip(" ") if scheme.lower() == "bearer" else ""
+        context = await self.identify(credential, request.state.address)
+        request.state.token_id = context.token_id
+        return context
+
+    async def identify(self, credential: str, address: str = "") -> RequestContext:
+        """Identify the caller who sent an access token or JWT from an IP address.
+
+        Raises:
+            Unauthenticated: The credential is missing, malformed or unknown.
+            RateLimited: There were too many failures from this address in the last minute.
+            Unavailable: Redis or the JWT issuer's keys are unreachable.
+        """
+        token, identity = tokens.read(credential), None
+        if token:
+            identity = await self._look_up(token.token_id)
+        elif self.verifier:
+            identity = await self.verifier.verify(credential)
+        key = _build_failure_key(address, identity, token)
+        if not self._limiter.test(self._failure_limit, key):
+            raise RateLimited("too many failed attempts")
+        if identity is None:
+            self._record_failure(key)
+            raise Unauthenticated
+        return self._create_context(identity, token, address)
+
+    async def restore(self, token: TokenCredential, address: str) -> RequestContext | None:
+        """Return the context for the token digest stored in a session, or None if the token is unknown."""
+        identity = await self._look_up(token.token_id)
+        return self._create_context(identity, token, address) if identity else None
+
+    def trust(self, client_id: str, profile: str) -> RequestContext:
+        """Return a context without a credential, for a local user who has direct access to Redis anyway."""
+        return self._create_context(Identity(client_id, profile, "tools"), None, "")
+
+    async def _look_up(self, token_id: str) -> Identity | None:
+        if token_id not in self._identities:
+            record = await self._backend.send_command("GET", keys.build_key(keys.GLOBAL_PROFILE, "token", token_id))
+            scope, _, rest = decode_text(record or b"").partition(" ")
+            profile, _, client_id = rest.partition(" ")
+            if scope not in tokens.SCOPES or not keys.PROFILE.fullmatch(profile):
+                return None
+            self._identities[token_id] = Identity(client_id, profile, scope)
+        return self._identities[token_id]
+
+    def _create_context(self, identity: Identity, token: TokenCredential | None, address: str) -> RequestContext:
+        principal = identity.profile, identity.client_id
+        if principal not in self._request_ids:
+            self._request_ids[principal] = RequestIds()
+        # The holder is empty because a retry may arrive at another server process.
+        caller = Caller(token or identity.client_id, "", self._request_ids[principal])
+        record_failure = partial(self._record_failure, _build_failure_key(address, identity, token))
+        return RequestContext(identity, token, caller, self._backend.get_queue(identity.profile), record_failure)
+
+    def _record_failure(self, key: str) -> None:
+        self._metrics.auth_failures.inc()
+        self._limiter.hit(self._failure_limit, key)
+
+
+def _build_failure_key(address: str, identity: Identity | None, token: TokenCredential | None) -> str:
+    """Count known credentials separately, so one revoked token cannot lock out others behind the same address."""
+    if identity is None:
+        return address
+    return f"{address} token {token.token_id}" if token else f"{address} principal {identity.client_id}"
+
+
+@cached(TTLCache(maxsize=256, ttl=60))
+def _warn_once_per_minute(message: str) -> None:
+    log.warning("%s", message)

@@ -1,0 +1,73 @@
+"""The server's Redis connections: one client per profile, and one for the keys shared by all profiles."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cachetools import LRUCache
+
+from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
+from shampoo_queue.storage import keys
+from shampoo_queue.storage.codec import decode_info, decode_text
+from shampoo_queue.storage.commands import Command, ScriptCall, run_step
+from shampoo_queue.transport.async_io import AsyncTransport
+from shampoo_queue.transport.durability import DurabilityLevel
+from shampoo_queue.transport.topology import route
+
+MAX_PROFILES = 256
+
+
+class Backend:
+    """Connections to one Redis deployment. The options are those of `AsyncShampoo.connect`."""
+
+    def __init__(
+        self, url: str, retry_seconds: float, durability: str = "memory", durability_seconds: float = DURABILITY_SECONDS
+    ) -> None:
+        self._url = url
+        self._options: dict[str, Any] = {
+            "retry_seconds": retry_seconds,
+            "durability": durability,
+            "durability_seconds": durability_seconds,
+        }
+        level = DurabilityLevel.read(durability, durability_seconds)
+        self._global = AsyncTransport(route(url, keys.GLOBAL_PROFILE), keys.GLOBAL_PROFILE, retry_seconds, level=level)
+        # An evicted client may still have calls in flight, so it is left to the garbage collector.
+        self._queues: LRUCache[str, AsyncShampoo] = LRUCache(MAX_PROFILES)
+
+    async def open(self) -> None:
+        """Connect. Raises `EngineError` if Redis is unreachable or misconfigured."""
+        try:
+            await self._global.start()
+        except BaseException:
+            await self.close()
+            raise
+
+    async def close(self) -> None:
+        """Close all connections."""
+        for queue in list(self._queues.values()):
+            await queue.close()
+        await self._global.close()
+
+    def get_queue(self, profile: str) -> AsyncShampoo:
+        """Return the client for a profile. It connects on first use."""
+        if profile not in self._queues:
+            self._queues[profile] = AsyncShampoo.connect(self._url, profile=profile, **self._options)
+        return self._queues[profile]
+
+    async def list_profiles(self) -> set[str]:
+        """Return the profiles in which a token has been issued."""
+        members = await self.send_command("SMEMBERS", keys.build_key(keys.GLOBAL_PROFILE, "profiles"))
+        return {name for name in map(decode_text, members) if keys.PROFILE.fullmatch(name)}
+
+    async def send_command(self, *command: str | bytes | int) -> Any:
+        """Run a Redis command on the shared keys and return its reply."""
+        return await self._global.run(run_step(Command(command)))
+
+    async def probe(self, call: ScriptCall) -> None:
+        """Run a script outside any profile, without retries."""
+        await self._global.once(call)
+
+
+async def read_redis_info(queue: AsyncShampoo, *sections: str) -> dict[str, str]:
+    """Return the INFO fields of a profile's Redis server. The in-memory backend has none."""
+    return {} if queue.in_memory else decode_info(await queue.execute(run_step(Command(("INFO", *sections)))))

@@ -1,0 +1,30 @@
+"""Keep secrets and payloads out of the server's log."""
+
+from __future__ import annotations
+
+import logging
+import re
+import secrets
+import traceback
+
+from shampoo_queue.contract.errors import Internal
+
+log = logging.getLogger("shampoo_queue.server")
+
+_TOKEN = re.compile(r"(shp_[0-9A-Za-z]{12}_)[0-9A-Za-z]+|shp_[0-9A-Za-z_]*")
+
+
+def redact_tokens(text: str) -> str:
+    """Replace the secret part of every access token with asterisks."""
+    return _TOKEN.sub(lambda match: f"{match[1] or 'shp_'}***", text)
+
+
+def report_internal_error(error: Exception, error_id: str = "") -> Internal:
+    """Log an unexpected exception under an ID, and return the error to send to the caller.
+
+    The exception's message is omitted from both, because it may contain a payload.
+    """
+    error_id = error_id or secrets.token_hex(6)
+    frames = "".join(traceback.format_tb(error.__traceback__))
+    log.error("internal error %s: %s\n%s", error_id, type(error).__name__, frames)
+    return Internal(f"search the server log for {error_id}")

@@ -1,0 +1,80 @@
+"""MCP over streamable HTTP: stateless, with one JSON response per request."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+
+from mcp.server.streamable_http_manager import StreamableHTTPSessionManager
+from mcp_types import JSONRPCRequest
+from starlette.requests import Request
+from starlette.routing import Route
+from starlette.types import Message, Receive, Scope, Send
+
+from shampoo_queue.contract.errors import CallError, Unauthenticated
+from shampoo_queue.server.http import MAX_BODY_BYTES, JsonResponse, read_json_body
+from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
+from shampoo_queue.server.mcp.tools import ToolCall, create_server
+from shampoo_queue.server.service import ToolService
+
+
+class McpEndpoint:
+    """The ASGI application behind ``POST /mcp``. An invalid token always gets a 401, whatever else is wrong."""
+
+    def __init__(self, service: ToolService) -> None:
+        self._service = service
+        self._manager = StreamableHTTPSessionManager(
+            create_server(service.tools.values()),
+            stateless=True,
+            json_response=True,
+            max_request_body_size=2 * MAX_BODY_BYTES,
+        )
+        # Both forms are served because some clients do not follow redirects.
+        self.routes = [Route(path, self, methods=["POST"]) for path in ("/mcp", "/mcp/")]
+
+    @asynccontextmanager
+    async def lifespan(self, _app: object) -> AsyncIterator[None]:
+        """Run the SDK's task group for the lifetime of the application."""
+        async with self._manager.run():
+            yield
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        request = Request(scope, receive)
+        context = await self._service.auth.identify_request(request)
+        try:
+            message = parse_message(await read_json_body(request, context.verify))
+        except MalformedMessage as error:
+            await context.verify()
+            await JsonResponse(error.response, 400)(scope, receive, send)
+            return
+        except CallError:
+            await context.verify()
+            raise
+
+        is_tool_call = isinstance(message.envelope, JSONRPCRequest) and message.envelope.method == "tools/call"
+        if not is_tool_call:
+            await context.verify()
+        call = ToolCall(partial(self._service.call, context, interface="mcp"), message.arguments, message.options)
+        request.state.tool_call = call
+        response = await self._run_sdk(request, message.encoded)
+        if is_tool_call and not call.dispatched:  # the SDK rejected it, so no script has checked the token
+            await context.verify()
+        if isinstance(call.error, Unauthenticated):
+            raise call.error
+        for event in response:
+            await send(event)
+
+    async def _run_sdk(self, request: Request, body: bytes) -> list[Message]:
+        """Pass a body to the SDK and buffer its response, which may still be replaced by a 401."""
+        pending: list[Message] = [{"type": "http.request", "body": body, "more_body": False}]
+        response: list[Message] = []
+
+        async def receive() -> Message:
+            return pending.pop() if pending else await request.receive()
+
+        async def send(event: Message) -> None:
+            response.append(event)
+
+        await self._manager.handle_request(request.scope, receive, send)
+        return response

@@ -1,0 +1,151 @@
+"""MCP over standard input and output, for a single principal."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Iterable
+from functools import partial
+from typing import BinaryIO
+
+import anyio
+import anyio.to_thread
+import orjson
+from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
+from mcp.shared.message import ServerMessageMetadata, SessionMessage
+from mcp_types import INVALID_REQUEST, JSONRPCNotification, JSONRPCRequest
+
+from shampoo_queue.contract import Tool
+from shampoo_queue.operations.caller import default_holder
+from shampoo_queue.server.http import MAX_BODY_BYTES
+from shampoo_queue.server.mcp.bridge import RemoteService
+from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
+from shampoo_queue.server.mcp.tools import CallTool, ToolCall, create_server
+from shampoo_queue.server.service import ToolService
+
+DRAIN_SECONDS = 10.0  # for calls still running at end of input
+_MAX_LINE_BYTES = MAX_BODY_BYTES + 1  # including the newline
+
+
+async def serve_local(
+    service: ToolService, *, token: str | None, client_id: str, profile: str, holder: str | None = None
+) -> None:
+    """Serve directly from Redis as the token's principal or, without a token, as ``client_id`` in ``profile``.
+
+    Raises:
+        Unauthenticated: The token or principal is invalid.
+        EngineError: Redis is unreachable or misconfigured.
+    """
+    async with service:
+        context = service.auth.trust(client_id, profile) if token is None else await service.auth.identify(token)
+        await context.verify()
+        await _serve(service.tools.values(), partial(service.call, context, interface="mcp"), holder)
+
+
+async def serve_remote(url: str, token: str, *, allow_http: bool = False, holder: str | None = None) -> None:
+    """Forward calls to a remote ``shampoo serve``. Raises `CallError` if it is unreachable or rejects the token."""
+    async with RemoteService(url, token, allow_http=allow_http) as remote:
+        await remote.verify()
+        await _serve(remote.tools, remote.call, holder)
+
+
+async def _serve(tools: Iterable[Tool], call_tool: CallTool, holder: str | None) -> None:
+    call_tool = partial(call_tool, holder=default_holder() if holder is None else holder)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(_exit_on_signal)
+        await StdioTransport(call_tool, *_take_standard_streams()).serve(tools)
+        tasks.cancel_scope.cancel()
+
+
+async def _exit_on_signal() -> None:
+    """Exit immediately: a thread blocked on stdin cannot be interrupted, and all state is in Redis."""
+    with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+        async for number in signals:
+            os._exit(128 + number)
+
+
+def _take_standard_streams() -> tuple[BinaryIO, BinaryIO]:
+    """Reserve stdin and stdout for the protocol. Stray prints go to stderr from now on."""
+    sys.stdout.flush()
+    streams = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
+    devnull = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(devnull, 0)
+    os.close(devnull)
+    os.dup2(2, 1)
+    return streams
+
+
+class StdioTransport:
+    """Newline-delimited JSON-RPC over two binary streams.
+
+    The SDK's own transport rejects lone surrogates and cancels running calls at end of input, so a client that pipes
+    its requests in would get no responses.
+    """
+
+    def __init__(self, call_tool: CallTool, reader: BinaryIO, writer: BinaryIO) -> None:
+        self._call_tool = call_tool
+        self._reader, self._writer = reader, writer
+        self._pending = 0
+        self._request_finished = anyio.Event()
+
+    async def serve(self, tools: Iterable[Tool]) -> None:
+        """Handle requests until end of input."""
+        server = create_server(tools)
+        to_server, incoming = anyio.create_memory_object_stream[SessionMessage | Exception](0)
+        outgoing, from_server = anyio.create_memory_object_stream[SessionMessage](0)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._read_messages, to_server)
+            tasks.start_soon(self._write_messages, from_server)
+            await server.run(incoming, outgoing, server.create_initialization_options())
+
+    async def _read_messages(self, to_server: MemoryObjectSendStream[SessionMessage | Exception]) -> None:
+        async with to_server:
+            while line := await anyio.to_thread.run_sync(self._read_line, abandon_on_cancel=True):
+                try:
+                    if message := self._parse_line(line):
+                        self._pending += isinstance(message.message, JSONRPCRequest)
+                        await to_server.send(message)
+                except MalformedMessage as error:
+                    await anyio.to_thread.run_sync(self._write_line, orjson.dumps(error.response))
+            with anyio.move_on_after(DRAIN_SECONDS):
+                while self._pending > 0:
+                    self._request_finished = anyio.Event()
+                    await self._request_finished.wait()
+
+    def _read_line(self) -> bytes:
+        """Read a line. An oversized one is truncated just past the limit and its remainder is discarded."""
+        line = chunk = self._reader.readline(_MAX_LINE_BYTES + 1)
+        while len(chunk) > _MAX_LINE_BYTES and not chunk.endswith(b"\n"):
+            chunk = self._reader.readline(_MAX_LINE_BYTES + 1)
+        return line
+
+    def _parse_line(self, line: bytes) -> SessionMessage | None:
+        if len(line) > _MAX_LINE_BYTES:
+            raise MalformedMessage(INVALID_REQUEST, f"the message exceeds {MAX_BODY_BYTES:,} bytes")
+        if not line.strip():
+            return None
+        message = parse_message(line)
+        call = ToolCall(self._call_tool, message.arguments, message.options)
+        # A request that the client cancels gets no response, but is no longer pending.
+        metadata = ServerMessageMetadata(request_context=call, on_request_unanswered=self._finish_request)
+        return SessionMessage(message.envelope, metadata)
+
+    async def _write_messages(self, from_server: MemoryObjectReceiveStream[SessionMessage]) -> None:
+        async with from_server:
+            async for item in from_server:
+                body = item.message.model_dump_json(by_alias=True, exclude_unset=True)
+                await anyio.to_thread.run_sync(self._write_line, body.encode())
+                if not isinstance(item.message, JSONRPCRequest | JSONRPCNotification):
+                    await self._finish_request()
+
+    def _write_line(self, body: bytes) -> None:
+        try:
+            self._writer.write(body + b"\n")
+            self._writer.flush()
+        except BrokenPipeError:
+            os._exit(0)  # the client has exited
+
+    async def _finish_request(self) -> None:
+        self._pending -= 1
+        self._request_finished.set()

@@ -1,0 +1,252 @@
+"""ASGI middleware. From the outside in: access log, CORS, error responses, admission."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import re
+import secrets
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import h11
+from starlette.datastructures import Headers
+from starlette.exceptions import HTTPException
+from starlette.middleware.cors import CORSMiddleware
+from starlette.requests import ClientDisconnect, Request
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import BadRequest, CallError, Denied, MethodNotAllowed, NotFound, Unavailable
+from shampoo_queue.server.api import build_challenge
+from shampoo_queue.server.http import ErrorResponse
+from shampoo_queue.server.logs import redact_tokens, report_internal_error
+from shampoo_queue.server.service import ToolService
+from shampoo_queue.trace import continued
+
+access_log = logging.getLogger("shampoo_queue.server.access")
+
+MAX_HEADER_BYTES = 32 * 1024
+_MAX_HEADER_COUNT = 100
+_CLIENT_CLOSED_REQUEST = 499  # nginx's convention
+_LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "[::1]")
+_PROBE_PATHS = ("/livez", "/readyz")
+_REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=@~-]{1,128}")
+_HOST_AND_PORT = re.compile(r"(?P<host>\[[0-9a-fA-F:.]+\]|[^:\[\]/@\s]+)(:[0-9]{1,5})?")
+_REQUEST_HEADERS = ("Authorization", "Idempotency-Key", "Shampoo-Fence", "Shampoo-Holder", "Prefer", "X-Request-Id")
+_RESPONSE_HEADERS = (
+    "Shampoo-Fence",
+    "Shampoo-Durability",
+    "Idempotency-Replayed",
+    "Preference-Applied",
+    "X-Request-Id",
+    "Retry-After",
+)
+
+
+@dataclass(frozen=True)
+class RequestPolicy:
+    """Which requests the server accepts.
+
+    Attributes:
+        hosts: Allowed Host values in addition to loopback; ``*`` allows any.
+        origins: Origins allowed to make cross-origin requests.
+        behind_proxy: Whether to trust the last X-Forwarded-For and X-Forwarded-Proto entries.
+        concurrency: Maximum active requests. Uploads and long polls do not count while they wait.
+        open_metrics: Whether loopback clients may read ``/metrics`` without a token.
+    """
+
+    hosts: Sequence[str] = ()
+    origins: Sequence[str] = ()
+    behind_proxy: bool = False
+    concurrency: int = 1_000
+    open_metrics: bool = False
+
+
+def add_middleware(app: ASGIApp, service: ToolService, policy: RequestPolicy) -> ASGIApp:
+    """Wrap an application in the middleware stack. Lifespan events bypass it."""
+    origins = [origin.lower().rstrip("/") for origin in policy.origins]
+    stack: ASGIApp = ErrorMiddleware(AdmissionMiddleware(app, service, policy, origins), service)
+    if origins:
+        stack = CORSMiddleware(stack, origins, ("GET", "POST"), _REQUEST_HEADERS, expose_headers=_RESPONSE_HEADERS)
+    stack = AccessLogMiddleware(stack, policy.behind_proxy)
+
+    async def dispatch(scope: Scope, receive: Receive, send: Send) -> None:
+        await (stack if scope["type"] == "http" else app)(scope, receive, send)
+
+    return dispatch
+
+
+class AccessLogMiddleware:
+    """Logs each request, without headers, query string or secrets.
+
+    Sets ``request_id``, ``address``, ``token_id`` and ``status`` (0 until the response starts) on ``request.state``.
+    """
+
+    def __init__(self, app: ASGIApp, behind_proxy: bool) -> None:
+        self._app = app
+        self._behind_proxy = behind_proxy
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        started_at, request = now(), Request(scope)
+        state = request.state
+        state.request_id = _choose_request_id(request.headers)
+        state.address = request.client.host if request.client else ""
+        state.token_id, state.status = "", 0
+        if self._behind_proxy:
+            state.address = _parse_address(_get_last_hop(request.headers, "x-forwarded-for")) or state.address
+            scope["scheme"] = "http" if _get_last_hop(request.headers, "x-forwarded-proto") == "http" else "https"
+
+        async def send_with_id(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                state.status = message["status"]
+                message["headers"] = [*message.get("headers", ()), (b"x-request-id", state.request_id.encode())]
+            try:
+                await send(message)
+            except h11.LocalProtocolError:
+                raise ClientDisconnect from None  # uvicorn has already rejected a malformed chunk and closed
+
+        try:
+            with continued(scope["headers"]):
+                await self._app(scope, receive, send_with_id)
+        except ClientDisconnect:
+            state.status = _CLIENT_CLOSED_REQUEST
+        finally:
+            access_log.info(
+                "%s %s %s %d %.1fms id=%s token=%s",
+                state.address or "-",
+                _sanitize(request.method),
+                _sanitize(scope["path"]),
+                state.status,
+                (now() - started_at) * 1000,
+                state.request_id,
+                state.token_id or "-",
+            )
+
+
+class ErrorMiddleware:
+    """Converts exceptions to JSON error responses."""
+
+    def __init__(self, app: ASGIApp, service: ToolService) -> None:
+        self._app = app
+        self._draining = service.draining
+        self._challenge = build_challenge(service.auth.verifier)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        scope["app"] = self._app  # makes the router raise its 404 and 405 instead of sending plain text
+        state = Request(scope).state
+        try:
+            await self._app(scope, receive, send)
+            return
+        except ClientDisconnect:
+            raise
+        except asyncio.CancelledError:
+            if not self._draining.is_set():
+                raise
+            response = ErrorResponse(Unavailable("the server shut down; the call may have been applied"))
+        except HTTPException as error:
+            response = _convert_routing_error(error)
+        except CallError as error:
+            response = ErrorResponse(error)
+        except Exception as error:
+            response = ErrorResponse(report_internal_error(error, state.request_id))
+        if response.status_code == 401:
+            response.headers["www-authenticate"] = self._challenge
+        if not state.status:  # otherwise the response has started, and uvicorn closes the connection
+            await response(scope, receive, send)
+
+
+class AdmissionMiddleware:
+    """Rejects bad headers, unknown hosts and origins, and requests during overload or shutdown."""
+
+    def __init__(self, app: ASGIApp, service: ToolService, policy: RequestPolicy, origins: Sequence[str]) -> None:
+        self._app = app
+        self._service = service
+        self._policy = policy
+        self._origins = origins
+        self._hosts = {host.lower() for host in (*_LOOPBACK_HOSTS, *policy.hosts)}
+        self._waiting = 0  # open requests that are blocked on their client
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        headers = Headers(scope=scope)
+        if problem := _find_header_problem(headers):
+            return await ErrorResponse(BadRequest(problem), connection="close")(scope, receive, send)
+        if scope["path"] in _PROBE_PATHS:
+            return await self._app(scope, receive, send)
+        if not self._allows_host(scope, headers):
+            raise BadRequest("host not allowed; an operator can add it with --allow-host")
+        if not self._allows_origin(headers):
+            raise Denied("origin not allowed; an operator can add it with --allow-origin")
+        if self._service.draining.is_set():
+            raise Unavailable("the server is shutting down")
+        if self._service.open_requests - self._waiting >= self._policy.concurrency:
+            raise Unavailable("too many concurrent requests")
+
+        async def receive_and_count() -> Message:
+            self._waiting += 1
+            try:
+                return await receive()
+            finally:
+                self._waiting -= 1
+
+        self._service.open_requests += 1
+        try:
+            await self._app(scope, receive_and_count, send)
+        finally:
+            self._service.open_requests -= 1
+
+    def _allows_host(self, scope: Scope, headers: Headers) -> bool:
+        """Guard against DNS rebinding. Starlette's TrustedHostMiddleware has neither exemptions nor JSON errors."""
+        if scope["path"] == "/metrics" and not self._policy.open_metrics:
+            return True  # Prometheus scrapes unpredictable addresses, and the endpoint requires a token
+        match = _HOST_AND_PORT.fullmatch(headers.get("host", "").lower())
+        if match is None:
+            return False
+        local_address, _ = scope.get("server") or (None, None)
+        return match["host"] in self._hosts or "*" in self._hosts or match["host"].strip("[]") == local_address
+
+    def _allows_origin(self, headers: Headers) -> bool:
+        origin = headers.get("origin", "").lower()
+        if origin == "null" and headers.get("sec-fetch-site") == "same-origin":
+            return True  # the dashboard's no-referrer policy makes browsers hide its origin
+        return not origin or origin in self._origins or origin.partition("://")[2] == headers.get("host", "").lower()
+
+
+def _find_header_problem(headers: Headers) -> str | None:
+    size = sum(len(name) + len(value) for name, value in headers.raw)
+    if size > MAX_HEADER_BYTES or len(headers) > _MAX_HEADER_COUNT:
+        return f"headers are limited to {_MAX_HEADER_COUNT} fields and {MAX_HEADER_BYTES:,} bytes"
+    if "transfer-encoding" in headers and "content-length" in headers:  # a request smuggling vector
+        return "send either Content-Length or Transfer-Encoding, not both"
+    return None
+
+
+def _convert_routing_error(error: HTTPException) -> ErrorResponse:
+    if error.status_code == 405:
+        methods = (error.headers or {}).get("Allow", "GET, HEAD").split(", ")
+        return ErrorResponse(MethodNotAllowed(), allow=", ".join(sorted(methods)))
+    return ErrorResponse(NotFound() if error.status_code == 404 else BadRequest())
+
+
+def _choose_request_id(headers: Headers) -> str:
+    """Use the client's X-Request-Id if it is safe to log. Ours are random, because a counter would reveal traffic."""
+    request_id = headers.get("x-request-id", "")
+    return request_id if _REQUEST_ID.fullmatch(request_id) and "shp_" not in request_id else secrets.token_hex(8)
+
+
+def _get_last_hop(headers: Headers, name: str) -> str:
+    """Return the entry added by our own proxy. The client controls all earlier ones."""
+    return ",".join(headers.getlist(name)).rpartition(",")[2].strip().lower()
+
+
+def _parse_address(text: str) -> str | None:
+    match = _HOST_AND_PORT.fullmatch(text)
+    try:
+        return str(ipaddress.ip_address(match["host"].strip("[]") if match else text))
+    except ValueError:
+        return None
+
+
+def _sanitize(text: str) -> str:
+    return re.sub("[^ -~]", "?", redact_tokens(text))[:200]

@@ -1,0 +1,218 @@
+"""Run the application under uvicorn: bind, serve, disconnect slow clients and shut down gracefully."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import resource
+import signal
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from types import FrameType
+from typing import Any
+
+import h11
+import uvicorn
+from starlette.types import ASGIApp
+from uvicorn.protocols.http.h11_impl import H11Protocol
+
+from shampoo_queue import systemd
+from shampoo_queue.client.maintenance import run_maintenance
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.server.http import is_loopback
+from shampoo_queue.server.middleware import MAX_HEADER_BYTES
+from shampoo_queue.server.service import ToolService
+
+log = logging.getLogger("shampoo_queue.server")
+
+# Seconds that a client may take to send its headers, send its body and read the response.
+CLIENT_TIMEOUTS = {"headers": 10.0, "body": 60.0, "response": 60.0}
+WATCHDOG_SECONDS = 1.0
+_KEEP_ALIVE_SECONDS = 75
+_CLOSE_SECONDS = 2
+_MAX_OPEN_FILES = 65_536
+
+
+@dataclass(frozen=True)
+class ServerConfig:
+    """Where to listen, how long requests may run after a stop signal, and whether to run retention."""
+
+    host: str = "127.0.0.1"
+    port: int = 8080
+    tls_cert: str | None = None
+    tls_key: str | None = None
+    behind_proxy: bool = False
+    grace_seconds: float = 20.0
+    maintenance: bool = False
+
+
+def bind(config: ServerConfig) -> socket.socket:
+    """Return a bound socket. Raises `ConfigurationError` if binding fails or tokens would travel unencrypted."""
+    _check_tls(config)
+    try:
+        candidates = socket.getaddrinfo(config.host, config.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    except (OSError, UnicodeError):
+        raise ConfigurationError("cannot resolve --host") from None
+    family, kind, protocol, _, address = min(candidates, key=lambda candidate: candidate[0] != socket.AF_INET)
+    if not (is_loopback(str(address[0])) or config.tls_cert or config.behind_proxy):
+        raise ConfigurationError(
+            "a non-loopback address requires TLS to protect tokens: "
+            "pass --tls-cert and --tls-key, or --behind-proxy if a proxy terminates TLS"
+        )
+    listener = socket.socket(family, kind, protocol)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind(address)
+    except OSError as error:
+        listener.close()
+        raise ConfigurationError(f"cannot listen on port {config.port}: {error.strerror}") from None
+    listener.setblocking(False)
+    return listener
+
+
+def _check_tls(config: ServerConfig) -> None:
+    if bool(config.tls_cert) != bool(config.tls_key):
+        raise ConfigurationError("--tls-cert and --tls-key must be used together")
+    if config.tls_cert:
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(config.tls_cert, config.tls_key, password="")
+        except OSError as error:
+            reason = "they are invalid or do not match" if isinstance(error, ssl.SSLError) else error.strerror
+            raise ConfigurationError(f"cannot load the TLS certificate and key: {reason}") from None
+
+
+def format_url(config: ServerConfig, listener: socket.socket) -> str:
+    """Return the server's base URL."""
+    address, port = listener.getsockname()[:2]
+    host = f"[{address}]" if ":" in address else address
+    return f"{'https' if config.tls_cert else 'http'}://{host}:{port}"
+
+
+class Server(uvicorn.Server):
+    """A uvicorn server that drains before it stops, so probes keep working while open requests finish.
+
+    ``on_ready`` is called once it accepts connections, and ``on_abort`` on a second stop signal.
+    """
+
+    def __init__(
+        self,
+        app: ASGIApp,
+        service: ToolService,
+        config: ServerConfig,
+        on_ready: Callable[[], None],
+        on_abort: Callable[[], None] = lambda: None,
+    ) -> None:
+        super().__init__(
+            uvicorn.Config(
+                app,
+                http="h11",  # httptools is faster, but buffers headers without limit
+                h11_max_incomplete_event_size=2 * MAX_HEADER_BYTES,
+                ws="none",
+                lifespan="on",
+                log_config=None,
+                access_log=False,
+                server_header=False,
+                proxy_headers=False,
+                timeout_keep_alive=_KEEP_ALIVE_SECONDS,
+                timeout_graceful_shutdown=_CLOSE_SECONDS,
+                ssl_certfile=config.tls_cert,
+                ssl_keyfile=config.tls_key,
+            )
+        )
+        logging.getLogger("uvicorn.access").disabled = True  # any handler added later would get query strings
+        self._service = service
+        self._options = config
+        self._on_ready, self._on_abort = on_ready, on_abort
+        self._background: list[asyncio.Task[Any]] = []
+
+    def run_as_main(self, listener: socket.socket) -> None:
+        """Tune this process and serve until a stop signal. Raises `EngineError` if Redis is unusable at startup."""
+        _raise_open_file_limit()
+        gc.freeze()  # keeps full collections short by excluding everything imported so far
+        previous = signal.signal(signal.SIGHUP, self.handle_exit)
+        try:
+            self.run([listener])
+        finally:
+            signal.signal(signal.SIGHUP, previous)
+
+    async def serve(self, sockets: list[socket.socket] | None = None) -> None:
+        """Open the service and serve until stopped."""
+        self.loop = asyncio.get_running_loop()
+        self.loop.set_exception_handler(_ignore_protocol_errors)
+        async with self._service:
+            try:
+                await super().serve(sockets)
+            finally:
+                for task in self._background:
+                    task.cancel()
+                await asyncio.gather(*self._background, return_exceptions=True)
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
+        """Start listening, then start the background tasks."""
+        await super().startup(sockets)
+        self._background.append(asyncio.create_task(self._run_watchdog()))
+        if self._options.maintenance:
+            self._background.append(asyncio.create_task(run_maintenance(self._service.list_queues)))
+        self._on_ready()
+        systemd.notify("READY=1")
+
+    def handle_exit(self, sig: int, frame: FrameType | None) -> None:
+        """Drain on the first signal and abort on the second. Safe to call from any thread."""
+        self.loop.call_soon_threadsafe(self._stop)
+
+    def _stop(self) -> None:
+        if self._service.draining.is_set():
+            self._on_abort()
+            return
+        log.info("stopping: waiting for %d open requests", self._service.open_requests)
+        systemd.notify("STOPPING=1")
+        self._service.draining.set()
+        self._background.append(asyncio.create_task(self._drain()))
+
+    async def _drain(self) -> None:
+        deadline = now() + self._options.grace_seconds
+        while self._service.open_requests and now() < deadline:
+            await asyncio.sleep(0.02)
+        self.should_exit = True
+
+    async def _run_watchdog(self) -> None:
+        """Notify systemd and enforce `CLIENT_TIMEOUTS`. uvicorn itself only times out idle connections."""
+        blocked_since: dict[object, float] = {}
+        while True:
+            await asyncio.sleep(WATCHDOG_SECONDS)
+            systemd.notify("WATCHDOG=1")
+            previous, blocked_since = blocked_since, {}
+            for connection in list(self.server_state.connections):
+                if isinstance(connection, H11Protocol) and (phase := _get_blocked_phase(connection)):
+                    key = connection, connection.cycle, phase
+                    blocked_since[key] = previous.get(key, now())
+                    if now() - blocked_since[key] >= CLIENT_TIMEOUTS[phase]:
+                        connection.transport.abort()
+
+
+def _get_blocked_phase(connection: H11Protocol) -> str | None:
+    """Return the phase in which a connection is waiting for its client, if any."""
+    if not connection.cycle or connection.cycle.response_complete:
+        return None if connection.timeout_keep_alive_task else "headers"
+    if connection.cycle.more_body:
+        return "body"
+    return "response" if connection.flow.write_paused else None
+
+
+def _ignore_protocol_errors(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Suppress the traceback that any client can cause by sending a malformed body after an early response."""
+    if not isinstance(context.get("exception"), h11.LocalProtocolError):
+        loop.default_exception_handler(context)
+
+
+def _raise_open_file_limit() -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    target = _MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _MAX_OPEN_FILES)
+    if soft != resource.RLIM_INFINITY and soft < target:
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))

@@ -1,0 +1,199 @@
+"""Tool calls as all interfaces share them: scope checks, rate limits, long polling and instrumentation."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any, Self
+
+from limits import RateLimitItem, RateLimitItemPerSecond
+from limits.storage import MemoryStorage
+from limits.strategies import FixedWindowRateLimiter
+
+from shampoo_queue.client import AsyncShampoo
+from shampoo_queue.clock import now
+from shampoo_queue.contract import ALL_TOOLS, TOOLS, ToolResult, safe_name
+from shampoo_queue.contract.errors import CallError, Denied, InvalidArgument, RateLimited, Unavailable, UnknownTool
+from shampoo_queue.operations.tools import call_tool
+from shampoo_queue.operations.waiting import new_waiter, wait_for_work
+from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
+from shampoo_queue.server.backend import MAX_PROFILES, Backend
+from shampoo_queue.server.logs import report_internal_error
+from shampoo_queue.server.metrics import Interface, Metrics
+from shampoo_queue.trace import span
+
+_MIN_BACKOFF_SECONDS = 0.01
+_MAX_BACKOFF_SECONDS = 1.0
+
+
+class ToolService:
+    """The state of one server process. Use it as an async context manager.
+
+    Args:
+        url: The Redis URL.
+        extensions: Whether to offer the extension tools as well as the nine standard ones.
+        verifier: Accepts JWTs in addition to access tokens.
+        failed_per_minute: Authentication failures allowed per address and credential.
+        calls_per_second: Calls allowed per principal in this process. None means unlimited.
+        max_long_polls: Claims that may wait concurrently. Each occupies a Redis connection.
+        retry_seconds: How long a call is retried while Redis is unavailable.
+        durability: The durability options of `AsyncShampoo.connect`.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        *,
+        extensions: bool = False,
+        verifier: Verifier | None = None,
+        failed_per_minute: int = 60,
+        calls_per_second: float | None = None,
+        max_long_polls: int = 1_000,
+        retry_seconds: float = 5.0,
+        durability: Mapping[str, Any] | None = None,
+    ) -> None:
+        self.tools = {tool.name: tool for tool in (ALL_TOOLS if extensions else TOOLS)}
+        self.metrics = Metrics()
+        self.backend = Backend(url, retry_seconds, **(durability or {}))
+        self.auth = Authenticator(self.backend, self.metrics, verifier, failed_per_minute)
+        self.draining = asyncio.Event()
+        self.open_requests = 0  # HTTP requests that a graceful shutdown waits for
+        self._free_long_polls = max_long_polls
+        self._limiter = FixedWindowRateLimiter(MemoryStorage())
+        self._call_limit = _build_rate_limit(calls_per_second) if calls_per_second else None
+
+    async def __aenter__(self) -> Self:
+        await self.backend.open()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.backend.close()
+
+    @property
+    def can_long_poll(self) -> bool:
+        """Whether there is capacity for another waiting claim."""
+        return self._free_long_polls > 0
+
+    async def list_queues(self) -> dict[str, AsyncShampoo]:
+        """Return a client for each profile that a credential can name, up to `MAX_PROFILES`."""
+        profiles = await self.backend.list_profiles()
+        if self.auth.verifier:
+            profiles.add(self.auth.verifier.profile)
+        return {profile: self.backend.get_queue(profile) for profile in sorted(profiles)[:MAX_PROFILES]}
+
+    async def call(
+        self,
+        context: RequestContext,
+        tool: str,
+        arguments: Any,
+        *,
+        interface: Interface,
+        wait_seconds: float = 0.0,
+        **options: Any,
+    ) -> ToolResult:
+        """Call a tool and return its result.
+
+        Args:
+            context: The caller.
+            tool: The tool name, not yet validated.
+            arguments: The tool's arguments, not yet validated.
+            interface: Where the call came from. The dashboard requires ``ops:write`` instead of a tools scope.
+            wait_seconds: How long ``job_claim`` may wait for work.
+            **options: ``request_id``, ``fence`` and ``holder``.
+
+        Raises:
+            CallError: In order of precedence: `Unauthenticated`, `Denied` for an insufficient scope, `RateLimited`,
+                then the tool's own errors.
+        """
+        started_at, code = now(), "ok"
+        label = tool if tool in self.tools else "other"
+        profile = context.identity.profile
+        try:
+            with (
+                self.metrics.in_flight.track_inprogress(),
+                span(f"shampoo.call {label}", interface=interface, profile=profile, token=context.token_id),
+            ):
+                await self._authorize(context, tool, interface)
+                if wait_seconds and tool == "job_claim":
+                    return await self._long_poll(context, arguments, options, started_at + wait_seconds)
+                return await _execute(context, tool, arguments, options)
+        except CallError as error:
+            code = error.code
+            raise
+        except Exception as error:
+            code = "internal"
+            raise report_internal_error(error) from None
+        except asyncio.CancelledError:
+            code = "cancelled"
+            raise
+        finally:
+            self.metrics.record_call(label, interface, code, now() - started_at)
+
+    async def _authorize(self, context: RequestContext, name: str, interface: Interface) -> None:
+        tool = self.tools.get(name)
+        tool_scope = "tools:read" if tool and not tool.writes else "tools"
+        if not context.has_scope("ops:write" if interface == "ui" else tool_scope):
+            await context.verify()
+            raise Denied
+        if self._call_limit:
+            # Verify first, or anyone who knows a token ID could use up its principal's allowance.
+            await context.verify()
+            if not self._limiter.hit(self._call_limit, context.identity.profile, context.identity.client_id):
+                raise RateLimited("too many calls by this principal")
+        if tool is None:
+            await context.verify()
+            raise UnknownTool(f"there is no tool {safe_name(name)}")
+
+    async def _long_poll(
+        self, context: RequestContext, arguments: Any, options: dict[str, Any], deadline: float
+    ) -> ToolResult:
+        """Alternate between claiming and waiting until a job is claimed or the deadline passes.
+
+        The client's ``claim_wait`` does not fit here. It pipelines the claim after BLPOP under its own request ID,
+        so it would ignore the caller's idempotency key and could lease a job to a caller who has disconnected.
+        """
+        waiter, backoff = new_waiter(), 0.0
+        self._free_long_polls -= 1
+        try:
+            while True:
+                result = await _claim_shielded(context, arguments, options)
+                if result["claimed"] or now() >= deadline:
+                    return result
+                await asyncio.sleep(min(backoff, deadline - now()))
+                kinds = (arguments["kind"],) if arguments.get("kind") else ()
+                woken = await context.execute(wait_for_work(context.caller, waiter, kinds, deadline - now()))
+                # Back off when wake-ups keep being followed by an empty claim.
+                backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
+        finally:
+            self._free_long_polls += 1
+
+
+async def _execute(context: RequestContext, tool: str, arguments: Any, options: dict[str, Any]) -> ToolResult:
+    """Run a tool. If it fails before its script can check the token, a bad token still takes precedence."""
+    try:
+        return await context.execute(call_tool(context.caller, tool, arguments, extensions=True, **options))
+    except InvalidArgument:
+        await context.verify()
+        raise
+    except Unavailable as error:
+        if not error.outcome_unknown:  # for example, Redis is read-only or out of memory
+            await context.verify_if_reachable()
+        raise
+
+
+async def _claim_shielded(context: RequestContext, arguments: Any, options: dict[str, Any]) -> ToolResult:
+    """Claim once. A claim that succeeds during cancellation is still returned, so the lease is not orphaned."""
+    claim = asyncio.create_task(_execute(context, "job_claim", arguments, options))
+    try:
+        return await asyncio.shield(claim)
+    except asyncio.CancelledError:
+        result = await claim
+        if not result["claimed"]:
+            raise
+        return result
+
+
+def _build_rate_limit(per_second: float) -> RateLimitItem:
+    """Round a rate to a whole number of calls per whole number of seconds."""
+    window_seconds = max(1, round(1 / per_second))
+    return RateLimitItemPerSecond(round(per_second * window_seconds), window_seconds)

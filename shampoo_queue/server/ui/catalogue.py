@@ -1,0 +1,148 @@
+"""The public tool catalogue at ``/tools``, generated from the tool table."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, NamedTuple
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from shampoo_queue.contract import COMMON_ERRORS, LIMITS, TOOLS, LaneEntry, Tool, argument_schema, limit, result_schema
+from shampoo_queue.contract.errors import ERRORS_BY_CODE
+from shampoo_queue.server.ui.rendering import render
+
+_MAX_QUERY_LENGTH = 200
+
+
+class FieldRow(NamedTuple):
+    """An argument or result field."""
+
+    name: str
+    type: str
+    limits: str
+    description: str
+
+
+class ErrorRow(NamedTuple):
+    """An error that a tool can return."""
+
+    code: str
+    http_status: int
+    message: str
+    description: str
+
+
+class Example(NamedTuple):
+    """A sample call and its result on one interface."""
+
+    interface: str
+    call: str
+    result: str
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """Everything the page shows about one tool."""
+
+    tool: Tool
+    arguments: list[FieldRow]
+    results: list[FieldRow]
+    errors: list[ErrorRow]
+    examples: list[Example]
+
+    @property
+    def search_text(self) -> str:
+        """The lowercase text that searches match against."""
+        tool = self.tool
+        parts = [tool.name, tool.access, tool.summary, tool.boundaries, tool.lifecycle, *tool.events]
+        parts += [f"{row.name} {row.limits} {row.description}" for row in self.arguments + self.results]
+        parts += [f"{row.code} {row.message} {row.description}" for row in self.errors]
+        return " ".join(parts).lower().replace("``", "")
+
+
+async def show_catalogue(request: Request) -> Response:
+    """Show the tools, hiding those that do not match every word of the ``q`` parameter."""
+    query = request.query_params.get("q", "")[:_MAX_QUERY_LENGTH]
+    entries, words = build_entries(), query.lower().split()
+    matches = {entry.tool.name for entry in entries if all(word in entry.search_text for word in words)}
+    common_errors = [_describe_error(code) for code in COMMON_ERRORS]
+    return render(request, "catalogue.html", query=query, entries=entries, matches=matches, common_errors=common_errors)
+
+
+@cache
+def build_entries() -> list[Entry]:
+    """Describe the nine standard tools."""
+    return [
+        Entry(
+            tool,
+            list(_describe_arguments(tool)),
+            list(_describe_results(tool)),
+            [_describe_error(code) for code in tool.error_codes],
+            _build_examples(tool),
+        )
+        for tool in TOOLS
+    ]
+
+
+def _describe_arguments(tool: Tool) -> Iterator[FieldRow]:
+    for name in (*tool.required, *tool.optional):
+        schema = argument_schema(tool)["properties"][name]
+        schema = next((variant for variant in schema.get("anyOf", ()) if variant.get("type") != "null"), schema)
+        description = tool.arguments.model_fields[name].description or ""
+        yield FieldRow(name, schema["type"], _describe_limits(name, schema), description)
+
+
+def _describe_results(tool: Tool) -> Iterator[FieldRow]:
+    schema = result_schema(tool)
+    schema = schema.get("oneOf", [schema])[0]  # for job_claim, the variant with a job
+    for name, field in schema["properties"].items():
+        json_type = field.get("type") or ("boolean" if isinstance(field.get("const"), bool) else "string")
+        description = "replays only" if "const" in field and name not in schema["required"] else ""
+        if json_type == "array":
+            description = "objects with " + ", ".join(LaneEntry.model_fields)
+        yield FieldRow(name, json_type, _describe_limits("", field), description)
+
+
+def _describe_limits(name: str, schema: dict[str, Any]) -> str:
+    if "enum" in schema:
+        return " · ".join(schema["enum"])
+    if "minimum" in schema:
+        return f"{schema['minimum']:,} to {schema['maximum']:,}"
+    if name in LIMITS and LIMITS[name].unit == "UTF-8 bytes":
+        return f"at most {limit(name):,} UTF-8 bytes"
+    if name == "limit":
+        return f"any, clamped to 1..{limit('list_max')}"
+    prefix = "1 to" if schema.get("minLength") else "at most"
+    return f"{prefix} {schema['maxLength']:,} characters" if "maxLength" in schema else ""
+
+
+def _describe_error(code: str) -> ErrorRow:
+    error = ERRORS_BY_CODE[code]
+    return ErrorRow(code, error.http_status, error.base_message, (error.__doc__ or "").split("\n\n")[0])
+
+
+def _build_examples(tool: Tool) -> list[Example]:
+    arguments, result = dict(tool.example), dict(tool.example_result)
+    document = json.dumps(result, indent=2)
+    keywords = ", ".join(f"{name}={value!r}" for name, value in arguments.items())
+    options = " ".join(f"--{name.replace('_', '-')} {shlex.quote(str(value))}" for name, value in arguments.items())
+    caller = "conductor-1" if tool.conductor_only else "worker-1"
+    mcp_request = {"method": "tools/call", "params": {"name": tool.name, "arguments": arguments}}
+    mcp_result = {"content": [{"type": "text", "text": json.dumps(result)}], "structuredContent": result}
+    curl = (
+        f"curl http://127.0.0.1:8080/v1/tools/{tool.name} \\",
+        '  -H "Authorization: Bearer $SHAMPOO_TOKEN" \\',
+        "  -H 'Content-Type: application/json' \\",
+        f"  -d {shlex.quote(json.dumps(arguments))}",
+    )
+    return [
+        Example("HTTP", "\n".join(curl), document),
+        Example("Python", f"client.{tool.name}({keywords})", repr(tool.result.model_validate(result))),
+        Example("Command line", f"shampoo call {tool.name} --as {caller} {options}", document),
+        Example("MCP", json.dumps(mcp_request, indent=2), json.dumps(mcp_result, indent=2)),
+    ]

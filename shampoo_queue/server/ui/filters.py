@@ -1,0 +1,145 @@
+"""Jinja filters: safe display of untrusted text, and formatting of durations, sizes and links."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Callable
+from datetime import datetime
+from urllib.parse import quote
+
+from markupsafe import Markup, escape
+
+# Characters that Python considers printable but that render as nothing: fillers and variation selectors.
+_INVISIBLE = frozenset(
+    "\u034f\u115f\u1160\u17b4\u17b5\u180b\u180c\u180d\u180f\u2800\u3164\uffa0\ufffc\U00016fe4\U0001d159"
+    + "".join(map(chr, (*range(0xFE00, 0xFE10), *range(0xE0100, 0xE01F0))))
+)
+_MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
+_EVENT_TONES = {
+    "job.created": "queued",
+    "job.claimed": "claimed",
+    "job.reclaimed": "expired",
+    "job.completed": "completed",
+    "job.failed": "failed",
+    "job.released": "queued",
+    "job.requeued": "delayed",
+    "lane.created": "open",
+    "token.issued": "live",
+    "token.revoked": "revoked",
+    "principal.disabled": "failed",
+}
+
+
+def format_untrusted(value: object, max_length: int = 160, placeholder: str = "") -> Markup:
+    """Render untrusted text on one line: escaped, truncated, bidi-isolated, with invisible characters revealed."""
+    text = str(value)
+    if not text:
+        return Markup('<span class="placeholder">{}</span>').format(placeholder) if placeholder else Markup("")
+    line = _reveal_invisible(text[:max_length]) + ("…" if len(text) > max_length else "")
+    line = re.sub(r"\A | \Z", "‹U+0020›", line)
+    return Markup('<bdi class="untrusted">{}</bdi>').format(re.sub(r"[\t\n]", " ", line))
+
+
+def format_untrusted_block(text: str) -> Markup:
+    """Render untrusted text with its line breaks."""
+    return escape(_reveal_invisible(text.replace("\r\n", "\n")))
+
+
+def _reveal_invisible(text: str) -> str:
+    """Replace control characters, invisible characters and excess combining marks with their code points."""
+    result = []
+    marks = _MAX_COMBINING_MARKS  # a leading mark would attach to the surrounding text
+    for character in text:
+        marks = marks + 1 if unicodedata.category(character).startswith("M") else 0
+        visible = character in "\t\n" or (character.isprintable() and character not in _INVISIBLE)
+        result.append(character if visible and marks <= _MAX_COMBINING_MARKS else f"‹U+{ord(character):04X}›")
+    return "".join(result)
+
+
+def format_inline_code(text: str) -> Markup:
+    """Escape text and render spans in double backticks as code."""
+    parts = enumerate(text.split("``"))
+    return Markup("").join(Markup("<code>{}</code>").format(part) if index % 2 else part for index, part in parts)
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration with its two largest units. live.js has the same function."""
+    seconds = round(seconds)
+    if seconds < 60:
+        return f"{seconds} s"
+    if seconds < 3_600:
+        return f"{seconds // 60} min {seconds % 60} s"
+    if seconds < 86_400:
+        return f"{seconds // 3_600} h {seconds // 60 % 60} min"
+    return f"{seconds // 86_400} d {seconds // 3_600 % 24} h"
+
+
+def format_milliseconds(milliseconds: float | None, exact: bool = True) -> str:
+    """Format a measured duration, or a dash for None. Estimates get two significant digits."""
+    if milliseconds is None:
+        return "–"
+    if not exact:
+        return f"about {format_milliseconds(_round_estimate(milliseconds))}"
+    if milliseconds < 1_000:
+        return f"{milliseconds:.0f} ms"
+    if milliseconds < 60_000:
+        return f"{milliseconds / 1_000:.1f} s"
+    return re.sub(r" 0 (s|min|h)$", "", format_duration(milliseconds / 1_000))
+
+
+def format_count(number: float, exact: bool = True) -> str:
+    """Format a number with thousands separators. Estimates get two significant digits."""
+    return f"{number:,.0f}" if exact else f"about {_round_estimate(number):,.0f}"
+
+
+def _round_estimate(number: float) -> float:
+    return float(f"{number:.2g}")
+
+
+def format_datetime(timestamp: str) -> str:
+    """Shorten an ISO 8601 timestamp to whole seconds."""
+    return timestamp[:19].replace("T", " ")
+
+
+def format_remaining(deadline: str, now: str) -> str:
+    """Format the time until a deadline."""
+    seconds = (datetime.fromisoformat(deadline) - datetime.fromisoformat(now)).total_seconds()
+    return f"{format_duration(seconds)} left" if seconds > 0 else "expired"
+
+
+def format_age(timestamp: str, now: str) -> str:
+    """Format the time since a timestamp."""
+    return format_duration(max(0.0, (datetime.fromisoformat(now) - datetime.fromisoformat(timestamp)).total_seconds()))
+
+
+def get_event_tone(event: str, new_state: str = "") -> str:
+    """Return the suffix of the ``tone-*`` CSS class that colors an event."""
+    return _EVENT_TONES.get(event) or (new_state if event.startswith("lane.") and new_state else "none")
+
+
+def build_job_url(job_id: str) -> str:
+    """Return the path of a job's page."""
+    return f"/ui/jobs/{quote(job_id, safe='')}"
+
+
+def build_lane_url(lane_id: str) -> str:
+    """Return the path of a lane's page."""
+    return f"/ui/lanes/{quote(lane_id, safe='')}"
+
+
+FILTERS: dict[str, Callable[..., object]] = {
+    "untrusted": format_untrusted,
+    "untrusted_block": format_untrusted_block,
+    "inline_code": format_inline_code,
+    "duration": format_duration,
+    "milliseconds": format_milliseconds,
+    "number": format_count,
+    "datetime": format_datetime,
+    "remaining": format_remaining,
+    "age": format_age,
+    "humanize": lambda name: name.replace("_", " "),
+    "tone": get_event_tone,
+    "job_url": build_job_url,
+    "lane_url": build_lane_url,
+}

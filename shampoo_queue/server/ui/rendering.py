@@ -1,0 +1,134 @@
+"""Dashboard responses: pages, live fragments, redirects, flash messages and static files."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+from collections.abc import Awaitable, Callable
+from functools import cache
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from jinja2 import Environment, FileSystemLoader, StrictUndefined, Template
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, RedirectResponse, Response
+from starlette.staticfiles import StaticFiles
+
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
+from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
+from shampoo_queue.server.ui.filters import FILTERS
+from shampoo_queue.server.ui.sessions import Session
+
+HEADERS = DEFAULT_HEADERS | {
+    "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
+    "connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
+    "referrer-policy": "no-referrer",
+}
+_FLASH_MESSAGES = {
+    "release": "Job released.",
+    "fail": "Job marked as failed.",
+    "requeue": "Job requeued and its attempts reset.",
+    "state": "Execution state updated.",
+    "review": "Review state updated.",
+    "merge": "Merge outcome recorded.",
+    "revoke": "Token revoked.",
+    "already_revoked": "The token was already revoked.",
+}
+_TIMER_TEXT = re.compile(r"(<time [^>]*data-counts[^>]*>)[^<]*")
+_STATIC_FILES = StaticFiles(directory=Path(__file__).with_name("static"))
+
+Endpoint = Callable[[Request], Awaitable[Response]]
+
+
+@cache
+def _load_templates() -> Environment:
+    environment = Environment(
+        loader=FileSystemLoader(Path(__file__).with_name("templates")),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        auto_reload=False,
+    )
+    environment.filters.update(FILTERS)
+    environment.globals |= {"max_attempts": limit("attempts")}
+    environment.globals |= {"macros": environment.get_template("_macros.html").module}
+    return environment
+
+
+def render(request: Request, name: str, session: Session | None = None, status: int = 200, **values: Any) -> Response:
+    """Render a page or, for ``?part=live``, only the blocks that live.js refreshes."""
+    template = _load_templates().get_template(name)
+    values = {
+        "user": session.context if session else None,
+        "csrf": session.csrf if session else "",
+        "flash": _read_flash(request, session) if session else None,
+        "path": request.url.path,
+        "now": "",
+        **values,
+    }
+    if request.query_params.get("part") == "live" and status == 200:
+        return _render_live_blocks(request, template, values)
+    return HTMLResponse(template.render(values), status, HEADERS | ERROR_HEADERS.get(status, {}))
+
+
+def render_error(request: Request, error: CallError, session: Session | None = None) -> Response:
+    """Render the error page with the error's HTTP status."""
+    return render(request, "error.html", session, error.http_status, error=error)
+
+
+def _render_live_blocks(request: Request, template: Template, values: dict[str, Any]) -> Response:
+    context = template.new_context(values)
+    html = "".join(
+        f'<template data-part="{name}">{"".join(block(context))}</template>'
+        for name, block in template.blocks.items()
+        if name.startswith("live")
+    )
+    # Timers tick in the browser, so their text does not count as a change.
+    digest = hashlib.sha256(_TIMER_TEXT.sub(r"\1", html).encode()).hexdigest()
+    headers = HEADERS | {"etag": f'"{digest[:32]}"'}
+    if request.headers.get("if-none-match") == headers["etag"]:
+        return Response(status_code=304, headers=headers)
+    return HTMLResponse(html, headers=headers)
+
+
+async def serve_static(request: Request) -> Response:
+    """Serve a static file with the dashboard's security headers. Browsers may cache it but must revalidate."""
+    response = await _STATIC_FILES.get_response(request.path_params["name"], request.scope)
+    response.headers.update(HEADERS | {"cache-control": "no-cache"})
+    return response
+
+
+def redirect(url: str) -> Response:
+    """Return a 303 redirect."""
+    return RedirectResponse(url, 303, HEADERS)
+
+
+def redirect_to(pattern: str) -> Endpoint:
+    """Return an endpoint that redirects to ``pattern``, filled in with the request's path parameters."""
+
+    async def endpoint(request: Request) -> Response:
+        return redirect(pattern.format_map({name: quote(text, safe="") for name, text in request.path_params.items()}))
+
+    return endpoint
+
+
+def redirect_with_flash(session: Session, path: str, code: str) -> Response:
+    """Redirect to a page that reports an action or error code. The code is signed, so a link cannot fake it."""
+    return redirect(f"{path}?flash={code}.{_sign_flash(session, path, code)}")
+
+
+def _read_flash(request: Request, session: Session) -> dict[str, str] | None:
+    code, _, signature = request.query_params.get("flash", "").partition(".")
+    if not hmac.compare_digest(signature.encode(), _sign_flash(session, request.url.path, code).encode()):
+        return None
+    if code in ERRORS_BY_CODE:
+        return {"text": f"Rejected: {ERRORS_BY_CODE[code].base_message}.", "tone": "failed"}
+    return {"text": _FLASH_MESSAGES[code], "tone": "completed"} if code in _FLASH_MESSAGES else None
+
+
+def _sign_flash(session: Session, path: str, code: str) -> str:
+    return hmac.new(session.csrf.encode(), f"{path} {code}".encode(), hashlib.sha256).hexdigest()[:20]

@@ -1,0 +1,124 @@
+"""``Prefer: wait``: waiting claims get new work, and a client that disconnects is left without a lease."""
+
+from __future__ import annotations
+
+import socket
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from shampoo_queue.server.middleware import RequestPolicy
+from tests.server.helpers import (
+    CLAIM,
+    pause_writes,
+    wait_for_blocked_write,
+)
+from tests.support.http_server import RunningServer, read_response
+from tests.support.queue import Queue
+from tests.support.servers import wait_until
+
+
+def start_poll(server: RunningServer, token: str, key: str = "", count: int = 1) -> socket.socket:
+    headers = {"Prefer": "wait=30"} | ({"Idempotency-Key": key} if key else {})
+    connection = server.connect()
+    connection.sendall(server.encode("POST", CLAIM, b"{}", headers, token) * count)
+    return connection
+
+
+def wait_for_waiters(queue: Queue, count: int) -> None:
+    wait_until(lambda: queue.command("ZCARD", queue.key("waiting", "")) == count, f"{count} claims are waiting")
+
+
+def wait_until_idle(server: RunningServer) -> None:
+    wait_until(lambda: server.service.open_requests == 0, "no request is open")
+
+
+def test_waiters_have_their_own_limit_and_each_get_one_job(queue: Queue, conductor: str, worker: str) -> None:
+    policy = RequestPolicy(concurrency=2)
+    with RunningServer(queue.engine.url, policy, max_long_polls=120) as server, ExitStack() as stack:
+        connections = []
+        for count in range(1, 121):  # more than redis-py's default pool size
+            connections.append(stack.enter_context(start_poll(server, worker)))
+            wait_for_waiters(queue, count)
+        excess = server.call("job_claim", {}, worker, Prefer="wait=30")
+        assert excess.json == {"claimed": False}
+        assert "preference-applied" not in excess.headers
+        job_ids = queue.create(queue.shampoo.client("boss"), 120)
+        assert {read_response(connection).json["job_id"] for connection in connections} == set(job_ids)
+
+
+def test_wait_times_out_without_work(server: RunningServer, worker: str) -> None:
+    started_at = time.monotonic()
+    response = server.call("job_claim", {"kind": "k"}, worker, Prefer='respond-async, wait="1"; x=y')
+    assert time.monotonic() - started_at > 0.9
+    assert (response.json, response.headers["preference-applied"]) == ({"claimed": False}, "wait=1")
+
+
+def test_wait_is_capped_at_30_seconds(server: RunningServer, conductor: str) -> None:
+    server.call("job_create", {"kind": "k"}, conductor)
+    assert server.call("job_claim", {}, conductor, Prefer="wait=" + "9" * 50).headers["preference-applied"] == "wait=30"
+
+
+def test_only_a_valid_claim_with_a_valid_preference_waits(server: RunningServer, worker: str) -> None:
+    malformed = ["wait", "wait=", "wait=soon", "wait=-1", "wait=1.5", "waits=9", ""]
+    responses = [server.call("job_claim", {}, worker, Prefer=prefer) for prefer in malformed]
+    for response in [*responses, server.call("lane_list", {}, worker, Prefer="wait=20")]:
+        assert (response.status, response.headers.get("preference-applied")) == (200, None)
+    assert server.call("job_claim", {"kind": ""}, worker, Prefer="wait=20").error == (422, "invalid_argument")
+
+
+def test_wait_counts_once_against_the_rate_limit_when_it_starts(queue: Queue, conductor: str, worker: str) -> None:
+    with RunningServer(queue.engine.url, calls_per_second=0.001) as server, start_poll(server, worker) as connection:
+        wait_for_waiters(queue, 1)
+        assert server.call("job_claim", {}, worker).error == (429, "rate_limited")
+        server.call("job_create", {"kind": "k"}, conductor)
+        assert read_response(connection).json["claimed"]
+
+
+@pytest.mark.parametrize("pipelined", [1, 2])
+def test_disconnect_ends_the_wait(
+    server: RunningServer, queue: Queue, conductor: str, worker: str, pipelined: int
+) -> None:
+    with start_poll(server, worker, count=pipelined):
+        wait_for_waiters(queue, 1)
+    wait_until(lambda: not server.uvicorn.server_state.connections, "the server noticed the disconnect", 25)
+    wait_until(lambda: server.service.open_requests == 0, "the wait ended before its timeout", 25)
+    server.call("job_create", {"kind": "k"}, conductor)
+    assert server.call("job_claim", {}, worker).json["attempts"] == 1
+
+
+@pytest.mark.parametrize("key", ["", "a-key"], ids=["released", "kept for a retry"])
+def test_job_claimed_during_a_disconnect(
+    server: RunningServer, queue: Queue, conductor: str, worker: str, key: str
+) -> None:
+    server.call("job_claim", {}, worker)  # loads the script, so that the claim is the first blocked command
+    job_id = server.call("job_create", {"kind": "k"}, conductor).json["job_id"]
+    with pause_writes(queue):
+        with start_poll(server, worker, key):
+            wait_for_blocked_write(queue)
+        wait_until(lambda: not server.uvicorn.server_state.connections, "the server noticed the disconnect")
+    wait_until_idle(server)
+    if key:
+        with RunningServer(queue.engine.url) as replica:
+            assert replica.call("job_claim", {}, worker, Idempotency_Key=key).json["job_id"] == job_id
+    assert queue.events(job_id) == ["job.created", "job.claimed", *([] if key else ["job.released"])]
+
+
+def test_shutdown_ends_the_wait(queue: Queue, worker: str) -> None:
+    with RunningServer(queue.engine.url, grace_seconds=20) as server, start_poll(server, worker) as connection:
+        wait_for_waiters(queue, 1)
+        server.stop()
+        assert read_response(connection).json == {"claimed": False}
+
+
+def test_job_claimed_during_shutdown_is_delivered(queue: Queue, conductor: str) -> None:
+    with RunningServer(queue.engine.url) as server:
+        job_id = server.call("job_create", {"kind": "k"}, conductor).json["job_id"]
+        with pause_writes(queue):
+            connection = start_poll(server, conductor)
+            wait_for_blocked_write(queue)
+            server.stop()
+            wait_until(lambda: server.request("GET", "/v1/tools").status == 503, "the server is draining")
+        with connection:
+            assert read_response(connection).json["job_id"] == job_id

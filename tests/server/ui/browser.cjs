@@ -1,0 +1,223 @@
+// Drives Chromium for test_browser.py. Reads a JSON command from stdin and writes a JSON report to stdout.
+const { chromium } = require("playwright-core");
+const { AxeBuilder } = require("@axe-core/playwright");
+
+const FLAGS = "--headless --no-sandbox --disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update --disable-sync";
+const WIDTHS = { 390: 844, 1440: 900 };
+// Color scheme and width are independent, so two combinations cover both.
+const DISPLAYS = [
+  [390, 844, "dark"],
+  [1440, 900, "light"],
+];
+
+/** Open a browser context that reports console errors, page errors and dialogs. */
+async function open(browser, options, contextOptions = {}) {
+  const context = await browser.newContext({ baseURL: options.base, ...contextOptions });
+  context.on("page", (page) => watch(page, options));
+  return { context, page: await context.newPage() };
+}
+
+function watch(page, options) {
+  page.setDefaultTimeout(15000);
+  page.on("console", (message) => {
+    // The tests request some error pages on purpose.
+    const expected = /status of (401|403|404|409|422)/.test(message.text());
+    if (["error", "warning"].includes(message.type()) && !expected) options.reportError(`${page.url()}: ${message.text()}`);
+  });
+  page.on("pageerror", (error) => options.reportError(`${page.url()}: ${error.message}`));
+  page.on("dialog", (dialog) => {
+    options.reportError(`${page.url()}: a dialog says ${dialog.message()}`);
+    dialog.dismiss();
+  });
+}
+
+/** Visit every path, using several tabs in parallel. */
+async function inTabs(context, count, paths, visit) {
+  const left = [...paths];
+  const tab = async () => {
+    const page = await context.newPage();
+    while (left.length) await visit(page, left.shift());
+    await page.close();
+  };
+  await Promise.all(Array.from({ length: count }, tab));
+}
+
+/** Runs in the page: list elements that overflow or are too narrow to read. */
+function findLayoutProblems() {
+  const problems = [];
+  const beyond = document.documentElement.scrollWidth - innerWidth;
+  if (beyond > 0) problems.push(`${beyond} px beyond the window`);
+  for (const link of document.querySelectorAll(".sections a")) {
+    const { left, right } = link.getBoundingClientRect();
+    if (left < 0 || right > innerWidth) problems.push(`${link.textContent} is out of reach`);
+  }
+  for (const box of document.querySelectorAll(".panel, .card, .tile, .axis-card")) {
+    const over = box.scrollWidth - box.clientWidth;
+    if (over > 0) problems.push(`${over} px beyond a ${box.className}: ${box.textContent.trim().slice(0, 40)}`);
+  }
+  for (const cell of document.querySelectorAll("td")) {
+    const narrow = cell.offsetParent && cell.textContent.trim().length > 40 && cell.clientWidth < 110;
+    if (narrow) problems.push(`${cell.clientWidth} px for ${cell.textContent.trim().slice(0, 40)}`);
+  }
+  return problems;
+}
+
+async function signIn(page, token) {
+  await page.goto("/ui/sign-in");
+  await page.fill("#token", token);
+  await page.click("main button");
+  await page.waitForURL("**/ui");
+}
+
+const commands = {
+  /** Check accessibility and layout at several widths and in both color schemes. */
+  async audit(browser, options) {
+    const problems = [];
+    const { context, page } = await open(browser, options, { reducedMotion: "reduce" });
+    await signIn(page, options.token);
+    await inTabs(context, 2, options.paths, async (page, path) => {
+      await page.goto(path);
+      await page.evaluate(() => document.querySelectorAll("main details").forEach((element) => (element.open = true)));
+      for (const width of [390, 600, 960, 1200, 1440]) {
+        await page.setViewportSize({ width, height: 900 });
+        for (const problem of await page.evaluate(findLayoutProblems)) problems.push(`${path} ${width}: ${problem}`);
+      }
+      for (const [width, height, colorScheme] of DISPLAYS) {
+        await page.setViewportSize({ width, height });
+        await page.emulateMedia({ colorScheme });
+        const where = `${path} ${colorScheme} ${width}`;
+        // Legacy mode is faster, and sufficient for pages without frames.
+        const { violations } = await new AxeBuilder({ page }).setLegacyMode(true).analyze();
+        for (const { id, nodes } of violations) problems.push(`${where}: axe ${id}: ${nodes[0].html.slice(0, 160)}`);
+      }
+    });
+    await context.close();
+    return problems;
+  },
+
+  /** Submit forms by clicking, and return the flash messages. */
+  async act(browser, options) {
+    const messages = [];
+    const { context, page } = await open(browser, options, { javaScriptEnabled: options.script });
+    await signIn(page, options.token);
+    for (const { path, open: summary, fill, click } of options.actions) {
+      await page.goto(path);
+      if (summary) await page.click(`summary:has-text("${summary}")`);
+      for (const [field, value] of Object.entries(fill || {})) {
+        const kind = await page.locator(field).evaluate((element) => element.tagName);
+        await (kind === "SELECT" ? page.selectOption(field, value) : page.fill(field, value));
+      }
+      await page.click(`main form button:has-text("${click}")`);
+      messages.push(await page.textContent("p.flash[role=status]:not([data-stale])"));
+    }
+    await page.click("text=Sign out");
+    await page.waitForURL("**/ui/sign-in");
+    await page.goto("/ui");
+    messages.push(new URL(page.url()).pathname);
+    await context.close();
+    return messages;
+  },
+
+  /** Check that untrusted text does not run scripts, load resources or break the layout. */
+  async inert(browser, options) {
+    const problems = [];
+    const { context, page } = await open(browser, options);
+    const own = new URL(options.base).origin;
+    await signIn(page, options.token);
+    await inTabs(context, 4, options.paths, async (page, path) => {
+      page.on("request", (request) => {
+        const { origin, pathname } = new URL(request.url());
+        if (origin !== own || !/^\/(ui|tools)/.test(pathname)) problems.push(`asked for ${request.url()}`);
+      });
+      for (const [width, height] of Object.entries(WIDTHS)) {
+        await page.setViewportSize({ width: Number(width), height });
+        await page.goto(path);
+        if (options.live.includes(path) && width === "390") {
+          await page.waitForResponse((response) => response.url().includes("part=live"));
+        }
+        const state = await page.evaluate(() => ({
+          pwned: "pwned" in window,
+          beyond: document.documentElement.scrollWidth - innerWidth,
+          scripts: document.querySelectorAll("script, img, iframe, [onerror], [style]").length,
+        }));
+        if (state.pwned || state.beyond > 0 || state.scripts !== 1) problems.push(`${path} ${width}: ${JSON.stringify(state)}`);
+      }
+    });
+    await context.close();
+    return problems;
+  },
+
+  /** Follow a page through a refresh, an outage, recovery and the end of its session. */
+  async live(browser, options) {
+    const { context, page } = await open(browser, { ...options, reportError: () => {} });
+    await signIn(page, options.token);
+    await page.goto(options.path);
+    const left = await page.textContent("time[data-counts=down]");
+    await page.waitForFunction((before) => document.querySelector("time[data-counts=down]").textContent !== before, left);
+    await page.evaluate(() => (window.same = true));
+    console.log(JSON.stringify("ready"));
+    await page.waitForSelector(options.appears);
+    const steps = [(await page.evaluate(() => window.same)) ? "fresh without a reload" : "reloaded"];
+    await page.route("**/*part=live*", (route) => route.abort());
+    await page.waitForSelector("[data-stale]:not([hidden])");
+    steps.push((await page.locator(".stale").count()) > 0 ? "stale" : "not marked");
+    await page.unroute("**/*part=live*");
+    await page.waitForSelector("[data-stale][hidden]", { state: "attached" });
+    steps.push("fresh again");
+    await page.click(`summary:has-text("${options.summary}")`);
+    await page.fill(options.field, "half a word");
+    await page.waitForResponse((response) => response.url().includes("part=live"));
+    await page.waitForResponse((response) => response.url().includes("part=live"));
+    steps.push(await page.inputValue(options.field));
+    await context.clearCookies();
+    await page.waitForURL("**/ui/sign-in");
+    steps.push("signed out");
+    await context.close();
+    return steps;
+  },
+
+  /** Search the catalogue with and without JavaScript. */
+  async search(browser, options) {
+    const counts = [];
+    for (const javaScriptEnabled of [true, false]) {
+      const { context, page } = await open(browser, options, { javaScriptEnabled });
+      await page.goto("/tools");
+      await page.fill("#q", "lease_expired");
+      if (!javaScriptEnabled) {
+        await page.click("main form button");
+        await page.waitForURL("**/tools?q=*");
+      }
+      counts.push([await page.locator("article:visible").count(), await page.textContent("[data-count]")]);
+      await context.close();
+    }
+    return counts;
+  },
+
+  /** Take screenshots. */
+  async shots(browser, options) {
+    const { context, page } = await open(browser, options, { colorScheme: options.colorScheme, viewport: options.viewport });
+    await signIn(page, options.token);
+    for (const [file, path] of Object.entries(options.pictures)) {
+      await page.goto(path);
+      await page.screenshot({ path: file });
+    }
+    await context.close();
+    return [];
+  },
+};
+
+(async () => {
+  const options = JSON.parse(require("fs").readFileSync(0, "utf8"));
+  const errors = [];
+  options.reportError = (text) => errors.push(text);
+  const browser = await chromium.launch({ executablePath: options.chromium, args: FLAGS.split(" ") });
+  try {
+    const result = await commands[options.command](browser, options);
+    console.log(JSON.stringify({ result, errors }));
+  } finally {
+    await browser.close();
+  }
+})().catch((error) => {
+  console.error(String(error.stack || error));
+  process.exit(1);
+});

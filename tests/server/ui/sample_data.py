@@ -1,0 +1,128 @@
+"""An hour of realistic queue activity, for dashboard tests and screenshots."""
+
+from __future__ import annotations
+
+import random
+import time
+from dataclasses import dataclass
+
+from shampoo_queue import Client
+from shampoo_queue.contract import JobClaimResult
+from tests.support.queue import Queue
+
+KINDS = ("delivery", "review", "embed", "summarise", "nightly-report")
+PROJECTS = ("shared-ops", "saphira-memory", "mind-maps", "")
+STEP_SECONDS = 20
+STEPS = 180
+PAYLOAD = '{\n  "uri": "https://example.org/items/%d",\n  "note": "payloads are opaque strings"\n}'
+
+
+@dataclass
+class RunningJob:
+    """A claim in progress, and the step at which it finishes."""
+
+    worker: Client
+    claim: JobClaimResult
+    until: int
+
+
+class SampleData:
+    """Generates the same activity on every run, apart from IDs."""
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue = queue
+        self.rng = random.Random(7)
+        self.lanes: list[str] = []
+        self.running: list[RunningJob] = []
+        self.conductor = queue.principal("conductor-1", "*", *PROJECTS, conductor=True, holder="planner/1")
+        queue.principal("ada", "*", *PROJECTS, conductor=True)
+        grants = [("shared-ops", "saphira-memory"), ("shared-ops", "mind-maps", ""), PROJECTS, PROJECTS]
+        self.workers = [queue.principal(f"worker-{n}", *g, holder=f"host-{n}/40{n}") for n, g in enumerate(grants, 1)]
+
+    def generate(self) -> str:
+        """Simulate the hour that ends now, and return an ``ops:write`` token."""
+        clock = self.queue.stop_clock(round(time.time() * 1000) - (STEPS + 2) * STEP_SECONDS * 1000)
+        registry = self.queue.shampoo.registry
+        token = registry.issue_token("ada", scope="ops:write", expires_seconds=90 * 86_400).token
+        registry.issue_token("worker-1")
+        registry.issue_token("conductor-1", scope="metrics", expires_seconds=1_800)
+        registry.revoke_token(registry.issue_token("worker-2", scope="tools:read").token_id)
+        self._open_lanes()
+        for step in range(STEPS):
+            clock.advance(STEP_SECONDS)
+            self._create(step)
+            self._finish(step)
+            self._claim(step)
+        self._exhaust()
+        clock.advance(2 * STEP_SECONDS)
+        self.workers[3].job_claim(kind="embed", lease_seconds=900)
+        return token
+
+    def _open_lanes(self) -> None:
+        registry, create = self.queue.shampoo.registry, self.conductor.lane_create
+        quorums = [registry.open_quorum(project, ["worker-1"]) for project in ("shared-ops", "mind-maps")]
+        for n in range(11):
+            branch, base = f"feat-{self.rng.choice(KINDS)}-{n}", "main"
+            lane = create(
+                quorum_id=quorums[n % 2],
+                repo="saphira-memory",
+                branch=branch,
+                base_ref=base,
+                assignee_client_id="worker-1",
+            )
+            self.lanes.append(lane.lane_id)
+
+    def _create(self, step: int) -> None:
+        busy = 1 + 3 * (60 < step < 120)
+        for _ in range(self.rng.randint(0, busy)):
+            payload = PAYLOAD % self.rng.randrange(10_000)
+            self.conductor.job_create(kind=self.rng.choice(KINDS), project=self.rng.choice(PROJECTS), payload=payload)
+        if step % 16 == 8:
+            n = step // 16
+            self._advance_lane(n)
+            self.conductor.job_create(kind="review", lane_id=self.lanes[n % 11], payload=PAYLOAD % step)
+
+    def _advance_lane(self, n: int) -> None:
+        lane, conductor = self.lanes[n % 11], self.conductor
+        if n in (2, 3, 4, 5, 6, 7, 8, 9):
+            conductor.lane_set_state(lane_id=lane, state="in_progress")
+        if n in (4, 5, 6, 7, 8):
+            (conductor if n % 2 else self.workers[0]).lane_review(lane_id=lane, decision="submit")
+        if n in (5, 6, 7):
+            conductor.lane_review(lane_id=lane, decision="approve")
+        if n == 8:
+            conductor.lane_review(lane_id=lane, decision="request-changes")
+        if n in (6, 7):
+            conductor.lane_set_state(lane_id=lane, state="done")
+        if n == 7:
+            conductor.lane_merge(lane_id=lane, outcome="merged", result_commit="9f2c1ab")
+        if n == 9:
+            conductor.lane_set_state(lane_id=lane, state="failed")
+        if n == 10:
+            conductor.lane_set_state(lane_id=lane, state="cancelled")
+            conductor.lane_merge(lane_id=lane, outcome="skipped")
+
+    def _finish(self, step: int) -> None:
+        for work in [work for work in self.running if work.until <= step]:
+            self.running.remove(work)
+            roll = self.rng.random()
+            if roll < 0.84:
+                work.worker.complete(work.claim, result_ref=f"verdict:{work.claim.job_id}")
+            elif roll < 0.93:
+                work.worker.fail(work.claim, reason="the receiver returned 500")
+            else:
+                work.worker.release(work.claim, delay_seconds=1_500, reason="not yet")
+
+    def _claim(self, step: int) -> None:
+        for worker in self.workers:
+            if sum(work.worker is worker for work in self.running) < 3 and self.rng.random() < 0.5:
+                claim = worker.job_claim(lease_seconds=self.rng.choice((600, 900, 1_800)))
+                if claim:
+                    self.running.append(RunningJob(worker, claim, step + self.rng.randint(1, 16)))
+
+    def _exhaust(self) -> None:
+        """Use up all attempts of one job."""
+        self.conductor.job_create(kind="flaky-export", project="shared-ops", payload=PAYLOAD % 13)
+        for _ in range(5):
+            claim = self.workers[0].job_claim(kind="flaky-export")
+            self.workers[0].release(claim, reason="the export timed out")

@@ -1,0 +1,121 @@
+"""Chart geometry and template filters."""
+
+from __future__ import annotations
+
+import unicodedata
+from typing import Any
+
+import pytest
+
+from shampoo_queue.server.ui import charts, filters
+
+
+def minute(**overrides: Any) -> dict[str, Any]:
+    defaults = {"created": 0.0, "claimed": 0.0, "completed": 0.0, "failed": 0.0, "wait_ms": None, "run_ms": None}
+    return {"at": "2026-11-30T18:00:00.000Z", "events": 0, "sampled": 0, **defaults, **overrides}
+
+
+def test_bars_are_stacked_on_the_baseline() -> None:
+    chart = charts.plot_throughput([minute(completed=3.0, failed=1.0), minute(), minute(created=13.0)])
+    (bar,) = chart.bars
+    assert bar.completed_y + bar.completed_height == charts.HEIGHT
+    assert bar.failed_y + bar.failed_height == pytest.approx(bar.completed_y, abs=0.11)
+    assert chart.axis_max == 15
+    assert chart.created.count(",") == 3
+    assert chart.totals == {"created": 13.0, "claimed": 0, "completed": 3.0, "failed": 1.0}
+    assert chart.exact
+
+
+def test_minutes_without_data_are_gaps() -> None:
+    minutes = [minute(run_ms=50.0), minute(run_ms=100.0), minute(), minute(run_ms=10.0)]
+    chart = charts.plot_durations(minutes, "run_ms")
+    assert [line.count(",") for line in chart.lines] == [2, 2], "a lone minute is a dash"
+    assert (chart.axis_max_ms, chart.last_ms) == (100.0, 10.0)
+    empty = charts.plot_durations([minute()], "run_ms")
+    assert (empty.lines, empty.mean_ms, empty.last_ms) == ([], None, None)
+
+
+def test_no_minutes_plot_nothing() -> None:
+    assert charts.plot_throughput([]).bars == []
+    assert charts.plot_durations([], "wait_ms").lines == []
+    assert charts.tabulate([]) == []
+
+
+@pytest.mark.parametrize(
+    "value, top", [(0.2, 1), (7, 7), (10, 10), (11, 12), (101, 120), (4_100, 5_000), (90_001, 100_000)]
+)
+def test_axis_maximum_is_a_round_number(value: float, top: int) -> None:
+    assert charts.plot_durations([minute(wait_ms=float(value))], "wait_ms").axis_max_ms == max(1, top)
+
+
+@pytest.mark.parametrize(
+    "seconds, text", [(0, "0 s"), (59.4, "59 s"), (60, "1 min 0 s"), (3_599.6, "1 h 0 min"), (90_000, "1 d 1 h")]
+)
+def test_durations_use_two_units(seconds: float, text: str) -> None:
+    assert filters.format_duration(seconds) == text
+
+
+def test_sampled_figures_are_marked_as_estimates() -> None:
+    exact, sampled = minute(completed=1_234.0, events=9, sampled=9), minute(completed=1_000.0, events=9, sampled=3)
+    chart = charts.plot_throughput([exact, sampled])
+    assert filters.format_count(chart.totals["completed"], chart.exact) == "about 2,200"
+    assert [row["completed"] for row in charts.tabulate([exact, *[minute()] * 4, sampled])] == ["1,234", "about 1,000"]
+    assert [row["completed"] for row in charts.tabulate([exact, sampled])] == ["about 2,200"]
+    assert charts.tabulate([minute(events=2_000, sampled=1_000, run_ms=1_234.0)])[0]["run_ms"] == "about 1.2 s"
+    assert filters.format_milliseconds(None, False) == "–"
+
+
+def test_hour_without_jobs_is_empty() -> None:
+    assert charts.plot_throughput([minute(), minute(events=3, sampled=3)]).empty
+    assert not charts.plot_throughput([minute(failed=1.0)]).empty
+    assert charts.plot_durations([minute()], "run_ms").empty
+
+
+def test_mean_is_weighted_by_job_count() -> None:
+    busy, idle = minute(wait_ms=10.0, claimed=99.0), minute(wait_ms=1_010.0, claimed=1.0)
+    assert charts.plot_durations([busy, idle], "wait_ms").mean_ms == pytest.approx(20.0)
+
+
+# Controls, format characters, fillers, variation selectors, tags, unusual spaces and unassigned code points.
+INVISIBLE = [
+    *(c for c in map(chr, range(0x110000)) if unicodedata.category(c) in ("Cc", "Cf", "Zl", "Zp") and c not in "\t\n"),
+    *"\u00a0\u2003\u3000\u3164\u115f\u1160\uffa0\u2800\u034f\u17b4\u180b\ufe00\ufe0f\U000e0100\U000e01ef\U000e0041",
+    *"\U000e0000\ufdd0\uffff\ue000\U000f0000",
+]  # fmt: skip
+
+
+def test_invisible_characters_are_revealed() -> None:
+    for c in INVISIBLE:
+        for html in (filters.format_untrusted(f"a{c}b"), filters.format_untrusted_block(f"a{c}b")):
+            assert f"a‹U+{ord(c):04X}›b" in html
+
+
+@pytest.mark.parametrize("plain", ["naïve", "Zoë 🦊 日本語 한국어", "हिन्दी", "e\u0301\u0302\u0303", "ไม่มี", "a  b"])
+def test_visible_text_is_unchanged(plain: str) -> None:
+    assert filters.format_untrusted(plain) == f'<bdi class="untrusted">{plain}</bdi>'
+
+
+def test_combining_marks_are_limited() -> None:
+    assert (
+        filters.format_untrusted_block("e" + "\u0301" * 5 + "f\u0301")
+        == "e" + "\u0301" * 3 + "‹U+0301›" * 2 + "f\u0301"
+    )
+    assert filters.format_untrusted_block("日" + "\u0301" * 4) == "日" + "\u0301" * 3 + "‹U+0301›"
+    assert filters.format_untrusted("\u0301x") == '<bdi class="untrusted">‹U+0301›x</bdi>'
+
+
+def test_leading_and_trailing_spaces_are_revealed() -> None:
+    assert filters.format_untrusted(" ") == '<bdi class="untrusted">‹U+0020›</bdi>'
+    assert filters.format_untrusted(" a ") == '<bdi class="untrusted">‹U+0020›a‹U+0020›</bdi>'
+    assert filters.format_untrusted("a b c", 2) == '<bdi class="untrusted">a …</bdi>'
+
+
+def test_backticks_become_code() -> None:
+    assert filters.format_inline_code("``a`` and ``<b>``") == "<code>a</code> and <code>&lt;b&gt;</code>"
+
+
+def test_untrusted_text_is_escaped_and_truncated() -> None:
+    assert filters.format_untrusted("<b>\u202e\x00\n\t") == '<bdi class="untrusted">&lt;b&gt;‹U+202E›‹U+0000›  </bdi>'
+    assert filters.format_untrusted("é" * 9, 4) == '<bdi class="untrusted">éééé…</bdi>'
+    assert filters.format_untrusted("", placeholder="none") == '<span class="placeholder">none</span>'
+    assert filters.format_untrusted_block("a\r\nb\u2066<") == "a\nb‹U+2066›&lt;"

@@ -1,0 +1,198 @@
+"""Dashboard sign-in, cookies and session lifetime."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from shampoo_queue.server.middleware import RequestPolicy
+from tests.server.ui.helpers import Browser, SignIn
+from tests.support.http_server import RunningServer
+from tests.support.queue import Engine, Queue
+
+
+def issue_token(queue: Queue, scope: str) -> str:
+    queue.principal("ada", "*")
+    return queue.shampoo.registry.issue_token("ada", scope=scope).token
+
+
+@pytest.mark.parametrize("path", ["/ui", "/ui/jobs", "/ui/jobs/x", "/ui/lanes", "/ui/history", "/ui/principals"])
+def test_anonymous_user_is_redirected_to_sign_in(anonymous: Browser, path: str) -> None:
+    response = anonymous.get(path)
+    assert (response.status_code, response.headers["location"]) == (303, "/ui/sign-in")
+    assert "set-cookie" not in response.headers, "a link from another site must not end a session"
+    assert anonymous.get(f"{path}?part=live").status_code == 401
+    assert anonymous.get("/ui/sign-in").status_code == 200
+
+
+@pytest.mark.parametrize("scope", ["ops:read", "ops:write"])
+def test_ops_token_signs_in_and_out(queue: Queue, anonymous: Browser, scope: str) -> None:
+    token = issue_token(queue, scope)
+    response = anonymous.post("/ui/sign-in", token=f"  {token}\n")
+    assert (response.status_code, response.headers["location"]) == (303, "/ui")
+    cookie = response.headers["set-cookie"].lower()
+    assert cookie.startswith("shampoo=")
+    for expected in ("httponly", "samesite=strict", "path=/", "max-age=43200"):
+        assert expected in cookie
+    assert "secure" not in cookie
+    assert "domain" not in cookie
+    assert anonymous.get("/ui").status_code == 200
+    assert anonymous.post("/ui/sign-out").status_code == 303
+    assert anonymous.get("/ui").status_code == 303
+
+
+def test_redis_stores_neither_token_nor_cookie(queue: Queue, anonymous: Browser) -> None:
+    token = issue_token(queue, "ops:read")
+    anonymous.post("/ui/sign-in", token=token)
+    cookie = anonymous.client.cookies["shampoo"]
+    sessions = queue.command("KEYS", "shampoo:{-}:session:*")
+    assert sessions
+    for name in sessions:
+        stored = name + queue.command("GET", name)
+        assert token[-46:].encode() not in stored
+        assert cookie.encode() not in stored
+        assert 0 < queue.command("TTL", name) <= 43_200
+
+
+def test_sign_out_invalidates_copies_of_the_cookie(sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*")
+    stored = dict(ada.client.cookies)
+    ada.post("/ui/sign-out")
+    ada.client.cookies.update(stored)
+    assert ada.get("/ui").status_code == 303
+
+
+@pytest.fixture
+def proxied(engine: Engine) -> Iterator[Browser]:
+    """An anonymous browser behind a trusted proxy."""
+    with RunningServer(engine.url, RequestPolicy(hosts=("shampoo.example",), behind_proxy=True)) as server:
+        browser = Browser(server.url)
+        yield browser
+        browser.close()
+
+
+def format_host(browser: Browser, host: str) -> str:
+    """Substitute the server's port into a Host value."""
+    return host.replace("PORT", str(browser.client.base_url.port))
+
+
+@pytest.mark.parametrize(("host", "proto"), [("shampoo.example", "http, https"), ("127.0.0.1:PORT", "")])
+def test_https_proxy_gets_a_host_bound_cookie(queue: Queue, proxied: Browser, host: str, proto: str) -> None:
+    headers = {"Host": format_host(proxied, host), **({"X-Forwarded-Proto": proto} if proto else {})}
+    fetch_headers = {"Sec-Fetch-Site": "same-origin", "Origin": "null"}
+    response = proxied.post("/ui/sign-in", headers | fetch_headers, token=issue_token(queue, "ops:read"))
+    assert response.status_code == 303, response.text
+    cookie = response.headers["set-cookie"]
+    assert cookie.startswith("__Host-shampoo=")
+    for expected in ("httponly", "samesite=strict", "path=/", "secure"):
+        assert expected in cookie.lower()
+    value = cookie.partition("=")[2].partition(";")[0]
+    page = proxied.client.get("/ui", headers=headers | {"Cookie": f"__Host-shampoo={value}"})
+    assert page.status_code == 200
+    for insecure in (
+        {"Cookie": f"shampoo={value}"},
+        {"Cookie": f"__Host-shampoo={value}", "X-Forwarded-Proto": "http"},
+    ):
+        assert proxied.client.get("/ui", headers=headers | insecure).status_code == 303
+
+
+@pytest.mark.parametrize("host", ["shampoo.example", "127.0.0.1:PORT"])
+def test_plain_http_to_the_proxy_is_rejected(queue: Queue, proxied: Browser, host: str) -> None:
+    headers = {"Host": format_host(proxied, host), "X-Forwarded-Proto": "http"}
+    response = proxied.post("/ui/sign-in", headers, token=issue_token(queue, "ops:read"))
+    assert response.status_code == 403
+    assert "https" in response.text
+    assert "set-cookie" not in response.headers
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {"Host": "shampoo.example"},
+        {"Host": "shampoo.example", "X-Forwarded-Proto": "https"},
+        {"X-Forwarded-For": "192.0.2.7"},
+        {"Forwarded": "for=192.0.2.7;proto=https"},
+    ],
+)
+def test_remote_plain_http_is_rejected(queue: Queue, anonymous: Browser, headers: dict[str, str]) -> None:
+    """Headers from an untrusted proxy make a connection neither secure nor local."""
+    token = issue_token(queue, "ops:read")
+    response = anonymous.post("/ui/sign-in", headers, token=token)
+    assert response.status_code == 403
+    assert "https" in response.text
+    assert anonymous.post("/ui/sign-in", token=token).status_code == 303
+
+
+@pytest.mark.parametrize("scope", ["tools", "tools:read", "metrics"])
+def test_other_scopes_cannot_sign_in(queue: Queue, anonymous: Browser, scope: str) -> None:
+    token = issue_token(queue, scope)
+    response = anonymous.post("/ui/sign-in", token=token)
+    assert response.status_code == 403
+    assert "outside client scope" in response.text
+    assert token not in response.text
+    assert "set-cookie" not in response.headers
+
+
+def test_all_invalid_tokens_get_the_same_page(queue: Queue, anonymous: Browser) -> None:
+    registry = queue.shampoo.registry
+    token = issue_token(queue, "ops:read")
+    revoked = registry.issue_token("ada", scope="ops:read")
+    registry.revoke_token(revoked.token_id)
+    wrong = token[:-1] + ("a" if token[-1] != "a" else "b")
+    invalid = ["", " ", "x", wrong, revoked.token, "shp_", "é\x00\n<b>", "🦊" * 40, "x" * 10_000]
+    pages = {
+        (response.status_code, response.text)
+        for item in invalid
+        for response in [anonymous.post("/ui/sign-in", token=item)]
+    }
+    assert len(pages) == 1
+    status, text = pages.pop()
+    assert status == 401
+    assert "This token is invalid, expired or revoked." in text
+
+
+def test_cross_site_form_is_rejected(queue: Queue, anonymous: Browser) -> None:
+    token = issue_token(queue, "ops:read")
+    for headers in (
+        {"Sec-Fetch-Site": "cross-site"},
+        {"Origin": "https://evil.example"},
+        {"Sec-Fetch-Site": "same-site"},
+    ):
+        assert anonymous.post("/ui/sign-in", headers, token=token).status_code == 403
+    assert not anonymous.client.cookies
+    assert anonymous.post("/ui/sign-in", {"Sec-Fetch-Site": "same-origin"}, token=token).status_code == 303
+
+
+def test_revoking_the_token_ends_the_session(queue: Queue, sign_in: SignIn) -> None:
+    ada, eve = sign_in("ada", "*"), sign_in("eve", "*")
+    registry = queue.shampoo.registry
+    token = next(token for token in registry.tokens() if token.client_id == "ada")
+    registry.revoke_token(token.token_id)
+    assert ada.get("/ui/jobs?part=live").status_code == 401
+    for path in ("/ui", "/ui/jobs", "/ui/lanes", "/ui/history", "/ui/principals"):
+        assert ada.get(path).status_code == 303
+        assert eve.get(path).status_code == 200
+
+
+def test_disabling_the_principal_ends_the_session(queue: Queue, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*")
+    queue.shampoo.registry.disable_principal("ada")
+    assert ada.get("/ui").status_code == 303
+    queue.shampoo.registry.enable_principal("ada")
+    assert ada.get("/ui").status_code == 303
+
+
+def test_oversized_or_malformed_form_is_rejected(anonymous: Browser) -> None:
+    assert anonymous.post("/ui/sign-in", token="x" * 70_000).status_code == 413
+    many = "&".join(f"a{n}=1" for n in range(100))
+    broken = anonymous.client.post("/ui/sign-in", content=many)
+    assert broken.status_code == 400
+    assert anonymous.client.post("/ui/sign-in", content=b"token=%ff%fe").status_code == 400
+
+
+@pytest.mark.parametrize("cookie", ["x", "a" * 43, "é", "../../x", "", "a" * 5_000])
+def test_invalid_cookie_is_ignored(anonymous: Browser, cookie: str) -> None:
+    headers = [(b"cookie", b"shampoo=" + cookie.encode())]
+    response = anonymous.client.get("/ui", headers=headers)
+    assert response.status_code == 303

@@ -1,0 +1,285 @@
+"""Dashboard pages: content, visibility, headers and escaping."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.server.ui.helpers import BIDI, MARKUP, Browser, ParsedPage, SignIn, check_page
+from tests.server.ui.sample_data import SampleData
+from tests.support.queue import Clock, Queue
+
+
+def list_pages(queue: Queue) -> list[str]:
+    """Return a path for every kind of page, including filtered and missing ones."""
+    events = queue.shampoo.history(limit=1000)
+    jobs = [event["entity_id"] for event in events if event["event"] == "job.created"]
+    lanes = [event["entity_id"] for event in events if event["event"] == "lane.created"]
+    fixed = ["/ui", "/ui/jobs", "/ui/lanes", "/ui/history", "/ui/principals", "/tools", "/ui/sign-in", "/ui/jobs/x"]
+    filtered = [
+        "/ui/jobs?status=failed&kind=embed&cursor=99",
+        "/ui/history?event=lane.&actor=a&cursor=9",
+        "/tools?q=x",
+    ]
+    return [*fixed, *filtered, *(f"/ui/jobs/{item}" for item in jobs[-9:]), *(f"/ui/lanes/{item}" for item in lanes)]
+
+
+@pytest.mark.parametrize("engine", ["embedded", "redis7"], indirect=True)
+def test_all_pages_render_for_a_busy_queue(queue: Queue, anonymous: Browser) -> None:
+    anonymous.post("/ui/sign-in", token=SampleData(queue).generate())
+    for path in list_pages(queue):
+        response = anonymous.get(path)
+        assert response.status_code == (404 if path.endswith("/x") else 200), path
+        check_page(response)
+
+
+def test_all_pages_render_for_an_empty_queue(queue: Queue, sign_in: SignIn) -> None:
+    for star in (True, False):
+        browser = sign_in(f"ada{star}", *(["*"] if star else []), scope="ops:read")
+        for path in list_pages(queue):
+            response = browser.get(path)
+            assert response.status_code == (404 if path.endswith("/x") else 200), path
+            check_page(response)
+
+
+def test_untrusted_text_is_escaped_on_every_page(queue: Queue, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*", scope="ops:write")
+    registry = queue.shampoo.registry
+    project, kind = MARKUP[:128], MARKUP[:64]
+    boss = queue.principal(MARKUP[:110] + "boss", project, conductor=True, holder=MARKUP[:128])
+    registry.add_task(MARKUP)
+    lane = boss.lane_create(
+        quorum_id=registry.open_quorum(project),
+        repo=MARKUP,
+        branch=BIDI,
+        base_ref=MARKUP,
+        worktree=MARKUP,
+        assignee_client_id=boss.client_id,
+        task_id=MARKUP,
+    ).lane_id
+    boss.lane_merge(lane_id=lane, outcome="skipped", result_commit=MARKUP)
+    job_ids = [
+        boss.job_create(kind=kind, lane_id=lane, payload=MARKUP + BIDI + "\x00\r\n\t<b>").job_id for _ in range(3)
+    ]
+    boss.fail(boss.job_claim(), reason=MARKUP + BIDI, result_ref=MARKUP + "\n" * 50 + BIDI)
+    boss.job_claim()
+    registry.issue_token(boss.client_id)
+    seen = 0
+    for path in [
+        "/ui",
+        "/ui/history",
+        "/ui/principals",
+        f"/ui/lanes/{lane}",
+        "/ui/lanes",
+        "/ui/jobs",
+        *(f"/ui/jobs/{job_id}" for job_id in job_ids),
+    ]:
+        page = check_page(ada.get(path))
+        assert [attributes for tag, attributes in page.tags if tag == "script"] == [
+            {"type": "module", "src": "/ui/static/live.js"}
+        ]
+        assert not [tag for tag, _ in page.tags if tag in ("img", "b", "iframe")]
+        assert not re.search("[\u202a-\u202e\u2066-\u2069\u200b\x00]", page.text)
+        seen += page.text.count("><script src=")
+    assert seen > 20, "the markup is shown as text"
+    assert "‹U+202E›evil" in ada.get(f"/ui/jobs/{job_ids[0]}").text
+
+
+def test_long_payload_is_truncated(queue: Queue, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*", "p")
+    boss = queue.principal("boss", "p", conductor=True)
+    job_id = boss.job_create(kind="k", project="p", payload="é<" * 349_525).job_id
+    text = ada.get(f"/ui/jobs/{job_id}").text
+    assert len(text) < 100_000
+    assert "1024.0 KiB, the first 16.0 KiB shown" in text
+    empty = boss.job_create(kind="k", project="p").job_id
+    assert '<p class="placeholder">none</p>' in ada.get(f"/ui/jobs/{empty}").text
+
+
+def test_inaccessible_entry_looks_like_a_missing_one(queue: Queue, sign_in: SignIn) -> None:
+    boss = queue.principal("boss", "secret", conductor=True)
+    job_id = boss.job_create(kind="hush", project="secret", payload="psst").job_id
+    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("secret")).lane_id
+    bob = sign_in("bob", "p", conductor=False)
+    for family, hidden in (("jobs", job_id), ("lanes", lane_id)):
+        missing = hidden[:-4] + ("0000" if hidden[-4:] != "0000" else "1111")
+        seen = [bob.get(f"/ui/{family}/{item}") for item in (hidden, missing, "x", "%00", "%3Cb%3E")]
+        assert {response.status_code for response in seen} == {404}
+        assert len({response.content for response in seen}) == 1
+        headers = [{**response.headers, "date": "", "x-request-id": ""} for response in seen]
+        assert all(item == headers[0] for item in headers)
+        action = "release" if family == "jobs" else "review"
+        bodies = [bob.post(f"/ui/{family}/{item}/{action}", decision="submit").content for item in (hidden, missing)]
+        assert bodies[0] == bodies[1]
+    for path in ("/ui", "/ui/jobs", "/ui/lanes", "/ui/history", "/ui/principals"):
+        text = bob.get(path).text
+        assert "secret" not in text
+        assert "hush" not in text
+        assert "boss" not in text
+    assert "hush" in sign_in("eve", "secret").get("/ui/jobs").text
+
+
+def test_revoked_grant_applies_immediately(queue: Queue, sign_in: SignIn) -> None:
+    bob = sign_in("bob", "p")
+    job_id = queue.principal("boss", "p", conductor=True).job_create(kind="k", project="p").job_id
+    assert bob.get(f"/ui/jobs/{job_id}").status_code == 200
+    queue.shampoo.registry.revoke("bob", "p")
+    assert bob.get(f"/ui/jobs/{job_id}").status_code == 404
+
+
+def test_overview_shows_counts(queue: Queue, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*", "p")
+    boss, worker = queue.principal("boss", "p", conductor=True), queue.principal("worker", "p", holder="h/7")
+    queue.create(boss, 7, project="p")
+    worker.release(worker.job_claim(), delay_seconds=600)
+    worker.job_claim()
+    worker.complete(worker.job_claim())
+    text = ParsedPage(ada.get("/ui").text).text
+    content = re.sub(r"\s+", " ", text)
+    for expected in ("Queued 4", "Claimed 1", "Delayed 1", "Exhausted 0", "Expired 0", "created 7", "completed 1"):
+        assert expected in content
+    assert "worker h/7" in content
+    assert "7 jobs were created, 1 completed, 0 failed" in content, "the chart has a text alternative"
+
+
+def test_lanes_are_named_by_branch_task_or_project(queue: Queue, sign_in: SignIn) -> None:
+    ada, boss = sign_in("ada", "p"), queue.principal("boss", "p", conductor=True)
+    registry = queue.shampoo.registry
+    quorum = registry.open_quorum("p")
+    registry.add_task("task-7")
+    branch = boss.lane_create(quorum_id=quorum, repo="mind-maps", branch="feat-x").lane_id
+    task, bare = (boss.lane_create(quorum_id=quorum, **item).lane_id for item in ({"task_id": "task-7"}, {}))
+    for _ in range(2):
+        board = re.sub(r"\s+", " ", ParsedPage(ada.get("/ui/lanes").text).text)
+        for name, lane in (("mind-maps / feat-x", branch), ("task-7", task), ("p", bare)):
+            assert f" {name} {lane[:8]}" in board
+            heading = ada.get(f"/ui/lanes/{lane}").text.partition("<h1>")[2].partition("</h1>")[0]
+            assert f"{name} {lane[:8]}" in ParsedPage(heading).text
+
+
+def test_redis_health_requires_access_to_all_projects(sign_in: SignIn) -> None:
+    assert "Round trip" in sign_in("ada", "*").get("/ui").text
+    text = sign_in("bob", "p").get("/ui").text
+    for hidden in ("Round trip", "Memory", "Clients", "Commands", "Valkey", "Redis"):
+        assert hidden not in text
+
+
+def test_idle_hour_shows_placeholders(sign_in: SignIn) -> None:
+    text = ParsedPage(sign_in("ada", "*").get("/ui").text).text
+    for expected in (
+        "No jobs in the last hour.",
+        "No job was claimed in the last hour.",
+        "No job finished in the last hour.",
+    ):
+        assert expected in text
+    assert "0 to 1" not in text
+
+
+def test_root_and_trailing_slashes_redirect(sign_in: SignIn, anonymous: Browser) -> None:
+    for browser in (sign_in("ada", "*"), anonymous):
+        for path, page in (("/", "/ui"), ("/ui/", "/ui"), ("/ui/jobs/", "/ui/jobs"), ("/ui//", "/ui")):
+            response = browser.get(path)
+            assert (response.status_code, response.headers["location"]) == (303, page)
+
+
+@pytest.mark.parametrize("path", ["/ui/xyz", "/ui/jobs/a/b/c", "/ui/jobs/x/explode", "/ui/%00"])
+def test_unknown_path_shows_the_error_page(sign_in: SignIn, anonymous: Browser, path: str) -> None:
+    for browser in (sign_in("ada", "*"), anonymous):
+        response = browser.get(path)
+        assert response.status_code == 404
+        assert "there is no such page" in check_page(response).text
+        assert ("Sign out" in response.text) == (browser is not anonymous)
+
+
+def test_job_page_explains_claimability(queue: Queue, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*", "p")
+    boss, worker = queue.principal("boss", "p", conductor=True), queue.principal("worker", "p")
+    job_id = boss.job_create(kind="k", project="p").job_id
+    assert "it is next in line for its project and kind" in ada.get(f"/ui/jobs/{job_id}").text
+    claim = worker.job_claim()
+    text = ada.get(f"/ui/jobs/{job_id}").text
+    assert "Not claimable" in text
+    assert 'data-counts="down"' in text
+    worker.release(claim, delay_seconds=600)
+    assert "This lasts until" in ada.get(f"/ui/jobs/{job_id}").text
+
+
+def test_live_panels_support_conditional_requests(queue: Queue, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*", "p")
+    boss = queue.principal("boss", "p", conductor=True)
+    job_id = boss.job_create(kind="k", project="p").job_id
+    for path in ("/ui/jobs", f"/ui/jobs/{job_id}", "/ui/history", "/ui/lanes"):
+        first = ada.get(f"{path}?part=live")
+        assert first.status_code == 200
+        assert "<html" not in first.text
+        assert first.headers["cache-control"] == "no-store"
+        panels = set(re.findall(r'data-live="(\w+)"', ada.get(path).text))
+        assert panels == set(re.findall(r'data-part="(\w+)"', first.text)) != set()
+        again = ada.get(f"{path}?part=live", If_None_Match=first.headers["etag"])
+        assert (again.status_code, again.content) == (304, b"")
+        assert again.headers["etag"] == first.headers["etag"]
+    before = ada.get("/ui/jobs?part=live").headers["etag"]
+    boss.job_create(kind="new", project="p")
+    changed = ada.get("/ui/jobs?part=live", If_None_Match=before)
+    assert changed.status_code == 200
+    assert "new" in changed.text
+
+
+def test_ticking_timer_does_not_change_the_etag(queue: Queue, clock: Clock, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*", "p")
+    boss, worker = queue.principal("boss", "p", conductor=True), queue.principal("worker", "p")
+    queue.create(boss, project="p")
+    path = f"/ui/jobs/{worker.job_claim().job_id}?part=live"
+    first = ada.get(path)
+    clock.advance(5)
+    later = ada.get(path)
+    assert later.text != first.text
+    assert later.headers["etag"] == first.headers["etag"]
+    assert ada.get(path, If_None_Match=first.headers["etag"]).status_code == 304
+
+
+def test_read_only_user_sees_no_forms(queue: Queue, sign_in: SignIn) -> None:
+    bob = sign_in("bob", "*", "p", scope="ops:read")
+    boss, worker = queue.principal("boss", "p", conductor=True), queue.principal("worker", "p")
+    boss.job_create(kind="k", project="p")
+    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
+    for path in (f"/ui/jobs/{worker.job_claim().job_id}", f"/ui/lanes/{lane_id}", "/ui/principals"):
+        forms = [attributes["action"] for tag, attributes in check_page(bob.get(path)).tags if tag == "form"]
+        assert forms == ["/ui/sign-out"]
+
+
+def test_principals_page_respects_grants(queue: Queue, sign_in: SignIn) -> None:
+    ada, bob = sign_in("ada", "*", *(f"project-{n:03}" for n in range(40))), sign_in("bob", "p")
+    seen = ParsedPage(ada.get("/ui/principals").text).text
+    assert "bob" in seen
+    assert "all projects" in seen
+    assert "and 17 more" in seen
+    for token in queue.shampoo.registry.tokens():
+        assert token.token_id in seen
+    own = ParsedPage(bob.get("/ui/principals").text).text
+    assert "ada" not in own.split()
+    assert "bob" in own
+
+
+def test_static_files_support_conditional_requests(anonymous: Browser) -> None:
+    for name, kind in (("style.css", "text/css"), ("live.js", "text/javascript"), ("icon.svg", "image/svg+xml")):
+        first = anonymous.get(f"/ui/static/{name}")
+        assert first.headers["content-type"].startswith(kind)
+        assert first.headers["x-content-type-options"] == "nosniff"
+        assert anonymous.get(f"/ui/static/{name}", If_None_Match=first.headers["etag"]).status_code == 304
+    for name in ("missing.css", "%2e%2e", "%2e%2e/views.py", "..%2fviews.py", "%00", "x" * 5_000):
+        assert anonymous.get(f"/ui/static/{name}").status_code == 404
+
+
+def test_internal_error_page_hides_the_cause(queue: Queue, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*")
+    history, backup = queue.key("history"), queue.key("profile") + "-aside"
+    queue.command("RENAME", history, backup)
+    queue.command("SET", history, "no stream")
+    response = ada.get("/ui/history")
+    queue.command("RENAME", backup, history)
+    assert response.status_code == 500
+    assert "internal error" in response.text
+    assert "WRONGTYPE" not in response.text
+    check_page(response)
