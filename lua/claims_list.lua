@@ -9,7 +9,7 @@
 -- Cost:    O(P + I log N + L): P pairs of project and kind, at most 1,000; I indexes of N entries, at most 100; L
 --          entries looked at, at most 3,000 and those whose leases end in the same millisecond
 -- Again:   the claims as they are then
--- Pieces:  clock, call, token, caller, ready, sight, shown, covered
+-- Pieces:  clock, call, token, caller, ready, scope, job_record, covered
 local status, kind, most = ARGV[8], ARGV[9], tonumber(ARGV[10])
 local told, of, who = tonumber(ARGV[11]), ARGV[12] or '', ARGV[13]
 local RANGES = {

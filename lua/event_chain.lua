@@ -7,7 +7,7 @@
 -- Touches: principal, history, job, lane, joined, token, holder, kind, profile, project, quorum, task
 -- Cost:    O(M log N) for M events returned
 -- Again:   returns the current events
--- Pieces:  clock, call, token, caller, feed, sight, visible
+-- Pieces:  clock, call, token, caller, event_lookup, scope, visible
 local family, entity_id, cursor, count = ARGV[8], ARGV[9], ARGV[10], math.min(200, ARGV[11])
 local floor = tonumber(ARGV[12]) or 0
 

@@ -7,7 +7,7 @@
 -- Touches: principal, history, token
 -- Cost:    O(L log N): N events, L those read, and the event before each that ends a wait or a run
 -- Again:   the same: events do not change
--- Pieces:  clock, call, token, caller, feed, sight
+-- Pieces:  clock, call, token, caller, event_lookup, scope
 local from, to, most, BLOCK = tonumber(ARGV[8]), tonumber(ARGV[9]), tonumber(ARGV[10]), 20
 if not covers('*') then return { whole(now) } end
 

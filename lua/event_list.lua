@@ -9,7 +9,7 @@
 -- Touches: principal, history, lane, joined, token
 -- Cost:    O(log N + L): N events, L those looked at, at most 1,000, of which at most 200 are given
 -- Again:   the events as they are then
--- Pieces:  clock, call, token, caller, sight, visible
+-- Pieces:  clock, call, token, caller, scope, visible
 local back, last, most, begins = ARGV[8] == 'back', ARGV[9], math.min(200, ARGV[10]), ARGV[11]
 local has_project, project, actor = ARGV[12] == 'project', ARGV[13], ARGV[14]
 

@@ -10,7 +10,7 @@
 --          token
 -- Cost:    O(log N + P): N jobs of the same project and kind, P principals looked at, for an operator: at most 1,000
 -- Again:   how it is then
--- Pieces:  clock, call, profile, token, caller, ready, job, sound, sight
+-- Pieces:  clock, call, profile, token, caller, ready, job, sound, scope
 local job_id = ARGV[8]
 local operator = ARGV[7] == 'operator' and not presented
 

@@ -6,7 +6,7 @@
 -- Touches: principal, job, payload, token
 -- Cost:    O(B) in the bytes of the payload that are given
 -- Again:   the job as it is then
--- Pieces:  clock, call, token, caller, sight, shown
+-- Pieces:  clock, call, token, caller, scope, job_record
 local job_id, bytes = ARGV[8], tonumber(ARGV[9])
 
 -- check

@@ -8,7 +8,7 @@
 -- Touches: principal, history, carried, job, jobs_of, token
 -- Cost:    O(log N + L): N events, or jobs of the lane, L those looked at: at most 600 events and 250 jobs
 -- Again:   the jobs as they are then
--- Pieces:  clock, call, token, caller, sight, shown
+-- Pieces:  clock, call, token, caller, scope, job_record
 local before, most, status, kind = ARGV[8], tonumber(ARGV[9]), ARGV[10], ARGV[11]
 local has_project, project, lane_id, owner = ARGV[12] == 'project', ARGV[13], ARGV[14], ARGV[15]
 

@@ -9,7 +9,7 @@
 -- Touches: maintenance, replay, profile, history, job, payload, jobs_of, carried, checkpoint
 -- Cost:    O(B log N): B jobs, N events, jobs of a lane or entities with trimmed events; payloads are freed beside
 -- Again:   under the same request id the first answer; else nothing, for the first number is another by then
--- Pieces:  clock, call, profile, unpaused, replay, feed
+-- Pieces:  clock, call, profile, unpaused, replay, event_lookup
 local from, to = ARGV[7], ARGV[8]
 
 -- check

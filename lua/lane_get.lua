@@ -7,7 +7,7 @@
 -- Touches: principal, lane, joined, token
 -- Cost:    O(1)
 -- Again:   the lane as it is then
--- Pieces:  clock, call, token, caller, sight, visible
+-- Pieces:  clock, call, token, caller, scope, visible
 local lane_id = ARGV[8]
 
 -- check

@@ -8,7 +8,7 @@
 -- Touches: principal, history, token
 -- Cost:    O(M log^2 N): M minutes, N events; at most 20 events are read for one minute
 -- Again:   the minutes as they are then; those before the present one do not change
--- Pieces:  clock, call, token, caller, sight
+-- Pieces:  clock, call, token, caller, scope
 local many = tonumber(ARGV[8])
 if not covers('*') then return { whole(now), KEYS[1], '', {} } end
 

@@ -9,7 +9,7 @@
 -- Cost:    O(P log N): P pairs of project and kind and as many exhausted jobs, at most 1,000 of each; whoever does not
 --          cover all walks at most 2,000 entries more
 -- Again:   the counts as they are then
--- Pieces:  clock, call, token, caller, ready, sight, covered, exhausted
+-- Pieces:  clock, call, token, caller, ready, scope, covered, exhausted
 local NOW, AFTER = whole(now), '(' .. whole(now)
 local partial, of = false, {}
 
