@@ -3,10 +3,11 @@
 local pairs_, more_pairs = {}, false
 
 local function add_pairs(project, from)
-  for _, member in ipairs(redis.call('ZRANGE', key_kinds(project), from, from + 1000)) do
+  for _, member in ipairs(redis.call('ZRANGE', key_kinds(project), from, from + 999)) do
     if #pairs_ == 1000 then more_pairs = true return end
     pairs_[#pairs_ + 1] = { project, member:sub(SEQ + 1) }
   end
+  more_pairs = #pairs_ == 1000 and redis.call('ZCARD', key_kinds(project)) > from + 1000
 end
 
 -- With a wildcard scope, this starts at a cursor ('project rank:kind rank') and returns the next one.

@@ -138,4 +138,5 @@ while heap[1] and #lanes < limit do
     if following then put(following) end
   end
 end
-return operator and { whole(now), lanes } or lanes
+if operator then return { whole(now), lanes } end
+return lanes

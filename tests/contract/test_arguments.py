@@ -12,6 +12,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from tests.contract.argument_cases import EACH, EMPTY_IS_ABSENT, REQUIRED, TABLE, WIDE, Text
 from tests.contract.helpers import MISSING, PROJECT, add_roles, create_lane, quorum_with, rejected, rejected_identically
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_lane
 
 # What is refused here never reaches an engine, so that one of them stands for all.
 on_one_engine = pytest.mark.parametrize("engine", ["memory"], indirect=True)
@@ -223,7 +224,7 @@ def test_names_at_their_limits_go_in_and_come_back(queue: Queue, clock: Clock) -
         "lane_id"
     ]
     conductor.lane_merge(lane_id=lane_id, outcome="skipped", result_commit=project)
-    stored = queue.shampoo.ops.lane(lane_id) or {}
+    stored = read_lane(queue.shampoo, lane_id)
     assert stored.items() >= (call | {"assignee": WIDE * 128, "result_commit": project, "project": project}).items()
     job_id = conductor.job_create(kind=kind, project=project, lane_id=lane_id).job_id
     assert conductor.job_claim(kind=kind).model_dump()["job_id"] == job_id

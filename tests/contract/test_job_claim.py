@@ -19,6 +19,7 @@ from tests.contract.helpers import (
     result_code,
 )
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_job
 
 
 def claims(client: Client, count: int = 100, kind: str | None = None) -> list[str]:
@@ -41,7 +42,7 @@ def test_a_claim_gives_the_job_a_lease_and_a_fence(queue: Queue, clock: Clock) -
         "attempts": 1,
     }
     assert answer.meta.fence == clock.now
-    job = queue.shampoo.ops.job(job_id) or {}
+    job = read_job(queue.shampoo, job_id)
     assert (job["state"], job["owner"], job["holder"], job["attempts"]) == ("claimed", "w", "h", 1)
     assert last_event(queue, job_id) == {
         "event": "job.claimed",
@@ -285,7 +286,7 @@ def test_a_revoked_grant_holds_from_the_next_call(queue: Queue, clock: Clock) ->
 def test_a_claim_looks_past_a_job_edited_beyond_use(queue: Queue, clock: Clock, edit: tuple[str, str]) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     damaged, sound = queue.create(conductor, 2, project=PROJECT)
-    key, before = queue.key("job", damaged), (queue.shampoo.ops.job(damaged) or {})[edit[0]]
+    key, before = queue.key("job", damaged), read_job(queue.shampoo, damaged)[edit[0]]
     queue.command("HSET", key, *edit)
     claim = conductor.job_claim()
     assert (claim.job_id, claim.meta.damaged) == (sound, (damaged,))

@@ -21,6 +21,7 @@ from tests.contract.helpers import (
     unknown_ids,
 )
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_job
 
 
 @pytest.mark.parametrize("state", ["completed", "failed"])
@@ -30,7 +31,7 @@ def test_an_owner_ends_its_job(queue: Queue, clock: Clock, state: str) -> None:
     clock.advance(1)
     answer = worker.call("job_complete", {"job_id": job_id, "outcome": state, "result_ref": "verdict:1"}, fence=fence)
     assert answer == {"job_id": job_id, "state": state}
-    job = queue.shampoo.ops.job(job_id) or {}
+    job = read_job(queue.shampoo, job_id)
     assert (job["state"], job["owner"], job["result_ref"], job["attempts"]) == (state, "w", "verdict:1", 1)
     assert job["changed_at"] == "2027-01-15T08:00:01.000Z"
     assert job["lease_until"] == ""
@@ -54,7 +55,7 @@ def test_a_result_ref_comes_to_rest_byte_for_byte(queue: Queue, clock: Clock) ->
     for result_ref in ("nul \0\n", "\U0001f600" * 512, "[]", " "):
         job_id, _ = claim_new_job(queue, conductor, conductor)
         conductor.job_complete(job_id=job_id, outcome="completed", result_ref=result_ref)
-        assert (queue.shampoo.ops.job(job_id) or {})["result_ref"] == result_ref
+        assert read_job(queue.shampoo, job_id)["result_ref"] == result_ref
 
 
 @pytest.mark.parametrize("given", [{}, {"result_ref": ""}, {"result_ref": None}], ids=str)
@@ -62,7 +63,7 @@ def test_an_absent_result_ref_is_not_kept(queue: Queue, given: dict[str, str]) -
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id, _ = claim_new_job(queue, conductor, conductor)
     conductor.call("job_complete", {"job_id": job_id, "outcome": "failed", **given})
-    assert "result_ref" not in (queue.shampoo.ops.job(job_id) or {})
+    assert read_job(queue.shampoo, job_id)["result_ref"] == ""
 
 
 def test_every_role_gets_its_answer(queue: Queue) -> None:
@@ -170,7 +171,7 @@ def test_an_expired_lease_cannot_complete(queue: Queue, clock: Clock) -> None:
     rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed")
     rejected(queue, "lease_expired", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
     rejected(queue, "job_not_claimed", other.job_complete, job_id=job_id, outcome="completed")
-    assert (queue.shampoo.ops.job(job_id) or {})["state"] == "claimed"
+    assert read_job(queue.shampoo, job_id)["state"] == "claimed"
 
 
 def test_a_conductor_may_complete_its_own_expired_claim(queue: Queue, clock: Clock) -> None:
@@ -193,7 +194,7 @@ def test_a_conductor_completes_anybodys_claim_whatever_the_lease(queue: Queue, c
     job_id, fence = claim_new_job(queue, conductor, worker, lease_seconds=10)
     clock.advance(10)
     assert conductor.job_complete(job_id=job_id, outcome="failed", fence=fence).state == "failed"
-    assert (queue.shampoo.ops.job(job_id) or {})["owner"] == "w"
+    assert read_job(queue.shampoo, job_id)["owner"] == "w"
     assert last_event(queue, job_id)["actor"] == "c"
     assert worker.job_complete(job_id=job_id, outcome="failed").idempotent
 
@@ -260,7 +261,7 @@ def test_a_failure_keeps_its_reason(queue: Queue, clock: Clock) -> None:
     queue.create(conductor, project=PROJECT)
     claim = worker.job_claim()
     assert worker.fail(claim, reason="no disk", result_ref="log:1").state == "failed"
-    job = queue.shampoo.ops.job(claim.job_id) or {}
+    job = read_job(queue.shampoo, claim.job_id)
     assert (job["state"], job["reason"], job["result_ref"]) == ("failed", "no disk", "log:1")
     event = last_event(queue, claim.job_id)
     assert (event["event"], event["reason"], event["fence"]) == ("job.failed", "no disk", claim.fence)

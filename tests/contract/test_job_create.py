@@ -25,6 +25,7 @@ from tests.contract.helpers import (
     unknown_ids,
 )
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_job
 
 PAYLOADS = (
     "{}",
@@ -50,7 +51,10 @@ def test_a_job_is_created_queued_and_waits_for_a_claim(queue: Queue, clock: Cloc
         "project": PROJECT,
         "state": "queued",
         "attempts": 0,
-        "bytes": 11,
+        "status": "queued",
+        "fence": 0,
+        "event": 5,
+        **dict.fromkeys(("lane_id", "owner", "holder", "lease_until", "due_at", "result_ref", "reason"), ""),
         "created_at": "2027-01-15T08:00:00.000Z",
         "changed_at": "2027-01-15T08:00:00.000Z",
     }
@@ -120,7 +124,7 @@ def test_untagged_work_needs_the_empty_grant(queue: Queue, given: dict[str, str]
     rejected(queue, "denied", conductor.call, "job_create", {"kind": "k", **given})
     queue.shampoo.registry.grant("c", "")
     job_id = conductor.call("job_create", {"kind": "k", **given})["job_id"]
-    assert (queue.shampoo.ops.job(job_id) or {})["project"] == ""
+    assert read_job(queue.shampoo, job_id)["project"] == ""
 
 
 def test_a_star_is_no_project_for_anyone(queue: Queue) -> None:
@@ -156,7 +160,7 @@ def test_a_job_inherits_the_project_of_its_lane(queue: Queue, clock: Clock) -> N
     of_lane = create_lane(queue, conductor)
     for project in (None, "", PROJECT):
         job_id = conductor.job_create(kind="k", lane_id=of_lane, project=project, payload="x").job_id
-        job = queue.shampoo.ops.job(job_id) or {}
+        job = read_job(queue.shampoo, job_id)
         assert (job["project"], job["lane_id"]) == (PROJECT, of_lane)
         assert last_event(queue, job_id)["digest"] == creation_digest(job_id, "k", of_lane, "x")
 
@@ -235,7 +239,7 @@ def test_a_delayed_job_is_claimable_from_the_very_millisecond_it_is_due(queue: Q
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     star = queue.principal("s", "*")
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=1.5).job_id
-    assert (queue.shampoo.ops.job(job_id) or {})["due_at"] == format_timestamp(clock.now + 1_500)
+    assert read_job(queue.shampoo, job_id)["due_at"] == format_timestamp(clock.now + 1_500)
     assert "due_at" not in last_event(queue, job_id)
     for seconds in (0, 1, 0.499):
         clock.advance(seconds)
@@ -244,7 +248,7 @@ def test_a_delayed_job_is_claimable_from_the_very_millisecond_it_is_due(queue: Q
             assert not client.job_claim(kind="k")
     clock.advance(0.001)
     assert worker.job_claim().job_id == job_id
-    assert "due_at" not in (queue.shampoo.ops.job(job_id) or {})
+    assert read_job(queue.shampoo, job_id)["due_at"] == ""
 
 
 def test_a_fraction_of_a_millisecond_is_waited_for(queue: Queue, clock: Clock) -> None:
@@ -259,7 +263,7 @@ def test_a_fraction_of_a_millisecond_is_waited_for(queue: Queue, clock: Clock) -
 def test_no_delay_is_no_delay(queue: Queue, clock: Clock, seconds: float) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=seconds).job_id
-    assert "due_at" not in (queue.shampoo.ops.job(job_id) or {})
+    assert read_job(queue.shampoo, job_id)["due_at"] == ""
     assert conductor.job_claim().job_id == job_id
 
 
@@ -343,7 +347,7 @@ def test_a_delayed_job_is_cancelled_and_its_requeue_is_due_at_once(queue: Queue,
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=60).job_id
     rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
     queue.shampoo.ops.cancel(job_id, "enough")
-    assert "due_at" not in (queue.shampoo.ops.job(job_id) or {})
+    assert read_job(queue.shampoo, job_id)["due_at"] == ""
     queue.shampoo.ops.requeue(job_id)
     assert conductor.job_claim().job_id == job_id
 

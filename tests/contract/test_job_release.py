@@ -22,6 +22,7 @@ from tests.contract.helpers import (
     unknown_ids,
 )
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_job
 
 
 def test_an_owner_gives_its_job_back_and_keeps_the_attempts(queue: Queue, clock: Clock) -> None:
@@ -30,7 +31,7 @@ def test_an_owner_gives_its_job_back_and_keeps_the_attempts(queue: Queue, clock:
     clock.advance(1)
     answer = worker.call("job_release", {"job_id": job_id}, fence=fence)
     assert answer == {"job_id": job_id, "state": "queued"}
-    job = queue.shampoo.ops.job(job_id) or {}
+    job = read_job(queue.shampoo, job_id)
     assert (job["state"], job["owner"], job["holder"], job["lease_until"]) == ("queued", "", "", "")
     assert (job["attempts"], job["fence"]) == (1, fence)
     assert last_event(queue, job_id) == {
@@ -145,7 +146,7 @@ def test_a_job_released_on_its_last_attempt_is_not_claimable(queue: Queue, clock
         assert conductor.job_claim().attempts == attempt
         conductor.job_release(job_id=job_id)
     assert not conductor.job_claim()
-    assert (queue.shampoo.ops.job(job_id) or {})["state"] == "queued"
+    assert read_job(queue.shampoo, job_id)["state"] == "queued"
 
 
 def test_a_repeat_releases_no_later_claim(queue: Queue, clock: Clock) -> None:
@@ -176,7 +177,7 @@ def test_a_job_given_back_for_later_is_claimable_when_the_delay_is_over(queue: Q
     claim = worker.job_claim()
     clock.advance(1)
     assert worker.release(claim, delay_seconds=2.5, reason="no disk").state == "queued"
-    job = queue.shampoo.ops.job(job_id) or {}
+    job = read_job(queue.shampoo, job_id)
     assert (job["state"], job["owner"], job["lease_until"], job["attempts"]) == ("queued", "", "", 1)
     assert job["due_at"] == format_timestamp(clock.now + 2_500)
     assert last_event(queue, job_id) == {
@@ -196,7 +197,7 @@ def test_a_job_given_back_for_later_is_claimable_when_the_delay_is_over(queue: Q
     assert not conductor.job_claim(kind="k")
     clock.advance(0.001)
     assert conductor.job_claim().attempts == 2
-    assert "due_at" not in (queue.shampoo.ops.job(job_id) or {})
+    assert read_job(queue.shampoo, job_id)["due_at"] == ""
 
 
 def test_the_library_releases_under_the_fence_of_the_claim(queue: Queue, clock: Clock) -> None:
@@ -243,7 +244,7 @@ def test_an_exhausted_job_given_back_for_later_stays_exhausted(queue: Queue, clo
     assert not conductor.job_claim()
     assert queue.shampoo.ops.expire().exhausted == 1
     queue.shampoo.ops.requeue(job_id)
-    assert "due_at" not in (queue.shampoo.ops.job(job_id) or {})
+    assert read_job(queue.shampoo, job_id)["due_at"] == ""
     assert conductor.job_claim().attempts == 1
 
 
@@ -255,7 +256,7 @@ def test_an_exhausted_job_that_is_not_due_yet_can_be_requeued_and_cancelled(queu
             clock.advance(10)
             conductor.release(conductor.job_claim(), delay_seconds=10)
         act(job_id)
-        assert "due_at" not in (queue.shampoo.ops.job(job_id) or {})
+        assert read_job(queue.shampoo, job_id)["due_at"] == ""
         if act == queue.shampoo.ops.requeue:
             conductor.complete(conductor.job_claim())
     assert not conductor.job_claim()
@@ -265,7 +266,7 @@ def test_the_reason_of_a_release_is_in_history_only(queue: Queue, clock: Clock) 
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     conductor.release(conductor.job_claim(), reason="drained")
-    assert "reason" not in (queue.shampoo.ops.job(job_id) or {})
+    assert read_job(queue.shampoo, job_id)["reason"] == ""
     assert conductor.job(job_id).reason == ""
     assert queue.shampoo.history(job_id)[-1].reason == "drained"
 

@@ -11,6 +11,7 @@ from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.storage.codec import format_timestamp
 from tests.contract.helpers import MISSING, PROJECT, add_roles, rejected, result_code, unknown_ids
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_job
 
 Pair = tuple[Client, Client]
 
@@ -28,7 +29,7 @@ def claim(queue: Queue, pair: Pair, lease_seconds: int = 60, kind: str = "k") ->
 
 
 def lease_until(queue: Queue, job_id: str) -> Any:
-    return (queue.shampoo.ops.job(job_id) or {})["lease_until"]
+    return read_job(queue.shampoo, job_id)["lease_until"]
 
 
 def test_a_lease_is_renewed_for_the_time_it_was_claimed_for(queue: Queue, clock: Clock, pair: Pair) -> None:
@@ -51,12 +52,10 @@ def test_a_lease_is_renewed_for_the_time_it_was_claimed_for(queue: Queue, clock:
 
 def test_a_renewal_changes_nothing_of_a_job_but_its_lease(queue: Queue, clock: Clock, pair: Pair) -> None:
     claimed = claim(queue, pair)
-    before = queue.shampoo.ops.job(claimed.job_id) or {}
+    before = read_job(queue.shampoo, claimed.job_id)
     clock.advance(7)
     pair[1].renew(claimed)
-    assert (queue.shampoo.ops.job(claimed.job_id) or {}) == before | {
-        "lease_until": format_timestamp(clock.now + 60_000)
-    }
+    assert read_job(queue.shampoo, claimed.job_id) == before | {"lease_until": format_timestamp(clock.now + 60_000)}
     done = pair[1].job_complete(job_id=claimed.job_id, outcome="completed", fence=claimed.fence)
     assert done.state == "completed"
 

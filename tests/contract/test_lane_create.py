@@ -23,6 +23,7 @@ from tests.contract.helpers import (
     unknown_ids,
 )
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_lane
 
 
 def test_a_lane_is_created_open_and_inherits_the_project(queue: Queue, clock: Clock) -> None:
@@ -46,6 +47,7 @@ def test_a_lane_is_created_open_and_inherits_the_project(queue: Queue, clock: Cl
         "assignee": "w",
         "created_at": "2027-01-15T08:00:00.000Z",
         "changed_at": "2027-01-15T08:00:00.000Z",
+        "result_commit": "",
         **links,
         **places,
     }
@@ -147,7 +149,7 @@ def test_the_task_must_be_live(queue: Queue) -> None:
     lane_id = conductor.lane_create(quorum_id=quorum_id, task_id=task_id).lane_id
     queue.shampoo.registry.close_task(task_id)
     rejected(queue, "task_not_found", conductor.lane_create, quorum_id=quorum_id, task_id=task_id)
-    assert (queue.shampoo.ops.lane(lane_id) or {})["task_id"] == task_id
+    assert read_lane(queue.shampoo, lane_id)["task_id"] == task_id
 
 
 def test_a_dependency_that_is_missing_or_foreign_is_refused_alike(queue: Queue) -> None:
@@ -177,7 +179,7 @@ def test_an_empty_place_is_the_same_as_an_absent_one(queue: Queue, name: str) ->
         conductor.call("lane_create", call | more, request_id="r")["lane_id"] for more in ({}, {name: ""}, {name: None})
     ]
     assert len(set(answers)) == 1
-    assert name not in (queue.shampoo.ops.lane(answers[0]) or {})
+    assert read_lane(queue.shampoo, answers[0])[name] == ""
 
 
 def test_a_closed_quorum_holds_from_the_next_call(queue: Queue) -> None:

@@ -23,6 +23,7 @@ from tests.contract.helpers import (
     unknown_ids,
 )
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_lane
 
 STATES = ("open", "in_progress", "done", "failed", "cancelled")
 REVIEWS = ("", "pending", "approved", "changes_requested")
@@ -38,7 +39,7 @@ def gate_is_met(outcome: str, state: str, review: str, commit: str) -> bool:
 def test_a_merge_is_recorded_and_moves_nothing_else(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = create_lane(queue, conductor, state="done", review="approved")
-    before = queue.shampoo.ops.lane(lane_id) or {}
+    before = read_lane(queue.shampoo, lane_id)
     clock.advance(1)
     answer = conductor.call("lane_merge", {"lane_id": lane_id, "outcome": "merged", "result_commit": "abc123"})
     assert answer == {"lane_id": lane_id, "merge_state": "merged"}
@@ -110,12 +111,12 @@ def test_conflicted_and_skipped_may_be_superseded(queue: Queue) -> None:
         conductor.lane_merge(lane_id=lane_id, outcome=name, result_commit=commit)
         assert (last_event(queue, lane_id)["from"], last_event(queue, lane_id)["to"]) == (state, name)
         state = name
-        commits.append((queue.shampoo.ops.lane(lane_id) or {}).get("result_commit", ""))
+        commits.append(read_lane(queue.shampoo, lane_id).get("result_commit", ""))
     assert commits == ["", "one", "one", "two", "two"]
     conductor.lane_set_state(lane_id=lane_id, state="done")
     rejected(queue, "lane_not_mergeable", conductor.lane_merge, lane_id=lane_id, outcome="merged")
     assert conductor.lane_merge(lane_id=lane_id, outcome="merged", result_commit="three").merge_state == "merged"
-    assert (queue.shampoo.ops.lane(lane_id) or {})["result_commit"] == "three"
+    assert read_lane(queue.shampoo, lane_id)["result_commit"] == "three"
 
 
 def test_a_bad_outcome_comes_before_everything(queue: Queue) -> None:
@@ -156,7 +157,7 @@ def test_a_repeat_records_nothing(queue: Queue) -> None:
     conductor.lane_merge(lane_id=call["lane_id"], outcome="conflicted")
     again = conductor.call("lane_merge", call, request_id="again")
     assert (again["merge_state"], again.meta.replayed) == ("skipped", True)
-    assert (queue.shampoo.ops.lane(call["lane_id"]) or {})["merge_state"] == "conflicted"
+    assert read_lane(queue.shampoo, call["lane_id"])["merge_state"] == "conflicted"
 
 
 def test_a_refused_merge_is_not_remembered(queue: Queue) -> None:

@@ -20,6 +20,7 @@ from tests.contract.helpers import (
     unknown_ids,
 )
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_lane
 
 REVIEWS = ("", "pending", "approved", "changes_requested")
 LEGAL = {
@@ -36,7 +37,7 @@ def test_a_lane_is_submitted_sent_back_and_approved(queue: Queue, clock: Clock) 
     lane_id = create_lane(
         queue, conductor, quorum_id=quorum_with(queue, "w"), assignee_client_id="w", state="in_progress"
     )
-    before = queue.shampoo.ops.lane(lane_id) or {}
+    before = read_lane(queue.shampoo, lane_id)
     state = ""
     for client, decision in (
         (worker, "submit"),
@@ -107,7 +108,7 @@ def test_a_review_goes_on_whatever_the_execution_state(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     for state in ("open", "in_progress", "done", "failed", "cancelled"):
         lane_id = create_lane(queue, conductor, state=state, review="approved")
-        assert (queue.shampoo.ops.lane(lane_id) or {})["state"] == state
+        assert read_lane(queue.shampoo, lane_id)["state"] == state
 
 
 def test_a_bad_decision_comes_before_everything(queue: Queue) -> None:
@@ -189,7 +190,7 @@ def test_a_repeat_decides_nothing(queue: Queue) -> None:
     conductor.lane_review(lane_id=call["lane_id"], decision="request-changes")
     again = conductor.call("lane_review", call, request_id="again")
     assert (again["review_state"], again.meta.replayed) == ("pending", True)
-    assert (queue.shampoo.ops.lane(call["lane_id"]) or {})["review_state"] == "changes_requested"
+    assert read_lane(queue.shampoo, call["lane_id"])["review_state"] == "changes_requested"
 
 
 def test_a_refused_review_is_not_remembered(queue: Queue) -> None:

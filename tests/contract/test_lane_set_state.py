@@ -18,6 +18,7 @@ from tests.contract.helpers import (
     unknown_ids,
 )
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_lane
 
 STATES = ("open", "in_progress", "done", "failed", "cancelled")
 LEGAL = {
@@ -33,7 +34,7 @@ def test_a_lane_moves_and_its_other_states_stay(queue: Queue, clock: Clock) -> N
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = create_lane(queue, conductor, review="approved")
     conductor.lane_merge(lane_id=lane_id, outcome="skipped", result_commit="abc")
-    before = queue.shampoo.ops.lane(lane_id) or {}
+    before = read_lane(queue.shampoo, lane_id)
     clock.advance(1)
     answer = conductor.call("lane_set_state", {"lane_id": lane_id, "state": "in_progress"})
     assert answer == {"lane_id": lane_id, "state": "in_progress"}
@@ -70,7 +71,7 @@ def test_only_the_legal_moves_are_made(queue: Queue, clock: Clock) -> None:
                 assert conductor.lane_set_state(lane_id=lane_id, state=to).state == to
             else:
                 assert result_code(conductor.lane_set_state, lane_id=lane_id, state=to) == "illegal_lane_transition"
-                assert (queue.shampoo.ops.lane(lane_id) or {})["state"] == before
+                assert read_lane(queue.shampoo, lane_id)["state"] == before
 
 
 def test_an_illegal_move_changes_nothing(queue: Queue) -> None:
@@ -119,7 +120,7 @@ def test_a_repeat_moves_nothing(queue: Queue) -> None:
     conductor.lane_set_state(lane_id=call["lane_id"], state="done")
     again = conductor.call("lane_set_state", call, request_id="again")
     assert (again, again.meta.replayed) == (call, True)
-    assert (queue.shampoo.ops.lane(call["lane_id"]) or {})["state"] == "done"
+    assert read_lane(queue.shampoo, call["lane_id"])["state"] == "done"
 
 
 def test_a_refused_move_is_not_remembered(queue: Queue) -> None:

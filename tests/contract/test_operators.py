@@ -9,12 +9,13 @@ import pytest
 from shampoo_queue import Client
 from tests.contract.helpers import MISSING, PROJECT, create_lane, last_event, rejected, unknown_ids
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_job
 
 BY_HAND = ("operator", "host/1", "~abcdefghijkl.0.1", "abcdefghijkl.0", "0123456789abcdef01234567", "")
 
 
 def job(queue: Queue, job_id: str) -> dict[str, Any]:
-    return queue.shampoo.ops.job(job_id) or {}
+    return read_job(queue.shampoo, job_id)
 
 
 def exhausted(queue: Queue, conductor: Client, clock: Clock, how: str = "expired") -> str:
@@ -38,7 +39,7 @@ def operated(queue: Queue, job_id: str) -> dict[str, Any]:
     return event
 
 
-def test_a_failed_job_is_requeued_with_no_attempt_exhausted(queue: Queue, clock: Clock) -> None:
+def test_a_failed_job_is_requeued_with_no_attempt_used(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     fence = conductor.job_claim().fence
@@ -46,7 +47,7 @@ def test_a_failed_job_is_requeued_with_no_attempt_exhausted(queue: Queue, clock:
     queue.shampoo.ops.requeue(job_id)
     stored = job(queue, job_id)
     assert (stored["state"], stored["owner"], stored["attempts"], stored["fence"]) == ("queued", "", 0, fence)
-    assert "result_ref" not in stored
+    assert stored["result_ref"] == ""
     assert operated(queue, job_id) == {
         "event": "job.requeued",
         "from": "failed",
@@ -75,8 +76,8 @@ def test_a_cancelled_job_is_requeued_without_its_reason(queue: Queue) -> None:
     (job_id,) = queue.create(conductor, project=PROJECT)
     queue.shampoo.ops.cancel(job_id, "enough")
     queue.shampoo.ops.requeue(job_id)
-    assert "reason" not in job(queue, job_id)
-    assert "fence" not in job(queue, job_id)
+    assert job(queue, job_id)["reason"] == ""
+    assert job(queue, job_id)["fence"] == 0
     assert conductor.job_claim().job_id == job_id
 
 

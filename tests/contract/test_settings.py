@@ -14,9 +14,9 @@ def test_every_setting_has_a_default_and_can_be_changed_and_given_back(queue: Qu
     ops = queue.shampoo.ops
     for name, setting in SETTINGS.items():
         assert (ops.settings()[name].value, ops.settings()[name].is_set) == (setting.default, False)
-        assert ops.change_setting(name, setting.most) is True
-        assert ops.change_setting(name, setting.most) is False
-        assert (ops.settings()[name].value, ops.settings()[name].is_set) == (setting.most, True)
+        assert ops.change_setting(name, setting.maximum) is True
+        assert ops.change_setting(name, setting.maximum) is False
+        assert (ops.settings()[name].value, ops.settings()[name].is_set) == (setting.maximum, True)
         if not setting.bounded:
             ops.change_setting(name, None)
             assert (ops.settings()[name].value, ops.settings()[name].is_set) == (None, True)
@@ -32,9 +32,9 @@ def test_a_wrong_value_is_named_and_changes_nothing(queue: Queue, value: object)
             queue.shampoo.ops.change_setting(name, value)  # type: ignore[arg-type]
     with pytest.raises(InvalidArgument, match="payload_max"):
         queue.shampoo.ops.change_setting("payload_max", None)
-    with pytest.raises(InvalidArgument, match="a setting is one of"):
+    with pytest.raises(InvalidArgument, match="unknown setting"):
         queue.shampoo.ops.change_setting("seq", 5)
-    with pytest.raises(InvalidArgument, match="max_jobs and max_bytes only"):
+    with pytest.raises(InvalidArgument, match="only override max_jobs and max_bytes"):
         queue.shampoo.ops.change_project_setting(PROJECT, "payload_max", 5)
     assert queue.contents() == before
 
@@ -46,7 +46,7 @@ def test_a_project_takes_as_many_jobs_as_it_may_have_without_an_outcome(queue: Q
     ops.change_project_setting("q", "max_jobs", 3)
     first, _ = queue.create(conductor, 2, project=PROJECT)
     before = queue.contents()
-    with pytest.raises(QuotaExceeded, match="as many jobs") as refused:
+    with pytest.raises(QuotaExceeded, match="limit of unfinished jobs") as refused:
         conductor.job_create(kind="k", project=PROJECT)
     assert (refused.value.retryable, queue.contents()) == (False, before)
     queue.create(conductor, 3, project="q")
@@ -69,7 +69,7 @@ def test_a_project_takes_as_many_bytes_as_it_may_have(queue: Queue, clock: Clock
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.ops.change_setting("max_bytes", 10)
     (job_id,) = queue.create(conductor, project=PROJECT, payload="éé" * 2)
-    with pytest.raises(QuotaExceeded, match="payloads"):
+    with pytest.raises(QuotaExceeded, match="total payload size"):
         conductor.job_create(kind="k", project=PROJECT, payload="123")
     queue.create(conductor, project=PROJECT, payload="12")
     queue.create(conductor, project=PROJECT)

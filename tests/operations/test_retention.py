@@ -313,7 +313,7 @@ def test_tampered_history_is_not_trimmed(unaudited: Queue, inside_run: bool, dam
     key = unaudited.key("history")
     unaudited.command("DEL", key)
     for event_id, fields in events.items():
-        unaudited.command("XADD", key, f"{event_id}-0", *(value for pair in fields.items() for value in pair))
+        unaudited.command("XADD", key, f"{event_id}-0", *(value.decode() for pair in fields.items() for value in pair))
 
     pruner = Pruner(unaudited.shampoo)
     batch = pruner.events_to_trim()
