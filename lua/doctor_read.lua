@@ -6,7 +6,7 @@
 -- Touches: nothing
 -- Cost:    O(R log N) for R reads, plus at most 10,000 fields per HGETALL
 -- Again:   returns the current values
--- Pieces:  call, feed, inspect
+-- Pieces:  call, event_lookup, inspect
 
 -- check
 local values, n = {}, 7

@@ -7,7 +7,7 @@
 -- Touches: operators, replay, profile, history
 -- Cost:    O(R log N) for R reads and writes
 -- Again:   the same request id returns the first reply and writes nothing
--- Pieces:  clock, call, operator, profile, unpaused, replay, feed, event, inspect
+-- Pieces:  clock, call, operator, profile, unpaused, replay, event_lookup, event, inspect
 local NONE = '-'
 
 -- check

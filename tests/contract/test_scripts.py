@@ -144,7 +144,7 @@ PLANTED: list[tuple[str, Callable[[str], str], str]] = [
     ("job_release", edit("Refuses: UNAUTHENTICATED, ", "Refuses: "), "it can refuse"),
     ("job_release", edit("LEASE_EXPIRED\n", "LEASE_EXPIRED, DENIED\n"), "it can refuse"),
     ("job_release", edit("LEASE_EXPIRED\n", "LEASE_EXPIRED, LEASE_EXPIRED\n"), "it can refuse"),
-    ("job_renew", edit("refuse('LEASE_EXPIRED')", "refuse('LEASE_EXPIRED')"), "no class has the code"),
+    ("job_renew", edit("refuse('LEASE_EXPIRED')", "refuse('LEASE_LOST')"), "no class has the code"),
     ("job_release", edit("token, principal, replay,", "token, principal,"), "it touches"),
     ("job_release", edit("exhausted, running", "exhausted, payload, running"), "it touches"),
     ("job_release", edit("Touches: ", "Touches: jobs, "), "it touches"),
