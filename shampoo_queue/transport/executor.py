@@ -162,7 +162,9 @@ class Executor:
 
     def _send_one(self, request: RedisRequest, retry_seconds: float) -> Plan[Any]:
         call = self._prepare(request, retry_seconds)
-        yield from self._send([call])
+        yield self.create_pipeline([call])
+        if isinstance(call.reply, Exception):
+            yield from self._retry([call])
         if isinstance(call.reply, Exception):
             raise call.reply
         return call.reply
@@ -170,26 +172,25 @@ class Executor:
     def _send_all(self, batches: Iterator[list[Call]]) -> Plan[list[Any]]:
         replies: list[Any] = []
         for batch in batches:
-            calls = yield from self._send(batch, batches)
-            replies += [call.reply for call in calls]
-            if any(call.timed_out for call in calls):
+            pipeline = self.create_pipeline(batch)
+            pipeline.more = batches
+            yield pipeline
+            yield from self._retry(pipeline.calls)
+            replies += [call.reply for call in pipeline.calls]
+            if any(call.timed_out for call in pipeline.calls):
                 # Otherwise each remaining batch would wait out its own deadline.
                 replies += map(_skip, chain.from_iterable(batches))
         return replies
 
-    def _send(self, batch: list[Call], more: Iterator[list[Call]] | None = None) -> Plan[list[Call]]:
-        """Send a batch, and perhaps some of ``more``. Return those calls once each has a reply or a final error."""
-        pipeline = self.create_pipeline(batch)
-        pipeline.more = more
-        yield pipeline
-        while failed := [call for call in pipeline.calls if call.unresolved]:
+    def _retry(self, calls: list[Call]) -> Plan[None]:
+        """Resend failed calls until each has a reply or a final error."""
+        while failed := [call for call in calls if call.unresolved]:
             yield from self._back_off(failed)
             for retries in split_calls(call for call in failed if call.unresolved and call.check_deadline()):
                 for call in retries:
                     if isinstance(call.request, BlockingPop):  # blocking again would delay the calls behind it
                         call.data = self._encode(replace(call.request, seconds=0.0))
                 yield self.create_pipeline(retries)
-        return pipeline.calls
 
     def _back_off(self, failed: list[Call]) -> Plan[None]:
         """Decide which failed calls to retry, then wait and look for the server again if it was unavailable."""

@@ -29,7 +29,7 @@ def encode_command(arguments: Iterable[str | bytes | int]) -> bytes:
 
 
 class Pipeline:
-    """Give every call a reply or an error, without retrying and without doing I/O.
+    """Get a reply or an error for every call, without retrying and without doing I/O.
 
     A driver iterates over `steps`. It writes each bytes object to the connection; for each `READ` it passes one reply
     to `receive`. If the connection fails, it calls `fail` and stops.
@@ -61,10 +61,15 @@ class Pipeline:
         if self._detector.needs_check(connection) and (self.handshake or any(call.writes for call in self.calls)):
             check = self._detector.begin_check(connection)
             self._detector.finish_check(check, (yield from self._round_trip(check.commands)))
-        yield from self._write_first_batch()
+        loads = self._prepare_first_batch()
+        if self._awaiting:
+            # One write, so that a client that keeps flushing the script cache cannot get between load and call.
+            yield _join_and_mark_sent(loads, self._awaiting)
+            for _ in loads:
+                yield READ
         while self._awaiting:
             if self.more and len(self._awaiting) < MAX_IN_FLIGHT and (batch := self._take_batch(self.more)):
-                yield _mark_sent(batch)
+                yield _join_and_mark_sent([], batch)
             else:
                 yield READ
                 self._accept(self._awaiting[0], self._reply)
@@ -90,19 +95,16 @@ class Pipeline:
         self._unconfirmed.clear()
         self._awaiting.clear()
 
-    def _write_first_batch(self) -> Iterator[bytes | None]:
+    def _prepare_first_batch(self) -> list[bytes]:
+        """Drop calls that were cancelled or expired while connecting. Return the SCRIPT LOADs that the rest need."""
         loads = {}
         for call in self.calls:
-            if call.cancelled or not call.check_deadline():  # connecting may have taken seconds
+            if call.cancelled or (call.failures and not call.check_deadline()):
                 self._awaiting.remove(call)
                 self._resolve(call, call.reply)
             elif call.load_script and call.script:
                 loads[call.script.sha] = encode_command(("SCRIPT", "LOAD", call.script.text))
-        if self._awaiting:
-            # One write, so that a client that keeps flushing the script cache cannot get between load and call.
-            yield b"".join(loads.values()) + _mark_sent(self._awaiting)
-            for _ in loads:
-                yield READ
+        return [*loads.values()]
 
     def _take_batch(self, batches: Iterator[list[Call]]) -> list[Call]:
         batch = next(batches, []) if len(self.calls) < MAX_CALLS else []
@@ -145,8 +147,9 @@ class Pipeline:
             self.on_reply(call)
 
 
-def _mark_sent(calls: list[Call] | deque[Call]) -> bytes:
-    """Mark calls as sent and return the bytes to write."""
+def _join_and_mark_sent(loads: list[bytes], calls: Iterable[Call]) -> bytes:
+    commands = [*loads]
     for call in calls:
         call.sent = True
-    return b"".join([call.data for call in calls])
+        commands.append(call.data)
+    return b"".join(commands)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import time
-from contextlib import suppress
 from typing import Any
 
 from redis.exceptions import RedisError
@@ -123,14 +122,16 @@ class _ConnectionCache:
             connection = self._idle.pop()
         except IndexError:
             return self.pool.get_connection()
-        usable = False
         try:
-            with suppress(RedisError, OSError):  # the server closed it
-                usable = not connection.can_read()
-        finally:
-            if not usable:
-                self.pool.release(connection)
-        return connection if usable else self.pool.get_connection()
+            if not connection.can_read():
+                return connection
+        except (RedisError, OSError):
+            pass  # the server closed it
+        except BaseException:
+            self.pool.release(connection)
+            raise
+        self.pool.release(connection)
+        return self.pool.get_connection()
 
     def release(self, connection: Any) -> None:
         """Take back a connection that has no unread data."""
