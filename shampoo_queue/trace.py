@@ -24,7 +24,7 @@ def span(name: str, **fields: str) -> AbstractContextManager[Any]:
     return _NO_SPAN if trace is None else _start_span(trace, name, fields)
 
 
-def continued(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextManager[Any]:
+def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextManager[Any]:
     """Return a context manager that continues the trace named in a request's ASGI headers."""
     return _NO_SPAN if _find_api() is None else _attach_context(headers)
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import IO, Any
 
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.transport.urls import HARMLESS
+from shampoo_queue.transport.urls import PUBLIC_OPTIONS
 
 # Control characters, line separators, bidirectional overrides and lone surrogates.
 _UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -121,7 +121,7 @@ def log(*lines: str) -> None:
     """Write lines to stderr, escaping control characters and redacting secrets in URLs."""
     text = "".join(escape(line) + "\n" for line in lines)
     text = _URL_CREDENTIALS.sub("://***@", text)
-    text = _URL_OPTION.sub(lambda match: match[0] if match[2] in HARMLESS else f"{match[1]}{match[2]}=***", text)
+    text = _URL_OPTION.sub(lambda match: match[0] if match[2] in PUBLIC_OPTIONS else f"{match[1]}{match[2]}=***", text)
     with suppress(OSError):
         _write(sys.stderr.buffer, text.encode(sys.stderr.encoding, "backslashreplace"))
 

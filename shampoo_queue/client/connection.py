@@ -14,7 +14,7 @@ from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel, defer_not_durable
 from shampoo_queue.transport.rollback import Rollback
 from shampoo_queue.transport.sync_io import SyncTransport
-from shampoo_queue.transport.topology import route
+from shampoo_queue.transport.topology import resolve_route
 
 DEFAULT_URL = "embedded://"
 DURABILITY_SECONDS = 3.0
@@ -49,8 +49,8 @@ class Connection:
         self.profile = profile
         self.operator = Operator(operator or _login_name())
         self.retry_seconds = retry_seconds
-        level = DurabilityLevel.read(durability, durability_seconds)
-        self._route = route(target, profile)
+        level = DurabilityLevel.parse(durability, durability_seconds)
+        self._route = resolve_route(target, profile)
         self._open(level)
 
     def _open(self, level: DurabilityLevel) -> None:

@@ -12,7 +12,7 @@ from shampoo_queue.storage.codec import decode_info, decode_text
 from shampoo_queue.storage.commands import Command, ScriptCall, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
-from shampoo_queue.transport.topology import route
+from shampoo_queue.transport.topology import resolve_route
 
 MAX_PROFILES = 256
 
@@ -29,8 +29,10 @@ class Backend:
             "durability": durability,
             "durability_seconds": durability_seconds,
         }
-        level = DurabilityLevel.read(durability, durability_seconds)
-        self._global = AsyncTransport(route(url, keys.GLOBAL_PROFILE), keys.GLOBAL_PROFILE, retry_seconds, level=level)
+        level = DurabilityLevel.parse(durability, durability_seconds)
+        self._global = AsyncTransport(
+            resolve_route(url, keys.GLOBAL_PROFILE), keys.GLOBAL_PROFILE, retry_seconds, level=level
+        )
         # An evicted client may still have calls in flight, so it is left to the garbage collector.
         self._queues: LRUCache[str, AsyncShampoo] = LRUCache(MAX_PROFILES)
 

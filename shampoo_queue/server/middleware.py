@@ -23,7 +23,7 @@ from shampoo_queue.server.api import build_challenge
 from shampoo_queue.server.http import ErrorResponse
 from shampoo_queue.server.logs import redact_tokens, report_internal_error
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.trace import continued
+from shampoo_queue.trace import continue_trace
 
 access_log = logging.getLogger("shampoo_queue.server.access")
 
@@ -108,7 +108,7 @@ class AccessLogMiddleware:
                 raise ClientDisconnect from None  # uvicorn has already rejected a malformed chunk and closed
 
         try:
-            with continued(scope["headers"]):
+            with continue_trace(scope["headers"]):
                 await self._app(scope, receive, send_with_id)
         except ClientDisconnect:
             state.status = _CLIENT_CLOSED_REQUEST

@@ -31,7 +31,7 @@ class AsyncTransport(Executor):
         super().__init__(route, profile, retry_seconds, level)
         self._drivers: dict[tuple[int, asyncio.AbstractEventLoop], _Driver] = {}
 
-    async def start(self, target: Any = None) -> None:
+    async def start(self) -> None:
         """Connect to the server and check it, once per event loop.
 
         Raises:

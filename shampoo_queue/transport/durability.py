@@ -35,7 +35,7 @@ class DurabilityLevel:
     replicas: int = 0
 
     @classmethod
-    def read(cls, name: Any, seconds: Any) -> DurabilityLevel:
+    def parse(cls, name: Any, seconds: Any) -> DurabilityLevel:
         """Parse the ``durability`` and ``durability_seconds`` options.
 
         Raises:

@@ -23,7 +23,7 @@ class SyncTransport(Executor):
         super().__init__(route, profile, retry_seconds, level)
         self._caches: dict[Node, _ConnectionCache] = {}
 
-    def start(self, target: Any = None) -> None:
+    def start(self) -> None:
         """Connect to the server and check it.
 
         Raises:

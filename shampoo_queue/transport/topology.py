@@ -36,7 +36,7 @@ _DEFAULT_OPTIONS = {
 }
 
 
-def route(target: Any, profile: str) -> Route:
+def resolve_route(target: Any, profile: str) -> Route:
     """Return the route to a profile, without connecting.
 
     Args:

@@ -35,7 +35,7 @@ SCHEMES = (
     "rediss+cluster",
 )
 # Options whose values may be shown. Any other could be a password, perhaps under a misspelled name.
-HARMLESS = {
+PUBLIC_OPTIONS = {
     "db",
     "protocol",
     "timeout",
@@ -127,7 +127,7 @@ def _redact_option(option: str) -> str:
     name, equals, _ = option.partition("=")
     if not equals:
         return "***"
-    return option if name in HARMLESS else f"{name}=***"
+    return option if name in PUBLIC_OPTIONS else f"{name}=***"
 
 
 def remove_secrets(text: str, url: str) -> str:

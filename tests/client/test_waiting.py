@@ -257,7 +257,7 @@ def test_lost_pipelined_claim_is_retried_and_applied_once(
         fault = proxy.plan(fault_kind)  # The proxy forwards the claim only after BLPOP returns.
         (job_id,) = queue.create(client, project="p")
         claim = future.result(TIMEOUT)
-        fault.await_met()
+        fault.wait_triggered()
         shampoo.close()
     assert (claim.job_id, claim.replayed) == (job_id, fault_kind is not Kind.LOSE_REQUEST)
     assert queue.events(job_id) == ["job.created", "job.claimed"]

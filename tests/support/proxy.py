@@ -36,19 +36,19 @@ class Kind(Enum):
 
 
 class Fault:
-    """A planned fault. ``met`` is set once it has hit; for a fault on a reply, the server has then run the request."""
+    """A planned fault. ``triggered`` is set once it hits the request or its reply."""
 
     def __init__(self, kind: Kind, command: bytes, nth: int, connect: Callable[[], socket.socket]) -> None:
         self.kind, self.command = kind, command
         self.remaining = nth
-        self.met = threading.Event()
+        self.triggered = threading.Event()
         self.request = self.reply = b""
         self._released = threading.Event()
         self._connect = connect
 
-    def await_met(self) -> None:
+    def wait_triggered(self) -> None:
         """Wait until the fault has hit a request."""
-        assert self.met.wait(TIMEOUT_SECONDS), f"no request triggered the fault: {self.kind.value}"
+        assert self.triggered.wait(TIMEOUT_SECONDS), f"no request triggered the fault: {self.kind.value}"
 
     def release(self) -> None:
         """Forward the held reply."""
@@ -56,7 +56,7 @@ class Fault:
 
     def deliver(self) -> bytes:
         """Send the held request on a new connection and return the server's reply."""
-        self.await_met()
+        self.wait_triggered()
         with self._connect() as connection, connection.makefile("rb") as replies:
             connection.sendall(self.request)
             return read_frame(replies)
@@ -105,7 +105,7 @@ class Proxy:
                 with suppress(OSError):
                     connection.shutdown(socket.SHUT_RDWR)
 
-    def fall_silent(self) -> None:
+    def blackhole(self) -> None:
         """Silently drop all traffic on current connections. New connections still work."""
         with self._lock:
             self._silent |= self._sockets
@@ -176,19 +176,19 @@ class Proxy:
         if fault and kind in (Kind.LOSE_REQUEST, Kind.HOLD_REQUEST, Kind.CUT_REQUEST, Kind.SWALLOW):
             if kind is Kind.CUT_REQUEST:
                 server.sendall(request[: len(request) // 2])
-            fault.met.set()
+            fault.triggered.set()
             if kind is Kind.SWALLOW:
                 fault.await_release()
             return False
         if fault and kind is Kind.DOUBLE:
-            fault.met.set()
+            fault.triggered.set()
             fault.deliver()
             fault = None
         self._send(server, request)
         reply = read_frame(replies)
         if fault:
             fault.reply = reply
-            fault.met.set()
+            fault.triggered.set()
             if kind is Kind.CUT_REPLY:
                 client.sendall(reply[: len(reply) // 2])
             if kind is not Kind.HOLD_REPLY:

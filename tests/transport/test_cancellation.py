@@ -87,7 +87,7 @@ def test_cancelled_claim_is_recovered_by_request_id_or_lease_expiry(private_queu
             job = await client.job_create(kind="k")
             fault = proxy.plan(Kind.HOLD_REPLY)
             task = asyncio.ensure_future(client.job_claim(lease_seconds=60, request_id="r"))
-            await asyncio.to_thread(fault.await_met)
+            await asyncio.to_thread(fault.wait_triggered)
             task.cancel()
             fault.release()
             assert not await client.job_claim()
@@ -103,7 +103,7 @@ def test_keyboard_interrupt_unregisters_the_waiter(private_queue: Queue, server:
     fault = proxy.plan(Kind.SWALLOW, command="BLPOP")
 
     def interrupt(thread_id: int) -> None:
-        fault.await_met()
+        fault.wait_triggered()
         signal.pthread_kill(thread_id, signal.SIGINT)
 
     with Shampoo.connect(proxy.url, profile=private_queue.profile) as shampoo, ThreadPoolExecutor(1) as thread:

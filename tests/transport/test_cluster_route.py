@@ -17,7 +17,7 @@ from tests.transport.helpers import (
 
 def test_moved_is_followed_and_ask_is_not(start_server: StartServer) -> None:
     server = start_server("--cluster-enabled", "yes")
-    route = topology.route(f"redis+cluster://{HOST}:1,{HOST}:{server.port}", "p")
+    route = topology.resolve_route(f"redis+cluster://{HOST}:1,{HOST}:{server.port}", "p")
     server.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     slot = server.call("CLUSTER", "KEYSLOT", "p")
     route.start()

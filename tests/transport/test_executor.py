@@ -38,8 +38,8 @@ class Simulator:
 
     def run(self, step: Step, *replies: Any, retry_seconds: float = 10, durability: str = "memory") -> Any:
         self._replies = deque(replies)
-        level = DurabilityLevel.read(durability, 1)
-        machine = executor.Executor(topology.route("memory://simulated", "p"), "p", retry_seconds, level)
+        level = DurabilityLevel.parse(durability, 1)
+        machine = executor.Executor(topology.resolve_route("memory://simulated", "p"), "p", retry_seconds, level)
         plan = machine.plan(run_step(step), retry_seconds)
         while True:
             try:

@@ -30,7 +30,7 @@ def test_call_succeeds_once_the_server_is_back(
     fault = proxy.plan(Kind.HOLD_REPLY)
 
     def crash() -> None:
-        fault.await_met()
+        fault.wait_triggered()
         server.kill()
         proxy.cut()
         server.start()

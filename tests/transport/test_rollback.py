@@ -34,7 +34,7 @@ def test_delayed_reply_in_another_event_loop_is_not_a_rollback(queue: Queue) -> 
 
         delay = proxy.plan(Kind.HOLD_REPLY, command="XREVRANGE")
         slow_loop = thread.submit(asyncio.run, connect())
-        delay.await_met()
+        delay.wait_triggered()
         for _ in range(2):
             conductor.job_create(kind="k")
             asyncio.run(connect())
@@ -106,7 +106,7 @@ def test_delayed_reply_in_another_thread_is_not_a_rollback(private_queue: Queue,
         proxy.cut()
         delay = proxy.plan(Kind.HOLD_REPLY, command="XREVRANGE")
         slow_call = thread.submit(shampoo.client("c").job_create, kind="k")
-        delay.await_met()
+        delay.wait_triggered()
         private_queue.create(shampoo.client("c"), 3)
         delay.release()
         slow_call.result()

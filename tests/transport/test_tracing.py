@@ -34,7 +34,7 @@ def test_async_call_continues_the_trace_from_request_headers(queue: Queue, expor
 
     async def main() -> None:
         async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
-            with trace.continued([(b"traceparent", f"00-{trace_id}-b7ad6b7169203331-01".encode())]):
+            with trace.continue_trace([(b"traceparent", f"00-{trace_id}-b7ad6b7169203331-01".encode())]):
                 await shampoo.client("c").job_claim()
 
     asyncio.run(main())

@@ -41,7 +41,7 @@ def test_claim_whose_reply_outlasts_its_lease_is_not_started(
     job_id = harness.create()
     fault = proxy.plan(Kind.HOLD_REPLY)
     with harness.run(worker, burst=True) as run:
-        fault.await_met()
+        fault.wait_triggered()
         worker_clock.advance(300)
         fault.release()
         run.join()
@@ -66,7 +66,7 @@ def test_claims_with_a_lost_reply_are_recovered(harness: Harness, proxy: Proxy) 
     jobs = harness.create_many(5)
     fault = proxy.plan(Kind.LOSE_REPLY)
     assert harness.burst(make_worker()).completed == 5
-    fault.await_met()
+    fault.wait_triggered()
     assert {harness.job(job_id).attempts for job_id in jobs} == {1}
 
 
@@ -74,7 +74,7 @@ def test_claims_with_a_lost_reply_are_released_at_shutdown(harness: Harness, pro
     jobs = harness.create_many(5)
     fault = proxy.plan(Kind.LOSE_REPLY)
     with harness.run(make_worker()) as run:
-        fault.await_met()
+        fault.wait_triggered()
         run.stop()
     assert {harness.job(job_id).state for job_id in jobs} <= {"queued", "completed"}
 
@@ -84,7 +84,7 @@ def test_prefetch_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy)
         harness.await_idle()
         fault = proxy.plan(Kind.LOSE_REPLY)
         assert harness.wait(harness.create()).attempts == 1
-        fault.await_met()
+        fault.wait_triggered()
 
 
 def test_combined_result_and_claim_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy, gate: Gate) -> None:
@@ -94,7 +94,7 @@ def test_combined_result_and_claim_with_a_lost_reply_is_recovered(harness: Harne
         fault = proxy.plan(Kind.LOSE_REPLY)
         gate.open()
         assert run.join().completed == 2
-        fault.await_met()
+        fault.wait_triggered()
     assert {harness.job(job_id).attempts for job_id in jobs} == {1}
 
 

@@ -60,7 +60,7 @@ def test_creations_cut_anywhere_make_each_job_once(
     mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind, nth=nth)
     created = mode.library("c", "create_many", jobs())
-    assert cut.met.is_set()
+    assert cut.triggered.is_set()
     assert states(created) == ["queued"] * COUNT
     assert stage.queue.events().count("job.created") == COUNT
     payloads = [stage.queue.shampoo.ops.payload(each.job_id) for each in created]
@@ -75,7 +75,7 @@ def test_creations_cut_while_a_replica_is_waited_for_make_each_job_once(
     mode = connect(stage.queue, proxy.url, durability="replicated:1", durability_seconds=0.01)
     cut = proxy.plan(kind, nth=2)
     created = mode.library("c", "create_many", jobs())
-    assert cut.met.is_set()
+    assert cut.triggered.is_set()
     assert [type(one) for one in created] == [NotDurable] * COUNT
     assert stage.queue.events().count("job.created") == COUNT
 
@@ -90,7 +90,7 @@ def test_creations_cut_while_others_are_on_their_way_make_each_job_once(
     mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind, nth=13)
     created = mode.library("c", "create_many", jobs())
-    assert cut.met.is_set()
+    assert cut.triggered.is_set()
     assert states(created) == ["queued"] * COUNT
     assert stage.queue.events().count("job.created") == COUNT
     payloads = [stage.queue.shampoo.ops.payload(each.job_id) for each in created]
@@ -106,7 +106,7 @@ def test_one_broken_connection_costs_a_long_batch_no_more_than_that(
     mode = connect(stage.queue, proxy.url, retry_seconds=1.0)
     cut = proxy.plan(Kind.LOSE_REPLY, nth=5)
     created = mode.library("c", "create_many", jobs(600))
-    assert cut.met.is_set()
+    assert cut.triggered.is_set()
     assert states(created) == ["queued"] * 600
 
 
@@ -120,7 +120,7 @@ def test_claims_cut_anywhere_give_each_job_once(
     mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind, nth=nth)
     claims = mode.library("w", "claim_many", COUNT)
-    assert cut.met.is_set()
+    assert cut.triggered.is_set()
     assert len({claim.job_id for claim in claims}) == COUNT
     assert {claim.attempts for claim in claims} == {1}
     assert stage.queue.events().count("job.claimed") == COUNT
@@ -142,7 +142,7 @@ def test_endings_cut_anywhere_are_made_once(kind: Kind, nth: int, stage: Stage, 
         for n, claim in enumerate(claims)
     ]
     ended = mode.library("w", "finish_many", endings)
-    assert cut.met.is_set()
+    assert cut.triggered.is_set()
     assert states(ended) == ["completed", "failed", "queued", "queued"] * (COUNT // 4)
     events = stage.queue.events()
     assert [events.count(f"job.{what}") for what in ("completed", "failed", "released")] == [10, 10, 20]
@@ -159,7 +159,7 @@ def test_a_turn_cut_anywhere_ends_each_claim_and_makes_the_next_once(
     mode = connect(stage.queue, proxy.url)
     cut = proxy.plan(kind)
     ended, following = mode.library("w", "finish_and_claim", [JobOutcome(claim, "completed") for claim in claims], 5)
-    assert cut.met.is_set()
+    assert cut.triggered.is_set()
     assert states(ended) == ["completed"] * 5
     assert len({claim.job_id for claim in (*claims, *following)}) == 10
     events = stage.queue.events()
@@ -175,7 +175,7 @@ def test_renewals_cut_anywhere_all_hold(kind: Kind, stage: Stage, proxy: Proxy, 
     clock.advance(9)
     cut = proxy.plan(kind, nth=COUNT // 2)
     assert states(mode.library("w", "renew_many", claims, lease_seconds=10)) == ["renewed"] * COUNT
-    assert cut.met.is_set()
+    assert cut.triggered.is_set()
     clock.advance(9)
     assert stage.worker.claim_many(1) == []
 

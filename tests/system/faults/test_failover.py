@@ -354,7 +354,7 @@ def test_a_call_in_flight_while_the_primary_is_lost_is_made_once_on_the_replica(
     held = pair.proxy.plan(Kind.HOLD_REPLY)
     with ThreadPoolExecutor(1) as pool:
         answer = pool.submit(case.act, mode, stage)
-        held.await_met()
+        held.wait_triggered()
         pair.fall_over()
         wanted = case.answer(stage)
         assert shown(answer.result(60), wanted) == wanted

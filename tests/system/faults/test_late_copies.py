@@ -124,7 +124,7 @@ def test_what_a_closed_call_came_to_can_still_be_asked_for(
     for found in (2, 0):
         lost = proxy.plan(Kind.LOSE_REPLY)
         claims = mode.library("w", "claim_many", 10)
-        assert lost.met.is_set()
+        assert lost.triggered.is_set()
         assert len(claims) == found
         won += claims
         for claim in won:
@@ -153,7 +153,7 @@ def test_nothing_is_written_for_who_is_nobody(
     lost = proxy.plan(Kind.LOSE_REPLY)
     with pytest.raises(Unauthenticated):
         mode.library("nobody", name, *([5] if name == "claim_many" else []))
-    assert lost.met.is_set()
+    assert lost.triggered.is_set()
     assert not [key for key in queue.snapshot() if key.endswith(":nobody")]
 
 

@@ -64,7 +64,7 @@ def test_a_write_whose_reply_is_lost_is_done_once_and_answered_right(
     case.prepare(stage)
     lost = proxy.plan(Kind.LOSE_REPLY)
     hold_once(case, stage, mode, replayed=True)
-    assert lost.met.is_set()
+    assert lost.triggered.is_set()
 
 
 @every_engine
@@ -77,7 +77,7 @@ def test_a_write_cut_or_doubled_on_its_way_is_done_once(
     case.prepare(stage)
     fault = proxy.plan(kind)
     hold_once(case, stage, mode, replayed=kind in ACTED)
-    assert fault.met.is_set()
+    assert fault.triggered.is_set()
 
 
 @every_engine
@@ -108,7 +108,7 @@ def test_a_reply_lost_while_a_script_is_loaded_leaves_one_effect(
     stage.queue.command("SCRIPT", "FLUSH")
     lost = proxy.plan(Kind.LOSE_REPLY, nth=nth, command=command)
     hold_once(case, stage, mode, replayed=nth == 2)
-    assert lost.met.is_set()
+    assert lost.triggered.is_set()
 
 
 @every_engine
@@ -228,7 +228,7 @@ class GivenUp(Around):
 
         async def give_up() -> None:
             call = asyncio.ensure_future(self._patient.client(client_id).call(name, arguments, **beside))
-            await asyncio.to_thread(fault.await_met)
+            await asyncio.to_thread(fault.wait_triggered)
             if self._how == "cancel":
                 call.cancel()
             with pytest.raises((asyncio.CancelledError, TimeoutError)):

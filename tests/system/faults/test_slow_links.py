@@ -47,10 +47,10 @@ def test_connections_that_fall_silent_are_left_and_nothing_is_done_twice(queue: 
         waiting = pool.submit(shampoo.client("w").claim_wait, "late", timeout=60)
         with Load(url, queue.profile) as load:
             for _ in range(3):
-                proxy.fall_silent()
+                proxy.blackhole()
                 load.go_on()
         assert not waiting.done()
-        proxy.fall_silent()
+        proxy.blackhole()
         (late,) = queue.create(queue.shampoo.client("c"), kind="late", project="p")
         claim = waiting.result(60)
         assert claim.job_id == late

@@ -17,7 +17,7 @@ from shampoo_queue.pump.network import parse_networks
 from shampoo_queue.server import strict_json
 from shampoo_queue.server.jwt import JwtVerifier
 from shampoo_queue.server.mcp import jsonrpc
-from shampoo_queue.transport.topology import route
+from shampoo_queue.transport.topology import resolve_route
 
 
 @dataclass(frozen=True)
@@ -80,7 +80,7 @@ PARSERS = {
     ),
     "a cursor": Parser(lambda raw: parse_cursor(_text(raw)), (InvalidArgument,), b"history:12"),
     "a URL": Parser(
-        lambda raw: route(_text(raw), "default"),
+        lambda raw: resolve_route(_text(raw), "default"),
         (ConfigurationError,),
         b"redis+sentinel://u:p@a:1,[::1]:2/main/0?password=x",
     ),

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.network import parse_networks
 from shampoo_queue.pump.signing import Signer
-from shampoo_queue.transport.topology import route
+from shampoo_queue.transport.topology import resolve_route
 from shampoo_queue.transport.urls import SCHEMES, redacted
 
 SECRET = "s3cretpassw0rd"
@@ -37,7 +37,7 @@ def test_any_url_leads_somewhere_or_is_refused_without_its_password(
     scheme: str, user: str, hosts: str, path: str, options: str
 ) -> None:
     for url in (f"{scheme}://{user}:{SECRET}@{hosts}/{path}{options}", f"{scheme}://{hosts}{path}{options}"):
-        assert SECRET not in complaint(lambda url=url: route(url, "default"))  # type: ignore[misc]
+        assert SECRET not in complaint(lambda url=url: resolve_route(url, "default"))  # type: ignore[misc]
         assert SECRET not in redacted(url)
 
 
