@@ -9,14 +9,17 @@ from typing import Any, ParamSpec
 import pytest
 
 from shampoo_queue import Client, ToolError, ToolResult
-from shampoo_queue.contract import BY_NAME, COMMON_ERRORS
+from shampoo_queue.contract import BY_NAME, COMMON_ERRORS, JobClaimResult
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
-from tests.support.queue import Queue
+from tests.support.queue import Clock, Queue
 
 P = ParamSpec("P")
 
 PROJECT = "p"
 MISSING = "00000000-0000-4000-8000-000000000000"
+
+# For cases that never reach the server, or that only add volume.
+single_backend = pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 
 ROLES: dict[str, dict[str, Any]] = {
     "disabled": {"conductor": True, "grants": (PROJECT, "", "*")},
@@ -191,3 +194,35 @@ def create_lane(
     for decision in verdicts.get(review, ("submit",) if review else ()):
         conductor.lane_review(lane_id=lane_id, decision=decision)
     return lane_id
+
+
+def exhaust_attempts(queue: Queue, conductor: Client, clock: Clock, how: str = "expired") -> str:
+    """Create a job and use all its attempts, leaving the last claim "live", "expired" or "released"."""
+    (job_id,) = queue.create(conductor, project=PROJECT, kind="exhausted")
+    for _ in range(5):
+        clock.advance(10)
+        assert conductor.job_claim(kind="exhausted", lease_seconds=10).job_id == job_id
+    if how == "expired":
+        clock.advance(10)
+    if how == "released":
+        conductor.job_release(job_id=job_id)
+    return job_id
+
+
+def claim_all(client: Client, count: int = 100, **options: Any) -> list[JobClaimResult]:
+    """Claim jobs one by one until none is left or `count` is reached."""
+    claims: list[JobClaimResult] = []
+    while len(claims) < count and (claim := client.job_claim(**options)):
+        claims.append(claim)
+    return claims
+
+
+def claim_ids(client: Client, count: int = 100, kind: str | None = None) -> list[str]:
+    """Like `claim_all`, but return the job IDs."""
+    return [claim.job_id for claim in claim_all(client, count, kind=kind)]
+
+
+def create_with_id(client: Client, request_id: str) -> tuple[str, bool]:
+    """Create a job with a request ID. Return the job ID and whether the result was replayed."""
+    result = client.call("job_create", {"kind": "k", "project": PROJECT}, request_id=request_id)
+    return result["job_id"], result.meta.replayed

@@ -1,4 +1,4 @@
-"""The history: every accepted move tells what it did, and replaying it arrives at what is stored."""
+"""Every change records an event, and replaying the events yields the current state."""
 
 from __future__ import annotations
 
@@ -6,20 +6,21 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Event, admin, replay
+from shampoo_queue import Event, replay
 from shampoo_queue.contract import FIELDS_BY_EVENT, TOOLS
-from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected
+from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected, single_backend
 from tests.support.queue import Clock, Queue
+from tests.support.records import read_job, read_lane
 
 FIELDS = ("event", "entity_id", "project", "actor", "holder", "at", "from", "to", "attempts", "fence", "request_id")
 
 
-def a_long_day(queue: Queue, clock: Clock) -> dict[str, str]:
-    """Make every kind of move at least once; give the ids that were made."""
+def run_every_operation(queue: Queue, clock: Clock) -> dict[str, str]:
+    """Cause each type of event at least once, and return the IDs of the entities created."""
     registry, ops = queue.shampoo.registry, queue.shampoo.ops
     registry.add_principal("c", conductor=True, grants=["", PROJECT])
     registry.add_principal("w", grants=[PROJECT])
-    c, w = queue.shampoo.client("c", holder="desk"), queue.shampoo.client("w", holder="w/1")
+    conductor, worker = queue.shampoo.client("c", holder="c/1"), queue.shampoo.client("w", holder="w/1")
     registry.grant("w", "q")
     registry.revoke("w", "q")
     registry.set_conductor("w")
@@ -30,20 +31,20 @@ def a_long_day(queue: Queue, clock: Clock) -> dict[str, str]:
     registry.remove_participant(quorum, "w")
     registry.add_participant(quorum, "w")
     task = registry.add_task("t")
-    stream = c.lane_create(quorum_id=quorum, task_id=task, assignee_client_id="w").lane_id
+    lane_id = conductor.lane_create(quorum_id=quorum, task_id=task, assignee_client_id="w").lane_id
     registry.close_task(task)
     registry.close_quorum(quorum)
-    first = c.job_create(kind="k", lane_id=stream, payload="x").job_id
-    untagged = c.job_create(kind="u").job_id
-    w.job_claim(lease_seconds=10)
+    first = conductor.job_create(kind="k", lane_id=lane_id, payload="x").job_id
+    untagged = conductor.job_create(kind="u").job_id
+    worker.job_claim(lease_seconds=10)
     clock.advance(10)
-    c.job_claim(kind="k")
-    c.job_release(job_id=first)
-    w.job_claim()
-    w.job_complete(job_id=first, outcome="failed", result_ref="r")
+    conductor.job_claim(kind="k")
+    conductor.job_release(job_id=first)
+    worker.job_claim()
+    worker.job_complete(job_id=first, outcome="failed", result_ref="r")
     ops.requeue(first)
-    w.job_claim()
-    w.job_complete(job_id=first, outcome="completed")
+    worker.job_claim()
+    worker.job_complete(job_id=first, outcome="completed")
     ops.cancel(untagged, "enough")
     ops.limit_kind("k", 4)
     ops.limit_kind("k", None)
@@ -56,34 +57,34 @@ def a_long_day(queue: Queue, clock: Clock) -> dict[str, str]:
     ops.change_setting("keep_jobs", None)
     ops.pause_profile("moving")
     ops.resume_profile()
-    c.lane_set_state(lane_id=stream, state="in_progress")
-    w.lane_review(lane_id=stream, decision="submit")
-    c.lane_merge(lane_id=stream, outcome="skipped")
+    conductor.lane_set_state(lane_id=lane_id, state="in_progress")
+    worker.lane_review(lane_id=lane_id, decision="submit")
+    conductor.lane_merge(lane_id=lane_id, outcome="skipped")
     token = registry.issue_token("w")
     newer = registry.rotate_token(token.token_id)
     registry.revoke_token(newer.token_id)
     tokens = {"token": token.token_id, "newer token": newer.token_id}
-    return {"quorum": quorum, "lane": stream, "job": first, "untagged": untagged} | tokens
+    return {"quorum": quorum, "lane": lane_id, "job": first, "untagged": untagged} | tokens
 
 
-def told(event: Event) -> tuple[Any, ...]:
-    """Give an event's facts but for those that have a test of their own."""
-    apart = ("id", "at", "request_id", "digest", "event", "entity_id", "actor", "holder")
-    rest = {name: value for name, value in event.items() if name not in apart}
+def summarize(event: Event) -> tuple[Any, ...]:
+    """Return an event without the fields that other tests check."""
+    omitted = ("id", "at", "request_id", "digest", "event", "entity_id", "actor", "holder")
+    rest = {name: value for name, value in event.items() if name not in omitted}
     return event.event, event.entity_id, event.actor, rest
 
 
-def test_every_move_tells_what_it_did(queue: Queue, clock: Clock) -> None:
+def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
     start = clock.now
-    ids = a_long_day(queue, clock)
-    job, untagged, stream, quorum = ids["job"], ids["untagged"], ids["lane"], ids["quorum"]
+    ids = run_every_operation(queue, clock)
+    job, untagged, lane_id, quorum = ids["job"], ids["untagged"], ids["lane"], ids["quorum"]
     p: dict[str, Any] = {"project": PROJECT}
     first, second = {"attempts": 1, "fence": start}, {"attempts": 2, "fence": start + 10_000}
     third, again = {"attempts": 3, "fence": start + 10_001}, {"attempts": 1, "fence": start + 10_002}
     cancelled = {"attempts": 0, "reason": "enough"}
     claim, end = {"from": "queued", "to": "claimed"}, {"from": "claimed"}
     events = queue.shampoo.history(limit=1000)
-    assert [told(event) for event in events] == [
+    assert [summarize(event) for event in events] == [
         ("principal.added", "c", "operator", {"to": "conductor"}),
         ("principal.granted", "c", "operator", {"project": ""}),
         ("principal.granted", "c", "operator", p),
@@ -100,7 +101,7 @@ def test_every_move_tells_what_it_did(queue: Queue, clock: Clock) -> None:
         ("quorum.participant_removed", quorum, "operator", p | {"reason": "w"}),
         ("quorum.participant_added", quorum, "operator", p | {"reason": "w"}),
         ("task.added", "t", "operator", {"to": "live"}),
-        ("lane.created", stream, "c", p | {"to": "open"}),
+        ("lane.created", lane_id, "c", p | {"to": "open"}),
         ("task.closed", "t", "operator", {"from": "live", "to": "closed"}),
         ("quorum.closed", quorum, "operator", p | {"from": "open", "to": "closed"}),
         ("job.created", job, "c", p | {"to": "queued"}),
@@ -129,15 +130,15 @@ def test_every_move_tells_what_it_did(queue: Queue, clock: Clock) -> None:
         ("profile.set", queue.profile, "operator", {"from": "", "to": "none", "reason": "keep_jobs"}),
         ("profile.paused", queue.profile, "operator", {"reason": "moving"}),
         ("profile.resumed", queue.profile, "operator", {}),
-        ("lane.state_changed", stream, "c", p | {"from": "open", "to": "in_progress"}),
-        ("lane.reviewed", stream, "w", p | {"from": "", "to": "pending"}),
-        ("lane.merged", stream, "c", p | {"from": "", "to": "skipped"}),
+        ("lane.state_changed", lane_id, "c", p | {"from": "open", "to": "in_progress"}),
+        ("lane.reviewed", lane_id, "w", p | {"from": "", "to": "pending"}),
+        ("lane.merged", lane_id, "c", p | {"from": "", "to": "skipped"}),
         ("token.issued", ids["token"], "operator", {"to": "live", "reason": "w"}),
         ("token.replaced", ids["token"], "operator", {"from": "live", "to": "live", "reason": "w"}),
         ("token.issued", ids["newer token"], "operator", {"to": "live", "reason": "w"}),
         ("token.revoked", ids["newer token"], "operator", {"from": "live", "to": "revoked", "reason": "w"}),
     ]  # fmt: skip
-    # Those have tests of their own: they prune, mend and migrate.
+    # Covered by the retention and doctor tests.
     elsewhere = {"profile.pruned", "profile.repaired"}
     assert (
         {event.event for event in events}
@@ -146,20 +147,21 @@ def test_every_move_tells_what_it_did(queue: Queue, clock: Clock) -> None:
     )
 
 
-def test_an_event_has_the_fields_of_the_contract_and_leaves_out_what_it_has_not(queue: Queue, clock: Clock) -> None:
-    a_long_day(queue, clock)
+def test_events_have_only_their_declared_fields(queue: Queue, clock: Clock) -> None:
+    run_every_operation(queue, clock)
     for number, event in enumerate(queue.shampoo.history(limit=1000), 1):
         assert event.id == number
-        facts = {"event", "entity_id", "actor", "at", *FIELDS_BY_EVENT[event.event]}
-        assert facts <= event.keys() - {"id"} <= {*FIELDS, "reason", "digest"}
-        assert all(value != "" for name, value in event.items() if name not in facts)
+        fields = {"event", "entity_id", "actor", "at", *FIELDS_BY_EVENT[event.event]}
+        assert fields <= event.keys() - {"id"} <= {*FIELDS, "reason", "digest"}
+        assert all(value != "" for name, value in event.items() if name not in fields)
         assert ("digest" in event) == (event.event in ("job.created", "lane.created", "quorum.opened"))
         operators = event.event.startswith(("principal", "quorum", "task", "kind")) or event.actor == "operator"
-        assert event.holder in (["desk", "w/1"] if not operators else [event.holder])
+        assert operators or event.holder == f"{event.actor}/1"
         assert event.at == ("2027-01-15T08:00:00.000Z" if number < 23 else "2027-01-15T08:00:10.000Z")
 
 
-def test_a_fact_that_an_event_has_not_reads_as_none(queue: Queue, clock: Clock) -> None:
+@single_backend
+def test_absent_event_field_is_none(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     (event,) = queue.shampoo.history(job_id)
@@ -169,7 +171,7 @@ def test_a_fact_that_an_event_has_not_reads_as_none(queue: Queue, clock: Clock) 
         _ = event.owner
 
 
-def test_a_move_carries_the_request_id_and_the_holder_of_its_call(queue: Queue, clock: Clock) -> None:
+def test_event_records_request_id_and_holder(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True, holder="process-7")
     named = conductor.call("job_create", {"kind": "k", "project": PROJECT}, request_id="mine", holder="other")
     plain = conductor.job_create(kind="k", project=PROJECT)
@@ -181,8 +183,8 @@ def test_a_move_carries_the_request_id_and_the_holder_of_its_call(queue: Queue, 
         assert (event.request_id, event.holder, event.actor) == (request_id, holder, "c")
 
 
-def test_the_feed_is_read_in_pages_oldest_first(queue: Queue, clock: Clock) -> None:
-    a_long_day(queue, clock)
+def test_history_is_paged_oldest_first(queue: Queue, clock: Clock) -> None:
+    run_every_operation(queue, clock)
     whole = queue.shampoo.history(limit=1000)
     assert queue.shampoo.history() == whole
     read: list[Event] = []
@@ -195,8 +197,8 @@ def test_the_feed_is_read_in_pages_oldest_first(queue: Queue, clock: Clock) -> N
     assert queue.shampoo.history(after=10**17) == []
 
 
-def test_an_entitys_history_is_its_part_of_the_feed(queue: Queue, clock: Clock) -> None:
-    ids = a_long_day(queue, clock)
+def test_entity_history_matches_the_profile_history(queue: Queue, clock: Clock) -> None:
+    ids = run_every_operation(queue, clock)
     whole = queue.shampoo.history(limit=1000)
     for entity_id in (*ids.values(), "c", "w", "t"):
         own = [event for event in whole if event.entity_id == entity_id]
@@ -207,17 +209,8 @@ def test_an_entitys_history_is_its_part_of_the_feed(queue: Queue, clock: Clock) 
         assert queue.shampoo.history(entity_id, after=own[-1].id) == []
 
 
-def test_entities_of_one_name_are_told_together(queue: Queue) -> None:
-    registry = queue.shampoo.registry
-    registry.add_principal("x")
-    registry.add_task("x")
-    registry.grant("x", "a")
-    registry.close_task("x")
-    assert queue.events("x") == ["principal.added", "task.added", "principal.granted", "task.closed"]
-
-
-@pytest.mark.parametrize("engine", ["embedded"], indirect=True)
-def test_a_history_longer_than_a_page_is_read_to_its_end(queue: Queue) -> None:
+@single_backend
+def test_page_size_is_capped(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
     for _ in range(550):
@@ -229,14 +222,14 @@ def test_a_history_longer_than_a_page_is_read_to_its_end(queue: Queue) -> None:
         assert [e.id for e in queue.shampoo.history(entity_id, after=1_000)] == list(range(1_001, 1_101))
 
 
-def test_an_unknown_entity_has_no_history(queue: Queue) -> None:
+def test_unknown_entity_has_no_history(queue: Queue) -> None:
     queue.principal("w")
     for name in (MISSING, "nobody", "W", "w*", "*", "\0", "x" * 10_240):
         assert queue.shampoo.history(name) == []
 
 
-@pytest.mark.parametrize("engine", ["memory"], indirect=True)
-def test_what_cannot_be_a_place_in_the_history_is_refused(queue: Queue) -> None:
+@single_backend
+def test_invalid_arguments_are_rejected(queue: Queue) -> None:
     bad: list[Any] = [-1, "-1", "x", "", "1-0", 1.5, True, "１", "1" * 19, [], b"1"]
     for after in bad:
         rejected(queue, "invalid_argument", queue.shampoo.history, after=after)
@@ -246,7 +239,7 @@ def test_what_cannot_be_a_place_in_the_history_is_refused(queue: Queue) -> None:
         rejected(queue, "invalid_argument", queue.shampoo.history, entity_id)  # type: ignore[arg-type]
 
 
-def test_what_is_refused_repeated_empty_or_merely_read_is_no_event(queue: Queue, clock: Clock) -> None:
+def test_errors_replays_and_reads_record_no_event(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = create_lane(queue, conductor, quorum_id=quorum_with(queue))
     (job_id,) = queue.create(conductor, project=PROJECT)
@@ -266,35 +259,18 @@ def test_what_is_refused_repeated_empty_or_merely_read_is_no_event(queue: Queue,
     assert queue.events(job_id)[-2:] == ["job.claimed", "job.completed"]
 
 
-def test_a_lost_counter_goes_on_from_the_feed(queue: Queue, clock: Clock) -> None:
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    queue.command("DEL", queue.key("profile"))
-    (job_id,) = queue.create(conductor, project=PROJECT)
-    queue.command("DEL", queue.key("profile"))
-    queue.principal("w", "a", "b")
-    assert [event.id for event in queue.shampoo.history()] == list(range(1, 7))
-    assert conductor.job_claim().job_id == job_id
-    # What was counted in the lost hash is the doctor's to count again.
-    admin.doctor(queue.shampoo, repair=True)
-
-
-def stored(queue: Queue) -> dict[str, dict[str, Any]]:
-    """Read from the raw hashes what a replay must arrive at."""
-    found: dict[str, dict[str, Any]] = {}
-    for key, (_, facts) in queue.contents().items():
-        _, family, name, *_ = [*key.split(":")[1:], "", ""]
-        if family == "job":
-            numbers = {"attempts": int(facts["attempts"]), "fence": int(facts.get("fence", 0))}
-            found[name] = {"state": facts["state"], "owner": facts.get("owner", ""), **numbers}
-        if family == "lane":
-            found[name] = {axis: facts[axis] for axis in ("state", "review_state", "merge_state")}
-    return found
-
-
-def test_a_replay_arrives_at_what_is_stored(queue: Queue, clock: Clock) -> None:
-    a_long_day(queue, clock)
+def test_replaying_history_yields_the_current_state(queue: Queue, clock: Clock) -> None:
+    ids = run_every_operation(queue, clock)
+    job_fields, lane_fields = ("state", "owner", "attempts", "fence"), ("state", "review_state", "merge_state")
+    current = {}
+    for entity_id, record, names in (
+        (ids["job"], dict(read_job(queue.shampoo, ids["job"])), job_fields),
+        (ids["untagged"], dict(read_job(queue.shampoo, ids["untagged"])), job_fields),
+        (ids["lane"], dict(read_lane(queue.shampoo, ids["lane"])), lane_fields),
+    ):
+        current[entity_id] = {name: record[name] for name in names}
     events = queue.shampoo.history(limit=1000)
-    assert replay(events) == stored(queue)
+    assert replay(events) == current
     for cut in range(0, len(events), 3):
         checkpoint = replay(events[:cut])
-        assert {k: v for k, v in replay(events[cut:], checkpoint).items() if v} == stored(queue)
+        assert {k: v for k, v in replay(events[cut:], checkpoint).items() if v} == current

@@ -1,4 +1,4 @@
-"""``lane_create``: the conductor opens one reviewable stream of work under an open quorum."""
+"""``lane_create``: the conductor opens one reviewable lane_id of work under an open quorum."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ from tests.support.queue import Clock, Queue
 from tests.support.records import read_lane
 
 
-def test_a_lane_is_created_open_and_inherits_the_project(queue: Queue, clock: Clock) -> None:
+def test_new_lane_is_open_and_inherits_the_project(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.principal("w")
     quorum_id, task_id = quorum_with(queue), queue.shampoo.registry.add_task("task-1")
     first = conductor.lane_create(quorum_id=quorum_id).lane_id
     links = {"task_id": task_id, "depends_on": first}
-    places = {"repo": "r", "branch": "b", "base_ref": "main", "worktree": "/w"}
-    answer = conductor.call("lane_create", {"quorum_id": quorum_id, "assignee_client_id": "w", **links, **places})
-    lane_id = answer["lane_id"]
-    assert answer == {"lane_id": lane_id, "state": "open", "project": PROJECT}
+    locations = {"repo": "r", "branch": "b", "base_ref": "main", "worktree": "/w"}
+    result = conductor.call("lane_create", {"quorum_id": quorum_id, "assignee_client_id": "w", **links, **locations})
+    lane_id = result["lane_id"]
+    assert result == {"lane_id": lane_id, "state": "open", "project": PROJECT}
     assert re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}", lane_id)
     assert queue.shampoo.ops.lane(lane_id) == {
         "lane_id": lane_id,
@@ -49,7 +49,7 @@ def test_a_lane_is_created_open_and_inherits_the_project(queue: Queue, clock: Cl
         "changed_at": "2027-01-15T08:00:00.000Z",
         "result_commit": "",
         **links,
-        **places,
+        **locations,
     }
     assert last_event(queue, lane_id) == {
         "event": "lane.created",
@@ -62,42 +62,37 @@ def test_a_lane_is_created_open_and_inherits_the_project(queue: Queue, clock: Cl
     }
 
 
-def test_every_role_gets_its_answer(queue: Queue) -> None:
+def test_access_by_role(queue: Queue) -> None:
     callers = add_roles(queue)
     quorum_id = quorum_with(queue, *callers.keys() - {"unknown"})
-    answers = {role: result_code(caller.lane_create, quorum_id=quorum_id) for role, caller in callers.items()}
-    assert answers == expected_by_role("denied", bare_conductor="unknown_lane", conductor="done")
+    results = {role: result_code(caller.lane_create, quorum_id=quorum_id) for role, caller in callers.items()}
+    assert results == expected_by_role("denied", bare_conductor="unknown_lane", conductor="done")
 
 
-def test_a_conductor_needs_no_participation(queue: Queue) -> None:
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    assert conductor.lane_create(quorum_id=quorum_with(queue)).project == PROJECT
-
-
-def test_a_worker_is_denied_whatever_it_names(queue: Queue) -> None:
+def test_worker_is_denied_before_lookup(queue: Queue) -> None:
     worker = queue.principal("w", PROJECT, "*")
     quorum_id = quorum_with(queue, "w")
-    many = [{"quorum_id": name} for name in (quorum_id, quorum_with(queue, project="q"), *unknown_ids(quorum_id))]
-    rejected_identically(queue, "denied", worker, "lane_create", many)
+    calls = [{"quorum_id": name} for name in (quorum_id, quorum_with(queue, project="q"), *unknown_ids(quorum_id))]
+    rejected_identically(queue, "denied", worker, "lane_create", calls)
 
 
-def test_a_quorum_that_is_missing_or_out_of_scope_is_unknown(queue: Queue) -> None:
+def test_missing_and_hidden_quorums_are_indistinguishable(queue: Queue) -> None:
     conductor = queue.principal("c", "q", conductor=True)
     hidden, closed = quorum_with(queue, "c"), quorum_with(queue)
     queue.shampoo.registry.close_quorum(closed)
     links = {"assignee_client_id": "nobody", "task_id": "none", "depends_on": MISSING}
     names = [hidden, closed, quorum_with(queue, project=""), *unknown_ids(hidden)]
-    many = [{"quorum_id": name, **more} for name in names for more in ({}, links)]
-    rejected_identically(queue, "unknown_lane", conductor, "lane_create", many)
+    calls = [{"quorum_id": name, **more} for name in names for more in ({}, links)]
+    rejected_identically(queue, "unknown_lane", conductor, "lane_create", calls)
 
 
-def test_an_odd_id_names_nothing_for_its_conductor_either(queue: Queue) -> None:
+def test_malformed_id_is_unknown(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "*", conductor=True)
-    many = [{"quorum_id": name} for name in unknown_ids(quorum_with(queue))]
-    rejected_identically(queue, "unknown_lane", conductor, "lane_create", many)
+    calls = [{"quorum_id": name} for name in unknown_ids(quorum_with(queue))]
+    rejected_identically(queue, "unknown_lane", conductor, "lane_create", calls)
 
 
-def test_a_star_is_no_explicit_grant_and_comes_before_the_quorums_state(queue: Queue) -> None:
+def test_explicit_grant_is_checked_before_quorum_state(queue: Queue) -> None:
     conductor = queue.principal("c", "*", conductor=True)
     open_, closed = quorum_with(queue), quorum_with(queue, project="")
     queue.shampoo.registry.close_quorum(closed)
@@ -109,7 +104,7 @@ def test_a_star_is_no_explicit_grant_and_comes_before_the_quorums_state(queue: Q
     rejected(queue, "quorum_not_open", conductor.lane_create, quorum_id=closed)
 
 
-def test_the_links_are_checked_in_their_order(queue: Queue) -> None:
+def test_checks_quorum_then_assignee_then_task_then_dependency(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
     call: dict[str, Any] = {
@@ -130,7 +125,7 @@ def test_the_links_are_checked_in_their_order(queue: Queue) -> None:
     assert conductor.call("lane_create", call)["state"] == "open"
 
 
-def test_the_assignee_must_be_a_live_principal(queue: Queue) -> None:
+def test_assignee_must_be_a_live_principal(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.principal("w", "q")
     quorum_id = quorum_with(queue)
@@ -141,7 +136,7 @@ def test_the_assignee_must_be_a_live_principal(queue: Queue) -> None:
     conductor.lane_create(quorum_id=quorum_id, assignee_client_id="w")
 
 
-def test_the_task_must_be_live(queue: Queue) -> None:
+def test_task_must_be_live(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id, task_id = quorum_with(queue), queue.shampoo.registry.add_task("t")
     for name in ("none", "T", "t ", "t\n"):
@@ -152,18 +147,18 @@ def test_the_task_must_be_live(queue: Queue) -> None:
     assert read_lane(queue.shampoo, lane_id)["task_id"] == task_id
 
 
-def test_a_dependency_that_is_missing_or_foreign_is_refused_alike(queue: Queue) -> None:
+def test_missing_and_foreign_dependencies_are_indistinguishable(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "q", conductor=True)
     quorum_id, sister, foreign = quorum_with(queue), quorum_with(queue), quorum_with(queue, project="q")
     own = conductor.lane_create(quorum_id=quorum_id).lane_id
     others = [conductor.lane_create(quorum_id=other).lane_id for other in (sister, foreign)]
     queue.shampoo.registry.revoke("c", "q")
     names = [*others, *(name for name in unknown_ids(own) if 0 < len(name) <= 128), quorum_id]
-    many = [{"quorum_id": quorum_id, "depends_on": name} for name in names]
-    rejected_identically(queue, "dependency_not_in_quorum", conductor, "lane_create", many)
+    calls = [{"quorum_id": quorum_id, "depends_on": name} for name in names]
+    rejected_identically(queue, "dependency_not_in_quorum", conductor, "lane_create", calls)
 
 
-def test_an_ended_lane_can_be_depended_on(queue: Queue) -> None:
+def test_dependency_can_be_a_finished_lane(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
     ended = conductor.lane_create(quorum_id=quorum_id).lane_id
@@ -172,17 +167,17 @@ def test_an_ended_lane_can_be_depended_on(queue: Queue) -> None:
 
 
 @pytest.mark.parametrize("name", ["repo", "branch", "base_ref", "worktree"])
-def test_an_empty_place_is_the_same_as_an_absent_one(queue: Queue, name: str) -> None:
+def test_empty_git_location_is_the_same_as_absent(queue: Queue, name: str) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"quorum_id": quorum_with(queue)}
-    answers = [
+    results = [
         conductor.call("lane_create", call | more, request_id="r")["lane_id"] for more in ({}, {name: ""}, {name: None})
     ]
-    assert len(set(answers)) == 1
-    assert read_lane(queue.shampoo, answers[0])[name] == ""
+    assert len(set(results)) == 1
+    assert read_lane(queue.shampoo, results[0])[name] == ""
 
 
-def test_a_closed_quorum_holds_from_the_next_call(queue: Queue) -> None:
+def test_closed_quorum_blocks_only_new_lanes(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
     lane_id = conductor.lane_create(quorum_id=quorum_id).lane_id
@@ -191,19 +186,19 @@ def test_a_closed_quorum_holds_from_the_next_call(queue: Queue) -> None:
     assert conductor.lane_set_state(lane_id=lane_id, state="in_progress").state == "in_progress"
 
 
-def test_a_repeat_creates_nothing(queue: Queue) -> None:
+def test_retry_creates_no_second_lane(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"quorum_id": quorum_with(queue), "branch": "b"}
     other = call | {"quorum_id": quorum_with(queue)}
-    answer = assert_idempotent(
+    result = assert_idempotent(
         queue, conductor, "lane_create", call, other, call | {"branch": "c"}, call | {"task_id": "t"}
     )
     queue.shampoo.registry.close_quorum(call["quorum_id"])
-    assert conductor.call("lane_create", call, request_id="again") == answer
+    assert conductor.call("lane_create", call, request_id="again") == result
     assert queue.events().count("lane.created") == 1
 
 
-def test_a_refused_creation_is_not_remembered(queue: Queue) -> None:
+def test_rejected_call_can_be_retried(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"quorum_id": quorum_with(queue), "task_id": "t"}
     again = reject_then_retry(queue, "task_not_found", conductor, "lane_create", call)

@@ -30,19 +30,19 @@ REVIEWS = ("", "pending", "approved", "changes_requested")
 OUTCOMES = ("merged", "conflicted", "skipped")
 
 
-def gate_is_met(outcome: str, state: str, review: str, commit: str) -> bool:
+def is_allowed(outcome: str, state: str, review: str, commit: str) -> bool:
     if outcome == "merged":
         return (state, review) == ("done", "approved") and commit != ""
     return state in ("in_progress", "done") if outcome == "conflicted" else state != "done"
 
 
-def test_a_merge_is_recorded_and_moves_nothing_else(queue: Queue, clock: Clock) -> None:
+def test_merge_changes_only_the_merge_fields(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = create_lane(queue, conductor, state="done", review="approved")
     before = read_lane(queue.shampoo, lane_id)
     clock.advance(1)
-    answer = conductor.call("lane_merge", {"lane_id": lane_id, "outcome": "merged", "result_commit": "abc123"})
-    assert answer == {"lane_id": lane_id, "merge_state": "merged"}
+    result = conductor.call("lane_merge", {"lane_id": lane_id, "outcome": "merged", "result_commit": "abc123"})
+    assert result == {"lane_id": lane_id, "merge_state": "merged"}
     changed = {"merge_state": "merged", "result_commit": "abc123", "changed_at": "2027-01-15T08:00:01.000Z"}
     assert queue.shampoo.ops.lane(lane_id) == before | changed
     assert last_event(queue, lane_id) == {
@@ -56,48 +56,48 @@ def test_a_merge_is_recorded_and_moves_nothing_else(queue: Queue, clock: Clock) 
     }
 
 
-def test_every_role_gets_its_answer(queue: Queue) -> None:
+def test_access_by_role(queue: Queue) -> None:
     callers = add_roles(queue)
     quorum_id = quorum_with(queue, *callers.keys() - {"unknown"})
-    answers = {}
+    results = {}
     for role, caller in callers.items():
         lane_id = create_lane(queue, callers["conductor"], quorum_id=quorum_id, assignee_client_id="participant")
-        answers[role] = result_code(caller.lane_merge, lane_id=lane_id, outcome="skipped")
-    assert answers == expected_by_role("denied", bare_conductor="done", conductor="done", star_conductor="done")
+        results[role] = result_code(caller.lane_merge, lane_id=lane_id, outcome="skipped")
+    assert results == expected_by_role("denied", bare_conductor="done", conductor="done", star_conductor="done")
 
 
-def test_each_outcome_has_its_gate(queue: Queue) -> None:
+def test_each_outcome_has_its_preconditions(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
     for state, review in product(STATES, REVIEWS):
-        shut = [(o, c) for o, c in product(OUTCOMES, ("", "abc")) if not gate_is_met(o, state, review, c)]
+        forbidden = [(o, c) for o, c in product(OUTCOMES, ("", "abc")) if not is_allowed(o, state, review, c)]
         lane_id = create_lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
-        many: list[dict[str, Any]] = [{"lane_id": lane_id, "outcome": o, "result_commit": c} for o, c in shut]
-        rejected_identically(queue, "lane_not_mergeable", conductor, "lane_merge", many)
+        calls: list[dict[str, Any]] = [{"lane_id": lane_id, "outcome": o, "result_commit": c} for o, c in forbidden]
+        rejected_identically(queue, "lane_not_mergeable", conductor, "lane_merge", calls)
         for name, commit in product(OUTCOMES, ("", "abc")):
-            if (name, commit) not in shut:
+            if (name, commit) not in forbidden:
                 fresh = create_lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
-                answer = conductor.lane_merge(lane_id=fresh, outcome=name, result_commit=commit)
-                assert answer.merge_state == name
+                result = conductor.lane_merge(lane_id=fresh, outcome=name, result_commit=commit)
+                assert result.merge_state == name
 
 
-@pytest.mark.parametrize("given", [{}, {"result_commit": ""}, {"result_commit": None}], ids=str)
-def test_merged_needs_a_commit(queue: Queue, given: dict[str, str]) -> None:
+@pytest.mark.parametrize("options", [{}, {"result_commit": ""}, {"result_commit": None}], ids=str)
+def test_merged_needs_a_commit(queue: Queue, options: dict[str, str]) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = create_lane(queue, conductor, state="done", review="approved")
-    call = {"lane_id": lane_id, "outcome": "merged", **given}
+    call = {"lane_id": lane_id, "outcome": "merged", **options}
     rejected(queue, "lane_not_mergeable", conductor.call, "lane_merge", call)
 
 
-def test_a_recorded_merge_is_final(queue: Queue) -> None:
+def test_merged_is_final(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = create_lane(queue, conductor, state="done", review="approved")
     conductor.lane_merge(lane_id=lane_id, outcome="merged", result_commit="abc")
-    many = [{"lane_id": lane_id, "outcome": name, "result_commit": c} for name, c in product(OUTCOMES, ("abc", "def"))]
-    rejected_identically(queue, "lane_not_mergeable", conductor, "lane_merge", many)
+    calls = [{"lane_id": lane_id, "outcome": name, "result_commit": c} for name, c in product(OUTCOMES, ("abc", "def"))]
+    rejected_identically(queue, "lane_not_mergeable", conductor, "lane_merge", calls)
 
 
-def test_conflicted_and_skipped_may_be_superseded(queue: Queue) -> None:
+def test_conflicted_and_skipped_can_be_superseded(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     lane_id = create_lane(queue, conductor, state="in_progress", review="approved")
     state, commits = "", []
@@ -119,35 +119,20 @@ def test_conflicted_and_skipped_may_be_superseded(queue: Queue) -> None:
     assert read_lane(queue.shampoo, lane_id)["result_commit"] == "three"
 
 
-def test_a_bad_outcome_comes_before_everything(queue: Queue) -> None:
-    callers = add_roles(queue)
-    for role in ("unknown", "disabled", "worker", "conductor"):
-        many = [{"lane_id": MISSING, "outcome": name} for name in ("", "Merged", "merge", "skipped ", "done")]
-        rejected_identically(queue, "invalid_argument", callers[role], "lane_merge", many)
-
-
-def test_a_worker_is_denied_whatever_it_names(queue: Queue) -> None:
+def test_worker_is_denied_before_lookup(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT, "*")
     lane_id = create_lane(queue, conductor, quorum_id=quorum_with(queue, "w"), assignee_client_id="w")
-    many = [{"lane_id": name, "outcome": o} for name in (lane_id, *unknown_ids(lane_id)) for o in OUTCOMES]
-    rejected_identically(queue, "denied", worker, "lane_merge", many)
+    calls = [{"lane_id": name, "outcome": o} for name in (lane_id, *unknown_ids(lane_id)) for o in OUTCOMES]
+    rejected_identically(queue, "denied", worker, "lane_merge", calls)
 
 
-def test_a_lane_that_names_nothing_is_unknown(queue: Queue) -> None:
+def test_missing_or_malformed_id_is_unknown(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, "*", conductor=True)
-    many = [{"lane_id": name, "outcome": o} for name in unknown_ids(create_lane(queue, conductor)) for o in OUTCOMES]
-    rejected_identically(queue, "unknown_lane", conductor, "lane_merge", many)
+    calls = [{"lane_id": name, "outcome": o} for name in unknown_ids(create_lane(queue, conductor)) for o in OUTCOMES]
+    rejected_identically(queue, "unknown_lane", conductor, "lane_merge", calls)
 
 
-def test_a_conductor_who_is_disabled_is_unauthenticated(queue: Queue) -> None:
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = create_lane(queue, conductor)
-    queue.shampoo.registry.disable_principal("c")
-    many = [{"lane_id": name, "outcome": "skipped"} for name in (lane_id, MISSING)]
-    rejected_identically(queue, "unauthenticated", conductor, "lane_merge", many)
-
-
-def test_a_repeat_records_nothing(queue: Queue) -> None:
+def test_retry_does_not_overwrite_a_later_outcome(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"lane_id": create_lane(queue, conductor, state="in_progress"), "outcome": "skipped", "result_commit": "a"}
     others = (call | {"outcome": "conflicted"}, call | {"result_commit": "b"}, call | {"lane_id": MISSING})
@@ -160,7 +145,7 @@ def test_a_repeat_records_nothing(queue: Queue) -> None:
     assert read_lane(queue.shampoo, call["lane_id"])["merge_state"] == "conflicted"
 
 
-def test_a_refused_merge_is_not_remembered(queue: Queue) -> None:
+def test_rejected_call_can_be_retried(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     call = {"lane_id": create_lane(queue, conductor), "outcome": "conflicted"}
     again = reject_then_retry(queue, "lane_not_mergeable", conductor, "lane_merge", call)

@@ -140,11 +140,14 @@ class Queue:
 
     def close(self) -> None:
         """Delete the profile's keys and disconnect."""
-        keys = list(self.snapshot())
+        keys = self.command("EVAL", _KEYS, 1, self.key("profile"), f"{prefix(self.profile)}*")
         for n in range(0, len(keys), 500):
             self.command("DEL", *keys[n : n + 500])
         self.shampoo.close()
 
+
+# A script, so that a cluster routes it to the node of the profile.
+_KEYS = "return redis.call('KEYS', ARGV[1])"
 
 # Reading key by key would cost three round trips each, twice a test.
 _SNAPSHOT = """

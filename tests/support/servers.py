@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from urllib.parse import quote
 
 from redis import Redis
@@ -38,7 +38,6 @@ ctypes.CDLL(None).prctl(1, int(signal.SIGKILL), 0, 0, 0)
 os.getppid() == int(sys.argv[1]) or os._exit(1)
 os.execv(sys.argv[2], sys.argv[2:])"""
 
-T = TypeVar("T")
 _running: set[Server] = set()
 _owner = os.getpid()
 _used_ports: set[int] = set()
@@ -73,24 +72,6 @@ def wait_until(done: Callable[[], bool], what: str, timeout: float = STARTUP) ->
             error = caught
         time.sleep(0.02)
     raise TimeoutError(f"not within {timeout:g} s: {what}") from error
-
-
-def quickly(act: Callable[[], T], seconds: float, enough: int = 3, tries: int = 10) -> T:
-    """Give the last result of what takes less than so many seconds in at least half of its tries, and so often enough.
-
-    It must be something that may be done again. A machine with much else to do makes some tries slow, and gets more of
-    them; what is slow in nine of ten by itself passes less than once in fifty.
-    """
-    took, quick = list[float](), list[T]()
-    while len(took) - len(quick) <= tries // 2:  # beyond that, half of all can no longer be quick
-        began = time.monotonic()
-        result = act()
-        took.append(time.monotonic() - began)
-        if took[-1] < seconds:
-            quick.append(result)
-        if len(quick) >= max(enough, len(took) / 2):
-            return quick[-1]
-    raise AssertionError(f"most take {seconds:g} s or more: {', '.join(f'{one:.2f}' for one in took)}")
 
 
 async def sent() -> None:

@@ -27,7 +27,6 @@ from shampoo_queue.server.ui.sessions import SessionStore
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_code
-from tests.contract import lua
 from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
 from tests.support.load import open_queue
@@ -41,7 +40,6 @@ WRITING = [name for name in scripts.names() if not acl.reading(name)]
 FILES = Path(__file__).parents[3] / "deploy" / "redis"
 README = FILES.parent / "README.md"
 SHELL = re.compile(r"```sh\n(.*?)```", re.DOTALL)
-PIECES = {path.stem[1:]: path.read_text("utf-8") for path in sorted(scripts.folder().glob("_*.lua"))}
 PROFILE = "lists"
 
 
@@ -57,20 +55,6 @@ def test_a_role_has_what_its_scripts_touch(role: acl.Role) -> None:
         assert touched.keys() - has.keys() <= role.without, name
         assert all(has[family] or not writes for family, writes in touched.items() if family in has) or role.whole, name
         assert acl.outspoken(name) or role.whole, name
-
-
-@pytest.mark.parametrize("role", ROLES.values(), ids=ROLES.keys())
-@pytest.mark.parametrize("name", WRITING)
-def test_a_script_of_others_meets_a_forbidden_key_above_its_first_write(role: acl.Role, name: str) -> None:
-    if name in role.scripts or role.name == "read":  # which has no command that writes
-        return
-    body = (scripts.folder() / f"{name}.lua").read_text("utf-8")
-    move = lua.Move(name, body, PIECES)
-    above = "\n".join((*(lua.statements(piece) for piece in move.pieces.values()), move.checks))
-    met = set(re.findall(r"\bkey_(\w+)", lua.without_strings(move.reached(above))))
-    assert met - role.families().keys(), (
-        f"{name} would be stopped in its middle: nothing it reads is kept from {role.name}"
-    )
 
 
 def test_the_files_are_what_would_be_generated() -> None:

@@ -34,7 +34,7 @@ def test_only_a_verdict_kills() -> None:
 def test_a_patch_that_breaks_the_code_or_changes_nothing_kills_nothing(tmp_path: Path) -> None:
     whole, patch = tmp_path / "whole", tmp_path / "one.patch"
     run.copy_tree(whole)
-    test = "tests/contract/test_job_release.py::test_every_role_gets_its_answer[embedded]"
+    test = "tests/contract/test_job_release.py::test_access_by_role[embedded]"
     first = '"""Measure lengths of time in this process. Instants of the queue are the server\'s alone."""'
 
     def found(line: str) -> str:

@@ -1,4 +1,4 @@
-"""What operators set: it holds from the next call on, is told in history, and refuses before Redis is full."""
+"""Profile and project settings, and the quotas they enforce."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.contract.helpers import PROJECT
 from tests.support.queue import Clock, Queue
 
 
-def test_every_setting_has_a_default_and_can_be_changed_and_given_back(queue: Queue) -> None:
+def test_every_setting_can_be_changed_and_reset(queue: Queue) -> None:
     ops = queue.shampoo.ops
     for name, setting in SETTINGS.items():
         assert (ops.settings()[name].value, ops.settings()[name].is_set) == (setting.default, False)
@@ -25,7 +25,7 @@ def test_every_setting_has_a_default_and_can_be_changed_and_given_back(queue: Qu
 
 
 @pytest.mark.parametrize("value", [-1, True, 1.0, "7", 2**62, [], float("nan")])
-def test_a_wrong_value_is_named_and_changes_nothing(queue: Queue, value: object) -> None:
+def test_invalid_value_is_rejected(queue: Queue, value: object) -> None:
     before = queue.contents()
     for name in SETTINGS:
         with pytest.raises(InvalidArgument, match=name):
@@ -39,33 +39,33 @@ def test_a_wrong_value_is_named_and_changes_nothing(queue: Queue, value: object)
     assert queue.contents() == before
 
 
-def test_a_project_takes_as_many_jobs_as_it_may_have_without_an_outcome(queue: Queue, clock: Clock) -> None:
+def test_max_jobs_limits_unfinished_jobs(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, "q", conductor=True)
     ops = queue.shampoo.ops
     ops.change_setting("max_jobs", 2)
     ops.change_project_setting("q", "max_jobs", 3)
     first, _ = queue.create(conductor, 2, project=PROJECT)
     before = queue.contents()
-    with pytest.raises(QuotaExceeded, match="limit of unfinished jobs") as refused:
+    with pytest.raises(QuotaExceeded, match="limit of unfinished jobs") as caught:
         conductor.job_create(kind="k", project=PROJECT)
-    assert (refused.value.retryable, queue.contents()) == (False, before)
+    assert (caught.value.retryable, queue.contents()) == (False, before)
     queue.create(conductor, 3, project="q")
     with pytest.raises(QuotaExceeded):
         conductor.job_create(kind="k", project="q")
-    assert conductor.job_claim(kind="k").claimed  # a running job has no outcome yet
+    assert conductor.job_claim(kind="k").claimed  # a running job still counts
     with pytest.raises(QuotaExceeded):
         conductor.job_create(kind="k", project=PROJECT)
     ops.cancel(first, "enough")
     queue.create(conductor, project=PROJECT)
     with pytest.raises(QuotaExceeded):
         conductor.job_create(kind="k", project=PROJECT)
-    ops.requeue(first)  # what an operator wants is no creation
+    ops.requeue(first)  # requeue is exempt from the quota
     ops.reset_project_setting("q", "max_jobs")
     ops.change_project_setting(PROJECT, "max_jobs", None)
     queue.create(conductor, 2, project=PROJECT)
 
 
-def test_a_project_takes_as_many_bytes_as_it_may_have(queue: Queue, clock: Clock) -> None:
+def test_max_bytes_limits_unfinished_payloads(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.ops.change_setting("max_bytes", 10)
     (job_id,) = queue.create(conductor, project=PROJECT, payload="éé" * 2)
@@ -78,7 +78,7 @@ def test_a_project_takes_as_many_bytes_as_it_may_have(queue: Queue, clock: Clock
     queue.create(conductor, project=PROJECT, payload="12345678")
 
 
-def test_a_profile_may_take_smaller_payloads_only(queue: Queue) -> None:
+def test_payload_max_counts_bytes(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.ops.change_setting("payload_max", 4)
     with pytest.raises(QuotaExceeded, match="payload is larger"):
@@ -86,7 +86,7 @@ def test_a_profile_may_take_smaller_payloads_only(queue: Queue) -> None:
     queue.create(conductor, project=PROJECT, payload="éé")
 
 
-def test_a_quota_tells_a_stranger_nothing(queue: Queue) -> None:
+def test_grants_are_checked_before_quotas(queue: Queue) -> None:
     queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.ops.change_setting("max_jobs", 0)
     stranger, worker = queue.principal("s", "other", conductor=True), queue.principal("w", PROJECT)
@@ -95,7 +95,7 @@ def test_a_quota_tells_a_stranger_nothing(queue: Queue) -> None:
             client.job_create(kind="k", project=PROJECT)
 
 
-def test_a_repeat_of_a_creation_answers_although_the_quota_is_used_up(queue: Queue, clock: Clock) -> None:
+def test_retry_is_replayed_when_the_quota_is_full(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.ops.change_setting("max_jobs", 1)
     call = {"kind": "k", "project": PROJECT}
@@ -103,7 +103,7 @@ def test_a_repeat_of_a_creation_answers_although_the_quota_is_used_up(queue: Que
     assert conductor.call("job_create", call, request_id="r") == first
 
 
-def test_request_ids_are_remembered_as_long_as_an_operator_says(queue: Queue, clock: Clock) -> None:
+def test_replay_seconds_sets_the_idempotency_window(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.ops.change_setting("replay_seconds", 3_600)
     call = {"kind": "k", "project": PROJECT}

@@ -1,51 +1,52 @@
-"""Paused and drained: nothing of it is claimed, everything else goes on, and all of it comes back."""
+"""Pausing a kind or profile, and draining a principal, holder or project."""
 
 from __future__ import annotations
 
 import pytest
 
+from shampoo_queue import Client
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached, Unavailable, UnknownPrincipal
 from tests.contract.helpers import PROJECT, quorum_with
 from tests.support.queue import Clock, Queue
 
 
-def claimed(client: object, kind: str | None = None) -> str | None:
-    return client.job_claim(kind=kind).job_id or None  # type: ignore[attr-defined]
+def claim_id(client: Client, kind: str | None = None) -> str | None:
+    return client.job_claim(kind=kind).job_id or None
 
 
-def test_a_paused_kind_is_not_claimed_until_it_is_resumed(queue: Queue, clock: Clock) -> None:
+def test_paused_kind_is_not_claimed_until_resumed(queue: Queue, clock: Clock) -> None:
     conductor, star = queue.principal("c", PROJECT, conductor=True), queue.principal("s", "*")
     running, waiting = queue.create(conductor, 2, project=PROJECT, kind="held")
-    assert claimed(conductor, "held") == running
+    assert claim_id(conductor, "held") == running
     assert queue.shampoo.ops.pause_kind("held") is True
     assert queue.shampoo.ops.pause_kind("held") is False
     (later,) = queue.create(conductor, project=PROJECT, kind="held")
     (free,) = queue.create(conductor, project=PROJECT, kind="free")
-    assert [claimed(client, "held") for client in (conductor, star)] == [None, None]
-    assert [claimed(star), claimed(conductor)] == [free, None]
+    assert [claim_id(client, "held") for client in (conductor, star)] == [None, None]
+    assert [claim_id(star), claim_id(conductor)] == [free, None]
     assert queue.shampoo.ops.paused_kinds() == ["held"]
     assert queue.shampoo.ops.kind_limits() == {}
     conductor.job_complete(job_id=running, outcome="completed")
     assert queue.shampoo.ops.resume_kind("held") is True
     assert queue.shampoo.ops.resume_kind("held") is False
-    assert [claimed(star), claimed(conductor)] == [waiting, later]
+    assert [claim_id(star), claim_id(conductor)] == [waiting, later]
 
 
-def test_a_limit_holds_again_when_its_kind_is_resumed(queue: Queue, clock: Clock) -> None:
+def test_limit_survives_pause_and_resume(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.create(conductor, 3, project=PROJECT)
     ops = queue.shampoo.ops
     ops.limit_kind("k", 2)
     ops.pause_kind("k")
     ops.limit_kind("k", 1)
-    assert claimed(conductor) is None
+    assert claim_id(conductor) is None
     ops.resume_kind("k")
     assert ops.kind_limits() == {"k": 1}
-    assert claimed(conductor) is not None
-    assert claimed(conductor) is None
+    assert claim_id(conductor) is not None
+    assert claim_id(conductor) is None
 
 
-def test_fifty_kinds_are_held_and_no_more(queue: Queue) -> None:
+def test_at_most_fifty_kinds_are_paused_or_limited(queue: Queue) -> None:
     ops = queue.shampoo.ops
     for n in range(25):
         ops.limit_kind(f"l{n}", 1)
@@ -60,29 +61,27 @@ def test_fifty_kinds_are_held_and_no_more(queue: Queue) -> None:
 @pytest.mark.parametrize(
     ("what", "name"), [("principal", "w"), ("holder", "w/1"), ("project", PROJECT)], ids=lambda part: str(part)
 )
-def test_what_is_drained_claims_nothing_new_and_ends_what_it_has(
-    queue: Queue, clock: Clock, what: str, name: str
-) -> None:
+def test_drain_blocks_new_claims_but_lets_running_jobs_finish(queue: Queue, clock: Clock, what: str, name: str) -> None:
     conductor = queue.principal("c", PROJECT, "other", conductor=True)
     queue.shampoo.registry.add_principal("w", grants=[PROJECT])
     worker = queue.shampoo.client("w", holder="w/1")
     first, second, third = queue.create(conductor, 3, project=PROJECT)
-    assert [claimed(worker), claimed(worker)] == [first, second]
+    assert [claim_id(worker), claim_id(worker)] == [first, second]
     assert queue.shampoo.ops.drain(what, name) is True
     assert queue.shampoo.ops.drain(what, name) is False
     assert queue.shampoo.ops.drained() == [(what, name)]
-    assert claimed(worker) is None
+    assert claim_id(worker) is None
     worker.job_complete(job_id=first, outcome="completed")
     worker.job_release(job_id=second)
-    assert claimed(worker) is None
-    assert claimed(conductor) == (None if what == "project" else second)
+    assert claim_id(worker) is None
+    assert claim_id(conductor) == (None if what == "project" else second)
     assert queue.shampoo.ops.resume(what, name) is True
     assert queue.shampoo.ops.resume(what, name) is False
     assert queue.shampoo.ops.drained() == []
-    assert claimed(worker) == (second if what == "project" else third)
+    assert claim_id(worker) == (second if what == "project" else third)
 
 
-def test_a_star_looks_past_drained_projects(queue: Queue, clock: Clock) -> None:
+def test_wildcard_skips_many_drained_projects(queue: Queue, clock: Clock) -> None:
     projects = [f"p{n:02}" for n in range(70)]
     conductor, star = queue.principal("c", *projects, conductor=True), queue.principal("s", "*")
     for project in projects:
@@ -91,21 +90,21 @@ def test_a_star_looks_past_drained_projects(queue: Queue, clock: Clock) -> None:
     for project in projects[:-1]:
         queue.shampoo.ops.drain("project", project)
     job = star.job_claim()
-    assert queue.contents()[queue.key("job", str(job.job_id))][1]["project"] == projects[-1]
-    assert claimed(star, "k") is None
+    assert star.job(job.job_id).project == projects[-1]
+    assert claim_id(star, "k") is None
 
 
-def test_a_star_passes_over_a_drained_project_also_where_a_kind_is_paused(queue: Queue, clock: Clock) -> None:
+def test_wildcard_skips_a_drained_project_while_a_kind_is_paused(queue: Queue, clock: Clock) -> None:
     conductor, star = queue.principal("c", PROJECT, "q", conductor=True), queue.principal("s", "*")
     queue.create(conductor, project=PROJECT)
     clock.advance(1)
     (free,) = queue.create(conductor, project="q")
     queue.shampoo.ops.drain("project", PROJECT)
     queue.shampoo.ops.pause_kind("other")
-    assert [claimed(star), claimed(star)] == [free, None]
+    assert [claim_id(star), claim_id(star)] == [free, None]
 
 
-def test_what_is_drained_must_be_there_and_is_bounded(queue: Queue) -> None:
+def test_drain_targets_are_validated_and_limited(queue: Queue) -> None:
     ops = queue.shampoo.ops
     with pytest.raises(UnknownPrincipal):
         ops.drain("principal", "nobody")
@@ -120,7 +119,7 @@ def test_what_is_drained_must_be_there_and_is_bounded(queue: Queue) -> None:
     assert ops.drain("project", "") is True
 
 
-def test_what_is_drained_can_be_handed_back_under_the_fence_that_was_seen(queue: Queue, clock: Clock) -> None:
+def test_hand_back_requires_the_current_fence(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     queue.create(conductor, 3, project=PROJECT)
     held = [worker.job_claim() for _ in range(2)]
@@ -128,20 +127,21 @@ def test_what_is_drained_can_be_handed_back_under_the_fence_that_was_seen(queue:
     ops = queue.shampoo.ops
     ops.drain("principal", "w")
     listed = ops.held_by("principal", "w")
-    found, more = [(job["job_id"], job["fence"]) for job in listed.claims], listed.more
-    assert (sorted(found), more) == (sorted((str(claim.job_id), claim.fence) for claim in held), False)
+    claims, more = [(job["job_id"], job["fence"]) for job in listed.claims], listed.more
+    assert (sorted(claims), more) == (sorted((str(claim.job_id), claim.fence) for claim in held), False)
     assert ops.hand_back(str(other.job_id), 1) is False
-    assert [ops.hand_back(job_id, fence, "drained") for job_id, fence in found] == [True, True]
-    assert [ops.hand_back(job_id, fence) for job_id, fence in found] == [False, False]
+    assert [ops.hand_back(job_id, fence, "drained") for job_id, fence in claims] == [True, True]
+    assert [ops.hand_back(job_id, fence) for job_id, fence in claims] == [False, False]
     assert ops.held_by("principal", "w").claims == ()
-    assert {claimed(conductor), claimed(conductor)} == {claim.job_id for claim in held}
-    told = queue.shampoo.history(str(held[0].job_id))[2]
-    assert (told.event, told.actor, told.reason) == ("job.released", "operator", "drained")
+    assert {claim_id(conductor), claim_id(conductor)} == {claim.job_id for claim in held}
+    event = queue.shampoo.history(str(held[0].job_id))[2]
+    assert (event.event, event.actor, event.reason) == ("job.released", "operator", "drained")
 
 
 @pytest.mark.parametrize("spread", [1, 40])
-def test_all_that_one_holds_is_found_beside_thousands_of_others(queue: Queue, clock: Clock, spread: int) -> None:
-    """Whether their leases end together or one after the other, live or expired, with the last attempt or the first."""
+@pytest.mark.slow
+def test_held_by_finds_claims_among_thousands(queue: Queue, clock: Clock, spread: int) -> None:
+
     conductor, busy = queue.principal("c", PROJECT, conductor=True), queue.principal("busy", PROJECT)
     quiet, ops = queue.principal("quiet", PROJECT), queue.shampoo.ops
     conductor.create_many([{"kind": f"k{n % spread}", "project": PROJECT} for n in range(2_500)])
@@ -153,14 +153,14 @@ def test_all_that_one_holds_is_found_beside_thousands_of_others(queue: Queue, cl
         held += quiet.claim_many(3, lease_seconds=lease)
     clock.advance(11)
     listed = ops.held_by("principal", "quiet")
-    found, more = [(job["job_id"], job["fence"]) for job in listed.claims], listed.more
-    assert (sorted(found), more) == (sorted((str(claim.job_id), claim.fence) for claim in held), False)
+    claims, more = [(job["job_id"], job["fence"]) for job in listed.claims], listed.more
+    assert (sorted(claims), more) == (sorted((str(claim.job_id), claim.fence) for claim in held), False)
     assert sum(job["status"] == "claimed" for job in listed.claims) == 3
     assert len(ops.held_by("principal", "busy").claims) == 2_400
 
 
-def test_a_paused_profile_takes_no_write_and_answers_every_read(queue: Queue, clock: Clock) -> None:
-    impatient = queue.connect(retry_seconds=0)
+def test_paused_profile_rejects_writes_and_serves_reads(queue: Queue, clock: Clock) -> None:
+    no_retries = queue.connect(retry_seconds=0)
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id, other = queue.create(conductor, 2, project=PROJECT)
     quorum = quorum_with(queue)
@@ -168,7 +168,7 @@ def test_a_paused_profile_takes_no_write_and_answers_every_read(queue: Queue, cl
     assert queue.shampoo.ops.pause_profile("moving") is True
     assert queue.shampoo.ops.pause_profile("again") is False
     before = queue.contents()
-    client, ops, registry = impatient.client("c"), impatient.ops, impatient.registry
+    client, ops, registry = no_retries.client("c"), no_retries.ops, no_retries.registry
     for call in (
         lambda: client.job_claim(),
         lambda: client.job_create(kind="k", project=PROJECT),
@@ -188,11 +188,11 @@ def test_a_paused_profile_takes_no_write_and_answers_every_read(queue: Queue, cl
         with pytest.raises(Unavailable, match="an operator paused this profile"):
             call()
     assert client.lane_list().count == 0
-    assert impatient.ops.job(job_id) is not None
-    assert [event.event for event in impatient.history(queue.profile)] == ["profile.paused"]
+    assert no_retries.ops.job(job_id) is not None
+    assert [event.event for event in no_retries.history(queue.profile)] == ["profile.paused"]
     assert queue.contents() == before
     assert queue.shampoo.ops.resume_profile() is True
     assert queue.shampoo.ops.resume_profile() is False
     conductor.job_complete(job_id=str(claim.job_id), outcome="completed")
-    assert claimed(conductor) == other
-    impatient.close()
+    assert claim_id(conductor) == other
+    no_retries.close()

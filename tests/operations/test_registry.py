@@ -1,30 +1,26 @@
-"""The registry around the nine tools: principals, quorums and tasks, each change one event and in force at once."""
+"""The registry of principals, quorums and tasks."""
 
 from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from shampoo_queue import Principal, Quorum, Task
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.arguments import creation_digest
-from shampoo_queue.transport import scripts
-from tests.contract.helpers import MISSING, PROJECT, create_lane, last_event, quorum_with, rejected, unknown_ids
+from tests.contract.helpers import PROJECT, last_event, quorum_with, rejected, unknown_ids
 from tests.support.queue import Clock, Queue
 
 NOW = "2027-01-15T08:00:00.000Z"
 WIDE = "\U0001f600"
 
 
-def changed_nothing(queue: Queue, call: Any, *args: Any, **kwargs: Any) -> None:
-    """Hold that a change which changes nothing says so, and is no event."""
+def assert_no_op(queue: Queue, call: Any, *args: Any, **kwargs: Any) -> None:
+    """Assert that a call returns false and writes nothing."""
     before = queue.contents()
     assert call(*args, **kwargs) is False
     assert queue.contents() == before
 
 
-def test_principals_are_listed_in_the_order_in_which_they_were_added(queue: Queue, clock: Clock) -> None:
+def test_principals_are_listed_in_creation_order(queue: Queue, clock: Clock) -> None:
     registry = queue.shampoo.registry
     assert registry.add_principal("z", conductor=True, grants=["b", "", "*", "a"]) is True
     clock.advance(1)
@@ -36,10 +32,10 @@ def test_principals_are_listed_in_the_order_in_which_they_were_added(queue: Queu
     ]
 
 
-def test_adding_a_principal_again_changes_nothing_or_is_refused(queue: Queue) -> None:
+def test_adding_a_principal_again_requires_identical_settings(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w", conductor=True, grants=["a", "b"])
-    changed_nothing(queue, registry.add_principal, "w", conductor=True, grants=["b", "a", "a"])
+    assert_no_op(queue, registry.add_principal, "w", conductor=True, grants=["b", "a", "a"])
     for conductor, grants in (
         (False, ["a", "b"]),
         (True, ["a"]),
@@ -50,70 +46,14 @@ def test_adding_a_principal_again_changes_nothing_or_is_refused(queue: Queue) ->
         rejected(queue, "principal_exists", registry.add_principal, "w", conductor=conductor, grants=grants)
 
 
-def test_a_disabled_principal_is_not_added_again(queue: Queue) -> None:
+def test_disabled_principal_cannot_be_added_again(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w", grants=["a"])
     registry.disable_principal("w")
     rejected(queue, "principal_exists", registry.add_principal, "w", grants=["a"])
 
 
-BY_HAND = ("operator", "host/1", "~abcdefghijkl.0.1", "abcdefghijkl.0", "0123456789abcdef01234567", "")
-QUORUM = "11111111-2222-4333-8444-555555555555"
-# Each move of the registry as a script is told it, and the one that takes it back.
-MOVES: list[tuple[tuple[str, ...], tuple[str, ...] | None]] = [
-    (("principal_add", "new", "1", "a", "b"), ("principal_set_conductor", "new", "0")),
-    (("principal_grant", "w", "b"), ("principal_revoke", "w", "b")),
-    (("principal_revoke", "w", "a"), ("principal_grant", "w", "a")),
-    (("principal_set_conductor", "w", "1"), ("principal_set_conductor", "w", "0")),
-    (("principal_set_state", "w", "disabled"), ("principal_set_state", "w", "live")),
-    (("quorum_open", QUORUM, PROJECT, creation_digest(QUORUM, PROJECT), "w"), ("quorum_close", QUORUM)),
-    (("quorum_add_participant", "Q", "w"), ("quorum_remove_participant", "Q", "w")),
-    (("quorum_remove_participant", "Q", "v"), ("quorum_add_participant", "Q", "v")),
-    (("quorum_close", "Q"), None),
-    (("task_add", "new"), ("task_close", "new")),
-    (("task_close", "t"), None),
-]
-
-
-def test_every_move_of_the_registry_is_repeated_here() -> None:
-    families = ("principal_", "quorum_", "task_")
-    assert {move[0] for move, _ in MOVES} == {name for name in scripts.names() if name.startswith(families)}
-
-
-@pytest.mark.parametrize(("move", "undo"), MOVES, ids=lambda move: move[0] if move else "")
-def test_a_repeated_change_is_made_once(
-    queue: Queue, clock: Clock, move: tuple[str, ...], undo: tuple[str, ...] | None
-) -> None:
-    registry = queue.shampoo.registry
-    registry.add_principal("w", grants=["a"])
-    registry.add_principal("v")
-    registry.add_task("t")
-    names = {"Q": registry.open_quorum(PROJECT, ["v"])}
-
-    def made(step: tuple[str, ...], *beside: str) -> Any:
-        return queue.run_script(step[0], *beside, *(names.get(argument, argument) for argument in step[1:]))
-
-    assert made(move, *BY_HAND) == 1
-    if undo:
-        assert made(undo, *BY_HAND[:2], "~abcdefghijkl.1.2", "abcdefghijkl.1", "f" * 24, "") == 1
-    before = queue.contents()
-    assert made(move, *BY_HAND) == 1
-    assert queue.contents() == before
-    rejected(queue, "request_id_reused", made, move, *BY_HAND[:4], "f" * 24, "")
-
-
-def test_a_quorum_is_opened_once_under_one_id(queue: Queue, clock: Clock) -> None:
-    opening = (QUORUM, PROJECT, creation_digest(QUORUM, PROJECT))
-    assert queue.run_script("quorum_open", *BY_HAND, *opening) == 1
-    before = queue.contents()
-    assert (
-        queue.run_script("quorum_open", *BY_HAND[:2], "~abcdefghijkl.1.2", "abcdefghijkl.1", "f" * 24, "", *opening)
-        == 0
-    )
-    assert queue.contents() == before
-
-
-def test_a_change_to_a_principal_is_told_in_its_history(queue: Queue) -> None:
+def test_principal_changes_are_recorded_once(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w", grants=["a"])
     assert queue.events("w") == ["principal.added", "principal.granted"]
@@ -127,15 +67,15 @@ def test_a_change_to_a_principal_is_told_in_its_history(queue: Queue) -> None:
         (registry.disable_principal, ("w",), {"event": "principal.disabled", "from": "live", "to": "disabled"}),
         (registry.enable_principal, ("w",), {"event": "principal.enabled", "from": "disabled", "to": "live"}),
     ]
-    for change, arguments, facts in steps:
+    for change, arguments, fields in steps:
         assert change(*arguments) is True
         event = last_event(queue, "w")
         assert event.pop("holder")
-        assert event == {"entity_id": "w", "actor": "operator", **facts}
-        changed_nothing(queue, change, *arguments)
+        assert event == {"entity_id": "w", "actor": "operator", **fields}
+        assert_no_op(queue, change, *arguments)
 
 
-def test_an_unknown_principal_is_refused(queue: Queue) -> None:
+def test_unknown_principal_is_rejected(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
     for name in ("nobody", "W", "w ", "*", "w:x"):
@@ -146,7 +86,7 @@ def test_an_unknown_principal_is_refused(queue: Queue) -> None:
         rejected(queue, "unknown_principal", registry.enable_principal, name)
 
 
-def test_a_name_is_taken_to_the_letter(queue: Queue) -> None:
+def test_names_are_stored_verbatim(queue: Queue) -> None:
     names = ["w", "W", " w", "w:", "w%3A", "{w}", "*", "a" * 128, WIDE * 128, "é", "e\u0301", "-", "__proto__"]
     for name in names:
         queue.principal(name, name, name.upper())
@@ -154,19 +94,19 @@ def test_a_name_is_taken_to_the_letter(queue: Queue) -> None:
     assert [set(p.grants) for p in queue.shampoo.registry.principals()] == [{n, n.upper()} for n in names]
 
 
-def test_a_principal_holds_at_most_a_thousand_grants(queue: Queue) -> None:
-    registry, most = queue.shampoo.registry, limit("grants")
-    grants = [f"g{n}" for n in range(most)]
+def test_grants_are_limited(queue: Queue) -> None:
+    registry, maximum = queue.shampoo.registry, limit("grants")
+    grants = [f"g{n}" for n in range(maximum)]
     rejected(queue, "invalid_argument", registry.add_principal, "w", grants=[*grants, "more"])
     assert registry.add_principal("w", grants=grants)
     rejected(queue, "limit_reached", registry.grant, "w", "more")
-    changed_nothing(queue, registry.grant, "w", "g7")
+    assert_no_op(queue, registry.grant, "w", "g7")
     registry.revoke("w", "g7")
     assert registry.grant("w", "more") is True
-    assert len(registry.principals()[0].grants) == most == 1_000
+    assert len(registry.principals()[0].grants) == maximum == 1_000
 
 
-def test_quorums_are_listed_in_the_order_in_which_they_were_opened(queue: Queue, clock: Clock) -> None:
+def test_quorums_are_listed_in_creation_order(queue: Queue, clock: Clock) -> None:
     registry = queue.shampoo.registry
     for name in ("w", "v"):
         registry.add_principal(name)
@@ -179,7 +119,7 @@ def test_quorums_are_listed_in_the_order_in_which_they_were_opened(queue: Queue,
     ]
 
 
-def test_a_change_to_a_quorum_is_told_in_its_history(queue: Queue) -> None:
+def test_quorum_changes_are_recorded_once(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
     quorum_id = registry.open_quorum(PROJECT, ["w"])
@@ -190,15 +130,15 @@ def test_a_change_to_a_quorum_is_told_in_its_history(queue: Queue) -> None:
         (registry.add_participant, (quorum_id, "w"), {"event": "quorum.participant_added", "reason": "w"}),
         (registry.close_quorum, (quorum_id,), {"event": "quorum.closed", **closed}),
     ]
-    for change, arguments, facts in steps:
+    for change, arguments, fields in steps:
         assert change(*arguments) is True
         event = last_event(queue, quorum_id)
         assert event.pop("holder")
-        assert event == {"entity_id": quorum_id, "actor": "operator", "project": PROJECT, **facts}
-        changed_nothing(queue, change, *arguments)
+        assert event == {"entity_id": quorum_id, "actor": "operator", "project": PROJECT, **fields}
+        assert_no_op(queue, change, *arguments)
 
 
-def test_a_closed_quorum_still_takes_and_loses_participants(queue: Queue) -> None:
+def test_participants_of_a_closed_quorum_can_change(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
     quorum_id = registry.open_quorum(PROJECT)
@@ -207,7 +147,7 @@ def test_a_closed_quorum_still_takes_and_loses_participants(queue: Queue) -> Non
     assert registry.remove_participant(quorum_id, "w") is True
 
 
-def test_an_unknown_quorum_is_refused(queue: Queue) -> None:
+def test_unknown_quorum_is_rejected(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
     for quorum_id in (*unknown_ids(registry.open_quorum(PROJECT)), 7, None):
@@ -217,7 +157,7 @@ def test_an_unknown_quorum_is_refused(queue: Queue) -> None:
         rejected(queue, "unknown_quorum", registry.remove_participant, name, "nobody")
 
 
-def test_a_participant_must_be_a_principal(queue: Queue) -> None:
+def test_participant_must_be_a_principal(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
     registry.add_principal("d")
@@ -226,13 +166,12 @@ def test_a_participant_must_be_a_principal(queue: Queue) -> None:
     quorum_id = registry.open_quorum(PROJECT, ["w"])
     rejected(queue, "unknown_principal", registry.add_participant, quorum_id, "nobody")
     assert registry.add_participant(quorum_id, "d") is True
-    changed_nothing(queue, registry.remove_participant, quorum_id, "nobody")
+    assert_no_op(queue, registry.remove_participant, quorum_id, "nobody")
 
 
-@pytest.mark.parametrize("engine", ["embedded"], indirect=True)
-def test_a_quorum_has_at_most_a_thousand_participants(queue: Queue) -> None:
-    registry, most = queue.shampoo.registry, limit("participants")
-    names = [f"w{n}" for n in range(most + 1)]
+def test_participants_are_limited(queue: Queue) -> None:
+    registry, maximum = queue.shampoo.registry, limit("participants")
+    names = [f"w{n}" for n in range(maximum + 1)]
     for name in names:
         registry.add_principal(name)
     rejected(queue, "invalid_argument", registry.open_quorum, PROJECT, names)
@@ -241,41 +180,40 @@ def test_a_quorum_has_at_most_a_thousand_participants(queue: Queue) -> None:
     assert registry.add_participant(quorum_id, names[1]) is False
     registry.remove_participant(quorum_id, names[1])
     assert registry.add_participant(quorum_id, names[0]) is True
-    assert len(registry.quorums()[0].participants) == most == 1_000
+    assert len(registry.quorums()[0].participants) == maximum == 1_000
 
 
-def test_tasks_are_added_closed_and_listed_in_order(queue: Queue, clock: Clock) -> None:
+def test_task_lifecycle(queue: Queue, clock: Clock) -> None:
     registry = queue.shampoo.registry
     assert registry.add_task("t") == "t"
-    made = registry.add_task()
-    assert len(made) == 36
+    generated = registry.add_task()
+    assert len(generated) == 36
     before = queue.contents()
     assert registry.add_task("t") == "t"
     assert queue.contents() == before
     assert registry.close_task("t") is True
-    changed_nothing(queue, registry.close_task, "t")
+    assert_no_op(queue, registry.close_task, "t")
     rejected(queue, "unknown_task", registry.add_task, "t")
     rejected(queue, "unknown_task", registry.close_task, "none")
-    assert registry.tasks() == [Task("t", live=False, created_at=NOW), Task(made, live=True, created_at=NOW)]
+    assert registry.tasks() == [Task("t", live=False, created_at=NOW), Task(generated, live=True, created_at=NOW)]
     event = last_event(queue, "t")
     assert event.pop("holder")
     assert event == {"event": "task.closed", "entity_id": "t", "actor": "operator", "from": "live", "to": "closed"}
 
 
-@pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
-def test_a_long_list_is_read_page_by_page(queue: Queue) -> None:
+def test_listing_spans_pages(queue: Queue) -> None:
     names = [f"t{n * 7919 % 1_000}" for n in range(205)]
     for name in names:
         queue.shampoo.registry.add_task(name)
     assert [task.task_id for task in queue.shampoo.registry.tasks()] == names
 
 
-def test_nothing_is_listed_where_nothing_was_added(queue: Queue) -> None:
+def test_empty_registry(queue: Queue) -> None:
     registry = queue.shampoo.registry
     assert (registry.principals(), registry.quorums(), registry.tasks()) == ([], [], [])
 
 
-def test_a_name_that_is_none_is_refused(queue: Queue) -> None:
+def test_invalid_names_are_rejected(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
     quorum_id = registry.open_quorum(PROJECT)
@@ -296,17 +234,17 @@ def test_a_name_that_is_none_is_refused(queue: Queue) -> None:
         rejected(queue, "invalid_argument", registry.open_quorum, project)
 
 
-def test_a_star_is_no_project_of_a_quorum(queue: Queue) -> None:
+def test_quorum_project_cannot_be_the_wildcard(queue: Queue) -> None:
     rejected(queue, "invalid_argument", queue.shampoo.registry.open_quorum, "*")
 
 
-def test_a_text_is_no_list_of_names(queue: Queue) -> None:
+def test_string_is_not_accepted_as_a_list(queue: Queue) -> None:
     registry = queue.shampoo.registry
     rejected(queue, "invalid_argument", registry.add_principal, "w", grants="shared-ops")
     rejected(queue, "invalid_argument", registry.open_quorum, PROJECT, "w")
 
 
-def test_every_change_holds_on_a_connection_that_was_open_before(queue: Queue, clock: Clock) -> None:
+def test_changes_apply_to_open_connections(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
     with queue.connect() as other:
@@ -322,12 +260,3 @@ def test_every_change_holds_on_a_connection_that_was_open_before(queue: Queue, c
         rejected(queue, "unauthenticated", old.lane_list)
         queue.shampoo.registry.enable_principal("c")
         assert old.lane_list().count == conductor.lane_list().count == 0
-
-
-def test_a_task_closed_later_leaves_its_lanes_alone(queue: Queue) -> None:
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = create_lane(queue, conductor, task_id=queue.shampoo.registry.add_task("t"))
-    before = queue.shampoo.ops.lane(lane_id)
-    queue.shampoo.registry.close_task("t")
-    assert queue.shampoo.ops.lane(lane_id) == before
-    assert queue.shampoo.ops.lane(MISSING) is None

@@ -1,0 +1,71 @@
+"""A delayed copy of an operator's call never applies the change a second time."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from shampoo_queue.operations.caller import CallHeader, Operator
+from shampoo_queue.operations.controls import Controls
+from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.storage.commands import Operation, ScriptCall, run_step
+from shampoo_queue.transport import scripts
+from tests.contract.helpers import PROJECT, rejected
+from tests.support.queue import Clock, Queue
+
+
+def assert_applied_once(queue: Queue, operation: Operation[Any], undo: Callable[[], object] | None) -> ScriptCall:
+    """Send an operation's script call, undo its effect, and assert that resending it writes nothing."""
+    call = next(operation)
+    assert isinstance(call, ScriptCall)
+    events = queue.events()
+    queue.shampoo.execute(run_step(call))
+    assert queue.events() != events
+    if undo:
+        undo()
+    before = queue.contents()
+    assert queue.shampoo.execute(run_step(call)), "the retry must report success too"
+    assert queue.contents() == before
+
+    arguments = list(call.arguments)
+    arguments[CallHeader._fields.index("digest")] = "f" * 24
+    rejected(queue, "request_id_reused", queue.shampoo.execute, run_step(replace(call, arguments=tuple(arguments))))
+    return call
+
+
+def test_registry_changes(queue: Queue, clock: Clock) -> None:
+    retried, registry = RegistryOperations(Operator("other"), queue.profile), queue.shampoo.registry
+    registry.add_principal("v")
+    registry.add_task("old")
+    quorum_id = registry.open_quorum(PROJECT, ["v"])
+    changes: list[tuple[Operation[Any], Callable[[], object] | None]] = [
+        (retried.add_principal("w", conductor=True, grants=["a"]), lambda: registry.set_conductor("w", False)),
+        (retried.grant("w", "b"), lambda: registry.revoke("w", "b")),
+        (retried.revoke("w", "a"), lambda: registry.grant("w", "a")),
+        (retried.set_conductor("w"), lambda: registry.set_conductor("w", False)),
+        (retried.disable_principal("w"), lambda: registry.enable_principal("w")),
+        (retried.open_quorum(PROJECT), lambda: registry.close_quorum(registry.quorums()[-1].quorum_id)),
+        (retried.add_participant(quorum_id, "w"), lambda: registry.remove_participant(quorum_id, "w")),
+        (retried.remove_participant(quorum_id, "v"), lambda: registry.add_participant(quorum_id, "v")),
+        (retried.close_quorum(quorum_id), None),
+        (retried.add_task("new"), lambda: registry.close_task("new")),
+        (retried.close_task("old"), None),
+    ]
+    tested = {assert_applied_once(queue, change, undo).script for change, undo in changes}
+    assert tested == {name for name in scripts.names() if name.startswith(("principal_", "quorum_", "task_"))}
+
+
+def test_controls(queue: Queue, clock: Clock) -> None:
+    retried, ops = Controls(Operator("other"), queue.profile), queue.shampoo.ops
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    (job_id,) = queue.create(conductor, project=PROJECT)
+    assert_applied_once(queue, retried.cancel(job_id, "why"), lambda: ops.requeue(job_id))
+    ops.cancel(job_id, "why")
+    assert_applied_once(queue, retried.requeue(job_id), conductor.job_claim)
+    assert_applied_once(queue, retried.limit_kind("k", 4), lambda: ops.limit_kind("k", 9))
+
+
+def test_quorum_is_not_reopened_after_the_idempotency_window(queue: Queue, clock: Clock) -> None:
+    call = assert_applied_once(queue, RegistryOperations(Operator("other"), queue.profile).open_quorum(PROJECT), None)
+    clock.advance(3_600)
+    queue.shampoo.execute(run_step(call))
+    assert queue.events() == ["quorum.opened"]

@@ -1,0 +1,400 @@
+"""Which waiter is woken when a job becomes claimable, and when waiters poll."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from shampoo_queue import Client
+from shampoo_queue.operations.batches import JobOutcome
+from tests.contract.helpers import PROJECT, rejected
+from tests.operations.waiters import POLL_MS, TTL_MS, Waiters
+from tests.support.queue import Clock, Queue
+
+
+@pytest.fixture
+def conductor(queue: Queue, clock: Clock) -> Client:
+    return queue.principal("c", PROJECT, "q", conductor=True)
+
+
+@pytest.fixture
+def worker(queue: Queue, conductor: Client) -> Client:
+    return queue.principal("w", PROJECT)
+
+
+@pytest.fixture
+def waiters(queue: Queue, worker: Client) -> Waiters:
+    return Waiters(queue)
+
+
+def test_new_job_wakes_a_waiter_once(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
+    assert waiters.wait("w", "one") == str(POLL_MS)
+    assert waiters.expiries("") == {"one": clock.now + TTL_MS}
+    (job_id,) = queue.create(conductor, project=PROJECT)
+    assert (waiters.notifications("one"), waiters.is_registered("one")) == (1, False)
+    assert not waiters.expiries("")
+    queue.create(conductor, project=PROJECT)
+    assert waiters.notifications("one") == 1
+    assert conductor.job_claim().job_id == job_id
+
+
+def test_caller_does_not_wait_if_a_job_is_ready(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    queue.create(conductor, project=PROJECT, kind="k")
+    before = queue.contents()
+    for kinds in ((), ("k",), ("l", "k")):
+        assert waiters.wait("w", "one", *kinds) == "now"
+        assert queue.contents() == before
+    assert waiters.waits("w", "one", "l")
+    assert waiters.poll("w", "one", "k") == "now"
+    assert not waiters.is_registered("one")
+
+
+def test_waiting_changes_no_existing_data(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
+    conductor.job_create(kind="k", project=PROJECT, delay_seconds=3)
+    before = queue.contents()
+    assert waiters.wait("w", "one", "k", "l") == "3000"
+    waiters.poll("w", "one", "k", "l")
+    waiters.leave("w", "one")
+    after = queue.contents()
+    assert {key: after[key] for key in before} == before
+
+
+def test_disabled_caller_cannot_wait(queue: Queue, waiters: Waiters) -> None:
+    queue.shampoo.registry.disable_principal("w")
+    for client_id in ("w", "nobody", ""):
+        rejected(queue, "unauthenticated", waiters.wait, client_id, "one")
+
+
+def create(queue: Queue, clock: Clock, conductor: Client) -> None:
+    queue.create(conductor, project=PROJECT)
+
+
+def create_for_soon(queue: Queue, clock: Clock, conductor: Client) -> None:
+    conductor.job_create(kind="k", project=PROJECT, delay_seconds=8)
+
+
+def release(queue: Queue, clock: Clock, conductor: Client) -> None:
+    conductor.release(conductor.job_claim(kind="held"))
+
+
+def release_in_a_batch(queue: Queue, clock: Clock, conductor: Client) -> None:
+    conductor.finish_many([JobOutcome(conductor.job_claim(kind="held"), "released")])
+
+
+def release_for_soon(queue: Queue, clock: Clock, conductor: Client) -> None:
+    conductor.release(conductor.job_claim(kind="held"), delay_seconds=1)
+
+
+def requeue(queue: Queue, clock: Clock, conductor: Client) -> None:
+    claim = conductor.job_claim(kind="held")
+    conductor.fail(claim)
+    queue.shampoo.ops.requeue(claim.job_id)
+
+
+def reindex(queue: Queue, clock: Clock, conductor: Client) -> None:
+    queue.command("DEL", queue.key("ready", PROJECT, "held"))
+    queue.shampoo.ops.expire()
+
+
+def resume_kind(queue: Queue, clock: Clock, conductor: Client) -> None:
+    queue.shampoo.ops.pause_kind("held")
+    queue.shampoo.ops.resume_kind("held")
+
+
+def resume_project(queue: Queue, clock: Clock, conductor: Client) -> None:
+    queue.shampoo.ops.drain("project", PROJECT)
+    queue.shampoo.ops.resume("project", PROJECT)
+
+
+CREATED = [create, create_for_soon]
+HELD = [release, release_in_a_batch, release_for_soon, requeue, reindex, resume_kind, resume_project]
+
+
+@pytest.mark.parametrize("action", [*CREATED, *HELD])
+@pytest.mark.parametrize("any_kind", [True, False])
+def test_claimable_job_wakes_one_eligible_waiter(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters, action: Callable[..., None], any_kind: bool
+) -> None:
+    queue.principal("o", "q")
+    queue.principal("off", PROJECT)
+    kind = "k" if action in CREATED else "held"
+    foreign = {"of another project": "o", "of another kind": "w", "disabled": "off", "revoked": "x"}
+    queue.principal("x", PROJECT)
+    for waiter, client_id in foreign.items():
+        assert waiters.waits(client_id, waiter, "z" if waiter == "of another kind" else "" if any_kind else kind)
+    queue.shampoo.registry.disable_principal("off")
+    queue.shampoo.registry.revoke("x", PROJECT)
+    assert waiters.waits("w", "first", *(() if any_kind else (kind, "z")))
+    assert waiters.waits("w", "second", *(() if any_kind else (kind,)))
+    if kind == "held":
+        queue.create(conductor, kind="held", project=PROJECT)
+        # Creating the job woke the first waiter, so the action must wake the second.
+        assert waiters.notifications("first") == 1
+        waiters.consume("first")
+    action(queue, clock, conductor)
+    woken = "second" if kind == "held" else "first"
+    assert {waiter for waiter in ("first", "second", *foreign) if waiters.notifications(waiter)} == {woken}
+    assert all(waiters.is_registered(waiter) for waiter in foreign)
+
+
+def test_job_due_after_the_next_poll_wakes_no_waiter(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    assert waiters.waits("w", "one")
+    conductor.job_create(kind="k", project=PROJECT, delay_seconds=8.001)
+    queue.create(conductor, kind="held", project="q")
+    conductor.release(conductor.job_claim(kind="held"), delay_seconds=9)
+    assert waiters.notifications("one") == 0
+
+
+@pytest.mark.parametrize("expired", [True, False])
+def test_claim_wakes_the_next_waiter_if_more_jobs_are_due(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters, expired: bool
+) -> None:
+    """No script runs when a delay or lease expires, so each claim passes the wake-up on."""
+    delay = 0 if expired else 20
+    for _ in range(3):
+        conductor.job_create(kind="k", project=PROJECT, delay_seconds=delay)
+    if expired:
+        assert all(conductor.job_claim(lease_seconds=20) for _ in range(3))
+    for n in range(3):
+        assert waiters.waits("w", f"{n}")
+        clock.advance(0.001)
+    clock.advance(20)
+    for n in range(2):
+        assert conductor.job_claim()
+        assert [waiters.notifications(f"{other}") for other in range(3)] == [1] * (n + 1) + [0] * (2 - n)
+    assert conductor.job_claim()
+    assert waiters.notifications("2") == 0
+
+
+def test_claim_does_not_notify_twice_for_one_job(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    for n in range(3):
+        assert waiters.waits("w", f"{n}")
+    queue.create(conductor, 2, project=PROJECT)
+    assert conductor.job_claim()
+    assert sum(waiters.notifications(f"{n}") for n in range(3)) == 2
+
+
+@pytest.mark.parametrize("grants", [(PROJECT,), ("*",)], ids=str)
+@pytest.mark.parametrize("kinds", [(), ("k",), ("l", "k")], ids=str)
+def test_next_poll_is_at_the_due_time_or_lease_expiry(
+    queue: Queue, clock: Clock, conductor: Client, grants: tuple[str, ...], kinds: tuple[str, ...]
+) -> None:
+    waiters = Waiters(queue)
+    queue.principal("i", *grants)
+    conductor.job_create(kind="k", project=PROJECT, delay_seconds=8.001)
+    assert waiters.wait("i", "one", *kinds) == str(POLL_MS)
+    clock.advance(0.002)
+    assert waiters.poll("i", "one", *kinds) == "7999"
+    clock.advance(7.998)
+    assert waiters.wait("i", "two", *kinds) == "1001"  # the backup polls a second after the watcher
+    assert waiters.wait("i", "three", *kinds) == str(POLL_MS)
+    clock.advance(0.001)
+    assert waiters.poll("i", "one", *kinds) == "now"
+    assert conductor.job_claim(lease_seconds=5)
+    assert waiters.wait("i", "one", *kinds) == "5000"
+    clock.advance(5)
+    assert waiters.poll("i", "one", *kinds) == "now"
+
+
+def test_due_job_has_one_watcher_and_one_backup(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+) -> None:
+    conductor.job_create(kind="k", project=PROJECT, delay_seconds=2)
+    conductor.job_create(kind="l", project=PROJECT, delay_seconds=4)
+    assert [waiters.wait("w", f"{n}") for n in range(4)] == ["2000", "3000", "4000", "5000"]
+    assert waiters.wait("w", "4") == str(POLL_MS)
+    clock.advance(2)
+    assert conductor.job_claim(lease_seconds=1)
+    # Each waiter keeps watching its job, even if the job's deadline changes.
+    clock.advance(0.5)
+    assert [waiters.poll("w", f"{n}") for n in range(5)] == ["500", "1500", "1500", "2500", str(POLL_MS)]
+
+
+def test_watcher_keeps_its_job_until_woken_or_gone(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+) -> None:
+    conductor.job_create(kind="k", project=PROJECT, delay_seconds=7)
+    assert waiters.wait("w", "one") == "7000"
+    clock.advance(0.001)
+    assert waiters.wait("w", "other") == "7999"
+    assert waiters.poll("w", "one") == "6999"
+    clock.advance(0.001)
+    assert waiters.wait("w", "one") == "6998"
+    conductor.job_create(kind="k", project=PROJECT, delay_seconds=8)  # wakes the one who has waited longest
+    assert (waiters.notifications("other"), waiters.notifications("one")) == (1, 0)
+    conductor.job_create(kind="k", project=PROJECT, delay_seconds=8)
+    assert (waiters.notifications("other"), waiters.notifications("one")) == (1, 1)
+    # A woken waiter stops watching, so another can take over.
+    assert waiters.wait("w", "other") == "6998"
+    assert waiters.wait("w", "one") == "7998"
+    waiters.leave("w", "other", notify=False)
+    assert waiters.poll("w", "one") == "6998"
+
+
+def test_dead_watcher_delays_a_job_by_one_second(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+) -> None:
+    conductor.job_create(kind="k", project=PROJECT, delay_seconds=2)
+    assert waiters.wait("w", "dead") == "2000"
+    assert waiters.wait("w", "alive") == "3000"
+    clock.advance(3)
+    assert waiters.poll("w", "alive") == "now"
+
+
+def test_polling_recovers_from_a_dead_waiter(
+    queue: Queue, clock: Clock, conductor: Client, worker: Client, waiters: Waiters
+) -> None:
+    assert waiters.waits("w", "dead")
+    clock.advance(0.001)
+    assert waiters.wait("w", "alive") == str(POLL_MS)
+    (job_id,) = queue.create(conductor, project=PROJECT)
+    assert (waiters.notifications("dead"), waiters.notifications("alive")) == (1, 0)
+    clock.advance(POLL_MS / 1000)
+    assert waiters.poll("w", "alive") == "now"
+    assert worker.job_claim().job_id == job_id
+
+
+def test_one_job_wakes_one_of_many_waiters(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    for n in range(200):
+        assert waiters.waits("w", f"{n}", *(() if n % 2 else ("k", "l")))
+    queue.create(conductor, project=PROJECT)
+    assert sum(waiters.notifications(f"{n}") for n in range(200)) == 1
+    assert conductor.job_claim()
+    assert sum(waiters.notifications(f"{n}") for n in range(200)) == 1
+
+
+def test_batch_wakes_one_waiter_per_job(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    for n in range(200):
+        assert waiters.waits("w", f"{n}")
+    conductor.create_many([{"kind": "k", "project": PROJECT}] * 100)
+    assert [waiters.notifications(f"{n}") for n in range(200)].count(1) == 100
+    assert len(waiters.expiries("")) == 100
+
+
+def test_oldest_waiter_is_woken_first(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
+    for waiter in ("a", "c", "b"):
+        assert waiters.waits("w", waiter)
+        clock.advance(1)
+    for woken in (["a"], ["a", "c"], ["a", "c", "b"]):
+        queue.create(conductor, kind="k", project=PROJECT)
+        assert [waiter for waiter in ("a", "c", "b") if waiters.notifications(waiter)] == woken
+
+
+def test_waiter_for_the_kind_is_preferred(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    assert waiters.waits("w", "any")
+    assert waiters.waits("w", "special", "k")
+    queue.create(conductor, project=PROJECT)
+    assert (waiters.notifications("special"), waiters.notifications("any")) == (1, 0)
+
+
+def test_registration_expires(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
+    assert waiters.waits("w", "gone")
+    clock.advance(TTL_MS / 1000)
+    waiters.expire("gone")
+    assert waiters.waits("w", "one")
+    assert list(waiters.expiries("")) == ["one"]
+    queue.create(conductor, project=PROJECT)
+    assert (waiters.notifications("gone"), waiters.notifications("one")) == (0, 1)
+
+
+def test_registering_again_extends_the_registration(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+) -> None:
+    assert waiters.waits("w", "one", "k", "l")
+    clock.advance(10)
+    assert waiters.waits("w", "one", "k", "l")
+    assert waiters.expiries("k") == {"one": clock.now + TTL_MS}
+    queue.create(conductor, kind="l", project=PROJECT)
+    assert waiters.notifications("one") == 1
+    assert waiters.expiries("k") == waiters.expiries("l") == {}
+
+
+def test_unregistered_waiter_is_not_woken_by_jobs(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    assert waiters.waits("w", "one", "k", "l")
+    assert waiters.waits("w", "two", "k")
+    waiters.leave("w", "one")
+    assert (waiters.notifications("one"), waiters.is_registered("one")) == (1, False)
+    assert waiters.waits("w", "three", "k")
+    waiters.leave("w", "three", notify=False)
+    assert (waiters.notifications("three"), waiters.is_registered("three")) == (0, False)
+    queue.create(conductor, project=PROJECT)
+    assert (waiters.notifications("one"), waiters.notifications("two")) == (1, 1)
+
+
+@pytest.mark.parametrize("expire", [True, False])
+def test_waiter_gets_a_freed_concurrency_slot(
+    queue: Queue, clock: Clock, conductor: Client, worker: Client, waiters: Waiters, expire: bool
+) -> None:
+    queue.shampoo.ops.limit_kind("k", 1)
+    queue.create(conductor, 2, project=PROJECT)
+    running = conductor.job_claim(lease_seconds=6)
+    assert int(waiters.wait("w", "one", "k")) == 6000
+    assert waiters.waits("w", "two")
+    if expire:
+        clock.advance(6)
+        assert waiters.poll("w", "one", "k") == "now"
+    else:
+        conductor.complete(running)
+        assert waiters.notifications("one") == 1
+    assert worker.job_claim()
+
+
+def test_poll_finds_a_job_with_many_grants_and_kinds(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+) -> None:
+    """The script cannot check every grant and kind, so a poll makes the caller try a claim."""
+    queue.principal("many", PROJECT, *(f"g{n}" for n in range(999)))
+    kinds = [f"k{n}" for n in range(16)]
+    (job_id,) = queue.create(conductor, kind="k15", project=PROJECT)
+    assert waiters.waits("many", "one", *kinds)
+    clock.advance(POLL_MS / 1000)
+    assert waiters.poll("many", "one", *kinds) == "now"
+    assert queue.shampoo.client("many").job_claim(kind="k15").job_id == job_id
+
+
+def test_separators_in_names_do_not_collide(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    for waiter, kind in (("a:b", "k:l"), ("a%3Ab", "k%3Al"), ("a", "b:k:l")):
+        assert waiters.waits("w", waiter, kind)
+    queue.create(conductor, kind="k%3Al", project=PROJECT)
+    assert [waiters.notifications(waiter) for waiter in ("a:b", "a%3Ab", "a")] == [0, 1, 0]
+
+
+def test_registering_again_replaces_the_kinds(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    waiters.wait("w", "one", "k", "l")
+    waiters.wait("w", "one", "k")
+    waiters.wait("w", "two", "l")
+    queue.create(conductor, project=PROJECT, kind="l")
+    assert (waiters.notifications("one"), waiters.notifications("two")) == (0, 1)
+
+
+def test_waiter_is_found_behind_many_ineligible_ones(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    for n in range(70):
+        queue.principal(f"w{n}", f"p{n}")
+        waiters.wait(f"w{n}", f"{n}", "k")
+    waiters.wait("w", "one", "k")
+    queue.create(conductor, project=PROJECT, kind="k")
+    assert waiters.notifications("one") == 1
+
+
+@pytest.mark.parametrize("how", ["paused", "limited", "drained"])
+def test_resuming_wakes_one_waiter_per_job(queue: Queue, conductor: Client, waiters: Waiters, how: str) -> None:
+    ops = queue.shampoo.ops
+    if how == "paused":
+        ops.pause_kind("k")
+    elif how == "limited":
+        ops.limit_kind("k", 1)
+        conductor.create_many([{"kind": "k", "project": "q"}])
+        assert conductor.job_claim()
+    else:
+        ops.drain("project", PROJECT)
+    queue.create(conductor, 5, project=PROJECT, kind="k")
+    for n in range(7):
+        assert waiters.wait("w", f"{n}", "k") != "now"
+    if how == "paused":
+        ops.resume_kind("k")
+    elif how == "limited":
+        ops.limit_kind("k", None)
+    else:
+        ops.resume("project", PROJECT)
+    assert sum(waiters.notifications(f"{n}") for n in range(7)) == 5

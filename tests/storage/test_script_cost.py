@@ -1,0 +1,131 @@
+"""The commands a script call runs, and the elements it reads, do not grow with the backlog.
+
+The same workload runs against a small and a large profile, using scripts whose ``redis.call`` is metered.
+"""
+
+from collections import Counter
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from shampoo_queue.transport import scripts
+from tests.contract.helpers import PROJECT, create_lane, quorum_with
+from tests.operations.waiters import Waiters
+from tests.support.queue import Engine, Queue
+
+# The small backlog must fill every page that the workload reads.
+SMALL, LARGE = 300, 1_500
+TOLERANCE = 1.25
+
+METERED_SCRIPT = """#!lua
+local server, commands, elements = redis, 0, 0
+local function size(reply)
+  if type(reply) ~= 'table' then return 1 end
+  local total = 0
+  for _, item in pairs(reply) do total = total + size(item) end
+  return total
+end
+local function metered(send)
+  return function(...)
+    local reply = send(...)
+    commands, elements = commands + 1, elements + size(reply)
+    return reply
+  end
+end
+local redis = setmetatable({ call = metered(server.call), pcall = metered(server.pcall) }, { __index = server })
+local reply = (function()
+%(body)s
+end)()
+server.call('ZADD', '%(key)s', 'GT', commands, '%(name)s commands', elements, '%(name)s elements')
+return reply
+"""
+
+
+def fill(queue: Queue, size: int) -> str:
+    """Add `size` jobs in each status, and lanes in proportion. Return the quorum of the lanes."""
+    conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", "*")
+    quorum_id = quorum_with(queue, "w")
+    lane_ids = [create_lane(queue, conductor, quorum_id=quorum_id) for _ in range(size // 10)]
+    job = {"kind": "k", "lane_id": lane_ids[0]}
+    conductor.create_many([job] * 3 * size)
+    for _ in range(size // 100):
+        worker.complete_many([(claim, None) for claim in worker.claim_many(100)])
+        worker.claim_many(100, lease_seconds=3_600)
+    conductor.create_many([{**job, "delay_seconds": 3_600}] * size)
+    return quorum_id
+
+
+def run_workload(queue: Queue, quorum_id: str) -> None:
+    """Call the nine tools, the batch operations, the operator controls and the common reads."""
+    conductor, worker, ops = queue.shampoo.client("c"), queue.shampoo.client("w"), queue.shampoo.ops
+    lane_id = create_lane(queue, conductor, quorum_id=quorum_id, state="done", review="approved")
+    conductor.lane_merge(lane_id=lane_id, outcome="merged", result_commit="abc")
+    (job_id,) = queue.create(conductor, lane_id=lane_id)
+    conductor.create_many([{"kind": "k", "project": PROJECT}] * 10)
+    for limit in (None, 1_000_000):
+        ops.limit_kind("k", limit)
+        for client in (conductor, worker):
+            claim = client.job_claim()
+            client.renew(claim)
+            client.release(claim)
+            client.complete(client.job_claim(kind="k"))
+            client.complete_many([(claim, None) for claim in client.claim_many(10)])
+            client.lane_list(limit=10)
+            client.job(job_id)
+    ops.cancel(job_id, "enough")
+    ops.requeue(job_id)
+    ops.pause_kind("k")
+    assert Waiters(queue).waits("w", "idle")
+    ops.resume_kind("k")
+    ops.drain("project", PROJECT)
+    ops.resume("project", PROJECT)
+    ops.explain_claim("w")
+    ops.status()
+    ops.expire()
+    queue.shampoo.history(job_id)
+    queue.shampoo.history(limit=10)
+
+
+def measure(engine: Engine, folder: Path, size: int, claim_prefix: str) -> Counter[str]:
+    """Return each script's highest cost per call, under keys such as "job_claim commands"."""
+    with closing(Queue(engine)) as queue:
+        quorum_id, key = fill(queue, size), queue.key("test-cost")
+        folder.mkdir()
+        for name in scripts.names():
+            # The script is already composed. Dropping its header keeps the modules from being added again.
+            lines = [line for line in scripts.script(name).text.splitlines() if not line.startswith(("#!", "--"))]
+            if name == "job_claim":
+                lines.insert(0, claim_prefix.format(history=queue.key("history")))
+            source = METERED_SCRIPT % {"body": "\n".join(lines), "key": key, "name": name}
+            (folder / f"{name}.lua").write_text(source, "utf-8")
+        queue.use_scripts(folder)
+        run_workload(queue, quorum_id)
+        names = [name.decode() for name in queue.command("ZRANGE", key, 0, -1)]
+        return Counter({name: int(queue.command("ZSCORE", key, name)) for name in names})
+
+
+def growing_costs(engine: Engine, folder: Path, claim_prefix: str = "") -> dict[str, tuple[int, int]]:
+    """Return the costs that grow with the backlog. `claim_prefix` is Lua to run at the start of job_claim."""
+    small, large = (measure(engine, folder / str(size), size, claim_prefix) for size in (SMALL, LARGE))
+    return {name: (small[name], cost) for name, cost in large.items() if cost > small[name] * TOLERANCE}
+
+
+def test_cost_per_call_does_not_grow_with_the_backlog(engine: Engine, tmp_path: Path) -> None:
+    assert growing_costs(engine, tmp_path) == {}
+
+
+@pytest.mark.parametrize(
+    ("lua", "cost"),
+    [
+        pytest.param("redis.call('XRANGE', '{history}', '-', '+')", "elements", id="range"),
+        pytest.param(
+            "for _ = 1, redis.call('XLEN', '{history}') do redis.call('PING') end",
+            "commands",
+            id="loop",
+            marks=pytest.mark.slow,
+        ),
+    ],
+)
+def test_unbounded_script_is_detected(engine: Engine, tmp_path: Path, lua: str, cost: str) -> None:
+    assert f"job_claim {cost}" in growing_costs(engine, tmp_path, lua)
