@@ -130,7 +130,7 @@ def _build_result_headers(meta: Meta, wait_seconds: int | None) -> dict[str, str
 async def _wait_for_claim(
     claim: Coroutine[Any, Any, ToolResult], request: Request, draining: asyncio.Event
 ) -> ToolResult:
-    """Run a long poll, ending it early if the client disconnects or the server starts to shut down."""
+    """Run a long poll, cancelling it if the client disconnects or the server starts to shut down."""
     poll = asyncio.create_task(claim)
     # The body has been read, so the next ASGI message can only be a disconnect.
     tasks = (poll, asyncio.ensure_future(request.receive()), asyncio.create_task(draining.wait()))

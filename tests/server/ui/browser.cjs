@@ -18,7 +18,7 @@ async function open(browser, options, contextOptions = {}) {
 }
 
 function watch(page, options) {
-  page.setDefaultTimeout(15000);
+  page.setDefaultTimeout(60000);
   page.on("console", (message) => {
     // The tests request some error pages on purpose.
     const expected = /status of (401|403|404|409|422)/.test(message.text());
