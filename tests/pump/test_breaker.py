@@ -367,7 +367,7 @@ async def test_stop_evicts_current_and_future_waiters() -> None:
 @virtual_time
 async def test_host_state_is_bounded() -> None:
     hosts, healthy = HostScheduler(POLICY), HostScheduler(POLICY)
-    for n in range(MAX_TRACKED_HOSTS * 2):
+    for n in range(MAX_TRACKED_HOSTS * 3):
         async with hosts.acquire(replace(HOST, host=f"{n}.example"), 1) as permit:
             permit.responded = n % 2 == 0
         async with healthy.acquire(replace(HOST, host=f"{n}.example"), 1) as permit:

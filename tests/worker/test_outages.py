@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
-from shampoo_queue import Shampoo
+from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract import JobReleaseResult
 from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.operations import waiting
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.backoff import OutageBackoff
 from shampoo_queue.worker.results import ResultSender
@@ -85,6 +87,27 @@ def test_prefetch_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy)
         fault = proxy.plan(Kind.LOSE_REPLY)
         assert harness.wait(harness.create()).attempts == 1
         fault.wait_triggered()
+
+
+def test_prefetch_is_recovered_after_the_client_stops_retrying(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    claim_spy = Mock(wraps=waiting.claim_if_notified)
+    wait_and_claim = Client.wait_and_claim
+
+    def lose_claim(*args: Any) -> bool:
+        result = wait_and_claim(*args)
+        if isinstance(result, bool):
+            return result
+        error = Unavailable("timed out", outcome_unknown=True)
+        error.request_id = claim_spy.call_args.args[-1]
+        raise error
+
+    monkeypatch.setattr(waiting, "claim_if_notified", claim_spy)
+    monkeypatch.setattr(Client, "wait_and_claim", lose_claim)
+    with harness.run(make_worker()):
+        harness.await_idle()
+        assert harness.wait(harness.create()).attempts == 1
 
 
 def test_combined_result_and_claim_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy, gate: Gate) -> None:
