@@ -1,5 +1,5 @@
-# A whole service on one machine: Valkey, two servers behind nginx, workers, pump, Prometheus and Grafana.
-# README.md beside this file tells how to make the secrets and the first principals.
+# A complete deployment on one machine: Valkey, two servers behind nginx, workers, a pump, Prometheus and Grafana.
+# See README.md for creating the secrets and principals.
 name: shampoo
 
 x-restricted: &restricted
@@ -36,13 +36,13 @@ x-serve: &serve
 services:
   valkey:
     <<: *restricted
-    # From 9.1.2 on a killed server drops half a move by itself: README.md, "After a server was killed".
+    # Use 9.1.2 or later, which recovers from a truncated AOF. See "After a crash" in deploy/README.md.
     image: docker.io/valkey/valkey:9.1
-    # The configuration, the password from its own file, and what is other in a network of containers.
+    # single.conf, plus the password file and overrides for container networking.
     command: [valkey-server, /etc/valkey.conf, --include, /run/secrets/valkey_password,
               --bind, "*", "-::*", --protected-mode, "no", --dir, /data]
     user: valkey
-    # Longer than the last write to disk takes.
+    # Allow time for the final fsync.
     stop_grace_period: 60s
     volumes: ["valkey:/data", "./redis/single.conf:/etc/valkey.conf:ro"]
     secrets: [valkey_password]
@@ -54,7 +54,7 @@ services:
       timeout: 3s
       retries: 5
       start_period: 60s
-    # Above maxmemory of the configuration by what a rewrite of the append-only file may need.
+    # maxmemory plus headroom for AOF rewrites.
     deploy: {resources: {limits: {memory: 2G}}}
 
   serve-1: *serve
@@ -84,9 +84,9 @@ services:
   worker:
     <<: *shampoo
     command: [work, "examples.count_primes:worker", --as, worker-1, --no-maintenance, --grace, "30"]
-    # Longer than --grace and the giving back of what still runs then.
+    # Allow for --grace, plus time to release unfinished jobs.
     stop_grace_period: 60s
-    # It has no port: a worker that dies is started again, and what a hung one held expires and goes to another.
+    # There is no port to probe. If the process hangs, its leases expire and other workers claim the jobs.
     healthcheck: {disable: true}
     deploy: {replicas: 2, resources: {limits: {cpus: "1", memory: 1G}}}
 
@@ -145,7 +145,7 @@ services:
     deploy: {resources: {limits: {memory: 512M}}}
 
 networks:
-  # What only these services reach, and who may reach the world: the pump, and what publishes a port.
+  # Only the pump and services that publish a port have external network access.
   inside: {internal: true}
   outside: {}
 

@@ -1,4 +1,4 @@
-# The Prometheus of compose.yaml: every server, with the token of the scope metrics from a secret.
+# Scrapes both servers in compose.yaml with a metrics token.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -1,4 +1,4 @@
-# kubectl apply -k deploy/kubernetes, after secrets.yaml was made from secrets.example.yaml.
+# Create secrets.yaml from secrets.example.yaml, then run: kubectl apply -k deploy/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: shampoo

@@ -1,4 +1,4 @@
-# Nothing talks to anything, except what is named here. The namespaces of the ingress and of Prometheus are examples.
+# Deny all traffic by default. Adjust the ingress and Prometheus namespaces to your cluster.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -57,7 +57,7 @@ spec:
         - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
       ports: [{protocol: TCP, port: 8080}]
 ---
-# The pump reaches the world and nothing of this cluster; it refuses such addresses by itself too.
+# The pump may reach public addresses only. It also enforces this itself.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,4 +1,4 @@
-# Deliveries over HTTP. Two, so that one can go while the other delivers.
+# HTTP delivery. Two replicas keep it running during a restart.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -16,7 +16,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Longer than --grace and the giving back of what still runs then.
+      # Allow for --grace, plus time to release unfinished jobs.
       terminationGracePeriodSeconds: 75
       securityContext:
         runAsNonRoot: true

@@ -1,58 +1,54 @@
-# One server with an append-only file, for a queue that may stand still for the half minute of a restart. With a Redis
-# of your own, managed or under Sentinel, leave this file out of kustomization.yaml and put its URL into the secret.
+# A single server with AOF persistence; the queue is unavailable while it restarts. To use an external Redis,
+# remove this file from kustomization.yaml and put the URL in the secret.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: redis
 data:
-  # The same text as deploy/redis/single.conf.
+  # A copy of deploy/redis/single.conf.
   redis.conf: |
-    # One server, the append-only file written to disk once a second. Redis from 7.0, Valkey from 8.
+    # A single server that fsyncs its append-only file (AOF) every second. Redis 7.0+ or Valkey 8+.
     #
-    # What can be lost: when the process dies, as a rule nothing that was answered, but while an fsync runs what was
-    # answered since it began; when the machine loses power or its kernel stops, up to about the last two seconds. What is
-    # found at the next start is an earlier state of the queue as a whole: jobs, indexes and history agree. When the disk
-    # is lost, all since the last backup.
+    # Data loss: a process crash loses only writes acknowledged during a running fsync. Power loss costs up to about
+    # two seconds, and disk loss everything since the last backup. The queue restarts from a consistent earlier state.
     #
     #     redis-server /etc/shampoo/redis.conf
 
-    # Only this machine. For other machines name its address here too, and give TLS and access lists (deploy/redis/*.acl).
+    # Loopback only. For remote access, add an address and enable TLS and ACLs (deploy/redis/*.acl).
     bind 127.0.0.1 -::1
     protected-mode yes
     port 6379
     tcp-keepalive 60
     maxclients 10000
-    # requirepass, or aclfile; readable by the server alone:
+    # Keep authentication settings in a file that only the server can read:
     # include /etc/shampoo/redis.secret.conf
 
     # Durability ----------------------------------------------------------------------------------------------------
     appendonly yes
     appendfsync everysec
-    # Also while the file is rewritten: else those seconds are not on disk.
+    # Keep fsyncing during AOF rewrites.
     no-appendfsync-on-rewrite no
     auto-aof-rewrite-percentage 100
     auto-aof-rewrite-min-size 64mb
-    # After a kill, Redis and Valkey before 9.1.2 want BGREWRITEAOF once: deploy/README.md, "After a server was killed".
-    # The append-only file holds everything; snapshots beside it would only cost.
+    # Redis, and Valkey before 9.1.2, need BGREWRITEAOF after a crash: see "After a crash" in deploy/README.md.
+    # The AOF makes periodic snapshots unnecessary.
     save ""
 
     # Memory --------------------------------------------------------------------------------------------------------
-    # A queue must never be evicted. When the memory is full, creates are refused and all else goes on.
+    # Eviction would lose jobs. At the limit, creates are rejected while workers keep draining the queue.
     maxmemory-policy noeviction
-    # At most two thirds of the machine's: a rewrite of the append-only file needs room for what changes meanwhile.
+    # Use at most two thirds of RAM, to leave room for copy-on-write during AOF rewrites.
     maxmemory 1gb
 
     # Latency -------------------------------------------------------------------------------------------------------
-    # Freed beside the thread that serves.
+    # Free memory in a background thread.
     lazyfree-lazy-expire yes
     lazyfree-lazy-server-del yes
     lazyfree-lazy-user-del yes
-    # What is slow is kept for SLOWLOG GET (microseconds) and LATENCY HISTORY (milliseconds).
+    # Thresholds for SLOWLOG GET (microseconds) and LATENCY HISTORY (milliseconds).
     slowlog-log-slower-than 10000
     slowlog-max-len 256
     latency-monitor-threshold 50
-
-    # RESP2 and RESP3 are both spoken, each connection asks for its own; there is nothing to set.
 ---
 apiVersion: v1
 kind: Service
@@ -80,7 +76,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Longer than the last write to disk takes.
+      # Allow time for the final fsync.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -91,13 +87,13 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: redis
-          # From 9.1.2 on a killed server drops half a move by itself: deploy/README.md, "After a server was killed".
+          # Use 9.1.2 or later, which recovers from a truncated AOF. See "After a crash" in deploy/README.md.
           image: docker.io/valkey/valkey:9.1
           command: [valkey-server, /etc/redis/redis.conf, --include, /run/secrets/redis/secret.conf]
           args: [--bind, "*", "-::*", --protected-mode, "no", --dir, /data]
           ports:
             - {name: redis, containerPort: 6379}
-          # A long append-only file takes a while to read: ten minutes at most.
+          # Allow ten minutes to load a large AOF.
           startupProbe:
             exec:
               command:
@@ -127,7 +123,7 @@ spec:
             failureThreshold: 6
           resources:
             requests: {cpu: 500m, memory: 1536Mi}
-            # Above maxmemory by what a rewrite of the append-only file may need.
+            # maxmemory plus headroom for AOF rewrites.
             limits: {memory: 2Gi}
           securityContext:
             allowPrivilegeEscalation: false

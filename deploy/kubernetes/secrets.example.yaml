@@ -1,5 +1,5 @@
-# Copy to secrets.yaml, change every value, and keep that file out of version control. The password stands twice: for
-# the server, and percent-encoded in the URL.
+# Copy to secrets.yaml, change every value, and keep it out of version control. The password appears twice: in the
+# server configuration and, percent-encoded, in the URL.
 apiVersion: v1
 kind: Secret
 metadata:

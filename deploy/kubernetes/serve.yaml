@@ -1,4 +1,4 @@
-# The doors. An Ingress or a load balancer in front does TLS and sends to the Service.
+# The HTTP API, MCP and dashboard. Terminate TLS in an Ingress or load balancer in front of the Service.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -43,7 +43,7 @@ spec:
             httpGet: {path: /livez, port: http}
             periodSeconds: 1
             failureThreshold: 60
-          # Redis does not matter here: a restart of the server would not bring it back.
+          # Liveness ignores Redis, because restarting this pod would not fix an outage.
           livenessProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 10
@@ -54,7 +54,7 @@ spec:
             timeoutSeconds: 4
             failureThreshold: 2
           lifecycle:
-            # Until no more calls are sent here: only then the server is told to stop.
+            # Delay SIGTERM until the pod has been removed from the Service.
             preStop: {sleep: {seconds: 5}}
           resources:
             requests: {cpu: 250m, memory: 128Mi}

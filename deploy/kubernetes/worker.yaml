@@ -1,5 +1,5 @@
-# Workers: give the image and the module of your own. There is no probe, for a worker has no port: one that dies is
-# started again, and what a hung one held expires and goes to another.
+# Set your own image and worker module. Workers have no port to probe: if one hangs, its leases expire and other
+# workers claim the jobs.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -17,8 +17,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Longer than --grace and the giving back of what still runs then. Nothing is lost when it is too short:
-      # leases expire, and the jobs run again.
+      # Allow for --grace, plus time to release unfinished jobs.
       terminationGracePeriodSeconds: 75
       securityContext:
         runAsNonRoot: true

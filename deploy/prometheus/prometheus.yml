@@ -1,7 +1,7 @@
-# Scrape every replica of `shampoo serve`. The token has the scope metrics:
+# Scrape every replica of `shampoo serve` with a metrics token:
 #   shampoo token issue prometheus --scope metrics > shampoo.token
-# It needs no grant: counts are of all projects together, and no label names one. They are those of the token's profile
-# alone; a server with --open-metrics shows all profiles, to a Prometheus on its own machine, without a token.
+# The token needs no grants and sees totals for its own profile. With --open-metrics, a Prometheus on the same
+# machine can scrape all profiles without a token.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

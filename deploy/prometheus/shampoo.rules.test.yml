@@ -24,7 +24,7 @@ tests:
       - { series: 'shampoo_redis_memory_max_bytes{instance="a"}', values: "0x20" }
     alert_rule_test:
       - { eval_time: 20m, alertname: ShampooNotScraped }
-      - { eval_time: 20m, alertname: ShampooRedisAway }
+      - { eval_time: 20m, alertname: ShampooRedisUnreachable }
       - { eval_time: 20m, alertname: ShampooJobsWaitTooLong }
       - { eval_time: 20m, alertname: ShampooJobsExhausted }
       - { eval_time: 20m, alertname: ShampooLeasesExpired }
@@ -35,7 +35,7 @@ tests:
       - { eval_time: 20m, alertname: ShampooAuthFailures }
       - { eval_time: 20m, alertname: ShampooRedisMemory }
 
-  - name: with a token scrape, Redis is away and no replica answers
+  - name: token scrapes fail during a Redis outage
     interval: 1m
     input_series:
       - { series: 'up{job="shampoo", instance="a"}', values: "1x5 0x15" }
@@ -47,11 +47,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: shampoo, instance: a }
             exp_annotations:
-              summary: "a does not answer the scrape"
-              description: "The server is gone, or Redis is: a token cannot be checked without it, so the scrape is answered 503. Ask /livez and /readyz which."
-      - { eval_time: 20m, alertname: ShampooRedisAway }
+              summary: "a cannot be scraped"
+              description: "The server is down, or it cannot reach Redis to check the token. Check /livez and /readyz."
+      - { eval_time: 20m, alertname: ShampooRedisUnreachable }
 
-  - name: a replica is gone, and then all of them, scraped without a token, lose Redis
+  - name: with open metrics, a replica fails and then Redis does
     interval: 1m
     input_series:
       - { series: 'up{job="shampoo", instance="a"}', values: "1x20" }
@@ -63,16 +63,16 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: shampoo, instance: b }
             exp_annotations:
-              summary: "b does not answer the scrape"
-              description: "The server is gone, or Redis is: a token cannot be checked without it, so the scrape is answered 503. Ask /livez and /readyz which."
-      - { eval_time: 10m, alertname: ShampooRedisAway }
+              summary: "b cannot be scraped"
+              description: "The server is down, or it cannot reach Redis to check the token. Check /livez and /readyz."
+      - { eval_time: 10m, alertname: ShampooRedisUnreachable }
       - eval_time: 14m
-        alertname: ShampooRedisAway
+        alertname: ShampooRedisUnreachable
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations: { summary: "No replica can read the queue in Redis" }
 
-  - name: jobs stand, exhausted, expired and damaged, and two replicas that see them are one alert
+  - name: job alerts fire once even when two replicas report them
     interval: 1m
     input_series:
       - { series: 'shampoo_oldest_queued_seconds{profile="p", kind="k", instance="a"}', values: "0+60x30" }
@@ -88,27 +88,27 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, profile: p, kind: k }
             exp_annotations:
-              summary: "A k job of p stands claimable for 20m 0s"
-              description: "Too few executors, none that covers its project, or a limit of its kind: see why on its page."
+              summary: "A k job in p has been waiting for 20m 0s"
+              description: "Check worker capacity, project grants and concurrency limits. Run `shampoo explain JOB` for details."
       - eval_time: 20m
         alertname: ShampooJobsExhausted
         exp_alerts:
           - exp_labels: { severity: warning, profile: p, kind: k }
             exp_annotations:
-              summary: "3 k jobs of p have no attempt left"
-              description: "Nobody claims them again until an operator requeues them or ends them as failed."
+              summary: "3 k jobs in p have no attempts left"
+              description: "An operator must requeue or cancel them."
       - eval_time: 20m
         alertname: ShampooLeasesExpired
         exp_alerts:
           - exp_labels: { severity: warning, profile: p, kind: k }
-            exp_annotations: { summary: "2 k jobs of p lost their holder and nobody took over" }
+            exp_annotations: { summary: "2 k jobs in p have expired leases and were not reclaimed" }
       - eval_time: 20m
         alertname: ShampooJobsDamaged
         exp_alerts:
           - exp_labels: { severity: warning, profile: p }
-            exp_annotations: { summary: "1 jobs of p were edited beyond use" }
+            exp_annotations: { summary: "1 jobs in p have corrupt records" }
 
-  - name: calls fail, are slow, and bring bad credentials
+  - name: call errors, high latency and authentication failures
     interval: 1m
     input_series:
       - { series: 'shampoo_tool_calls_total{tool="job_claim", interface="http", code="ok", instance="a"}', values: "0+90x30" }
@@ -127,22 +127,22 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, tool: job_create }
             exp_annotations:
-              summary: "job_create met a defect; the log has more under the id that the caller was told"
+              summary: "job_create returned an internal error; search the server log for the error ID"
       - eval_time: 20m
         alertname: ShampooCallsUnavailable
         exp_alerts:
           - exp_labels: { severity: critical }
-            exp_annotations: { summary: "10% of the calls could not reach Redis" }
+            exp_annotations: { summary: "10% of calls could not reach Redis" }
       - eval_time: 20m
         alertname: ShampooCallsSlow
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "One call of a hundred takes longer than 950ms" }
+            exp_annotations: { summary: "p99 call latency is 950ms" }
       - eval_time: 20m
         alertname: ShampooAuthFailures
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "1 calls a second bring a bad credential" }
+            exp_annotations: { summary: "1 authentication failures per second" }
 
   - name: Redis fills up
     interval: 1m
@@ -155,4 +155,4 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: "Redis uses 90% of its memory; when it is full, no job can be created"
+              summary: "Redis uses 90% of maxmemory; job creation fails at the limit"

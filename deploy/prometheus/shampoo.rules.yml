@@ -1,4 +1,4 @@
-# Every replica reads the same queue, so its counts are taken as max over replicas; calls are added up.
+# All replicas report the same queue, so job counts use max(). Call counters are per replica and use sum().
 groups:
   - name: shampoo
     rules:
@@ -7,11 +7,11 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} does not answer the scrape"
-          description: "The server is gone, or Redis is: a token cannot be checked without it, so the scrape is answered 503. Ask /livez and /readyz which."
+          summary: "{{ $labels.instance }} cannot be scraped"
+          description: "The server is down, or it cannot reach Redis to check the token. Check /livez and /readyz."
 
-      # For scrapes without a token, of a server with --open-metrics: only these are answered while Redis is away.
-      - alert: ShampooRedisAway
+      # Only fires with --open-metrics. Token scrapes fail during a Redis outage and raise ShampooNotScraped.
+      - alert: ShampooRedisUnreachable
         expr: max(shampoo_up) == 0
         for: 1m
         labels: { severity: critical }
@@ -23,32 +23,32 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A {{ $labels.kind }} job of {{ $labels.profile }} stands claimable for {{ $value | humanizeDuration }}"
-          description: "Too few executors, none that covers its project, or a limit of its kind: see why on its page."
+          summary: "A {{ $labels.kind }} job in {{ $labels.profile }} has been waiting for {{ $value | humanizeDuration }}"
+          description: "Check worker capacity, project grants and concurrency limits. Run `shampoo explain JOB` for details."
 
       - alert: ShampooJobsExhausted
         expr: max by (profile, kind) (shampoo_jobs{status="exhausted"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} {{ $labels.kind }} jobs of {{ $labels.profile }} have no attempt left"
-          description: "Nobody claims them again until an operator requeues them or ends them as failed."
+          summary: "{{ $value }} {{ $labels.kind }} jobs in {{ $labels.profile }} have no attempts left"
+          description: "An operator must requeue or cancel them."
 
       - alert: ShampooLeasesExpired
         expr: max by (profile, kind) (shampoo_jobs{status="expired"}) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} {{ $labels.kind }} jobs of {{ $labels.profile }} lost their holder and nobody took over"
+          summary: "{{ $value }} {{ $labels.kind }} jobs in {{ $labels.profile }} have expired leases and were not reclaimed"
 
       - alert: ShampooJobsDamaged
         expr: max by (profile) (shampoo_damaged_jobs) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} jobs of {{ $labels.profile }} were edited beyond use"
+          summary: "{{ $value }} jobs in {{ $labels.profile }} have corrupt records"
 
-      # A counter that appears is no increase, so its first value counts too.
+      # increase() misses a counter's first sample, so also match series that are new.
       - alert: ShampooInternalErrors
         expr: >-
           sum by (tool) (increase(shampoo_tool_calls_total{code="internal"}[10m])) > 0
@@ -57,7 +57,7 @@ groups:
           unless shampoo_tool_calls_total{code="internal"} offset 10m) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.tool }} met a defect; the log has more under the id that the caller was told"
+          summary: "{{ $labels.tool }} returned an internal error; search the server log for the error ID"
 
       - alert: ShampooCallsUnavailable
         expr: >-
@@ -66,27 +66,27 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls could not reach Redis"
+          summary: "{{ $value | humanizePercentage }} of calls could not reach Redis"
 
-      # Claims may wait on purpose, so they are left out.
+      # Claims are excluded because they can wait for work.
       - alert: ShampooCallsSlow
         expr: >-
           histogram_quantile(0.99, sum by (le) (rate(shampoo_tool_seconds_bucket{tool!="job_claim"}[5m]))) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One call of a hundred takes longer than {{ $value | humanizeDuration }}"
+          summary: "p99 call latency is {{ $value | humanizeDuration }}"
 
       - alert: ShampooAuthFailures
         expr: sum(rate(shampoo_auth_failures_total[5m])) > 0.2
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanize }} calls a second bring a bad credential"
+          summary: "{{ $value | humanize }} authentication failures per second"
 
       - alert: ShampooRedisMemory
         expr: max(shampoo_redis_memory_used_bytes / (shampoo_redis_memory_max_bytes > 0)) > 0.85
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Redis uses {{ $value | humanizePercentage }} of its memory; when it is full, no job can be created"
+          summary: "Redis uses {{ $value | humanizePercentage }} of maxmemory; job creation fails at the limit"

@@ -1,166 +1,123 @@
-"""Render the access lists of Redis: one user a role, who may run the scripts of that role and nothing else.
+"""Generate one Redis ACL rule per role from the keys and commands that its Lua scripts use.
 
-Redis asks a user's rights command by command, inside a script too, and stops the script where one is missing: what it
-wrote before stays. So rights are cut by whole families of keys, and a script that is not a role's must meet a key that
-the role has not before it writes anything. Operators' moves look at the key `operators` first for that very purpose.
+Redis checks permissions command by command, even inside a script, and does not roll back a script that it stops.
+A role must therefore either complete a script or be rejected before the first write. Permissions cover whole key
+families, and operator scripts begin by reading the `operators` key, which clients and servers cannot access.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass
-from functools import cache
+from collections.abc import Collection, Iterable
 
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.operations.arguments import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 
-# What stands in a file for the profile's name and for the SHA-256 of the user's password.
-PROFILE, PASSWORD = "PROFILE", "PASSWORD"
+# The operator replaces the placeholders PROFILE and PASSWORD (a SHA-256 digest) when installing a rule.
+PREFIX = keys.prefix("PROFILE")
+GLOBAL_PREFIX = keys.prefix(keys.GLOBAL_PROFILE)
 
-_STRINGS = ("EXISTS", "GET", "GETRANGE", "PTTL", "STRLEN", "TYPE")
-_HASHES = ("HEXISTS", "HGET", "HGETALL", "HKEYS", "HLEN", "HMGET")
-_ORDERED = ("XLEN", "XRANGE", "XREVRANGE", "ZCARD", "ZCOUNT", "ZMSCORE", "ZRANGE", "ZRANK", "ZSCORE")
-READS = frozenset((*_STRINGS, *_HASHES, *_ORDERED))
+READ_COMMANDS = {
+    *("exists", "get", "getrange", "pttl", "strlen", "type"),
+    *("hexists", "hget", "hgetall", "hkeys", "hlen", "hmget"),
+    *("xlen", "xrange", "xrevrange", "zcard", "zcount", "zmscore", "zrange", "zrank", "zscore"),
+}
+# Sent outside scripts: to connect, to wait for work and to check durability.
+LIBRARY_COMMANDS = {"blpop", "evalsha", "hget", "hincrby", "hmget", "info", "script|load", "xrange", "xrevrange"}
+QUERY_COMMANDS = {"evalsha", "evalsha_ro", "info", "script|exists", "script|load", "time"}
+DIAGNOSTIC_COMMANDS = {"latency|history", "latency|latest", "memory|stats", "slowlog|get", "slowlog|len"}
 
-# What the library sends beside a script's own commands: to start, to sleep until woken, to ask how safe a write is.
-_BESIDE = ("blpop", "evalsha", "hget", "hincrby", "hmget", "info", "script|load", "xrange", "xrevrange")
-_SCRIPTS = ("+evalsha", "+evalsha_ro", "+script|load", "+script|exists", "+time", "+info")
-
-
-@dataclass(frozen=True)
-class Role:
-    """What one Redis user may do with a profile.
-
-    ``without`` are the families that it never touches, ``beside`` further patterns, ``also`` further commands that its
-    programs send outside of scripts. A user with ``commands`` of its own has the right ``whole`` (``%R~`` or ``~``) to
-    every key of the profile, another to what its scripts touch.
-    """
-
-    name: str
-    scripts: tuple[str, ...]
-    without: frozenset[str] = frozenset()
-    beside: tuple[str, ...] = ()
-    also: tuple[str, ...] = ()
-    whole: str = ""
-    commands: tuple[str, ...] = ()
-
-    def families(self) -> dict[str, bool]:
-        """Give the families of keys that the role has, and whether it may write them."""
-        if self.whole:
-            return {key.name: self.whole == "~" for key in keys.KEYS}
-        found: dict[str, bool] = {}
-        for name in self.scripts:
-            for family, writes in touched(name).items():
-                found[family] = found.get(family, False) or writes
-        return {key.name: found[key.name] for key in keys.KEYS if key.name in found.keys() - self.without}
-
-    def patterns(self) -> Iterator[str]:
-        """Spell the keys that the role may read (``%R~``), or read and write (``~``)."""
-        start = keys.prefix(PROFILE)
-        if self.whole:
-            yield f"{self.whole}{start}*"
-        for family, writes in () if self.whole else self.families().items():
-            yield f"{'' if writes else '%R'}~{start}{family}{':*' if keys.BY_NAME[family].parts else ''}"
-        yield from self.beside
-
-    def rule(self) -> str:
-        """Render the user's line."""
-        own = {command.lower() for name in self.scripts for command in sent(name)} | {*_BESIDE, *self.also}
-        commands = self.commands or ("-@dangerous", *(f"+{command}" for command in sorted(own)))
-        # @connection is PING, SELECT, WAIT, WAITAOF and the like; its CLIENT KILL is dangerous, and goes with that.
-        rights = ("resetchannels", "-@all", "+@connection", *commands)
-        return " ".join(("user", f"{self.name}-{PROFILE}", "on", f"#{PASSWORD}", *self.patterns(), *rights)) + "\n"
-
-
-def code(name: str) -> str:
-    """Give a composed script without comments and without the functions that spell its keys."""
-    return re.sub(r"^local function key_.*$|--[^\n]*", "", scripts.script(name).text, flags=re.MULTILINE)
-
-
-def outspoken(name: str) -> bool:
-    """Tell whether a script's text spells every command and every key that it may touch: a role can be cut by that."""
-    return not re.search(r"redis\.p?call\((?!\s*'[A-Z]+')|\bP \.\.", code(name))
-
-
-def reading(name: str) -> bool:
-    """Tell whether a script only reads."""
-    return "flags=no-writes" in scripts.script(name).text.partition("\n")[0]
-
-
-@cache
-def touched(name: str) -> dict[str, bool]:
-    """Give the families of keys that a script may touch, and whether it may write them.
-
-    A key that is not read on the spot, but handed on or kept in a variable, counts as written.
-    """
-    found: dict[str, bool] = {}
-    for command, family in re.findall(r"(?:redis\.p?call\('([A-Z]+)', )?\bkey_(\w+)\b", code(name)):
-        found[family] = found.get(family, False) or (command not in READS and not reading(name))
-    return found
-
-
-@cache
-def sent(name: str) -> frozenset[str]:
-    """Give the commands that a script may send."""
-    return frozenset(re.findall(r"redis\.p?call\(\s*'([A-Z]+)'", code(name)))
-
-
-_ALL = tuple(scripts.names())
-_READING = tuple(filter(reading, _ALL))
-# The nine tools, and what the library's clients do beside them.
-_CALLERS = (
+CLIENT_SCRIPTS = {
     *(tool.name for tool in TOOLS),
-    "call_close",
-    "job_get",
-    "job_renew",
-    "job_wait",
-    "jobs_create",
-    "jobs_turn",
-)
-# What the servers for others run too: for people with tokens, and to keep the profile small.
-_MAINTENANCE = (*(name for name in _ALL if name.startswith("maintenance_")), "job_prune", "history_trim")
-_DOORS = (*_CALLERS, "job_requeue", "token_revoke", *_MAINTENANCE)
-# What scripts write with, and what the directory of tokens takes; @write as a whole holds MOVE, FUNCTION and others.
-_WRITES = {command.lower() for name in _ALL for command in sent(name) - READS} - {"time"} | {*_BESIDE, "sadd", "srem"}
-_OUTSIDE = keys.prefix(keys.GLOBAL_PROFILE)
-_MISSING = f"job:{INVALID_ID}"  # what every script names in a cluster
-
-ROLES = (
-    # Brings its name instead of a token.
-    Role("client", _CALLERS, without=frozenset({"operators", "token"})),
-    Role(
-        "read",
-        _READING,
-        # EVALSHA counts as a writer of the keys that it names; none of the commands writes.
-        beside=(f"~{keys.prefix(PROFILE)}profile", f"~{keys.prefix(PROFILE)}{_MISSING}"),
-        whole="%R~",
-        commands=("+@read", "-@dangerous", *_SCRIPTS),
-    ),
-    Role(
-        "door",
-        tuple(dict.fromkeys((*_DOORS, *filter(outspoken, _READING)))),
-        without=frozenset({"operators"}),
-        # A server's probe runs a script in the profile that cannot be.
-        beside=(f"%R~{_OUTSIDE}*", f"~{_OUTSIDE}profile", f"~{_OUTSIDE}{_MISSING}", f"~{_OUTSIDE}session:*"),
-        also=("smembers",),
-    ),
-    Role(
-        "operator",
-        _ALL,
-        beside=(f"~{_OUTSIDE}token:*", f"~{_OUTSIDE}profiles"),
-        whole="~",
-        commands=(
-            *("+@read", "-@dangerous", *(f"+{command}" for command in sorted(_WRITES)), "+evalsha_ro"),
-            *("+script|exists", "+time", "+slowlog|get", "+slowlog|len"),
-            *("+latency|latest", "+latency|history", "+memory|stats"),
-        ),
-    ),
-)
+    *("call_close", "job_get", "job_renew", "job_wait", "jobs_create", "jobs_turn"),
+}
+DASHBOARD_SCRIPTS = {"job_requeue", "token_revoke"}
+RETENTION_SCRIPTS = {"history_trim", "job_prune", "maintenance_end", "maintenance_leave", "maintenance_take"}
 
 
 def rules() -> dict[str, str]:
-    """Render the access list of each role, by the name of its file."""
-    return {f"{role.name}.acl": role.rule() for role in ROLES}
+    """Return each role's ACL rule by file name."""
+    queries = {name for name in scripts.names() if _is_read_only(name) and _is_analyzable(name)}
+    server_scripts = CLIENT_SCRIPTS | DASHBOARD_SCRIPTS | RETENTION_SCRIPTS | queries
+    # Listed individually, because @write would also allow MOVE, RENAME and FUNCTION.
+    writes = (_find_commands(scripts.names()) | LIBRARY_COMMANDS | {"sadd", "srem"}) - READ_COMMANDS
+    return {
+        "client.acl": _format_rule(
+            "client",
+            _find_key_patterns(CLIENT_SCRIPTS, exclude={"operators", "token"}),
+            _find_commands(CLIENT_SCRIPTS) | LIBRARY_COMMANDS,
+        ),
+        "read.acl": _format_rule(
+            "read", [f"%R~{PREFIX}*", *_declared_key_patterns(PREFIX)], QUERY_COMMANDS, all_reads=True
+        ),
+        "server.acl": _format_rule(
+            "server",
+            [
+                *_find_key_patterns(server_scripts, exclude={"operators"}),
+                f"%R~{GLOBAL_PREFIX}*",
+                *_declared_key_patterns(GLOBAL_PREFIX),  # for the script that /readyz runs
+                f"~{GLOBAL_PREFIX}session:*",
+            ],
+            _find_commands(server_scripts) | LIBRARY_COMMANDS | {"smembers"},
+        ),
+        "operator.acl": _format_rule(
+            "operator",
+            [f"~{PREFIX}*", f"~{GLOBAL_PREFIX}token:*", f"~{GLOBAL_PREFIX}profiles"],
+            writes | QUERY_COMMANDS | DIAGNOSTIC_COMMANDS,
+            all_reads=True,
+        ),
+    }
+
+
+def _format_rule(role: str, key_patterns: list[str], commands: set[str], *, all_reads: bool = False) -> str:
+    # Order matters: -@dangerous removes CLIENT KILL and KEYS from the categories, and INFO is added back after it.
+    categories = "+@connection +@read" if all_reads else "+@connection"
+    allowed = " ".join(f"+{command}" for command in sorted(commands))
+    return (
+        f"user {role}-PROFILE on #PASSWORD {' '.join(key_patterns)} "
+        f"resetchannels -@all {categories} -@dangerous {allowed}\n"
+    )
+
+
+def _declared_key_patterns(prefix: str) -> list[str]:
+    """Return patterns for the keys passed to EVALSHA, which needs write access even for a read-only script."""
+    return [f"~{prefix}profile", f"~{prefix}job:{INVALID_ID}"]
+
+
+def _find_key_patterns(names: Iterable[str], exclude: Collection[str]) -> list[str]:
+    """Return a read (`%R~`) or read-write (`~`) pattern for each key family that the scripts use.
+
+    A key counts as written unless it is passed directly to a read command.
+    """
+    used, written = set(), set()
+    for name in names:
+        for command, family in re.findall(r"(?:redis\.p?call\('([A-Z]+)', )?\bkey_(\w+)\b", _read_source(name)):
+            used.add(family)
+            if command.lower() not in READ_COMMANDS and not _is_read_only(name):
+                written.add(family)
+    return [
+        f"{'~' if key.name in written else '%R~'}{PREFIX}{key.name}{':*' if key.parts else ''}"
+        for key in keys.KEYS
+        if key.name in used and key.name not in exclude
+    ]
+
+
+def _find_commands(names: Iterable[str]) -> set[str]:
+    source = "\n".join(_read_source(name) for name in names)
+    return {command.lower() for command in re.findall(r"redis\.p?call\(\s*'([A-Z]+)'", source)}
+
+
+def _read_source(name: str) -> str:
+    """Return an assembled script without its comments and key-builder definitions."""
+    return re.sub(r"^local function key_.*$|--[^\n]*", "", scripts.script(name).text, flags=re.MULTILINE)
+
+
+def _is_analyzable(name: str) -> bool:
+    """Return whether a script names all its commands and key families literally."""
+    return not re.search(r"redis\.p?call\((?!\s*'[A-Z]+')|\bP \.\.", _read_source(name))
+
+
+def _is_read_only(name: str) -> bool:
+    return "flags=no-writes" in scripts.script(name).text.partition("\n")[0]

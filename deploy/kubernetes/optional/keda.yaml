@@ -1,5 +1,4 @@
-# As many workers as the queue needs; for a cluster with KEDA. It owns the number of replicas from then on: take
-# `replicas` out of worker.yaml. The address of Prometheus is an example.
+# Scales workers by queue depth with KEDA. Remove `replicas` from worker.yaml and set your Prometheus address.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:
@@ -11,9 +10,9 @@ spec:
   minReplicaCount: 1
   maxReplicaCount: 20
   pollingInterval: 15
-  # The queue must be empty for so long before the last workers go.
+  # Seconds the queue must stay empty before scaling to zero.
   cooldownPeriod: 300
-  # When Prometheus cannot be asked, as many as usual.
+  # Replica count while Prometheus is unreachable.
   fallback:
     failureThreshold: 4
     replicas: 2
@@ -21,14 +20,13 @@ spec:
     - type: prometheus
       metadata:
         serverAddress: http://prometheus.monitoring.svc:9090
-        # Every replica of the server tells the same of the queue: the largest. What runs counts, or those who run it
-        # would be taken away.
-        # A kind without jobs has no series, which is zero where the profile could be read, and no answer elsewhere.
+        # All servers report the same counts, so take the maximum. Count claimed jobs to keep busy workers running.
+        # A kind without jobs has no series: treat that as zero only if the profile was scraped.
         query: >-
           sum(max by (profile, kind, status) (shampoo_jobs{profile="default", kind="count-primes",
           status=~"queued|claimed|expired"}))
           or 0 * max(shampoo_damaged_jobs{profile="default"})
-        # Jobs for each worker.
+        # Target jobs per worker.
         threshold: "10"
-        # No answer is no zero.
+        # Missing data must not look like an empty queue.
         ignoreNullValues: "false"

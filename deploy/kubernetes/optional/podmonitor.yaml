@@ -1,4 +1,4 @@
-# For a cluster with the Prometheus operator. The secret holds a token of the scope metrics:
+# Requires the Prometheus operator and a secret that holds a metrics token:
 #   kubectl -n shampoo create secret generic metrics --from-file=token=shampoo.token
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -9,7 +9,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: serve
-  # The rules and the board know the job by this name.
+  # The alerts and the dashboard expect job="shampoo".
   jobLabel: app.kubernetes.io/part-of
   podMetricsEndpoints:
     - port: http
