@@ -1,438 +1,395 @@
-"""Each role's access list lets its own work pass, and stops everything else before it has written anything."""
+"""The shipped ACL files on a real server.
+
+The expectations are written by hand. Do not derive them from the generator or the Lua sources: a change in what a
+role can do must show up as an edit here.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-import itertools
-import re
-import subprocess
 import uuid
 from collections.abc import Callable, Iterator
-from pathlib import Path
-from typing import Any
+from contextlib import closing
+from typing import Any, NamedTuple
 
 import pytest
-from redis import Redis
-from redis.exceptions import NoPermissionError, RedisError
+from redis.exceptions import ResponseError
 
-from deploy.redis import acl
 from shampoo_queue import Shampoo
 from shampoo_queue.client.maintenance import Maintenance
-from shampoo_queue.contract import errors, tokens
-from shampoo_queue.operations.arguments import INVALID_ID
-from shampoo_queue.operations.controls import Controls
+from shampoo_queue.contract import tokens
+from shampoo_queue.contract.errors import NotDurable, Unavailable
 from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.server.middleware import RequestPolicy
 from shampoo_queue.server.ui.sessions import SessionStore
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_code
+from tests.conftest import program
+from tests.project.deploy.helpers import assert_no_denials, create_user, read_rule
 from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
 from tests.support.load import open_queue
-from tests.support.programs import require
-from tests.support.queue import Queue
-from tests.support.servers import Server, valkey
+from tests.support.servers import Server
 from tests.support.writes import Scenario, Session, call_every_tool, noop
 
-ROLES = {role.name: role for role in acl.ROLES}
-WRITING = [name for name in scripts.names() if not acl.reading(name)]
-FILES = Path(__file__).parents[3] / "deploy" / "redis"
-README = FILES.parent / "README.md"
-SHELL = re.compile(r"```sh\n(.*?)```", re.DOTALL)
-PROFILE = "lists"
+PROFILE = "acl"
+ROLES = ("client", "read", "server", "operator")
 
 
-# By reading the scripts -----------------------------------------------------------------------------------------
+class Permissions(NamedTuple):
+    commands: set[str]
+    readable: set[str]
+    writable: set[str]
 
 
-@pytest.mark.parametrize("role", ROLES.values(), ids=ROLES.keys())
-def test_a_role_has_what_its_scripts_touch(role: acl.Role) -> None:
-    """What a role goes without is asked for only of others: it presents no token, for instance."""
-    has = role.families()
-    for name in role.scripts:
-        touched = acl.touched(name)
-        assert touched.keys() - has.keys() <= role.without, name
-        assert all(has[family] or not writes for family, writes in touched.items() if family in has) or role.whole, name
-        assert acl.outspoken(name) or role.whole, name
+def words(text: str) -> set[str]:
+    return set(text.split())
 
 
-def test_the_files_are_what_would_be_generated() -> None:
-    for name, text in acl.rules().items():
-        assert (FILES / name).read_text("utf-8") == text
+PROFILE_KEYS = {key.name: keys.build_key(PROFILE, key.name, *["x"] * len(key.parts)) for key in keys.KEYS}
+SAMPLE_KEYS = PROFILE_KEYS | {
+    "token-directory": "shampoo:{-}:token:x",
+    "profile-directory": "shampoo:{-}:profiles",
+    "session": "shampoo:{-}:session:x",
+    "other-profile": "shampoo:{other}:job:x",
+    "other-application": "cache:x",
+}
+DIRECTORIES = words("token-directory profile-directory")
+
+CLIENT_WRITES = words(
+    "profile history job jobs_of payload ready kinds projects projects_of turns exhausted damaged backlog running "
+    "waiting waiter wake watched lane lanes newest replay"
+)
+CLIENT_COMMANDS = words(
+    "exists get getrange hexists hget hgetall hlen hmget strlen xrange xrevrange zcard zcount zmscore zrange zrank "
+    "zscore blpop del hdel hincrby hset lpop lpush pexpire set xadd zadd zrem zremrangebyscore "
+    "evalsha info script|load time"
+)
+READER_COMMANDS = words("@read evalsha evalsha_ro info script|exists script|load time")
+OPERATOR_COMMANDS = words(
+    "persist sadd srem unlink xtrim latency|history latency|latest memory|stats slowlog|get slowlog|len"
+)
+EXPECTED = {
+    "client": Permissions(
+        commands=CLIENT_COMMANDS,
+        readable=CLIENT_WRITES | words("principal joined quorum task limits project drained"),
+        writable=CLIENT_WRITES,
+    ),
+    "read": Permissions(commands=READER_COMMANDS, readable=set(PROFILE_KEYS), writable=set()),
+    "server": Permissions(
+        commands=CLIENT_COMMANDS | words("smembers type unlink xtrim"),
+        readable=(set(PROFILE_KEYS) - {"operators"}) | DIRECTORIES | {"session"},
+        writable=CLIENT_WRITES | words("token carried checkpoint maintenance session"),
+    ),
+    "operator": Permissions(
+        commands=CLIENT_COMMANDS | READER_COMMANDS | OPERATOR_COMMANDS,
+        readable=set(PROFILE_KEYS) | DIRECTORIES,
+        writable=set(PROFILE_KEYS) | DIRECTORIES,
+    ),
+}
 
 
-# On real servers ------------------------------------------------------------------------------------------------
-
-
-@pytest.fixture(scope="module", params=["redis", "valkey"])
+@pytest.fixture(scope="module", params=["valkey", "redis"])
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    """A server with the users of all roles, from the files as an operator writes them."""
-    program = require("redis-server") if request.param == "redis" else valkey()
-    folder = tmp_path_factory.mktemp("lists")
-    (folder / "deploy").symlink_to(FILES.parent)
-    block = next(part for part in SHELL.findall(README.read_text("utf-8")) if "users.acl" in part)
-    assert "s/PROFILE/default/" in block
-    block = block.replace("s/PROFILE/default/", f"s/PROFILE/{PROFILE}/")
-    subprocess.run(["bash", "-euc", block], cwd=folder, check=True, timeout=30)
-    lists = (folder / "users.acl").read_text("utf-8")
-    assert lists.startswith("user default off\n") and acl.PASSWORD not in lists and acl.PROFILE not in lists
-    # The test itself needs somebody without a password.
-    (folder / "users.acl").write_text(lists.replace("default off", "default on nopass ~* &* +@all"), "utf-8")
-    with Server(program, folder, "--aclfile", str(folder / "users.acl")) as server:
-        for role in ROLES:
-            _PASSWORDS[role] = (folder / f"{role}.password").read_text("utf-8").strip()
+    with Server(program(request.param), tmp_path_factory.mktemp("acl")) as server:
         yield server
 
 
-_PASSWORDS: dict[str, str] = {}
+@pytest.fixture(autouse=True)
+def urls(server: Server) -> dict[str, str]:
+    """Install the shipped rules and return each role's URL."""
+    return {role: create_user(server, role, read_rule(role, PROFILE)) for role in ROLES}
 
 
 @pytest.fixture
-def queue(server: Server) -> Iterator[Queue]:
-    queue = open_queue(server.url, PROFILE)
-    yield queue
-    queue.close()
-    server.call("DEL", *server.call("KEYS", f"{keys.prefix(keys.GLOBAL_PROFILE)}*"), "none")
+def scenario(server: Server) -> Iterator[Scenario]:
+    server.call("FLUSHALL")
+    with closing(open_queue(server.url, PROFILE)) as queue:
+        yield Scenario(queue)
 
 
-@pytest.fixture
-def scenario(queue: Queue) -> Scenario:
-    return Scenario(queue)
+# Commands and keys
 
 
-def url_of(server: Server, role: str) -> str:
-    return server.url.replace("redis://", f"redis://{role}-{PROFILE}:{_PASSWORDS[role]}@")
+def dry_run(server: Server, user: str, commands: dict[str, list[str]]) -> dict[str, str]:
+    """Return the server's verdict on each named command: "OK" or the reason for denying it."""
+    with server.client(decode_responses=True) as client:
+        pipeline = client.pipeline(transaction=False)
+        for command in commands.values():
+            pipeline.execute_command("ACL", "DRYRUN", user, *command)
+        return dict(zip(commands, map(str, pipeline.execute(raise_on_error=False)), strict=True))
 
 
-def client_of(server: Server, role: str) -> Redis:
-    return server.client(username=f"{role}-{PROFILE}", password=_PASSWORDS[role], decode_responses=True)
+@pytest.fixture(scope="module")
+def all_commands(server: Server) -> dict[str, list[str]]:
+    """Every command and subcommand that the server has, padded to a valid number of arguments."""
+    names = {name for category in server.call("ACL", "CAT") for name in server.call("ACL", "CAT", category)}
+    names -= {name.partition("|")[0] for name in names if "|" in name}
+    commands: dict[str, list[str]] = {}
+    for count in range(10):
+        padded = {name: [*name.split("|"), *["0"] * count] for name in names - commands.keys()}
+        commands |= {name: padded[name] for name, reply in dry_run(server, "default", padded).items() if reply == "OK"}
+    assert commands.keys() == names
+    return commands
 
 
-_numbers = itertools.count(1)
-_NOBODYS = str(uuid.UUID(int=0))
-_TOKEN = "AAAAAAAAAAAA"
-_OF_NOTHING = hashlib.sha1(b"", usedforsecurity=False).hexdigest()
+def find_differences(server: Server, role: str, all_commands: dict[str, list[str]]) -> set[str]:
+    """Return what a role can do but should not (``+``), and should do but cannot (``-``)."""
+
+    def safe_commands(category: str) -> set[str]:
+        return (all_commands.keys() & server.call("ACL", "CAT", category)) - set(server.call("ACL", "CAT", "dangerous"))
+
+    def allowed_keys(command: str) -> set[str]:
+        replies = dry_run(server, role, {name: [command, key] for name, key in SAMPLE_KEYS.items()})
+        return {name for name, reply in replies.items() if reply == "OK"}
+
+    expected = EXPECTED[role]
+    commands = expected.commands | safe_commands("connection")
+    if "@read" in commands:
+        commands = (commands - {"@read"}) | safe_commands("read")
+    runnable = {
+        name for name, reply in dry_run(server, role, all_commands).items() if "permissions to run" not in reply
+    }
+    return {
+        f"{'+' if name in actual else '-'}{action} {name}"
+        for action, actual, wanted in (
+            ("run", runnable, commands),
+            ("read", allowed_keys("GET"), expected.readable),
+            ("write", allowed_keys("DEL"), expected.writable),
+        )
+        for name in actual ^ wanted
+    }
 
 
-def opened_quorum(scenario: Scenario) -> None:
-    scenario.quorum = scenario.queue.shampoo.registry.open_quorum("p", ["w"])
+@pytest.mark.parametrize("role", ROLES)
+def test_role_has_exactly_the_expected_permissions(
+    server: Server, all_commands: dict[str, list[str]], role: str
+) -> None:
+    assert find_differences(server, role, all_commands) == set()
 
 
-def issued(scenario: Scenario) -> None:
-    scenario.task = scenario.queue.shampoo.registry.issue_token("w").token_id
+@pytest.mark.parametrize(
+    ("role", "old", "new", "difference"),
+    [
+        ("client", "%R~shampoo:{acl}:principal:*", "~shampoo:{acl}:principal:*", "+write principal"),
+        ("client", "+time", "+time +scan", "+run scan"),
+        ("client", "~shampoo:{acl}:damaged", "", "-write damaged"),
+        ("client", "+blpop", "", "-run blpop"),
+        ("read", "-@dangerous", "", "+run keys"),
+        ("read", "%R~shampoo:{acl}:*", "%R~shampoo:{acl}:job:*", "-read history"),
+        ("server", "%R~shampoo:{-}:*", "~shampoo:{-}:*", "+write token-directory"),
+        ("server", "+xtrim", "", "-run xtrim"),
+        ("operator", "~shampoo:{acl}:*", "~shampoo:*", "+read other-profile"),
+        ("operator", "+time", "+time +config|get", "+run config|get"),
+        ("operator", "~shampoo:{-}:profiles", "", "-write profile-directory"),
+    ],
+)
+def test_widened_or_narrowed_rule_is_detected(
+    server: Server, all_commands: dict[str, list[str]], *, role: str, old: str, new: str, difference: str
+) -> None:
+    create_user(server, role, read_rule(role, PROFILE).replace(old, new))
+    assert difference in find_differences(server, role, all_commands)
 
 
-def added_task(scenario: Scenario) -> None:
-    scenario.task = scenario.queue.shampoo.registry.add_task()
+@pytest.mark.parametrize(("role", "profile"), [*((role, PROFILE) for role in ROLES), ("server", "-")])
+def test_role_can_declare_the_keys_used_in_a_cluster(server: Server, role: str, profile: str) -> None:
+    declared = (f"shampoo:{{{profile}}}:profile", f"shampoo:{{{profile}}}:job:-")
+    assert server.call("ACL", "DRYRUN", role, "EVALSHA", "0" * 40, 2, *declared) == "OK"
 
 
-def people(scenario: Scenario) -> None:
-    """Let everybody be as a move of the registry wants to change it."""
-    registry = scenario.queue.shampoo.registry
-    registry.grant("w", "q")
-    registry.set_conductor("w2", False)
-    registry.enable_principal("w2")
+# Scripts
 
 
-def mistyped(scenario: Scenario) -> None:
-    """Put a key of another type where a hash must be."""
+class ScriptCase(NamedTuple):
+    """The least privileged role that may run a script, and a call that makes it write."""
+
+    role: str
+    arguments: str  # comma-separated
+    prepare: Callable[[Scenario], Any] = noop
+    caller: str = "w"
+
+
+def corrupt_key_type(scenario: Scenario) -> None:
     scenario.queue.command("SET", scenario.queue.key("kind", "x"), "1")
 
 
-def not_kept_up(scenario: Scenario) -> None:
-    scenario.queue.command("DEL", scenario.queue.key("maintenance"))
-
-
-def kept_up(scenario: Scenario) -> None:
+def hold_maintenance_lock(scenario: Scenario) -> None:
     scenario.queue.command("SET", scenario.queue.key("maintenance"), "u", "PX", "60000")
 
 
-def set_aside(scenario: Scenario) -> None:
-    """Lose an index entry, so that there is something to put back."""
+def lose_index_entry(scenario: Scenario) -> None:
     scenario.create_jobs()
     scenario.queue.command("DEL", scenario.queue.key("ready", "p", "k"))
 
 
-def pruned(scenario: Scenario) -> list[str]:
-    return [str(scenario.queue.command("HGET", scenario.queue.key("profile"), "pruned") or b"0", "ascii")]
+def open_quorum(scenario: Scenario) -> None:
+    scenario.quorum = scenario.queue.shampoo.registry.open_quorum("p", ["w"])
 
 
-def oldest(scenario: Scenario) -> list[str]:
-    """Trim the oldest event."""
-    queue = scenario.queue
-    (entry,) = queue.command("XRANGE", queue.key("history"), "-", "+", "COUNT", "1")
-    number = entry[0].decode().partition("-")[0]
-    return [(queue.command("HGET", queue.key("profile"), "checkpoint") or b"0").decode(), number, number, "", "0"]
-
-
-Prepare = Callable[[Scenario], None]
-Arguments = Callable[[Scenario], list[str]]
-
-# Every script that writes: what there must be, and arguments with which it writes something.
-RUNS: dict[str, tuple[Prepare, Arguments]] = {
-    "doctor_clear": (mistyped, lambda _: ["kind:x", "hash"]),
-    "doctor_repair": (
-        noop,
-        lambda _: ["0", _OF_NOTHING, "said", "1", "2", "HSET", "turns", "q", str(next(_numbers))],
-    ),
-    "drain_set": (noop, lambda _: ["holder", f"host-{next(_numbers)}", "drained"]),
-    "history_trim": (noop, oldest),
-    "job_cancel": (Scenario.create_jobs, lambda scenario: [scenario.job, "why"]),
-    "job_claim": (Scenario.create_jobs, lambda _: ["", "60000"]),
-    "job_complete": (Scenario.claim_job, lambda scenario: [scenario.job, "completed", ""]),
-    "job_create": (noop, lambda _: [str(uuid.uuid4()), "k", "x", "p", "", "d"]),
-    "job_expire": (set_aside, lambda scenario: [scenario.job]),
-    "job_hand_back": (Scenario.claim_job, lambda scenario: [scenario.job, ""]),
-    "job_prune": (noop, lambda scenario: [*pruned(scenario), str(int(pruned(scenario)[0]) + 1)]),
-    "job_release": (Scenario.claim_job, lambda scenario: [scenario.job]),
-    "job_renew": (Scenario.claim_job, lambda scenario: [scenario.job, "90000"]),
-    "job_requeue": (Scenario.fail_job, lambda scenario: [scenario.job]),
-    "call_close": (noop, lambda _: []),
-    "job_wait": (noop, lambda _: [f"waiter-{next(_numbers)}", "60000", "none"]),
-    "jobs_create": (noop, lambda _: [str(uuid.uuid4()), "k", "x", "p", "", "d", "0", "c"]),
-    "jobs_turn": (
-        Scenario.claim_job,
-        lambda scenario: ["k", "60000", "1", scenario.job, "completed", str(scenario.claim.fence), "", "", "0"],
-    ),
-    "kind_limit": (noop, lambda _: ["k", str(next(_numbers))]),
-    "kind_pause": (noop, lambda _: [f"k{next(_numbers)}", "paused"]),
-    "lane_create": (noop, lambda scenario: [str(uuid.uuid4()), scenario.quorum, *[""] * 7, "d"]),
-    "lane_merge": (Scenario.start_lane, lambda scenario: [scenario.lane, "conflicted", ""]),
-    "lane_review": (Scenario.start_lane, lambda scenario: [scenario.lane, "submit"]),
-    "lane_set_state": (Scenario.create_lane, lambda scenario: [scenario.lane, "in_progress"]),
-    "principal_add": (noop, lambda _: [f"p{next(_numbers)}", "0", "p"]),
-    "principal_grant": (noop, lambda _: ["w", f"p{next(_numbers)}"]),
-    "principal_revoke": (people, lambda _: ["w", "q"]),
-    "principal_set_conductor": (people, lambda _: ["w2", "1"]),
-    "principal_set_state": (people, lambda _: ["w2", "disabled"]),
-    "profile_pause": (noop, lambda _: ["paused", "why"]),
-    "profile_set": (noop, lambda _: ["max_jobs", str(next(_numbers))]),
-    "project_limit": (noop, lambda _: ["p", "max_jobs", str(1_000 + next(_numbers))]),
-    "quorum_add_participant": (opened_quorum, lambda scenario: [scenario.quorum, "w2"]),
-    "quorum_close": (opened_quorum, lambda scenario: [scenario.quorum]),
-    "quorum_open": (noop, lambda _: [str(uuid.uuid4()), "p", "d", "w"]),
-    "quorum_remove_participant": (opened_quorum, lambda scenario: [scenario.quorum, "w"]),
-    "task_add": (noop, lambda _: [f"t{next(_numbers)}"]),
-    "task_close": (added_task, lambda scenario: [scenario.task]),
-    "token_issue": (noop, lambda _: [f"{next(_numbers):012d}", "w", "tools", "d" * 64, "", "", "0"]),
-    "token_revoke": (issued, lambda scenario: [scenario.task]),
-    "maintenance_end": (kept_up, lambda _: ["u", "1", "1"]),
-    "maintenance_leave": (kept_up, lambda _: ["u"]),
-    "maintenance_take": (not_kept_up, lambda _: ["u", "60000"]),
+EMPTY_SHA1 = hashlib.sha1(b"", usedforsecurity=False).hexdigest()
+BY_PRIVILEGE = ("read", "client", "server", "operator")
+WRITE_SCRIPTS = [name for name in scripts.names() if "flags=no-writes" not in scripts.script(name).text]
+SCRIPT_CASES = {
+    "call_close": ScriptCase("client", ""),
+    "job_claim": ScriptCase("client", ",60000", Scenario.create_jobs),
+    "job_complete": ScriptCase("client", "{job},completed,", Scenario.claim_job),
+    "job_create": ScriptCase("client", "{new_id},k,x,p,,d", caller="c"),
+    "job_release": ScriptCase("client", "{job}", Scenario.claim_job),
+    "job_renew": ScriptCase("client", "{job},90000", Scenario.claim_job),
+    "job_wait": ScriptCase("client", "waiter,60000,none"),
+    "jobs_create": ScriptCase("client", "{new_id},k,x,p,,d,0,c", caller="c"),
+    "jobs_turn": ScriptCase("client", "k,60000,1,{job},completed,{claim.fence},,,0", Scenario.claim_job),
+    "lane_create": ScriptCase("client", "{new_id},{quorum},,,,,,,,d", caller="c"),
+    "lane_merge": ScriptCase("client", "{lane},conflicted,", Scenario.start_lane, caller="c"),
+    "lane_review": ScriptCase("client", "{lane},submit", Scenario.start_lane),
+    "lane_set_state": ScriptCase("client", "{lane},in_progress", Scenario.create_lane, caller="c"),
+    "history_trim": ScriptCase("server", "0,1,1,,0"),
+    "job_prune": ScriptCase("server", "0,1"),
+    "job_requeue": ScriptCase("server", "{job}", Scenario.fail_job, caller="token"),
+    "maintenance_end": ScriptCase("server", "u,1,1", hold_maintenance_lock),
+    "maintenance_leave": ScriptCase("server", "u", hold_maintenance_lock),
+    "maintenance_take": ScriptCase("server", "u,60000"),
+    "token_revoke": ScriptCase("server", "{token_id}", caller="token"),
+    "doctor_clear": ScriptCase("operator", "kind:x,hash", corrupt_key_type),
+    "doctor_repair": ScriptCase("operator", f"0,{EMPTY_SHA1},reason,1,2,HSET,turns,q,1"),
+    "drain_set": ScriptCase("operator", "holder,host,drained"),
+    "job_cancel": ScriptCase("operator", "{job},reason", Scenario.create_jobs),
+    "job_expire": ScriptCase("operator", "{job}", lose_index_entry),
+    "job_hand_back": ScriptCase("operator", "{job},", Scenario.claim_job),
+    "kind_limit": ScriptCase("operator", "k,1"),
+    "kind_pause": ScriptCase("operator", "k,paused"),
+    "principal_add": ScriptCase("operator", "new,0,p"),
+    "principal_grant": ScriptCase("operator", "w,new"),
+    "principal_revoke": ScriptCase("operator", "w,p"),
+    "principal_set_conductor": ScriptCase("operator", "w2,1"),
+    "principal_set_state": ScriptCase("operator", "w2,disabled"),
+    "profile_pause": ScriptCase("operator", "paused,reason"),
+    "profile_set": ScriptCase("operator", "max_jobs,10"),
+    "project_limit": ScriptCase("operator", "p,max_jobs,10"),
+    "quorum_add_participant": ScriptCase("operator", "{quorum},w2", open_quorum),
+    "quorum_close": ScriptCase("operator", "{quorum}"),
+    "quorum_open": ScriptCase("operator", "{new_id},p,d,w"),
+    "quorum_remove_participant": ScriptCase("operator", "{quorum},w", open_quorum),
+    "task_add": ScriptCase("operator", "new"),
+    "task_close": ScriptCase("operator", "new", lambda scenario: scenario.queue.shampoo.registry.add_task("new")),
+    "token_issue": ScriptCase("operator", f"{'A' * 12},w,tools,{'d' * 64},,,0"),
 }
-BY_CONDUCTORS = ("job_create", "jobs_create", "lane_create", "lane_merge", "lane_set_state")
-WITH_A_FENCE = ("job_hand_back", "job_renew")
 
 
-# What the doors run for whoever presents a token, and only so.
-FOR_TOKENS = ("job_requeue", "token_revoke")
+@pytest.mark.parametrize("name", WRITE_SCRIPTS)
+def test_script_is_denied_before_any_write_or_runs_to_completion(server: Server, scenario: Scenario, name: str) -> None:
+    case, queue = SCRIPT_CASES[name], scenario.queue
+    case.prepare(scenario)
+    token = queue.shampoo.registry.issue_token("c")
+    caller = str(tokens.read(token.token)) if case.caller == "token" else case.caller
+    fence = str(scenario.claim.fence) if name in ("job_hand_back", "job_renew") else ""
+    arguments = case.arguments.format(**vars(scenario), new_id=uuid.uuid4(), token_id=token.token_id).split(",")
+
+    def run_as(role: str, caller: str) -> None:
+        header = (caller, "h", "~0123456789ab.0.1", "0123456789ab.0", "0" * 24, fence)
+        with server.client(username=role, password=role) as client:
+            client.evalsha(client.script_load(scripts.script(name).text), 1, queue.key("profile"), *header, *arguments)
+
+    denied = [(role, caller) for role in BY_PRIVILEGE[: BY_PRIVILEGE.index(case.role)]]
+    if case.caller == "token":
+        denied += [("client", "c"), ("server", "c")]  # without a token, this is an operator action
+    before = queue.contents()
+    for attempt in denied:
+        with pytest.raises(ResponseError) as raised:
+            run_as(*attempt)
+        cannot_read_token = case.caller == "token" and attempt == ("client", caller)
+        assert error_code(raised.value) == ("UNAUTHENTICATED" if cannot_read_token else "NOPERM")
+    assert queue.contents() == before
+    run_as(case.role, caller)
+    assert queue.contents() != before
 
 
-def run(client: Redis, name: str, scenario: Scenario, arguments: list[str], token: str = "") -> Any:
-    """Run a script as the Redis user of a client."""
-    sha = client.script_load(scripts.script(name).text)
-    caller = str(tokens.read(token)) if token else "c" if name in BY_CONDUCTORS else "w"
-    fence = str(scenario.claim.fence) if name in WITH_A_FENCE else ""
-    known_as = f"~{uuid.uuid4().hex[:12]}.0.1"
-    head = (caller, "h", known_as, known_as[1:].rpartition(".")[0], "0" * 24, fence)
-    return client.evalsha(sha, 1, keys.build_key(PROFILE, "profile"), *head, *arguments)
+# Programs
 
 
-@pytest.mark.parametrize("name", WRITING)
-def test_a_script_runs_wholly_in_its_roles_and_leaves_nothing_in_others(
-    server: Server, scenario: Scenario, name: str
-) -> None:
-    prepare, arguments = RUNS[name]
-    registry = scenario.queue.shampoo.registry
-    for role in ROLES.values():
-        scenario.cancel_jobs()
-        prepare(scenario)
-        token = registry.issue_token("w" if name == "token_revoke" else "c").token
-        before, given = scenario.queue.contents(), arguments(scenario)
-        with client_of(server, role.name) as client:
-            presented = token if name in FOR_TOKENS and role.name == "door" else ""
-            if presented or name not in role.scripts or role.name == "read":
-                with pytest.raises(RedisError) as error:
-                    run(client, name, scenario, given)
-                assert error_code(error.value) == "NOPERM", error.value
-                assert scenario.queue.contents() == before
-            if name in role.scripts and role.name != "read":
-                run(client, name, scenario, given, presented)
-                assert scenario.queue.contents() != before
-                scenario.queue.shampoo.ops.resume_profile()
-
-
-@pytest.mark.parametrize("role", ROLES)
-def test_a_role_may_name_the_keys_that_scripts_name_in_a_cluster(server: Server, role: str) -> None:
-    for profile in (PROFILE, keys.GLOBAL_PROFILE) if role == "door" else (PROFILE,):
-        named = (keys.build_key(profile, "profile"), keys.build_key(profile, "job", INVALID_ID))
-        assert server.call("ACL", "DRYRUN", f"{role}-{PROFILE}", "EVALSHA", _OF_NOTHING, 2, *named) == "OK"
-
-
-@pytest.mark.parametrize("role", ["client", "door", "operator"])
-def test_every_tool_works(server: Server, scenario: Scenario, role: str) -> None:
-    mode = Session(Shampoo.connect(url_of(server, role), profile=scenario.queue.profile))
-    call_every_tool(mode, scenario)
-    assert not mode.worker.claim_wait(timeout=0.05)
-    mode.shampoo.close()
+@pytest.mark.parametrize("role", ["client", "server", "operator"])
+def test_role_can_call_every_tool(server: Server, urls: dict[str, str], scenario: Scenario, role: str) -> None:
+    with assert_no_denials(server), Shampoo.connect(urls[role], profile=PROFILE) as shampoo:
+        call_every_tool(Session(shampoo), scenario)
+        assert not shampoo.client("w").claim_wait(timeout=0.05)
     assert scenario.queue.problems() == []
 
 
-def test_a_client_may_not_administer_nor_read_beside_its_work(server: Server, scenario: Scenario) -> None:
-    scenario.claim_job()
-    with Shampoo.connect(url_of(server, "client"), profile=PROFILE) as shampoo:
-        before = scenario.queue.contents()
-        for act in (
-            lambda: shampoo.registry.add_principal("x"),
-            lambda: shampoo.ops.requeue(scenario.job),
-            lambda: shampoo.ops.cancel(scenario.job, "why"),
-            lambda: shampoo.ops.pause_profile(),
-            lambda: shampoo.ops.expire(),
-            lambda: shampoo.registry.tokens(),
-        ):
-            with pytest.raises(errors.Unavailable, match="lacks a permission"):
-                act()
-        assert scenario.queue.contents() == before
-    with (
-        Shampoo.connect(url_of(server, "client"), profile="another") as shampoo,
-        pytest.raises(errors.Unavailable, match="lacks a permission"),
-    ):
-        shampoo.client("c").job_create(kind="k")
-    with client_of(server, "client") as client:
-        for command in (
-            ("CONFIG", "GET", "*"),
-            ("FLUSHALL",),
-            ("KEYS", "*"),
-            ("SCAN", "0"),
-            ("SHUTDOWN",),
-            ("ACL", "LIST"),
-        ):
-            with pytest.raises(NoPermissionError):
-                client.execute_command(*command)
-    assert server.call("KEYS", "shampoo:{another}:*") == []
-
-
-def test_a_reader_reads_everything_and_writes_nothing(server: Server, scenario: Scenario) -> None:
-    scenario.claim_job()
-    before = scenario.queue.contents()
-    with Shampoo.connect(url_of(server, "read"), profile=PROFILE) as shampoo:
-        assert [event["event"] for event in shampoo.history(scenario.job)] == ["job.created", "job.claimed"]
-        assert (shampoo.ops.job(scenario.job) or {})["owner"] == "w"
-        assert [principal.client_id for principal in shampoo.registry.principals()] == ["c", "w", "w2"]
-        with pytest.raises(errors.Unavailable, match="lacks a permission"):
-            shampoo.client("c").job_create(kind="k", project="p")
-    with client_of(server, "read") as client:
-        assert client.hget(scenario.queue.key("job", scenario.job), "owner") == "w"
-        assert client.memory_usage(scenario.queue.key("history")) > 0
-        writing = {str(name) for name in server.call("ACL", "CAT", "write")}
-        may = set(re.findall(r"\+([a-z|]+)", ROLES["read"].rule()))
-        assert not writing & may
-        for command in (
-            ("DEL", scenario.queue.key("history")),
-            ("HSET", scenario.queue.key("profile"), "seq", "1"),
-            ("FLUSHDB",),
-        ):
-            with pytest.raises(NoPermissionError):
-                client.execute_command(*command)
-    assert scenario.queue.contents() == before
-
-
-LOOKS = (
-    *(
-        ("status",),
-        ("who",),
-        ("job", "list"),
-        ("lane", "list"),
-        ("principal", "list"),
-        ("kind", "list"),
-        ("settings",),
-    ),
-    *(("history",), ("export",), ("verify",), ("doctor",), ("explain", "--claim", "w"), ("drain", "--list")),
-)
+@pytest.mark.usefixtures("scenario")
+def test_client_can_check_durability(server: Server, urls: dict[str, str]) -> None:
+    shampoo = Shampoo.connect(urls["client"], profile=PROFILE, durability="replicated:1", durability_seconds=0.01)
+    with assert_no_denials(server), shampoo:
+        for _ in range(2):  # a replayed call makes an extra write to wait on
+            with pytest.raises(NotDurable):
+                shampoo.client("c").call("job_create", {"kind": "k", "project": "p"}, request_id="mine")
 
 
 @pytest.mark.parametrize("role", ["read", "operator"])
-def test_the_command_line_looks_at_everything(server: Server, scenario: Scenario, role: str) -> None:
+def test_role_can_run_inspection_commands(server: Server, urls: dict[str, str], scenario: Scenario, role: str) -> None:
     scenario.claim_job()
-    for line in (*LOOKS, ("job", "show", scenario.job), ("explain", scenario.job), ("history", scenario.job)):
-        ended = Cli(scenario.queue).run(*line, env={"SHAMPOO_URL": url_of(server, role)})
-        assert (ended.status, "permission" in ended.err) == (0, False), (line, ended.err)
+    commands = [
+        *("status", "who", "settings", "history", "export", "verify", "doctor", "explain --claim w", "drain --list"),
+        *(f"{noun} list" for noun in ("job", "lane", "principal", "kind")),
+        *(f"{command} {scenario.job}" for command in ("job show", "explain", "history")),
+    ]
+    # The checkers try to take the maintenance lock, and continue without it if they cannot write.
+    with assert_no_denials(server, ignore="set" if role == "read" else ""):
+        for command in commands:
+            result = Cli(scenario.queue).run(*command.split(), env={"SHAMPOO_URL": urls[role]})
+            assert result.status == 0, (command, result.err)
 
 
-def test_the_command_line_keeps_a_profile_as_an_operator(server: Server, scenario: Scenario) -> None:
+def test_operator_can_run_maintenance_commands(server: Server, urls: dict[str, str], scenario: Scenario) -> None:
     scenario.fail_job()
-    scenario.queue.shampoo.ops.change_setting("keep_jobs", 0)
-    for line in (
-        ("doctor", "--repair"),
-        ("prune",),
-        ("expire",),
-        ("pause", "--whole-profile"),
-        ("resume", "--whole-profile"),
-    ):
-        ended = Cli(scenario.queue).run(*line, env={"SHAMPOO_URL": url_of(server, "operator")})
-        assert ended.status == 0, (line, ended.err)
-    assert scenario.queue.problems() == []
-
-
-def test_a_server_for_others_needs_no_more_than_the_doors_have(server: Server, scenario: Scenario) -> None:
     registry = scenario.queue.shampoo.registry
-    registry.grant("c", "*")
-    tool, own, scrape = (registry.issue_token("c", scope=scope) for scope in ("tools", "ops:write", "metrics"))
-    scenario.fail_job()
-    with RunningServer(url_of(server, "door")) as door:
-
-        async def pages() -> None:
-            context = await door.service.auth.identify(own.token)
-            operations = RegistryOperations(context.operator, context.identity.profile)
-            await context.execute(Controls(context.operator, context.identity.profile).requeue(scenario.job))
-            assert len((await context.execute(operations.tokens_page(None)))[0]) == 3
-            sessions = SessionStore(door.service)
-            assert await sessions.get(await sessions.create(own.token)) is not None
-            await context.execute(operations.revoke_token(tool.token_id))
-
-        assert door.request("GET", "/readyz").status == 200
-        assert door.call("job_create", {"kind": "k", "project": "p"}, tool.token).status == 200
-        assert b"shampoo_jobs" in door.request("GET", "/metrics", token=scrape.token).body
-        asyncio.run_coroutine_threadsafe(pages(), door.uvicorn.loop).result(60)
-        assert door.call("job_claim", {}, tool.token).status == 401
     scenario.queue.shampoo.ops.change_setting("keep_jobs", 0)
-    scenario.worker.job_complete(job_id=scenario.worker.job_claim().job_id, outcome="completed")
-    with Shampoo.connect(url_of(server, "door"), profile=PROFILE) as shampoo:
-        shampoo.execute(Maintenance(PROFILE).once())
-        assert scenario.queue.events()[-1] == "profile.pruned"
-    with (
-        Shampoo.connect(url_of(server, "client"), profile=PROFILE) as shampoo,
-        pytest.raises(errors.Unavailable, match="lacks a permission"),
-    ):
-        shampoo.execute(Maintenance(PROFILE).once())
-    assert scenario.queue.problems() == []
+    revoke = f"token revoke -- {registry.issue_token('w').token_id}"
+    with assert_no_denials(server):
+        for command in ("doctor --repair", "prune", "expire", "token issue w", revoke):
+            result = Cli(scenario.queue).run(*command.split(), env={"SHAMPOO_URL": urls["operator"]})
+            assert result.status == 0, (command, result.err)
+    assert "profile.pruned" in scenario.queue.events()
 
 
-def test_an_operator_does_all_of_an_operators_work(server: Server, scenario: Scenario) -> None:
+def test_server_role_covers_api_metrics_sessions_and_pruning(
+    server: Server, urls: dict[str, str], scenario: Scenario
+) -> None:
+    shampoo = scenario.queue.shampoo
+    shampoo.registry.grant("c", "*")
+    api_token, dashboard_token = (shampoo.registry.issue_token("c", scope=scope) for scope in ("tools", "ops:write"))
+    shampoo.ops.change_setting("keep_jobs", 0)
     scenario.fail_job()
-    with Shampoo.connect(url_of(server, "operator"), profile=PROFILE, operator="o") as shampoo:
-        ops, registry = shampoo.ops, shampoo.registry
-        ops.requeue(scenario.job)
-        ops.pause_kind("k")
-        ops.resume_kind("k")
-        ops.drain("project", "p")
-        ops.resume("project", "p")
-        ops.pause_profile()
-        ops.resume_profile()
-        ops.expire()
-        ops.change_setting("max_jobs", 10_000)
-        token = registry.issue_token("w")
-        registry.revoke_token(token.token_id)
-        assert shampoo.history(scenario.job)
-    with client_of(server, "operator") as client:
-        for command in (
-            ("CONFIG", "GET", "*"),
-            ("FLUSHALL",),
-            ("SHUTDOWN",),
-            ("DEL", "another"),
-            ("EVAL", "return 1", "0"),
-        ):
-            with pytest.raises(NoPermissionError):
-                client.execute_command(*command)
-    assert scenario.queue.problems() == []
+
+    async def sign_in_and_revoke() -> None:
+        sessions = SessionStore(http.service)
+        assert await sessions.get(await sessions.create(dashboard_token.token)) is not None
+        context = await http.service.auth.identify(dashboard_token.token)
+        await context.execute(RegistryOperations(context.operator, PROFILE).revoke_token(api_token.token_id))
+
+    policy = RequestPolicy(open_metrics=True)
+    with assert_no_denials(server), RunningServer(urls["server"], policy) as http:
+        assert http.request("GET", "/readyz").status == 200
+        assert http.call("job_create", {"kind": "k", "project": "p"}, api_token.token).status == 200
+        assert b"\nshampoo_jobs{" in http.request("GET", "/metrics").body
+        asyncio.run_coroutine_threadsafe(sign_in_and_revoke(), http.uvicorn.loop).result(60)
+        assert http.call("job_claim", {}, api_token.token).status == 401
+        with Shampoo.connect(urls["server"], profile=PROFILE) as restricted:
+            restricted.execute(Maintenance(PROFILE).once())
+    assert "profile.pruned" in scenario.queue.events()
+
+
+def test_missing_permission_is_not_mistaken_for_corruption(
+    server: Server, urls: dict[str, str], scenario: Scenario
+) -> None:
+    scenario.create_jobs()
+    for arguments in ((scenario.job,), ("--claim", "w")):
+        result = Cli(scenario.queue).run("explain", *arguments, env={"SHAMPOO_URL": urls["client"]})
+        assert (result.status, result.out) == (3, b"")
+        assert "permission" in result.err
+    # Without payload access the claim fails while reading the job, where corrupt jobs are quarantined.
+    create_user(server, "client", read_rule("client", PROFILE).replace("~shampoo:{acl}:payload:*", ""))
+    with Shampoo.connect(urls["client"], profile=PROFILE) as shampoo, pytest.raises(Unavailable, match="permission"):
+        shampoo.client("w").job_claim()
+    assert server.call("ZCARD", scenario.queue.key("damaged")) == 0

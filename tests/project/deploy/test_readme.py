@@ -1,88 +1,64 @@
-"""What ``deploy/`` tells an operator to type: every command of ours exists, every file that is named is there."""
+"""The commands, links and paths in the deployment guide."""
 
 from __future__ import annotations
 
 import re
 import shlex
-import subprocess
-from collections.abc import Iterator
-from contextlib import nullcontext, suppress
+from pathlib import Path
 
 import click
 import pytest
+from redis import Redis
+from redis.exceptions import AuthenticationError
 
-from tests.project.deploy.programs import DEPLOY, TOP, check_line
+from tests.project.deploy.helpers import DEPLOY, ROOT, parse_command, read_shell_blocks, run
+from tests.support.servers import Server, valkey
 
 README = (DEPLOY / "README.md").read_text("utf-8")
-TEXTS = [path for path in DEPLOY.rglob("*") if path.suffix in (".md", ".yml", ".yaml", ".conf", ".service", ".acl")]
-# What runs ``shampoo`` where the queue is, with the rest of the line as its arguments.
-LAUNCHERS = ("in_queue ", "kubectl -n shampoo exec deploy/serve -- shampoo ", "shampoo ")
 
 
-def blocks(text: str) -> Iterator[str]:
-    """Give the blocks of shell commands, continued lines joined."""
-    for block in re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
-        yield block.replace("\\\n", " ")
+def test_documented_commands_parse() -> None:
+    text = "\n".join(path.read_text("utf-8") for path in DEPLOY.rglob("*") if path.suffix in (".md", ".yml", ".yaml"))
+    lines = set(re.findall(r"(?:^|`|-- |^# +)shampoo ([^`>\n]+)", text, re.MULTILINE))
+    assert len(lines) > 20
+    for line in lines - {"work", "pump"}:  # mentioned in prose without their required arguments
+        parse_command(shlex.split(line.replace("NUMBER:LINK", f"1:{'0' * 40}"), comments=True))
 
 
-def lines() -> Iterator[str]:
-    """Give every line of ours that the folder's texts tell to type, in blocks, in sentences and in comments."""
-    for path in TEXTS:
-        text = path.read_text("utf-8")
-        for block in blocks(text):
-            yield from (line.strip() for line in block.splitlines())
-        yield from re.findall(r"`(shampoo [^`]+)`", text)
-        yield from re.findall(r"^# +(shampoo [a-z].+)$", text, re.MULTILINE)
-
-
-def arguments(line: str) -> list[str] | None:
-    """Give the arguments of a line of ours; None of a line of somebody else."""
-    start = next((start for start in LAUNCHERS if line.startswith(start)), None)
-    if start is None:
-        return None
-    words = shlex.split(line.removeprefix(start), comments=True)
-    return words[: words.index(">")] if ">" in words else words
-
-
-OURS = sorted({line: None for line in lines() if arguments(line) is not None})
-
-
-@pytest.mark.parametrize("line", OURS)
-def test_every_line_of_ours_is_understood(line: str) -> None:
-    words = arguments(line)
-    assert words
-    if words[-1] == "--help":
-        words.pop()
-    # In a sentence a command may be named without its arguments.
-    with suppress(click.MissingParameter) if len(words) == 1 else nullcontext():
-        check_line(words)
-
-
-def test_there_are_lines_to_look_at() -> None:
-    assert len(OURS) > 20
+@pytest.mark.parametrize("line", ["no-such-command", "principal add x --no-such-option"])
+def test_parser_rejects_invalid_commands(line: str) -> None:
     with pytest.raises(click.UsageError):
-        check_line(["principal", "add", "x", "--no-such-option"])
-    with pytest.raises(click.UsageError):
-        check_line(["no-such-command"])
+        parse_command(line.split())
 
 
-@pytest.mark.parametrize("block", list(blocks(README)), ids=lambda block: block.split("\n")[0][:40])
-def test_a_shell_can_read_every_block(block: str) -> None:
-    assert subprocess.run(["bash", "-n"], input=block.encode(), check=False, timeout=20).returncode == 0
-
-
-def test_every_link_leads_somewhere() -> None:
-    headings = {
-        re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")
-        for title in re.findall(r"^#+ (.+)$", README, re.MULTILINE)
-    }
+def test_links_resolve() -> None:
+    anchors = {title.lower().replace(" ", "-") for title in re.findall(r"^#+ (.+)$", README, re.MULTILINE)}
     for target in re.findall(r"\]\(([^)]+)\)", README):
-        path, _, place = target.partition("#")
-        assert not path or path.startswith("https://") or (DEPLOY / path).exists(), target
-        assert not place or path or place in headings, target
+        assert target[1:] in anchors if target.startswith("#") else (DEPLOY / target).exists(), target
 
 
-def test_every_file_that_a_block_takes_from_the_checkout_is_there() -> None:
-    made = {"deploy/kubernetes/secrets.yaml"}
-    for name in set(re.findall(r"(?<![\w/])deploy/[\w./*-]+", "\n".join(blocks(README)))) - made:
-        assert list(TOP.glob(name.rstrip("/"))) or name == "deploy/serve", name
+def test_shell_examples_refer_to_existing_files() -> None:
+    paths = set(re.findall(r"(?<!exec )\bdeploy/[\w./*-]+", "\n".join(read_shell_blocks())))
+    assert "deploy/redis/single.conf" in paths
+    for path in paths - {"deploy/kubernetes/secrets.yaml"}:
+        assert list(ROOT.glob(path.rstrip("/"))), path
+
+
+@pytest.mark.integration
+def test_shell_examples_are_valid_bash() -> None:
+    run("bash", "-nc", "\n".join(read_shell_blocks()))
+
+
+@pytest.mark.integration
+def test_acl_example_creates_users_and_disables_anonymous_access(tmp_path: Path) -> None:
+    (tmp_path / "deploy").symlink_to(DEPLOY)
+    (tmp_path / "users.acl").touch()
+    with Server(valkey(), tmp_path, "--aclfile", str(tmp_path / "users.acl")) as server:
+        run("bash", "-euc", next(block for block in read_shell_blocks() if "users.acl" in block), cwd=tmp_path)
+        server.call("ACL", "LOAD")
+        for role in ("client", "read", "server", "operator"):
+            password = (tmp_path / f"{role}.password").read_text("utf-8").strip()
+            with server.client(username=f"{role}-default", password=password) as client:
+                assert client.hgetall("shampoo:{default}:profile") == {}
+        with pytest.raises(AuthenticationError), Redis(server.host, server.port, retry=None) as anonymous:
+            anonymous.ping()
