@@ -24,8 +24,6 @@ ALL = INTEGRATION | {
     "systemd-analyze": "systemd",
     "strace": "strace",
     "faketime": "faketime",
-    "ip": "iproute2",
-    "nft": "nftables",
 }
 
 

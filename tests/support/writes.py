@@ -67,7 +67,7 @@ class Scenario:
         self.job = self.other_job = ""
 
     def last_event_id(self) -> int:
-        return full_history(self.queue)[-1].id
+        return int(full_history(self.queue)[-1].id)
 
     def events_after(self, event_id: int) -> list[str]:
         return [event.event for event in self.queue.shampoo.history(after=event_id, limit=1000)]

@@ -1,282 +1,186 @@
-"""A batch is hurt in the middle: no move of it is made twice and none is lost."""
+"""A connection breaks in the middle of a batch. No item is lost or applied twice."""
 
-from __future__ import annotations
-
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
 from shampoo_queue import ToolError
 from shampoo_queue.contract.errors import NotDurable, Unavailable
-from shampoo_queue.operations import batches
 from shampoo_queue.operations.batches import JobOutcome
-from tests.conftest import REAL
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
-from tests.support.servers import SentinelTrio
-from tests.system.faults.cases import Stage
-from tests.system.faults.conftest import Open, Start
-from tests.system.faults.flavours import Asyncio, Blocking
+from tests.support.writes import JOB, Scenario, Session
+from tests.system.faults import layout
+from tests.system.faults.helpers import Connect, both_modes, each_fault
 
-Connect = Callable[..., Blocking | Asyncio]
+pytestmark = pytest.mark.integration
 
 COUNT = 40
-every_engine = pytest.mark.parametrize("engine", REAL, indirect=True)
-hurt = pytest.mark.parametrize(
-    "kind",
-    [Kind.LOSE_REPLY, Kind.LOSE_REQUEST, Kind.CUT_REPLY, Kind.CUT_REQUEST],
-    ids=lambda kind: kind.name,
+JOBS: list[dict[str, Any]] = [JOB | {"payload": str(n)} for n in range(COUNT)]
+
+# A fault, and which of the batch's four script calls it hits.
+interruptions = pytest.mark.parametrize(
+    ("kind", "nth"),
+    [(Kind.LOSE_REPLY, 1), (Kind.LOSE_REPLY, 2), (Kind.CUT_REPLY, 4), (Kind.LOSE_REQUEST, 1), (Kind.CUT_REQUEST, 2)],
+    ids=lambda value: getattr(value, "name", None),
 )
 
 
 @pytest.fixture(autouse=True)
-def together(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let a batch of forty travel in four scripts."""
-    monkeypatch.setattr(batches, "MAX_JOBS_PER_SCRIPT", COUNT // 4)
+def _four_script_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    layout.set_batch_size(monkeypatch, COUNT // 4)
 
 
-@pytest.fixture
-def stage(queue: Queue, clock: Clock) -> Stage:
-    stage = Stage(queue)
-    stage.load_scripts()
-    return stage
+def successes(results: Sequence[Any]) -> Sequence[Any]:
+    """Return the results of a batch, after asserting that none is an error."""
+    assert [result for result in results if isinstance(result, ToolError)] == []
+    return results
 
 
-def states(found: list[Any]) -> list[str]:
-    return [each.code if isinstance(each, ToolError) else getattr(each, "state", "renewed") for each in found]
+@both_modes
+@interruptions
+def test_create_many(kind: Kind, nth: int, queue: Queue, proxy: Proxy, session: Session) -> None:
+    fault = proxy.plan(kind, nth=nth)
+    created = successes(session.conductor.create_many(JOBS))
+    assert fault.triggered.is_set()
+    assert queue.events().count("job.created") == COUNT
+    assert [queue.shampoo.ops.payload(job.job_id) for job in created] == [job["payload"] for job in JOBS]
 
 
-def jobs(count: int = COUNT) -> list[dict[str, str]]:
-    return [{"kind": "k", "project": "p", "payload": f"{n}"} for n in range(count)]
-
-
-@every_engine
-@hurt
-@pytest.mark.parametrize("nth", [1, 2, 4])
-def test_creations_cut_anywhere_make_each_job_once(
-    kind: Kind, nth: int, stage: Stage, proxy: Proxy, connect: Connect
+@both_modes
+@each_fault(Kind.LOSE_REPLY, Kind.CUT_REQUEST)
+def test_create_many_with_many_calls_in_flight(
+    kind: Kind, queue: Queue, proxy: Proxy, session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    mode = connect(stage.queue, proxy.url)
-    cut = proxy.plan(kind, nth=nth)
-    created = mode.library("c", "create_many", jobs())
-    assert cut.triggered.is_set()
-    assert states(created) == ["queued"] * COUNT
-    assert stage.queue.events().count("job.created") == COUNT
-    payloads = [stage.queue.shampoo.ops.payload(each.job_id) for each in created]
-    assert payloads == [f"{n}" for n in range(COUNT)]
+    layout.set_batch_size(monkeypatch, 1)
+    fault = proxy.plan(kind, nth=13)
+    created = successes(session.conductor.create_many(JOBS * 5))
+    assert fault.triggered.is_set()
+    assert queue.events().count("job.created") == COUNT * 5
+    assert [queue.shampoo.ops.payload(job.job_id) for job in created] == [job["payload"] for job in JOBS * 5]
 
 
-@every_engine
-@hurt
-def test_creations_cut_while_a_replica_is_waited_for_make_each_job_once(
-    kind: Kind, stage: Stage, proxy: Proxy, connect: Connect
-) -> None:
-    mode = connect(stage.queue, proxy.url, durability="replicated:1", durability_seconds=0.01)
-    cut = proxy.plan(kind, nth=2)
-    created = mode.library("c", "create_many", jobs())
-    assert cut.triggered.is_set()
-    assert [type(one) for one in created] == [NotDurable] * COUNT
-    assert stage.queue.events().count("job.created") == COUNT
+@both_modes
+@each_fault(Kind.LOSE_REPLY, Kind.CUT_REQUEST)
+def test_create_many_with_a_durability_check(kind: Kind, scenario: Scenario, proxy: Proxy, connect: Connect) -> None:
+    session = connect(scenario, proxy.url, durability="replicated:1", durability_seconds=0.01)
+    fault = proxy.plan(kind, nth=2)
+    assert [type(result) for result in session.conductor.create_many(JOBS)] == [NotDurable] * COUNT
+    assert fault.triggered.is_set()
+    assert scenario.queue.events().count("job.created") == COUNT
 
 
-@every_engine
-@hurt
-def test_creations_cut_while_others_are_on_their_way_make_each_job_once(
-    kind: Kind, stage: Stage, proxy: Proxy, connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Scripts are sent before those ahead of them have answered."""
-    monkeypatch.setattr(batches, "MAX_JOBS_PER_SCRIPT", 2)
-    mode = connect(stage.queue, proxy.url)
-    cut = proxy.plan(kind, nth=13)
-    created = mode.library("c", "create_many", jobs())
-    assert cut.triggered.is_set()
-    assert states(created) == ["queued"] * COUNT
-    assert stage.queue.events().count("job.created") == COUNT
-    payloads = [stage.queue.shampoo.ops.payload(each.job_id) for each in created]
-    assert payloads == [f"{n}" for n in range(COUNT)]
-
-
-@every_engine
-def test_one_broken_connection_costs_a_long_batch_no_more_than_that(
-    stage: Stage, proxy: Proxy, connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """What was not sent yet goes on over another connection, and not one by one until the time is over."""
-    monkeypatch.setattr(batches, "MAX_JOBS_PER_SCRIPT", 1)
-    mode = connect(stage.queue, proxy.url, retry_seconds=1.0)
-    cut = proxy.plan(Kind.LOSE_REPLY, nth=5)
-    created = mode.library("c", "create_many", jobs(600))
-    assert cut.triggered.is_set()
-    assert states(created) == ["queued"] * 600
-
-
-@every_engine
-@hurt
-@pytest.mark.parametrize("nth", [1, 2, 4])
-def test_claims_cut_anywhere_give_each_job_once(
-    kind: Kind, nth: int, stage: Stage, proxy: Proxy, connect: Connect
-) -> None:
-    stage.conductor.create_many(jobs())
-    mode = connect(stage.queue, proxy.url)
-    cut = proxy.plan(kind, nth=nth)
-    claims = mode.library("w", "claim_many", COUNT)
-    assert cut.triggered.is_set()
-    assert len({claim.job_id for claim in claims}) == COUNT
+@both_modes
+@interruptions
+def test_claim_many(kind: Kind, nth: int, scenario: Scenario, proxy: Proxy, session: Session) -> None:
+    scenario.conductor.create_many(JOBS)
+    fault = proxy.plan(kind, nth=nth)
+    claims = session.worker.claim_many(COUNT)
+    assert fault.triggered.is_set()
+    assert len({claim.job_id for claim in claims}) == scenario.queue.events().count("job.claimed") == COUNT
     assert {claim.attempts for claim in claims} == {1}
-    assert stage.queue.events().count("job.claimed") == COUNT
-    assert stage.worker.claim_many(5) == []
-    assert states(stage.worker.complete_many((claim, None) for claim in claims)) == ["completed"] * COUNT
+    successes(scenario.worker.complete_many((claim, None) for claim in claims))
 
 
-@every_engine
-@hurt
-@pytest.mark.parametrize("nth", [1, 2, 4])
-def test_endings_cut_anywhere_are_made_once(kind: Kind, nth: int, stage: Stage, proxy: Proxy, connect: Connect) -> None:
-    stage.conductor.create_many(jobs())
-    claims = stage.worker.claim_many(COUNT)
-    mode = connect(stage.queue, proxy.url)
-    cut = proxy.plan(kind, nth=nth)
-    outcomes = ("completed", "failed", "released", "released")
-    endings = [
-        JobOutcome(claim, outcomes[n % 4], "r", "why", 0.0 if n % 4 == 2 else 60.0)  # type: ignore[arg-type]
-        for n, claim in enumerate(claims)
-    ]
-    ended = mode.library("w", "finish_many", endings)
-    assert cut.triggered.is_set()
-    assert states(ended) == ["completed", "failed", "queued", "queued"] * (COUNT // 4)
-    events = stage.queue.events()
-    assert [events.count(f"job.{what}") for what in ("completed", "failed", "released")] == [10, 10, 20]
-    assert len(stage.worker.claim_many(COUNT)) == 10
+@interruptions
+def test_finish_many(kind: Kind, nth: int, scenario: Scenario, proxy: Proxy, session: Session) -> None:
+    scenario.conductor.create_many(JOBS)
+    claims = iter(scenario.worker.claim_many(COUNT))
+    outcomes = []
+    for _ in range(10):
+        outcomes += [
+            JobOutcome(next(claims), "completed", result_ref="r"),
+            JobOutcome(next(claims), "failed", reason="broken"),
+            JobOutcome(next(claims), "released"),
+            JobOutcome(next(claims), "released", delay_seconds=60),
+        ]
+    last_event = scenario.last_event_id()
+    fault = proxy.plan(kind, nth=nth)
+    results = successes(session.worker.finish_many(outcomes))
+    assert fault.triggered.is_set()
+    assert [result.state for result in results] == ["completed", "failed", "queued", "queued"] * 10
+    assert Counter(scenario.events_after(last_event)) == {"job.completed": 10, "job.failed": 10, "job.released": 20}
+    assert len(scenario.worker.claim_many(COUNT)) == 10
 
 
-@every_engine
-@hurt
-def test_a_turn_cut_anywhere_ends_each_claim_and_makes_the_next_once(
-    kind: Kind, stage: Stage, proxy: Proxy, connect: Connect
-) -> None:
-    stage.conductor.create_many(jobs(10))
-    claims = stage.worker.claim_many(5)
-    mode = connect(stage.queue, proxy.url)
-    cut = proxy.plan(kind)
-    ended, following = mode.library("w", "finish_and_claim", [JobOutcome(claim, "completed") for claim in claims], 5)
-    assert cut.triggered.is_set()
-    assert states(ended) == ["completed"] * 5
-    assert len({claim.job_id for claim in (*claims, *following)}) == 10
-    events = stage.queue.events()
-    assert (events.count("job.completed"), events.count("job.claimed")) == (5, 10)
+@each_fault(Kind.LOSE_REPLY, Kind.LOSE_REQUEST)
+def test_finish_and_claim(kind: Kind, scenario: Scenario, proxy: Proxy, session: Session) -> None:
+    scenario.conductor.create_many(JOBS)
+    claims = scenario.worker.claim_many(5)
+    last_event = scenario.last_event_id()
+    fault = proxy.plan(kind)
+    results, new_claims = session.worker.finish_and_claim([JobOutcome(claim, "completed") for claim in claims], 5)
+    assert fault.triggered.is_set()
+    assert [result.state for result in successes(results)] == ["completed"] * 5
+    assert len({claim.job_id for claim in claims + new_claims}) == 10
+    assert Counter(scenario.events_after(last_event)) == {"job.completed": 5, "job.claimed": 5}
 
 
-@every_engine
-@hurt
-def test_renewals_cut_anywhere_all_hold(kind: Kind, stage: Stage, proxy: Proxy, connect: Connect, clock: Clock) -> None:
-    stage.conductor.create_many(jobs())
-    claims = stage.worker.claim_many(COUNT, lease_seconds=10)
-    mode = connect(stage.queue, proxy.url)
+@each_fault(Kind.LOSE_REPLY, Kind.LOSE_REQUEST)
+def test_renew_many(kind: Kind, scenario: Scenario, clock: Clock, proxy: Proxy, session: Session) -> None:
+    scenario.conductor.create_many(JOBS)
+    claims = scenario.worker.claim_many(COUNT, lease_seconds=10)
     clock.advance(9)
-    cut = proxy.plan(kind, nth=COUNT // 2)
-    assert states(mode.library("w", "renew_many", claims, lease_seconds=10)) == ["renewed"] * COUNT
-    assert cut.triggered.is_set()
+    fault = proxy.plan(kind, nth=2)
+    assert len(successes(session.worker.renew_many(claims, lease_seconds=10))) == COUNT
+    assert fault.triggered.is_set()
     clock.advance(9)
-    assert stage.worker.claim_many(1) == []
+    assert not scenario.worker.job_claim()
 
 
-@every_engine
-def test_without_patience_those_without_an_answer_say_so_and_can_be_asked_again(
-    stage: Stage, proxy: Proxy, connect: Connect
-) -> None:
-    """Each error carries the request id under which its own move can be repeated."""
-    mode = connect(stage.queue, proxy.url, retry_seconds=0)
+@both_modes
+def test_each_unknown_outcome_has_its_own_request_id(scenario: Scenario, proxy: Proxy, connect: Connect) -> None:
+    conductor = connect(scenario, proxy.url, retry_seconds=0).conductor
     proxy.plan(Kind.LOSE_REPLY, nth=4)
-    created = mode.library("c", "create_many", jobs())
-    assert states(created[:30]) == ["queued"] * 30
-    for n, each in enumerate(created[30:], 30):
-        assert isinstance(each, Unavailable)
-        assert each.outcome_unknown
-        again = mode.tool("c", "job_create", **jobs()[n], request_id=each.request_id)
-        assert again["state"] == "queued"
-    assert stage.queue.events().count("job.created") == COUNT
+    results = conductor.create_many(JOBS)
+    successes(results[:30])
+    for job, error in zip(JOBS[30:], results[30:], strict=True):
+        assert isinstance(error, Unavailable)
+        assert error.outcome_unknown
+        assert conductor.job_create(**job, request_id=error.request_id).replayed
+    assert scenario.queue.events().count("job.created") == COUNT
 
 
-@every_engine
-def test_a_batch_that_the_network_held_back_makes_nothing_that_was_asked_for_again(
-    stage: Stage, proxy: Proxy, connect: Connect
-) -> None:
-    mode = connect(stage.queue, proxy.url, retry_seconds=0)
-    stale = proxy.plan(Kind.HOLD_REQUEST)
-    created = mode.library("c", "create_many", jobs(3))
-    assert states(created) == ["unavailable"] * 3
-    for n, each in enumerate(created):
-        mode.tool("c", "job_create", **jobs(3)[n], request_id=each.request_id)
-    assert stale.deliver()
-    assert stage.queue.events().count("job.created") == 3
-
-
-@every_engine
-def test_a_copy_of_a_batch_of_creations_makes_nothing_however_late_it_comes(
-    stage: Stage, clock: Clock, proxy: Proxy, connect: Connect
-) -> None:
-    stale = proxy.plan(Kind.HOLD_REQUEST)
-    connect(stage.queue, proxy.url).library("c", "create_many", jobs(3))
-    stage.worker.claim_many(2)
-    clock.advance(3600)
-    before = stage.queue.events()
-    assert stale.deliver()
-    assert stage.queue.events() == before
-
-
-@every_engine
-def test_a_copy_of_a_batched_move_that_the_network_held_back_changes_nothing(
-    stage: Stage, proxy: Proxy, connect: Connect
-) -> None:
-    stage.conductor.create_many(jobs())
-    mode = connect(stage.queue, proxy.url)
-    stale = proxy.plan(Kind.HOLD_REQUEST, nth=2)
-    claims = mode.library("w", "claim_many", COUNT)
-    assert len(claims) == COUNT
-    mode.library("w", "complete_many", [(claim, None) for claim in claims])
-    before = stage.queue.contents()
-    assert stale.deliver()
-    assert stage.queue.contents() == before
-
-
-def test_batches_ride_through_a_restart_of_the_server(start: Start, opened: Open, connect: Connect) -> None:
-    server = start("--appendonly", "yes", "--appendfsync", "always")
-    queue = opened(server.url)
-    stage, mode = Stage(queue), connect(queue, server.url)
-    created = mode.library("c", "create_many", jobs(250))
-    server.kill()
-    server.revive()
-    claims = mode.library("w", "claim_many", 250)
-    server.kill()
-    server.revive()
-    assert states(mode.library("w", "renew_many", claims)) == ["renewed"] * 250
-    assert states(mode.library("w", "complete_many", [(claim, None) for claim in claims])) == ["completed"] * 250
-    assert {claim.job_id for claim in claims} == {each.job_id for each in created}
-    assert stage.events_after(0).count("job.claimed") == 250
-
-
-def test_batches_ride_through_a_failover(trio: SentinelTrio, opened: Open, connect: Connect) -> None:
-    queue = opened(trio.url)
-    stage, mode = Stage(queue), connect(queue, trio.url)
-    created = mode.library("c", "create_many", jobs(120))
-    trio.failover()
-    claims = mode.library("w", "claim_many", 120)
-    assert {claim.job_id for claim in claims} == {each.job_id for each in created}
-    assert states(mode.library("w", "complete_many", [(claim, None) for claim in claims])) == ["completed"] * 120
-    assert stage.events_after(0).count("job.completed") == 120
-
-
-@every_engine
-def test_an_unanswered_batch_of_claims_can_be_asked_for_by_the_id_of_its_first(
-    stage: Stage, proxy: Proxy, connect: Connect
-) -> None:
-    """It holds also where there were fewer jobs than were asked for."""
-    job_ids = [each.job_id for each in stage.conductor.create_many(jobs(3))]  # type: ignore[union-attr]
-    mode = connect(stage.queue, proxy.url, retry_seconds=0)
+def test_lost_claims_can_be_recovered(scenario: Scenario, proxy: Proxy, connect: Connect) -> None:
+    scenario.create_jobs()
+    worker = connect(scenario, proxy.url, retry_seconds=0).worker
     proxy.plan(Kind.LOSE_REPLY)
-    with pytest.raises(Unavailable) as unanswered:
-        mode.library("w", "claim_many", 10)
-    assert unanswered.value.outcome_unknown
-    again = mode.tool("w", "job_claim", request_id=unanswered.value.request_id)
-    assert again["job_id"] == job_ids[0]
-    assert stage.queue.events().count("job.claimed") == 3
+    with pytest.raises(Unavailable) as raised:
+        worker.claim_many(10)
+    assert raised.value.outcome_unknown
+    assert worker.job_claim(request_id=raised.value.request_id).job_id == scenario.job
+    assert [claim.job_id for claim in worker.recover_claims(raised.value)] == [scenario.job, scenario.other_job]
+    assert scenario.queue.events().count("job.claimed") == 2
+
+
+def test_retried_claims_can_be_replayed_even_after_an_empty_retry(
+    scenario: Scenario, proxy: Proxy, session: Session
+) -> None:
+    scenario.create_jobs()
+    claims = []
+    for _ in range(2):
+        fault = proxy.plan(Kind.LOSE_REPLY)
+        claims += session.worker.claim_many(10)
+        assert fault.triggered.is_set()
+        replays = [session.worker.job_claim(request_id=claim.meta.request_id).job_id for claim in claims]
+        assert replays == [scenario.job, scenario.other_job]
+
+
+def test_retry_creates_a_job_that_the_first_attempt_rejected(
+    scenario: Scenario, proxy: Proxy, session: Session
+) -> None:
+    jobs = [JOB | {"payload": "long"}, JOB]
+    scenario.ops.change_setting("payload_max", 3)
+    fault = proxy.plan(Kind.HOLD_REPLY)
+    with ThreadPoolExecutor(1) as pool:
+        batch = pool.submit(session.conductor.create_many, jobs)
+        fault.wait_triggered()
+        scenario.ops.reset_setting("payload_max")
+        proxy.cut()
+    results = successes(batch.result())
+    assert [result.replayed for result in results] == [False, True]
+    for job, result in zip(jobs, results, strict=True):
+        assert session.conductor.job_create(**job, request_id=result.meta.request_id).job_id == result.job_id

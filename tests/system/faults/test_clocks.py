@@ -1,221 +1,158 @@
-"""Clocks of clients are wrong, and the server's clock jumps; leases follow the server's clock alone."""
+"""Client clocks are wrong, or the server's clock jumps. Leases follow only the server's clock."""
 
-from __future__ import annotations
-
-import threading
+import itertools
+import subprocess
+import sys
 import time
-from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from datetime import UTC, datetime
+from datetime import datetime
+from functools import partial
+from pathlib import Path
 
 import pytest
 
-from shampoo_queue.contract.errors import LeaseExpired, Unavailable
-from tests.conftest import REAL
+from shampoo_queue.contract.errors import LeaseExpired
+from tests.support.load import RetryingLoad, full_history
+from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
-from tests.system.faults.cases import Stage, call_every_tool
-from tests.system.faults.conftest import Open, Start
-from tests.system.faults.flavours import Blocking
-from tests.system.faults.processes import Child, Nursery
+from tests.support.servers import Server, wait_until
+from tests.support.writes import JOB, Scenario, Session, call_every_tool
+from tests.system.faults import injection
+from tests.system.faults.helpers import OpenScenario, both_servers
+
+pytestmark = pytest.mark.integration
 
 HOUR = 3600
-SKEWS = {"slow": -HOUR, "right": 0, "fast": HOUR}
-NONE = {"claimed": False}
 
-every_engine = pytest.mark.parametrize("engine", REAL, indirect=True)
+SKEWED_WORKER = """
+import sys, time
+from shampoo_queue import Shampoo
 
-
-@pytest.fixture
-def stage(queue: Queue, clock: Clock) -> Stage:
-    return Stage(queue)
-
-
-# Clocks of clients ----------------------------------------------------------------------------------------------
-
-
-@pytest.fixture(scope="module")
-def nurseries() -> Iterator[dict[str, Nursery]]:
-    """Processes whose wall clock is an hour slow, right, and an hour fast."""
-    with ExitStack() as stack:
-        yield {name: stack.enter_context(Nursery(skew)) for name, skew in SKEWS.items()}
+with Shampoo.connect(sys.argv[1], profile=sys.argv[2]) as shampoo:
+    worker = shampoo.client("w2")
+    claim = worker.call("job_claim", {"lease_seconds": 60})
+    assert not worker.job_claim(), "took over a live lease"
+    worker.job_complete(job_id=claim["job_id"], outcome="completed")
+    print(time.time(), claim["lease_until"])
+"""
 
 
-@pytest.fixture
-def skewed(stage: Stage, nurseries: dict[str, Nursery]) -> dict[str, Child]:
-    """A process of each clock, all in the name of one principal."""
-    queue = stage.queue
-    order = ("caller", queue.engine.url, queue.profile, "w", "skewed", str(queue.lua_folder))
-    return {name: nursery.fork(*order) for name, nursery in nurseries.items()}
+def server_time_ms(queue: Queue) -> int:
+    seconds, microseconds = map(int, queue.command("TIME"))
+    return seconds * 1000 + microseconds // 1000
 
 
-def iso(milliseconds: int) -> str:
-    stamp = datetime.fromtimestamp(milliseconds / 1000, UTC)
-    return f"{stamp:%Y-%m-%dT%H:%M:%S}.{milliseconds % 1000:03d}Z"
+def parse_ms(timestamp: str) -> int:
+    return round(datetime.fromisoformat(timestamp).timestamp() * 1000)
 
 
-@every_engine
-def test_a_lease_ends_by_the_servers_clock_whatever_the_clients_believe(
-    stage: Stage, clock: Clock, skewed: dict[str, Child]
-) -> None:
-    """Field report 25: no early takeover, no late one, and ``lease_until`` is the server's for every reader."""
-    assert {name: round((child.call("lane_list")["now"] - time.time()) / HOUR) for name, child in skewed.items()} == {
-        "slow": -1,
-        "right": 0,
-        "fast": 1,
-    }
-    for owner in SKEWS:
-        stage.job = stage.conductor.job_create(kind=owner, project="p").job_id
-        claim = skewed[owner].call("job_claim", kind=owner, lease_seconds=60)
-        lease_until = iso(clock.now + 60_000)
-        assert claim["answer"]["lease_until"] == lease_until
-        assert stage.queue.shampoo.ops.job(stage.job)["lease_until"] == lease_until  # type: ignore[index]
-        clock.advance(59.999)
-        for other in SKEWS:
-            assert skewed[other].call("job_claim", kind=owner)["answer"] == NONE
-        clock.advance(0.001)
-        late = skewed[owner].call("job_complete", {"fence": claim["fence"]}, job_id=stage.job, outcome="completed")
-        assert late == {"error": "lease_expired"}
-        taken = skewed["right"].call("job_claim", kind=owner, lease_seconds=60)
-        assert (taken["answer"]["job_id"], taken["answer"]["attempts"]) == (stage.job, 2)
-
-
-@every_engine
-def test_an_owner_completes_until_the_last_millisecond_whatever_its_clock(
-    stage: Stage, clock: Clock, skewed: dict[str, Child]
-) -> None:
-    """Field report 25: just before the lease ends, a completion is in time."""
-    for owner, child in skewed.items():
-        stage.job = stage.conductor.job_create(kind=owner, project="p").job_id
-        claim = child.call("job_claim", kind=owner, lease_seconds=60)
-        clock.advance(59.999)
-        done = child.call("job_complete", {"fence": claim["fence"]}, job_id=stage.job, outcome="completed")
-        assert done["answer"] == {"job_id": stage.job, "state": "completed"}
-
-
-# The server's clock ---------------------------------------------------------------------------------------------
-
-
-@every_engine
-def test_an_instant_is_the_servers_own_to_the_millisecond(queue: Queue) -> None:
-    def read() -> int:
-        seconds, microseconds = map(int, queue.command("TIME"))
-        return seconds * 1000 + microseconds // 1000
-
-    conductor = queue.principal("c", "p", conductor=True)
+def test_timestamps_are_the_servers_time_in_milliseconds(queue: Queue) -> None:
+    conductor = Scenario(queue).conductor
     for _ in range(3):
-        before = read()
-        (job_id,) = queue.create(conductor, project="p")
-        assert before <= int(queue.command("HGET", queue.key("job", job_id), "created_at")) <= read()
+        before = server_time_ms(queue)
+        job = conductor.job_create(**JOB)
+        after = server_time_ms(queue)
+        assert before <= parse_ms(queue.shampoo.history(job.job_id)[0]["at"]) <= after
 
 
-@every_engine
-def test_a_clock_set_back_keeps_a_job_from_nobody_longer_than_its_lease_and_the_step(
-    stage: Stage, clock: Clock
-) -> None:
-    """Field report 26: the owner may still complete and release; the lease ends when the clock comes by again."""
-    stage.queued()
-    first, second = (stage.worker.job_claim(lease_seconds=300) for _ in range(2))
+@pytest.mark.slow
+@pytest.mark.parametrize("hours", [-1, 1])
+def test_leases_ignore_the_clients_clock(hours: int, queue: Queue, tmp_path: Path) -> None:
+    Scenario(queue).claim_job()
+    wall_clock = injection.WallClock(tmp_path)
+    wall_clock.set_offset(hours * HOUR)
+    before = server_time_ms(queue)
+    command = [wall_clock.wrap(sys.executable), "-c", SKEWED_WORKER, queue.engine.url, queue.profile]
+    client_time, lease_until = subprocess.check_output(command, text=True).split()
+    assert round((float(client_time) - time.time()) / HOUR) == hours
+    assert before <= parse_ms(lease_until) - 60_000 <= server_time_ms(queue)
+
+
+def test_retry_deadline_ignores_the_wall_clock(proxy: Proxy, session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "time", partial(next, itertools.count(time.time(), HOUR)))
+    proxy.plan(Kind.LOSE_REPLY)
+    assert session.conductor.job_create(**JOB).replayed
+
+
+def test_backward_jump_extends_only_existing_leases(scenario: Scenario, clock: Clock) -> None:
+    scenario.create_jobs()
+    worker = scenario.worker
+    first, second = worker.claim_many(2, lease_seconds=300)
     clock.advance(-HOUR)
-    assert not stage.worker.job_claim()
-    assert stage.worker.job_release(job_id=second.job_id, fence=second.fence).state == "queued"
-    assert stage.worker.job_claim(lease_seconds=300).job_id == second.job_id  # released by the clock of the moment
+    assert not worker.job_claim()
+    worker.release(second)
+    assert worker.job_claim(lease_seconds=300).job_id == second.job_id
     clock.advance(HOUR + 299.999)
-    assert stage.worker.job_claim().job_id == second.job_id
-    assert not stage.worker.job_claim()
+    assert worker.job_claim().job_id == second.job_id
+    assert not worker.job_claim()
     clock.advance(0.001)
-    assert stage.worker.job_claim().job_id == first.job_id
+    assert worker.job_claim().job_id == first.job_id
 
 
-@every_engine
-def test_a_job_queued_before_the_clock_was_set_back_waits_no_longer_than_the_step(stage: Stage, clock: Clock) -> None:
-    """Field report 26: and what is created meanwhile is not held up by it."""
-    stage.queued()
+def test_backward_jump_delays_queued_jobs_by_at_most_its_length(scenario: Scenario, clock: Clock) -> None:
+    scenario.create_jobs()
     clock.advance(-HOUR)
-    fresh = stage.queue.create(stage.conductor, project="p")
-    claimed = []
-    while claim := stage.worker.job_claim():
-        claimed.append(claim.job_id)
-    assert fresh[0] in claimed
+    new_job = scenario.conductor.job_create(**JOB).job_id
+    assert new_job in {claim.job_id for claim in scenario.worker.claim_many(3)}
     clock.advance(HOUR)
-    while claim := stage.worker.job_claim(lease_seconds=3600):
-        claimed.append(claim.job_id)
-    assert {stage.job, stage.other} <= set(claimed)
+    assert {scenario.job, scenario.other_job} <= {claim.job_id for claim in scenario.worker.claim_many(3)}
 
 
-@every_engine
-def test_every_tool_works_and_fences_rise_while_the_clock_is_set_back(stage: Stage, clock: Clock) -> None:
-    """Field report 26: nothing crashes on a negative duration, and the history keeps the order of what happened."""
-    stage.queued()
-    stage.queue.shampoo.ops.cancel(stage.other, "out of the way")
-    mode = Blocking(stage.queue, stage.queue.engine.url)
-    fences = [stage.worker.job_claim().fence]
-    for _ in range(3):
+def test_fences_increase_across_backward_jumps(scenario: Scenario, clock: Clock) -> None:
+    scenario.conductor.job_create(**JOB)
+    fence = 0
+    for _ in range(4):
+        claim = scenario.worker.job_claim()
+        assert claim.fence and claim.fence > fence
+        fence = claim.fence
         clock.advance(-HOUR)
-        stage.worker.job_release(job_id=stage.job)
-        fences.append(stage.worker.job_claim().fence)
-    assert fences == sorted({fence for fence in fences if fence})
-    stage.queue.shampoo.ops.cancel(stage.job, "done with")
-    call_every_tool(mode, stage)
-    mode.close()
-    events = stage.queue.shampoo.history(limit=1000)
-    assert [event.id for event in events] == list(range(1, len(events) + 1))
-    stamps = [event["at"] for event in events]
-    assert stamps != sorted(stamps)
+        scenario.worker.release(claim)
 
 
-@every_engine
-def test_a_clock_set_forward_ends_leases_at_once_and_each_job_still_has_one_winner(stage: Stage, clock: Clock) -> None:
-    """Field report 26: the whole backlog expires together."""
-    jobs = stage.queue.create(stage.conductor, 10, project="p")
-    late = [stage.worker.job_claim(lease_seconds=300) for _ in jobs]
+def test_every_tool_works_after_a_backward_jump(scenario: Scenario, clock: Clock, session: Session) -> None:
     clock.advance(-HOUR)
-    clock.advance(2 * HOUR)
+    call_every_tool(session, scenario)
+    history = full_history(scenario.queue)
+    assert [event.id for event in history] == list(range(1, len(history) + 1))
+    assert history[0]["at"] > history[-1]["at"]
+
+
+def test_request_ids_survive_a_backward_jump(scenario: Scenario, clock: Clock) -> None:
+    job = scenario.conductor.job_create(**JOB, request_id="mine")
+    clock.advance(-HOUR)
+    assert scenario.conductor.job_create(**JOB, request_id="mine").job_id == job.job_id
+    assert scenario.queue.events().count("job.created") == 1
+
+
+def test_forward_jump_expires_all_leases_and_each_is_taken_over_once(scenario: Scenario, clock: Clock) -> None:
+    scenario.conductor.create_many([JOB] * 10)
+    expired = scenario.worker.claim_many(10)
+    clock.advance(HOUR)
     with pytest.raises(LeaseExpired):
-        stage.worker.job_complete(job_id=late[0].job_id, outcome="completed")
-    won: list[str] = []
-    meet = threading.Barrier(4)
-
-    def claim() -> None:
-        meet.wait(60)
-        while found := stage.worker.job_claim(lease_seconds=300):
-            won.append(found.job_id)
-
-    claimers = [threading.Thread(target=claim) for _ in range(4)]
-    for claimer in claimers:
-        claimer.start()
-    for claimer in claimers:
-        claimer.join()
-    assert sorted(won) == sorted(jobs)
-    assert stage.queue.events().count("job.reclaimed") == len(jobs)
+        scenario.worker.complete(expired[0])
+    with ThreadPoolExecutor(4) as pool:
+        claims = list(pool.map(lambda _: scenario.worker.job_claim(), range(20)))
+    assert sorted(claim.job_id for claim in claims if claim) == sorted(claim.job_id for claim in expired)
+    assert scenario.queue.events().count("job.reclaimed") == 10
 
 
-@every_engine
-def test_remembered_answers_survive_a_step_of_the_clock(stage: Stage, clock: Clock) -> None:
-    """Field report 26: a repeat under its request id within the step makes no second job."""
-    job = {"kind": "k", "project": "p"}
-    first = stage.conductor.call("job_create", job, request_id="mine")
-    clock.advance(-HOUR)
-    assert stage.conductor.call("job_create", job, request_id="mine") == first
-    assert stage.queue.events().count("job.created") == 1
-
-
-@pytest.mark.parametrize("binary", ["redis"], indirect=True)
-@pytest.mark.parametrize("step", [-HOUR, HOUR])
-def test_the_wait_of_the_library_does_not_follow_the_wall_clock(
-    step: int, start: Start, opened: Open, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.slow
+@both_servers
+def test_load_survives_jumps_of_a_real_servers_clock(
+    binary: str, tmp_path: Path, cleanup: ExitStack, open_scenario: OpenScenario
 ) -> None:
-    """Field report 26: the retry time is measured by a clock that nobody sets."""
-    server = start()
-    stage = Stage(opened(server.url))
-    mode = Blocking(stage.queue, server.url, retry_seconds=1)
-    server.kill()
-    real = time.time
-    steps = iter(range(1, 1_000_000))
-    monkeypatch.setattr(time, "time", lambda: real() + step * next(steps))
-    began = time.monotonic()
-    with pytest.raises(Unavailable):
-        mode.tool("c", "lane_list")
-    assert 0.3 < time.monotonic() - began < 60
-    monkeypatch.undo()
-    mode.close()
-    server.start()
+    wall_clock = injection.WallClock(tmp_path)
+    server = cleanup.enter_context(Server(wall_clock.wrap(binary), tmp_path))
+    queue = open_scenario(server.url).queue
+
+    def set_offset(hours: int) -> None:
+        wall_clock.set_offset(hours * HOUR)
+        wait_until(lambda: round((server_time_ms(queue) / 1000 - time.time()) / HOUR) == hours, "the clock jumps")
+
+    with RetryingLoad(server.url, queue.profile, leases_may_expire=True) as load:
+        for hours in (1, 0, -1, 0, 2, 0, -2, 0):
+            set_offset(hours)
+            load.wait_for_progress()
+    set_offset(3)  # Jobs created while the clock was ahead are not claimable earlier.
+    load.drain_and_check(queue)

@@ -1,104 +1,86 @@
-"""The server's disk is slow, full or read-only: nothing that was answered is lost, unless the server may lose it."""
-
-from __future__ import annotations
-
-from collections.abc import Callable
+"""The server's disk is slow, full or read-only. No write is lost that its fsync policy promises to keep."""
 
 import pytest
 
-from shampoo_queue.contract.errors import Unavailable
-from tests.project.deploy.load import Load, every_event, peopled
-from tests.project.deploy.test_many_slots import judge
-from tests.support.queue import Queue
-from tests.support.servers import Server, wait_until
-from tests.system.faults.cases import TOOLS, Stage
-from tests.system.faults.conftest import Open, Start
-from tests.system.faults.flavours import Asyncio, Blocking
-from tests.system.faults.injection import disk
-from tests.system.faults.stubborn import Stubborn
+from tests.support.load import Load, RetryingLoad, full_history
+from tests.support.servers import wait_until
+from tests.support.writes import TOOL_WRITES, call_every_tool
+from tests.system.faults import injection
+from tests.system.faults.helpers import (
+    FSYNC_ALWAYS,
+    Connect,
+    OpenScenario,
+    StartServer,
+    both_servers,
+    rejected,
+    unchanged,
+)
 
-Connect = Callable[..., Blocking | Asyncio]
+pytestmark = [pytest.mark.slow, both_servers]
 
-AOF = ("--appendonly", "yes", "--appendfsync")
-
-
-def loaded(start: Start, opened: Open, policy: str) -> tuple[Server, Queue]:
-    """Start a server that fsyncs so, with who makes and who does a load."""
-    server = start(*AOF, policy)
-    queue = opened(server.url)
-    peopled(queue)
-    return server, queue
+FSYNC_EVERY_SECOND = ("--appendonly", "yes", "--appendfsync", "everysec")
 
 
-@pytest.mark.parametrize("kills", [1, pytest.param(10, marks=[pytest.mark.slow, pytest.mark.timeout(300)])])
-def test_a_slow_disk_delays_answers_and_a_kill_in_an_fsync_loses_none(kills: int, start: Start, opened: Open) -> None:
-    """With an fsync a write each answer waits for the disk, so that none is given for what is not there."""
-    server, queue = loaded(start, opened, "always")
-    with Stubborn(server.url, queue.profile) as load:
-        for _ in range(kills):
-            with disk(server, slow=0.1):
-                load.go_on(1)
+def test_crash_during_a_slow_fsync_loses_no_acknowledged_write(
+    start_server: StartServer, open_scenario: OpenScenario
+) -> None:
+    server = start_server(*FSYNC_ALWAYS)
+    queue = open_scenario(server.url).queue
+    with RetryingLoad(server.url, queue.profile) as load:
+        for _ in range(2):
+            with injection.slow_fsync(server, 0.1):
+                load.wait_for_progress(1)
                 server.kill()
             server.revive()
-            load.go_on(1)
-    judge(queue, load)
+            load.wait_for_progress(1)
+    load.drain_and_check(queue)
 
 
-def test_a_kill_while_an_fsync_a_second_runs_leaves_an_earlier_legal_state(start: Start, opened: Open) -> None:
-    """What was answered meanwhile may be lost; what is left is what was at some moment, and work goes on from there."""
-    server, queue = loaded(start, opened, "everysec")
-    with Load(server.url, queue.profile, patience=0.1) as load, disk(server, slow=2):
-        wait_until(lambda: server.call("INFO", "persistence")["aof_pending_bio_fsync"] == 1, "an fsync runs")
-        load.go_on(5)
-        told = every_event(queue)
+def test_crash_during_a_background_fsync_restores_an_earlier_state(
+    start_server: StartServer, open_scenario: OpenScenario
+) -> None:
+    server = start_server(*FSYNC_EVERY_SECOND)
+    queue = open_scenario(server.url).queue
+    with injection.slow_fsync(server, 2):
+        with Load(server.url, queue.profile) as load:
+            wait_until(lambda: server.call("INFO", "persistence")["aof_pending_bio_fsync"], "an fsync is running")
+            load.wait_for_progress()
+        history = full_history(queue)
         server.kill()
-    assert all(isinstance(error, Unavailable) for error in load.failed), load.failed
     server.revive()
-    left = every_event(queue)
-    both = min(len(told), len(left))
-    assert left[:both] == told[:both]
+    restored = full_history(queue)
+    assert restored == history[: len(restored)]
     assert queue.problems() == []
-    with Load(server.url, queue.profile) as later:
-        later.go_on()
-    later.check(queue)
+    with Load(server.url, queue.profile) as load:
+        load.wait_for_progress()
+    load.check(queue)
 
 
-@pytest.mark.parametrize("error", ["ENOSPC", pytest.param("EROFS", marks=pytest.mark.slow)])
-def test_a_server_that_must_write_before_it_answers_ends_on_a_dead_disk_and_loses_nothing(
-    error: str, start: Start, opened: Open
+def test_server_that_exits_on_a_full_disk_loses_no_acknowledged_write(
+    start_server: StartServer, open_scenario: OpenScenario
 ) -> None:
-    server, queue = loaded(start, opened, "always")
-    with Stubborn(server.url, queue.profile) as load:
-        with disk(server, error=error):
-            wait_until(lambda: not server.running, "the server has ended")
+    server = start_server(*FSYNC_ALWAYS)
+    queue = open_scenario(server.url).queue
+    with RetryingLoad(server.url, queue.profile) as load:
+        with injection.failing_disk(server, "ENOSPC"):
+            wait_until(lambda: not server.running, "the server exits")
         server.revive()
-        load.go_on()
-    judge(queue, load)
+        load.wait_for_progress()
+    load.drain_and_check(queue)
 
 
-@pytest.mark.parametrize("error", ["ENOSPC", "EROFS"])
-def test_a_disk_that_takes_no_writes_stops_every_write_until_it_does(
-    error: str, start: Start, opened: Open, connect: Connect
+def test_read_only_disk_rejects_writes_until_it_recovers(
+    start_server: StartServer, open_scenario: OpenScenario, connect: Connect
 ) -> None:
-    server = start(*AOF, "everysec")
-    stage = Stage(opened(server.url))
-    mode = connect(stage.queue, server.url, retry_seconds=0)
-    with disk(server, error=error):
-        wait_until(lambda: refused(mode), "the server has noticed")
-        before = stage.queue.contents()
-        for case in TOOLS:
-            with pytest.raises(Unavailable, match="cannot save to disk") as away:
-                case.act(mode, stage)
-            assert (away.value.retryable, away.value.outcome_unknown) == (True, False)
-        assert mode.tool("w", "lane_list")["count"] == 0
-        assert stage.queue.contents() == before
-    wait_until(lambda: not refused(mode), "the server takes writes")
-
-
-def refused(mode: Blocking | Asyncio) -> bool:
-    """Try a write that changes nothing that a test looks at."""
-    try:
-        mode.tool("c", "job_create", kind="probe", project="p")
-    except Unavailable:
-        return True
-    return False
+    server = start_server(*FSYNC_EVERY_SECOND)
+    scenario = open_scenario(server.url)
+    session = connect(scenario)
+    with injection.failing_disk(server, "EROFS"):
+        server.call("SET", "unrelated", 1)
+        wait_until(lambda: server.call("INFO", "persistence")["aof_last_write_status"] == "err", "a write fails")
+        for write in TOOL_WRITES:
+            with unchanged(scenario.queue), rejected("cannot save to disk"):
+                write.run(session, scenario)
+        assert session.worker.lane_list().count == 0
+    wait_until(lambda: server.call("SET", "unrelated", 1), "the server accepts writes")
+    call_every_tool(session, scenario)

@@ -1,0 +1,125 @@
+"""A server at its memory limit rejects new work. The backlog still drains, and retention frees the memory."""
+
+from typing import Any
+
+import pytest
+
+from shampoo_queue.client.maintenance import Maintenance
+from shampoo_queue.contract.errors import Unavailable
+from tests.support.load import full_history
+from tests.support.retention import prune_jobs, set_retention, trim_history
+from tests.support.servers import Server, wait_until
+from tests.support.writes import ALL_WRITES, JOB, Session
+from tests.system.faults import injection
+from tests.system.faults.helpers import OpenScenario, StartServer, both_servers, rejected, unchanged
+
+pytestmark = pytest.mark.integration
+
+MIB = 2**20
+GROWING = {"job_create", "lane_create", "add_principal", "grant", "open_quorum", "add_participant", "add_task"}
+DRAINING = {"job_claim", "job_complete", "job_release", "renew", "release", "fail", "complete", "cancel", "limit_kind"}
+REVOKING = {"revoke", "set_conductor", "disable_principal", "close_quorum", "remove_participant", "close_task"}
+
+
+def used_memory(server: Server) -> int:
+    return int(server.call("INFO", "memory")["used_memory"])
+
+
+@both_servers
+def test_writes_that_add_data_are_rejected(server: Server, open_scenario: OpenScenario) -> None:
+    for write in (write for write in ALL_WRITES if write.method in GROWING):
+        scenario = open_scenario(server.url)
+        session = Session(scenario.queue.shampoo)
+        write.prepare(scenario)
+        with unchanged(scenario.queue), injection.out_of_memory(server), rejected("out of memory"):
+            write.run(session, scenario)
+        assert write.run(session, scenario) == write.expected(scenario), write.name
+
+
+@both_servers
+def test_writes_that_drain_work_or_revoke_access_succeed(server: Server, open_scenario: OpenScenario) -> None:
+    for write in (write for write in ALL_WRITES if write.method in DRAINING | REVOKING):
+        scenario = open_scenario(server.url)
+        write.prepare(scenario)
+        last_event = scenario.last_event_id()
+        with injection.out_of_memory(server):
+            assert write.run(Session(scenario.queue.shampoo), scenario) == write.expected(scenario), write.name
+            assert scenario.events_after(last_event) == write.events, write.name
+
+
+@both_servers
+def test_large_create_near_the_limit_is_atomic(server: Server, open_scenario: OpenScenario) -> None:
+    scenario = open_scenario(server.url)
+    payload, outcomes = "x" * 1_000_000, set()
+    for headroom in range(0, 3_200_000, 400_000):
+        before = scenario.queue.contents()
+        try:
+            with injection.configured(server, "maxmemory", used_memory(server) + headroom):
+                scenario.conductor.job_create(**JOB, payload=payload)
+        except Unavailable:
+            outcomes.add("rejected")
+            assert scenario.queue.contents() == before
+        else:
+            outcomes.add("created")
+            assert scenario.worker.job_claim().payload == payload
+    assert outcomes == {"rejected", "created"}
+
+
+@both_servers
+@pytest.mark.parametrize(("payload_bytes", "headroom"), [(16_384, 4 * MIB), (200, MIB // 2)])
+def test_full_server_drains_and_maintenance_frees_memory(
+    payload_bytes: int, headroom: int, start_server: StartServer, open_scenario: OpenScenario
+) -> None:
+    server = start_server("--lazyfree-lazy-user-del", "no", "--latency-tracking", "no")
+    scenario = open_scenario(server.url)
+    queue, worker, clock = scenario.queue, scenario.worker, scenario.queue.stop_clock()
+    scenario.load_scripts()
+    job: dict[str, Any] = JOB | {"payload": "x" * payload_bytes}
+    limit = used_memory(server) + headroom
+    created = set()
+    with injection.configured(server, "maxmemory", limit), rejected("out of memory"):
+        while True:
+            created.add(scenario.conductor.job_create(**job).job_id)
+    assert len(created) > 100
+    worker.claim_many(20, lease_seconds=1)
+    clock.advance(1)
+
+    # Client buffers come and go, so only the lowest limit keeps the server full throughout.
+    with injection.out_of_memory(server):
+        worker.release(worker.job_claim())
+        while claims := worker.claim_many(50):
+            worker.complete_many((claim, None) for claim in claims)
+        assert {event.entity_id for event in full_history(queue) if event.event == "job.completed"} == created
+        assert scenario.ops.expire().reindexed == 0
+        set_retention(queue, keep_jobs=5, keep_history=100)
+        queue.shampoo.execute(Maintenance(queue.profile).once())
+        assert queue.events()[-1] == "profile.pruned"
+
+    with injection.configured(server, "maxmemory", limit):
+        queue.create(scenario.conductor, 10, **job)
+
+
+def test_volatile_eviction_loses_no_job(start_server: StartServer, open_scenario: OpenScenario) -> None:
+    server = start_server("--maxmemory-policy", "volatile-lru")
+    scenario = open_scenario(server.url)
+    assert any("noeviction" in warning for warning in scenario.queue.shampoo.warnings)
+    job_ids = [scenario.conductor.job_create(**JOB, payload="x", request_id=f"mine-{n}").job_id for n in range(40)]
+    with injection.out_of_memory(server):
+        assert [scenario.worker.job_claim().job_id for _ in job_ids] == job_ids
+    assert server.call("INFO", "stats")["evicted_keys"] > 0
+
+
+def test_retention_bounds_memory_and_keeps_unfinished_jobs(server: Server, open_scenario: OpenScenario) -> None:
+    scenario = open_scenario(server.url)
+    queue = scenario.queue
+    scenario.claim_job()
+    baseline = used_memory(server)
+    scenario.conductor.create_many(JOB | {"kind": "other", "payload": payload} for payload in ["", "x" * 65_536] * 150)
+    scenario.worker.complete_many((claim, None) for claim in scenario.worker.claim_many(300, kind="other"))
+    assert used_memory(server) > baseline + 9 * MIB
+    set_retention(queue, keep_jobs=100, keep_jobs_bytes=MIB, keep_history=200)
+    assert prune_jobs(queue) >= 200
+    trim_history(queue)
+    wait_until(lambda: used_memory(server) < baseline + 4 * MIB, "the memory is freed")
+    assert scenario.worker.complete(scenario.claim).state == "completed"
+    assert scenario.worker.job_claim().job_id == scenario.other_job
