@@ -139,6 +139,8 @@ class Call:
                 self._reject()
                 return None
             self.outcome_unknown |= sent
+            # The script may have arrived. On a slow link, uploading it again would make every retry time out.
+            self.load_script = False
             if sent and isinstance(self.request, ScriptCall):
                 self.request.unanswered = True
         if code in PERSISTENT_ERRORS:

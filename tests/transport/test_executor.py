@@ -133,6 +133,11 @@ def test_missing_script_is_loaded_once_without_using_retry_time(simulator: Simul
     assert simulator.names == ["EVALSHA", "EVALSHA", "SCRIPT", "EVALSHA", "EVALSHA"]
 
 
+def test_script_is_not_uploaded_again_after_a_lost_reply(simulator: Simulator) -> None:
+    assert simulator.run(write(), NOSCRIPT, LOST, OK) == OK
+    assert simulator.names == ["EVALSHA", "SCRIPT", "EVALSHA", "EVALSHA"]
+
+
 def test_endless_noscript_times_out(simulator: Simulator) -> None:
     with pytest.raises(Unavailable, match="flushed"):
         simulator.run(write(), NOSCRIPT)

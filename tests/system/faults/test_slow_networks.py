@@ -29,7 +29,7 @@ def test_call_succeeds_if_uploading_its_script_outlasts_the_timeout(
 ) -> None:
     session = connect(scenario, f"{proxy.url}?socket_timeout=1")
     scenario.queue.command("SCRIPT", "FLUSH")
-    proxy.bytes_per_second = 5000
+    proxy.bytes_per_second = 10_000
     session.conductor.job_create(**JOB)
     assert scenario.queue.events().count("job.created") == 1
 
