@@ -1,9 +1,9 @@
-# The documentation. `make docs` builds it, strictly; nothing is fetched from elsewhere, then or when it is read.
+# Build with `make docs`. The site loads nothing from other hosts.
 site_name: shampoo_queue
-site_description: A distributed work queue on Redis or Valkey for fleets of executors
+site_description: A distributed work queue on Redis or Valkey
 docs_dir: docs
 site_dir: build/site
-use_directory_urls: false # so that the built files can be read from a disk
+use_directory_urls: false # lets a browser open the built files directly
 
 theme:
   name: material
@@ -33,15 +33,33 @@ theme:
         name: Light
 
 extra:
-  generator: false # it would link to another host
+  generator: false
 
 plugins:
   - search
+  - mkdocstrings:
+      handlers:
+        python:
+          options:
+            docstring_options:
+              warn_missing_types: false
+            filters: ["!^_"]
+            heading_level: 3
+            members_order: source
+            show_root_full_path: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            # The methods of Registry and Ops are created at import time, so static analysis cannot see them.
+            force_inspection: true
+
+hooks:
+  - scripts/docs_tables.py
 
 markdown_extensions:
   - admonition
   - attr_list
-  - md_in_html
+  - mkdocs-click
   - tables
   - toc:
       permalink: true
@@ -62,42 +80,39 @@ validation:
     unrecognized_links: warn
 
 nav:
-  - Welcome: index.md
+  - Overview: index.md
   - Tutorial: tutorial.md
-  - How to:
-      - Run workers: how-to/workers.md
-      - Deliver webhooks: how-to/deliveries.md
-      - Serve HTTP, MCP and pages: how-to/serve.md
-      - Look inside: how-to/look.md
-      - Check and repair: how-to/repair.md
-      - Keep it small: how-to/small.md
-      - Hold work back, and move a profile: how-to/hold.md
-      - Survive full memory: how-to/full-memory.md
-      - Choose a durability: how-to/durability.md
-      - Deploy and upgrade: how-to/deploy.md
-      - Test your own code: how-to/test.md
-      - Use redis-cli: redis-cli.md
+  - Guides:
+      - how-to/connect.md
+      - how-to/workers.md
+      - how-to/webhooks.md
+      - how-to/http-and-mcp.md
+      - how-to/testing.md
+      - how-to/monitoring.md
+      - how-to/pause-and-drain.md
+      - how-to/retention-and-quotas.md
+      - how-to/repair.md
+      - how-to/durability.md
+      - how-to/deploy.md
+      - redis-cli.md
   - Reference:
-      - Commands: reference/commands.md
-      - Library: reference/library.md
-      - Tools: reference/tools.md
-      - Refusals: reference/refusals.md
-      - Limits: reference/limits.md
-      - Settings: reference/settings.md
-      - Events: reference/events.md
-      - Reasons and findings: reference/reasons.md
-      - HTTP: reference/http.md
-      - Metrics: reference/metrics.md
-      - Environment: reference/environment.md
-      - Keys: reference/keys.md
-  - Explanation:
-      - Architecture: explanation/architecture.md
-      - Guarantees: explanation/guarantees.md
-      - What fails, and what then: explanation/failures.md
-      - Security: security.md
-      - Leases and fences: explanation/leases.md
-      - Turns: explanation/turns.md
-      - History: explanation/history.md
-      - Verification: verification.md
-      - Performance: performance.md
-      - Scaling: scale.md
+      - reference/tools.md
+      - reference/python-api.md
+      - reference/cli.md
+      - reference/http.md
+      - reference/errors.md
+      - reference/configuration.md
+      - reference/events.md
+      - reference/diagnostics.md
+      - reference/metrics.md
+      - reference/keys.md
+  - Concepts:
+      - explanation/architecture.md
+      - explanation/guarantees.md
+      - explanation/leases.md
+      - explanation/scheduling.md
+      - explanation/failures.md
+      - security.md
+      - verification.md
+      - performance.md
+      - scale.md

@@ -1,4 +1,4 @@
-"""Write the generated files: the synchronous client, the Redis ACL files and the reference documentation."""
+"""Write the generated files: the synchronous client and the Redis ACL files."""
 
 from __future__ import annotations
 
@@ -40,19 +40,12 @@ def run_ruff(source: str, *arguments: str) -> str:
     return subprocess.run(command, input=source, encoding="utf-8", capture_output=True, check=True).stdout
 
 
-def render_documents() -> dict[Path, str]:
-    """Return the contents of every generated file except the client."""
-    # These import the package, which may fail until the synchronous client has been regenerated.
+def render_acl_files() -> dict[Path, str]:
+    """Return the contents of each Redis ACL file."""
+    # This imports the package, which may fail until the synchronous client has been regenerated.
     from deploy.redis import acl
-    from scripts import reference
-    from scripts.reference.inline import with_tables
 
-    pages = [path for path in (ROOT / "README.md", ROOT / "docs" / "redis-cli.md") if path.exists()]
-    return {
-        **{path: with_tables(path.read_text("utf-8")) for path in pages},
-        **{ROOT / path: text for path, text in reference.pages().items()},
-        **{ROOT / "deploy" / "redis" / name: text for name, text in acl.rules().items()},
-    }
+    return {ROOT / "deploy" / "redis" / name: text for name, text in acl.rules().items()}
 
 
 def write_lua(directory: Path) -> None:
@@ -89,7 +82,7 @@ def main(arguments: list[str]) -> int:
         return 0
     stale = update({SYNC_CLIENT: render_sync_client()}, options.check)
     if not options.client:
-        stale += update(render_documents(), options.check)
+        stale += update(render_acl_files(), options.check)
     return 1 if stale and options.check else 0
 
 

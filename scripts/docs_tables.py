@@ -1,0 +1,142 @@
+"""MkDocs hook that replaces each `<!-- table: NAME -->` with a table built from the code."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import re
+import tempfile
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from prometheus_client.parser import text_string_to_metric_families
+
+from shampoo_queue import AsyncShampoo, admin, contract, errors
+from shampoo_queue.operations import explain, settings
+from shampoo_queue.server import metrics, openapi
+from shampoo_queue.storage import keys
+
+
+def on_page_markdown(markdown: str, **_context: object) -> str:
+    """Expand the markers on one page. An unknown name raises `KeyError`, which fails the build."""
+    return re.sub(r"<!-- table: (\S+) -->", lambda marker: TABLES[marker[1]](), markdown)
+
+
+def _render_table(header: list[str], rows: Iterable[Iterable[object]]) -> str:
+    lines = [header, ["---"] * len(header), *rows]
+    return "\n".join("| " + " | ".join(str(cell).replace("|", r"\|") for cell in line) + " |" for line in lines)
+
+
+def _quote(*names: str) -> str:
+    return ", ".join(f"`{name}`" for name in names) or "none"
+
+
+def _describe_type(schema: Mapping[str, Any]) -> str:
+    variants = [variant for variant in schema.get("anyOf", [schema]) if variant.get("type") != "null"]
+    return " or ".join(_quote(*variant["enum"]) if "enum" in variant else variant["type"] for variant in variants)
+
+
+def _render_tool(tool: contract.Tool) -> str:
+    schemas = contract.argument_schema(tool).get("properties", {})
+    rows = [
+        (_quote(name), _describe_type(schemas[name]), "yes" if field.is_required() else "", field.description)
+        for name, field in tool.arguments.model_fields.items()
+    ]
+    paragraphs = [
+        f"### {tool.name}",
+        f"{tool.summary} ({tool.access})",
+        _render_table(["Argument", "Type", "Required", "Description"], rows),
+        tool.boundaries,
+        tool.lifecycle,
+        f"**Returns:** {_quote(*tool.result_keys)}",
+        f"**Errors:** {_quote(*tool.error_codes)}",
+        f"**Events:** {_quote(*tool.events)}",
+    ]
+    return "\n\n".join(paragraphs)
+
+
+def _render_errors(classes: Mapping[str, type[errors.CallError]]) -> str:
+    rows = []
+    for code, error in classes.items():
+        summary = (inspect.getdoc(error) or "").partition("\n")[0]
+        rows.append((_quote(code), error.base_message, _quote(error.__name__), error.http_status, summary))
+    return _render_table(["Code", "Message", "Class", "HTTP", "Cause"], rows)
+
+
+def _render_codes(descriptions: Mapping[Any, str]) -> str:
+    return _render_table(["Code", "Meaning"], [(_quote(code), text) for code, text in descriptions.items()])
+
+
+def _render_limits() -> str:
+    rows = [(limit.meaning, f"{limit.value:,}", limit.unit) for limit in contract.LIMITS.values()]
+    return _render_table(["Limit", "Value", "Unit"], rows)
+
+
+def _render_settings() -> str:
+    rows = [
+        (
+            _quote(name),
+            setting.description,
+            settings.NONE if setting.default is None else f"{setting.default:,}",
+            f"{setting.minimum:,} to {setting.maximum:,} {setting.unit}",
+            "yes" if name in settings.PROJECT_SETTINGS else "",
+        )
+        for name, setting in settings.SETTINGS.items()
+    ]
+    return _render_table(["Setting", "Description", "Default", "Range", "Per project"], rows)
+
+
+def _render_events() -> str:
+    rows = [(_quote(name), _quote(*fields)) for name, fields in contract.FIELDS_BY_EVENT.items()]
+    return _render_table(["Event", "Additional fields"], rows)
+
+
+def _render_keys(families: Iterable[keys.Key]) -> str:
+    rows = [(_quote(key.pattern()), key.type, key.meaning) for key in families]
+    return _render_table(["Key", "Type", "Contents"], rows)
+
+
+def _render_headers() -> str:
+    headers = openapi.build_document(contract.TOOLS)["components"]["parameters"].values()
+    return _render_table(["Header", "Meaning"], [(_quote(header["name"]), header["description"]) for header in headers])
+
+
+async def _scrape_sample() -> str:
+    """Scrape a temporary queue. Label names appear only in metrics that have a sample."""
+    collector = metrics.Metrics()
+    collector.record_call("job_create", "http", "ok", 0.0)
+    with tempfile.TemporaryDirectory() as directory:
+        async with AsyncShampoo.connect(f"embedded://{directory}") as queue:
+            await queue.registry.add_principal("docs", conductor=True, grants=[""])
+            await queue.client("docs").job_create(kind="sample")
+            return (await collector.render({queue.profile: queue})).decode()
+
+
+def _render_metrics() -> str:
+    rows = []
+    for family in text_string_to_metric_families(asyncio.run(_scrape_sample())):
+        if family.name.startswith("shampoo_") and not family.name.endswith("_created"):
+            labels = sorted({label for sample in family.samples for label in sample.labels} - {"le"})
+            name = f"{family.name}_total" if family.type == "counter" else family.name
+            rows.append((_quote(name), family.type, _quote(*labels), family.documentation))
+    return _render_table(["Metric", "Type", "Labels", "Description"], rows)
+
+
+TABLES: dict[str, Callable[[], str]] = {
+    "tools": lambda: "\n\n".join(map(_render_tool, contract.TOOLS)),
+    "extensions": lambda: "\n\n".join(map(_render_tool, contract.EXTENSIONS)),
+    "common-errors": lambda: _quote(*contract.COMMON_ERRORS),
+    "tool-errors": lambda: _render_errors(errors.TOOL_ERRORS),
+    "operator-errors": lambda: _render_errors(errors.OPERATOR_ERRORS),
+    "request-errors": lambda: _render_errors(errors.REQUEST_ERRORS),
+    "job-reasons": lambda: _render_codes(explain.JOB_REASONS),
+    "claim-reasons": lambda: _render_codes(explain.CLAIM_REASONS),
+    "findings": lambda: _render_codes(admin.CODES),
+    "profile-keys": lambda: _render_keys(keys.KEYS),
+    "global-keys": lambda: _render_keys(keys.GLOBAL_KEYS),
+    "limits": _render_limits,
+    "settings": _render_settings,
+    "events": _render_events,
+    "headers": _render_headers,
+    "metrics": _render_metrics,
+}

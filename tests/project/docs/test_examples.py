@@ -1,0 +1,119 @@
+"""Run the examples in the README and the documentation."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+import urllib.request
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shampoo_queue import Client
+from shampoo_queue.contract.errors import ERRORS_BY_CODE
+from tests.project.docs.pages import find_blocks, find_commands
+from tests.support.cli import Cli, plain
+from tests.support.http_server import RunningServer
+from tests.support.queue import Queue
+
+
+@pytest.fixture(autouse=True)
+def _use_temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def conductor(queue: Queue) -> Client:
+    """Register the principals that the guides assume."""
+    queue.principal("worker-1", "shop")
+    return queue.principal("conductor-1", "shop", conductor=True)
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/how-to/connect.md"])
+def test_program_prints_the_documented_output(page: str) -> None:
+    (program,) = find_blocks(page, "python")
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert [result.stdout] == find_blocks(page, "text")
+
+
+def test_tutorial(queue: Queue) -> None:
+    page, cli = "docs/tutorial.md", Cli(queue)
+    Path("hello.py").write_text(find_blocks(page, "python")[0])
+    placeholders: dict[str, str] = {}
+    for step in "".join(find_blocks(page, "console")).split("$ shampoo ")[1:]:
+        command, _, expected = step.partition("\n")
+        arguments = [placeholders.get(word, word) for word in shlex.split(command)]
+        if arguments[0] == "work":
+            result = cli.process(*arguments)
+        else:
+            result = cli.run(*arguments, tty=True, env={"COLUMNS": "120"})
+        output = plain(result.err + result.out.decode())
+        pattern = re.escape("".join(expected.split())).replace("…", ".*")
+        assert re.fullmatch(pattern, "".join(output.split())), f"{command}\n{output}"
+        assert result.status == (1 if expected.partition(":")[0] in ERRORS_BY_CODE else 0), command
+        for name, value in re.findall(r"^(job|lane|quorum|fence)(?:_id|:) +(\S+)", output, re.MULTILINE):
+            placeholders[name.upper()] = value
+    assert queue.events(placeholders["LANE"])[-1] == "lane.merged"
+
+
+@pytest.mark.parametrize("guide", ["monitoring", "pause-and-drain", "repair", "retention-and-quotas"])
+def test_operator_guide(guide: str, queue: Queue, conductor: Client) -> None:
+    job_id = conductor.job_create(kind="render", project="shop").job_id
+    commands = find_commands(f"docs/how-to/{guide}.md", "shampoo")
+    assert commands
+    for arguments in commands:
+        result = Cli(queue).run(*(job_id if word == "JOB" else word for word in arguments))
+        assert result.status == 0, (arguments, result.err)
+
+
+def test_worker_guide(queue: Queue, conductor: Client) -> None:
+    page = "docs/how-to/workers.md"
+    Path("images.py").write_text(find_blocks(page, "python")[0])
+    jobs = [("resize", '{"width":640}'), ("render", "scene"), ("resize", '{"width":10001}')]
+    resized, rendered, too_large = (
+        conductor.job_create(kind=kind, payload=payload, project="shop").job_id for kind, payload in jobs
+    )
+    (arguments,) = find_commands(page, "shampoo")
+    result = Cli(queue).process(*arguments, "--burst")
+    assert result.status == 0, result.err
+    assert conductor.job(resized).result_ref == "resized:640"
+    assert conductor.job(rendered).result_ref == "rendered:5"
+    assert queue.events(too_large)[-1] == "job.released"
+
+
+@pytest.mark.usefixtures("conductor")
+def test_http_guide(queue: Queue) -> None:
+    page = "docs/how-to/http-and-mcp.md"
+    for arguments in find_commands(page, "shampoo"):
+        if ">" in arguments:
+            *command, _, filename = arguments
+            Path(filename).write_bytes(Cli(queue).run(*command).out)
+    server = RunningServer(queue.engine.url)
+    try:
+        created, claimed = (emulate_curl(arguments, server.url) for arguments in find_commands(page, "curl"))
+    finally:
+        server.stop()
+    assert created == {"job_id": claimed["job_id"], "state": "queued"}
+
+
+def emulate_curl(arguments: list[str], base_url: str) -> Any:
+    """Send the request that a curl command describes, and return the JSON response."""
+    words = [re.sub(r"\$\(cat (.+)\)", lambda match: Path(match[1]).read_text().strip(), word) for word in arguments]
+    headers = dict(value.split(": ", 1) for option, value in pairwise(words) if option == "-H")
+    url = words[1].replace("http://127.0.0.1:8080", base_url)
+    request = urllib.request.Request(url, words[words.index("-d") + 1].encode(), headers)
+    with urllib.request.urlopen(request) as response:
+        return json.load(response)
+
+
+def test_testing_guide() -> None:
+    namespace: dict[str, Any] = {}
+    exec("".join(find_blocks("docs/how-to/testing.md", "python")), namespace)
+    namespace["test_greets_by_name"]()
+    namespace["test_order_is_claimed_once"]()

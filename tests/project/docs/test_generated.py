@@ -1,0 +1,46 @@
+"""Test the code generator and the generated reference pages."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from scripts import generate
+
+
+def test_check_reports_a_stale_file_without_rewriting_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = tmp_path / "synchronous.py"
+    path.write_text("stale")
+    monkeypatch.setattr(generate, "ROOT", tmp_path)
+    monkeypatch.setattr(generate, "SYNC_CLIENT", path)
+    monkeypatch.setattr(generate, "render_sync_client", lambda: "current")
+
+    assert (generate.main(["--check"]), path.read_text()) == (1, "stale")
+    assert (generate.main([]), path.read_text()) == (0, "current")
+    assert generate.main(["--check"]) == 0
+
+
+def test_assembled_scripts_are_written_for_luacheck(tmp_path: Path) -> None:
+    assert generate.main(["--lua", str(tmp_path)]) == 0
+    assert (tmp_path / "job_claim.lua").read_text("utf-8").startswith("--#!lua")
+
+
+@pytest.mark.slow
+def test_site_contains_the_generated_reference(tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]
+    subprocess.run(command, cwd=generate.ROOT, check=True)
+    for page, text in [
+        ("python-api", "Shampoo.connect"),
+        ("python-api", "Registry.add_principal"),
+        ("python-api", "Ops.requeue"),
+        ("python-api", "Worker.handles"),
+        ("cli", "shampoo job requeue"),
+        ("cli", "--lease-seconds"),
+        ("tools", "assignee_client_id"),
+        ("errors", "outside client scope"),
+        ("metrics", "shampoo_redis_memory_used_bytes"),
+    ]:
+        assert text in (tmp_path / "reference" / f"{page}.html").read_text("utf-8")

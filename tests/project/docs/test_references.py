@@ -1,0 +1,65 @@
+"""Check that the commands, files and names in the documentation exist. `make docs` checks anchors and navigation."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from itertools import takewhile
+
+import click
+import pytest
+
+from scripts.generate import ROOT
+from shampoo_queue import contract
+from shampoo_queue.cli.app import shampoo
+from tests.project.docs.pages import PAGES, find_commands
+
+
+def check_syntax(arguments: list[str], command: click.Command = shampoo, parent: click.Context | None = None) -> None:
+    """Raise `UsageError` for an unknown command or option, or a surplus argument. Values may be placeholders."""
+    context = click.Context(command, parent, **command.context_settings)
+    _, remaining, _ = command.make_parser(context).parse_args(list(arguments))
+    if not remaining:
+        return
+    if not isinstance(command, click.Group):
+        raise click.UsageError(f"unexpected arguments: {remaining}")
+    _, subcommand, remaining = command.resolve_command(context, remaining)
+    assert subcommand
+    check_syntax(remaining, subcommand, context)
+
+
+@pytest.mark.parametrize("line", ["statsu", "job list --statsu failed", "job show A B"])
+def test_syntax_check_rejects_mistakes(line: str) -> None:
+    with pytest.raises(click.UsageError):
+        check_syntax(line.split())
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_commands_exist(page: str) -> None:
+    inline = map(shlex.split, re.findall(r"`shampoo ([^`]+)`", PAGES[page]))
+    for arguments in [*inline, *find_commands(page, "shampoo")]:
+        check_syntax(list(takewhile(lambda word: word not in ("|", ">"), arguments)))
+    targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE)
+    assert set(re.findall(r"(?:`|^)make ([a-z-]+)", PAGES[page], re.MULTILINE)) <= set(targets)
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_files_exist(page: str) -> None:
+    for path in re.findall(r"`((?:shampoo_queue|lua|deploy|examples|benchmarks|tests)/[\w./-]*)`", PAGES[page]):
+        assert (ROOT / path).exists()
+    for link in re.findall(r"\]\(([\w./-]+)[#)]", PAGES[page]):
+        assert ((ROOT / page).parent / link).exists()
+
+
+def test_every_environment_variable_is_documented() -> None:
+    source = "".join(path.read_text("utf-8") for path in (ROOT / "shampoo_queue").rglob("*.py"))
+    variable = re.compile(r"\bSHAMPOO_[A-Z_]+")
+    assert set(variable.findall(PAGES["docs/reference/configuration.md"])) == set(variable.findall(source))
+
+
+def test_readme_lists_each_tool_with_its_arguments() -> None:
+    rows = dict(re.findall(r"^\| `(\w+)` \| .* \| (.*) \|$", PAGES["README.md"], re.MULTILINE))
+    assert rows == {
+        tool.name: ", ".join([f"**`{name}`**" for name in tool.required] + [f"`{name}`" for name in tool.optional])
+        for tool in contract.TOOLS
+    }
