@@ -43,6 +43,7 @@ plugins:
           options:
             docstring_options:
               warn_missing_types: false
+            extensions: [scripts/docs_signatures.py]
             filters: ["!^_"]
             heading_level: 3
             members_order: source

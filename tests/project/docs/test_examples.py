@@ -94,11 +94,8 @@ def test_http_guide(queue: Queue) -> None:
         if ">" in arguments:
             *command, _, filename = arguments
             Path(filename).write_bytes(Cli(queue).run(*command).out)
-    server = RunningServer(queue.engine.url)
-    try:
+    with RunningServer(queue.engine.url) as server:
         created, claimed = (emulate_curl(arguments, server.url) for arguments in find_commands(page, "curl"))
-    finally:
-        server.stop()
     assert created == {"job_id": claimed["job_id"], "state": "queued"}
 
 

@@ -1,6 +1,6 @@
 """The dashboard in Chromium, driven by Playwright and audited by axe.
 
-Set ``SHAMPOO_SCREENSHOTS=docs/images`` to update the screenshots in the documentation.
+Set ``SHAMPOO_SCREENSHOTS=DIRECTORY`` to save screenshots for the documentation.
 """
 
 from __future__ import annotations
