@@ -139,7 +139,9 @@ def find_differences(server: Server, role: str, all_commands: dict[str, list[str
     """Return what a role can do but should not (``+``), and should do but cannot (``-``)."""
 
     def safe_commands(category: str) -> set[str]:
-        return (all_commands.keys() & server.call("ACL", "CAT", category)) - set(server.call("ACL", "CAT", "dangerous"))
+        return (all_commands.keys() & set(server.call("ACL", "CAT", category))) - set(
+            server.call("ACL", "CAT", "dangerous")
+        )
 
     def allowed_keys(command: str) -> set[str]:
         replies = dry_run(server, role, {name: [command, key] for name, key in SAMPLE_KEYS.items()})

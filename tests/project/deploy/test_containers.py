@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 from redis import Redis
+from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError
+from redis.retry import Retry
 
 from tests.project.deploy.helpers import (
     DEPLOY,
@@ -124,8 +126,8 @@ def test_valkey_command_enables_the_password_and_aof(tmp_path: Path) -> None:
     port = free_port()
     with (
         spawn(*(local.get(word, word) for word in command), "--port", str(port)),
-        Redis(HOST, port, password="s3cret", retry=None) as client,
-        Redis(HOST, port, retry=None) as anonymous,
+        Redis(HOST, port, password="s3cret", retry=Retry(NoBackoff(), 0)) as client,
+        Redis(HOST, port, retry=Retry(NoBackoff(), 0)) as anonymous,
     ):
         wait_until(lambda: bool(client.ping()), "the server starts")
         assert client.info("persistence")["aof_enabled"] == 1

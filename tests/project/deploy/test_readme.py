@@ -9,7 +9,9 @@ from pathlib import Path
 import click
 import pytest
 from redis import Redis
+from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError
+from redis.retry import Retry
 
 from tests.project.deploy.helpers import DEPLOY, ROOT, parse_command, read_shell_blocks, run
 from tests.support.servers import Server, valkey
@@ -60,5 +62,8 @@ def test_acl_example_creates_users_and_disables_anonymous_access(tmp_path: Path)
             password = (tmp_path / f"{role}.password").read_text("utf-8").strip()
             with server.client(username=f"{role}-default", password=password) as client:
                 assert client.hgetall("shampoo:{default}:profile") == {}
-        with pytest.raises(AuthenticationError), Redis(server.host, server.port, retry=None) as anonymous:
+        with (
+            pytest.raises(AuthenticationError),
+            Redis(server.host, server.port, retry=Retry(NoBackoff(), 0)) as anonymous,
+        ):
             anonymous.ping()

@@ -39,7 +39,7 @@ def run_job(url: str) -> None:
 
 def read_last_event(url: str) -> str:
     with Shampoo.connect(url) as shampoo:
-        return shampoo.history()[-1].event
+        return str(shampoo.history()[-1].event)
 
 
 @pytest.mark.integration
