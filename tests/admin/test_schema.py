@@ -13,6 +13,7 @@ from tests.support.queue import Queue
 @pytest.mark.parametrize("schema", [SCHEMA - 1, SCHEMA + 1])
 def test_any_other_schema_is_rejected(queue: Queue, schema: int) -> None:
     queue.principal("c", "p")
+    token = queue.shampoo.registry.issue_token("c").token
     queue.command("HSET", queue.key("profile"), "schema", schema)
     message = f"schema {schema}.*schema {SCHEMA}"
 
@@ -24,6 +25,10 @@ def test_any_other_schema_is_rejected(queue: Queue, schema: int) -> None:
         Shampoo.connect(queue.engine.url, profile=queue.profile)
     with pytest.raises(EngineError, match=message):
         asyncio.run(connect())
-    result = Cli(queue).run("doctor", "--repair")
-    assert result.status == 3 and f"schema {schema}" in result.err
+    for result in (
+        Cli(queue).run("doctor", "--repair"),
+        Cli(queue).run("mcp", "--as", "c"),
+        Cli(queue).run("mcp", env={"SHAMPOO_TOKEN": token}),
+    ):
+        assert result.status == 3 and f"schema {schema}" in result.err
     queue.command("HSET", queue.key("profile"), "schema", SCHEMA)

@@ -10,7 +10,7 @@ spec:
   minReplicaCount: 1
   maxReplicaCount: 20
   pollingInterval: 15
-  # Seconds the queue must stay empty before scaling to zero.
+  # With minReplicaCount 0, the seconds the queue must stay empty before the last worker stops.
   cooldownPeriod: 300
   # Replica count while Prometheus is unreachable.
   fallback:

@@ -92,7 +92,7 @@ def wait_for_notification(manager: socket.socket, expected: bytes) -> None:
         assert message == b"WATCHDOG=1"
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @pytest.mark.parametrize(("command", "role"), [("serve", "server"), ("work", "client"), ("pump", "client")])
 def test_service_runs_with_its_acl_role_and_notifies_systemd(command: str, role: str, tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(WORKER_MODULE)
