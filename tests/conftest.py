@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import signal
 from collections.abc import Iterator
@@ -24,7 +23,6 @@ from tests.support.servers import Cluster, SentinelTrio, Server, valkey
 ENGINES = ("memory", "embedded", "redis7", "cluster", "sentinel")
 REAL = ("embedded", "redis7")
 INTEGRATION_BACKENDS = ("redis", "redis7", "cluster", "sentinel")
-IN_CI = bool(os.environ.get("CI"))
 
 # A shell starts background jobs with SIGINT ignored, and our subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -192,7 +192,7 @@ def test_lease_survives_the_loss_of_one_copy(sample: SampleProfile, damage: str)
 
 
 def test_claim_without_any_deadline_becomes_claimable(sample: SampleProfile) -> None:
-    """Field report 5: a claimed job with no expiry record must not be stuck forever."""
+    """A claimed job with no expiry record must not be stuck forever."""
     corrupt(sample, "HDEL job:{claimed} lease_until; DEL ready:p:claimed; DEL running:claimed")
     assert repair(sample) == []
     assert sample.star.job_claim(kind="claimed").attempts == 2
