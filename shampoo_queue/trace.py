@@ -6,11 +6,10 @@ Spans never contain arguments, payloads or tokens.
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
-
-from shampoo_queue.clock import now
 
 _NO_SPAN = nullcontext()
 _api: Any = None
@@ -35,7 +34,7 @@ def _find_api() -> Any:
     Looking up the provider is too slow for every call, so this checks at most once a second until it finds one.
     """
     global _api, _next_check_at
-    if _api is None and (checked_at := now()) >= _next_check_at:
+    if _api is None and (checked_at := time.monotonic()) >= _next_check_at:
         _next_check_at = checked_at + 1.0
         trace = sys.modules.get("opentelemetry.trace")
         if trace is not None and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):

@@ -224,7 +224,7 @@ def _add_sha1hex(server: Any) -> None:
 
     with fakeredis.FakeRedis(server=server) as client:
         client.eval("return 1", 0)  # the first script creates the runtime
-    install = server._lua_runtime.eval("function(sha1) redis.sha1hex = function(text) return sha1(text) end end")
+    install = server._lua_runtime.eval("function(sha1) redis.sha1hex = function(text) return sha1(text) end end")  # noqa: SLF001
     install(lambda text: hashlib.sha1(text, usedforsecurity=False).hexdigest().encode())
 
 
