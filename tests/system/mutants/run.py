@@ -1,179 +1,101 @@
-"""Plant faults in a copy of the tree, one at a time, and see that a test finds each.
-
-python -m tests.system.mutants.run [--jobs 1|2] [--all-tests] [NAME, PATTERN OR PATCH …]
-"""
+"""Check that the tests catch each bug in ``mutants.toml``. Bugs are applied to a temporary copy of the repository."""
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from fnmatch import fnmatch
+from functools import partial
 from pathlib import Path
-from threading import get_ident
 
-from shampoo_queue.transport.scripts import digest as scripts_digest
+import click
+import pytest
 
-FOLDER = Path(__file__).parent
-ROOT = FOLDER.parents[2]
-RECORD = ROOT / "docs" / "verification" / "mutants.json"
-SECONDS = 1_800  # that the tests of one mutant may take
+ROOT = Path(__file__).parents[3]
 
-_HEAD = re.compile(r"Fault: (?P<fault>.+)\nTest: (?P<test>(?P<file>tests/\S+\.py)::(?P<function>\w+).*)\n--- a/")
-
-# The tests that most likely find a fault, by where it is planted: the first that fits.
-_LIKELY = {
-    "shampoo_queue/server/": ("server", "mcp", "ui", "tokens", "parity"),
-    "shampoo_queue/worker/": ("worker",),
-    "shampoo_queue/pump/": ("pump",),
-    "shampoo_queue/ops/": ("verify", "doctor", "prune", "see"),
-    "shampoo_queue/cli/": ("cli",),
-    "": ("contract", "library", "sight", "tokens", "verify", "prune"),
-}
+# Such a failure shows that the mutant is broken or hangs, not that a test detects its bug.
+_CRASH = re.compile(r"^E +(\S*\b(Internal|NameError|ImportError|SyntaxError)\b|Failed: Timeout)", re.MULTILINE)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Mutant:
-    """One planted fault: a patch, what goes wrong with it, and the test that kills it; '' where it says neither."""
+    """An entry of ``mutants.toml``, which documents the fields."""
 
-    patch: Path
-    fault: str = ""
-    test: str = ""
-    file: str = ""
-    function: str = ""
+    name: str
+    bug: str
+    file: str
+    old: str
+    new: str
+    test: str
 
-    @classmethod
-    def read(cls, patch: Path) -> Mutant:
-        found = _HEAD.match(patch.read_text("utf-8"))
-        return cls(patch, **found.groupdict()) if found else cls(patch)
-
-    @property
-    def name(self) -> str:
-        return self.patch.stem
-
-    def all_tests(self) -> list[str]:
-        """Give the folders of all tests, the likely ones first."""
-        text = self.patch.read_text("utf-8")
-        likely = next(folders for start, folders in _LIKELY.items() if f"--- a/{start}" in text)
-        others = {path.parent.name for path in (ROOT / "tests").glob("*/test_*.py")} - {FOLDER.name, *likely}
-        return [f"tests/{folder}" for folder in (*likely, *sorted(others))]
+    def mutate(self, root: Path) -> str:
+        """Return the file's source with the bug. Raises `ValueError` unless the old text occurs exactly once."""
+        source = (root / self.file).read_text("utf-8")
+        if (count := source.count(self.old)) != 1:
+            raise ValueError(f"{self.name}: the old text occurs {count} times in {self.file}")
+        return source.replace(self.old, self.new)
 
 
-def mutants(wanted: Sequence[str] = ()) -> list[Mutant]:
-    """Give the mutants of this folder whose names fit, or all; and those of patches that stand elsewhere."""
-    elsewhere = [Path(path).resolve() for path in wanted if path.endswith(".patch")]
-    here = [patch for patch in sorted(FOLDER.glob("*.patch")) if not wanted or _fits(patch.stem, wanted)]
-    return list(map(Mutant.read, [*here, *elsewhere]))
+def load_mutants() -> list[Mutant]:
+    """Read the table."""
+    table = tomllib.loads(Path(__file__).with_name("mutants.toml").read_text("utf-8"))
+    return [Mutant(name, **fields) for name, fields in table.items()]
 
 
-def _fits(name: str, patterns: Sequence[str]) -> bool:
-    return any(fnmatch(name, pattern) for pattern in patterns)
+def copy_repository(target: Path) -> None:
+    """Copy the files that the tests need."""
+    for folder in ("shampoo_queue", "lua", "tests"):
+        shutil.copytree(ROOT / folder, target / folder)
+    shutil.copy(ROOT / "pyproject.toml", target)
 
 
-def apply(patch: Path, tree: Path, *options: str) -> str:
-    """Apply a patch to a tree; give what stands in its way, if anything."""
-    command = ["git", "apply", *options, str(patch)]
-    # Inside somebody's repository git would pass over files that it ignores there.
-    environment = {**os.environ, "GIT_CEILING_DIRECTORIES": str(tree.parent)}
-    done = subprocess.run(command, cwd=tree, env=environment, capture_output=True, text=True, check=False)
-    return done.stderr.strip()
+def run_tests(root: Path, *tests: str) -> subprocess.CompletedProcess[str]:
+    """Run pytest on the code in ``root`` instead of the installed package."""
+    argv = [sys.executable, "-m", "pytest", "-x", "--tb=short", "-p", "no:cacheprovider", *tests]
+    return subprocess.run(argv, cwd=root, env={**os.environ, "PYTHONPATH": str(root)}, capture_output=True, text=True)
 
 
-def copy_tree(into: Path) -> None:
-    """Copy the files of the repository as they are in the work tree."""
-    listed = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    names = subprocess.run(listed, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split("\0")
-    for name in filter(None, names):
-        if (ROOT / name).is_file():
-            (into / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(ROOT / name, into / name)
+def check_mutant(pristine: Path, mutant: Mutant) -> str:
+    """Return "killed", "survived", or "crashed" followed by pytest's output."""
+    with tempfile.TemporaryDirectory(dir=pristine.parent) as folder:
+        root = shutil.copytree(pristine, Path(folder, "mutant"), copy_function=os.link)
+        (root / mutant.file).unlink()  # it is a hard link to the pristine file
+        (root / mutant.file).write_text(mutant.mutate(pristine), "utf-8")
+        result = run_tests(root, mutant.test)
+    if result.returncode == pytest.ExitCode.OK:
+        return "survived"
+    if result.returncode == pytest.ExitCode.TESTS_FAILED and not _CRASH.search(result.stdout):
+        return "killed"
+    return f"crashed\n{result.stdout}{result.stderr}"
 
 
-def judged(tree: Path, *arguments: str) -> dict[str, str]:
-    """Run tests in a copy with the copy's own code; give how each ended. Raises `RuntimeError`."""
-    report = tree / f"report-{get_ident()}.json"
-    command = [sys.executable, "-m", "tests.system.mutants.judge", str(report), *arguments]
-    environment = {**os.environ, "PYTHONPATH": str(tree)}  # before the package that is installed
-    try:
-        done = subprocess.run(
-            command, cwd=tree, env=environment, capture_output=True, text=True, timeout=SECONDS, check=False
-        )
-    except subprocess.TimeoutExpired:
-        raise RuntimeError(f"no end after {SECONDS} s") from None
-    if not report.exists():
-        raise RuntimeError(f"the tests did not begin:\n{(done.stdout + done.stderr)[-2000:]}")
-    found = json.loads(report.read_text())
-    report.unlink()
-    if not all(Path(place).is_relative_to(tree) for place in found["where"]):
-        raise RuntimeError(f"other code was tested than the copy's: {found['where']}")
-    if not found["ended"]:
-        raise RuntimeError(f"no test ran:\n{done.stdout[-2000:]}")
-    ended: dict[str, str] = found["ended"]
-    return ended
-
-
-def amiss(whole: Path, tests: Sequence[str]) -> str:
-    """Run tests without any fault; say what is wrong with them, if anything."""
-    try:
-        return "\n".join(f"{test}: {how}" for test, how in judged(whole, *tests).items() if how != "passed")
-    except RuntimeError as error:
-        return str(error)
-
-
-def verdict(mutant: Mutant, whole: Path, search: bool) -> str:
-    """Give `killed`, with who did it when that was searched for; else what happened."""
-    with tempfile.TemporaryDirectory(prefix="mutant-") as folder:
-        tree = Path(folder).resolve() / "tree"
-        shutil.copytree(whole, tree, copy_function=os.link)  # a patched file is written anew
-        if wrong := apply(mutant.patch, tree):
-            return f"does not apply: {wrong}"
-        try:
-            ended = judged(tree, *(["-m", "not slow", *mutant.all_tests()] if search else [mutant.test]))
-        except RuntimeError as error:
-            return str(error)
-    killers = [test for test, how in ended.items() if how == "killed"]
-    if killers:
-        return f"killed by {killers[0]}" if search else "killed"
-    return next((f"{test} says {how}" for test, how in ended.items() if how != "passed"), "survived")
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("wanted", nargs="*", metavar="NAME", help="a mutant, a pattern or a patch; all unless given")
-    parser.add_argument("--jobs", type=int, choices=(1, 2), default=2, help="how many at a time")
-    parser.add_argument("--all-tests", action="store_true", help="look for any test that kills them")
-    given = parser.parse_args()
-    chosen = mutants(given.wanted)
-    if not chosen:
-        parser.error("there is no such mutant")
-    search = [given.all_tests or not one.test for one in chosen]
-    ended: dict[str, list[str]] = {"killed": [], "survived": []}
-    with tempfile.TemporaryDirectory(prefix="unpatched-") as folder, ThreadPoolExecutor(given.jobs) as pool:
-        whole = Path(folder).resolve()
-        copy_tree(whole)
-        named = sorted({one.test for one, searches in zip(chosen, search, strict=True) if not searches})
-        halves = [half for half in (named[::2], named[1::2]) if half]
-        if wrong := "\n".join(filter(None, pool.map(lambda half: amiss(whole, half), halves))):
-            print(f"without any fault:\n{wrong}")
-            return 1
-        verdicts = pool.map(lambda one, searches: verdict(one, whole, searches), chosen, search)
-        for mutant, found in zip(chosen, verdicts, strict=True):
-            ended["killed" if found.startswith("killed") else "survived"].append(mutant.name)
-            print(f"{mutant.name}: {found}", flush=True)
-    print(f"killed {len(ended['killed'])} of {len(chosen)}")
-    if not given.wanted:
-        RECORD.write_text(json.dumps({"scripts": scripts_digest(), **ended}, indent=1) + "\n", "utf-8")
-        print("`python -m benchmarks.soak_docs` puts this into docs/verification.md")
-    return int(bool(ended["survived"]))
+@click.command()
+@click.argument("patterns", nargs=-1)
+def main(patterns: tuple[str, ...]) -> None:
+    """Run the mutants whose names match the glob PATTERNS, or all of them."""
+    mutants = [mutant for mutant in load_mutants() if any(fnmatch(mutant.name, glob) for glob in patterns or ["*"])]
+    if not mutants:
+        raise click.UsageError("no mutant matches")
+    killed = 0
+    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(os.cpu_count()) as pool:
+        pristine = Path(folder, "pristine")
+        copy_repository(pristine)
+        baseline = run_tests(pristine, *sorted({mutant.test for mutant in mutants}))
+        if baseline.returncode:
+            sys.exit(f"the tests fail without any mutation:\n{baseline.stdout}{baseline.stderr}")
+        for mutant, outcome in zip(mutants, pool.map(partial(check_mutant, pristine), mutants), strict=True):
+            click.echo(f"{mutant.name}: {outcome}")
+            killed += outcome == "killed"
+    click.echo(f"killed {killed} of {len(mutants)}")
+    sys.exit(killed < len(mutants))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
