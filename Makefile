@@ -31,8 +31,8 @@ test-all: interop $(VENV)/.docs ## run every test, including the slow ones
 prerequisites:
 	@$(PYTHON) -m tests.support.programs $(TIER)
 
-interop: prerequisites $(VENV)/.test ## install the third-party clients and the browser driver that tests use
-	$(BIN)/python -m tests.system.interop.install
+interop: prerequisites $(VENV)/.test ## install third-party clients and the browser driver; TIER=all adds those for slow tests
+	$(BIN)/python -m tests.system.interop.install $(TIER)
 
 coverage: $(VENV)/.test ## report the coverage recorded with COVERAGE=1, and fail if it is too low
 	$(BIN)/coverage combine -q

@@ -35,7 +35,6 @@ Drive = Callable[..., Any]
 @contextmanager
 def start_driver(server: RunningServer, home: Path, command: str, **options: Any) -> Iterator[subprocess.Popen[str]]:
     """Start browser.cjs with an isolated home directory and send it a command."""
-    clients.wanted("node")
     request = {"command": command, "chromium": require("chromium"), "base": server.url, **options}
     environment = {"PATH": os.environ["PATH"], "HOME": str(home), "NODE_PATH": str(clients.package("."))}
     argv = [str(clients.node()), str(DRIVER)]

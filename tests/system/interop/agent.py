@@ -1,7 +1,7 @@
-"""A pydantic-ai agent works a job: agent.py URL TOKEN. Runs in pydantic-ai's environment.
+"""Process a job with a pydantic-ai agent: agent.py URL TOKEN. Runs in the pydantic-ai environment.
 
-There is no model behind it. One agent lets pydantic-ai's `TestModel` call tools with arguments that it makes from our
-schemas alone; the other plays a model that claims, looks at what it got, and completes.
+No LLM is involved. A scripted model claims and completes a job, then `TestModel` calls tools with arguments that it
+generates from the schemas.
 """
 
 # mypy: ignore-errors
@@ -19,12 +19,12 @@ from pydantic_ai.models.function import AgentInfo, FunctionModel
 from pydantic_ai.models.test import TestModel
 
 
-# The tools that can succeed with arguments out of the air.
-INVENTED = ["job_claim", "job_create", "lane_list"]
+# The tools that can succeed with generated arguments.
+STANDALONE_TOOLS = ["job_claim", "job_create", "lane_list"]
 
 
-def returned(messages: list[ModelMessage], tool: str) -> Any:
-    """Give what a tool answered last; None when it was not called."""
+def find_result(messages: list[ModelMessage], tool: str) -> Any:
+    """Return a tool's latest result, or None if it has not been called."""
     for message in reversed(messages):
         for part in message.parts:
             if isinstance(part, ToolReturnPart) and part.tool_name == tool:
@@ -32,9 +32,9 @@ def returned(messages: list[ModelMessage], tool: str) -> Any:
     return None
 
 
-def works(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
-    """Do what the instructions of the server ask a model to do."""
-    claim, done = returned(messages, "job_claim"), returned(messages, "job_complete")
+def choose_next_step(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
+    """Claim a job, complete it, and report the result."""
+    claim, done = find_result(messages, "job_claim"), find_result(messages, "job_complete")
     if claim is None:
         return ModelResponse([ToolCallPart("job_claim", {"kind": "agent"})])
     if done is None:
@@ -46,10 +46,10 @@ async def main(url: str, token: str) -> None:
     def tools() -> MCPToolset:
         return MCPToolset(StreamableHttpTransport(url, headers={"Authorization": f"Bearer {token}"}))
 
-    answer = await Agent(FunctionModel(works), toolsets=[tools()]).run("go")
-    invented = await Agent(TestModel(call_tools=INVENTED), toolsets=[tools()]).run("go")
-    called = json.loads(invented.output)
-    print(f"called {', '.join(sorted(called))}; {answer.output}")
+    scripted = await Agent(FunctionModel(choose_next_step), toolsets=[tools()]).run("go")
+    generated = await Agent(TestModel(call_tools=STANDALONE_TOOLS), toolsets=[tools()]).run("go")
+    called = json.loads(generated.output)
+    print(f"called {', '.join(sorted(called))}; {scripted.output}")
 
 
 asyncio.run(main(*sys.argv[1:]))

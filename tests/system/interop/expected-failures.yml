@@ -1,4 +1,4 @@
-# These four checks want fixture tools that only a server made for the suite has; the suite calls them not testable.
+# These checks need fixture tools that only a server built for the conformance suite has.
 server:
   - server-stateless:sep-2575-server-rejects-undeclared-capability
   - server-stateless:sep-2575-missing-capability-http-400

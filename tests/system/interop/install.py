@@ -1,25 +1,22 @@
-"""Install the clients that others made, each in an environment of its own, at the versions of the lock files.
-
-    python3 tests/system/interop/install.py [NAME …] [--into FOLDER]
-
-Needs Python 3.11 or later and npm, nothing of this project. What is there already is left alone.
-"""
+"""Install third-party clients from their lock files into ``.interop``, or into ``$SHAMPOO_INTEROP``."""
 
 from __future__ import annotations
 
-import argparse
 import hashlib
 import os
 import shutil
 import subprocess
-import sys
 import venv
 from pathlib import Path
 
-LOCKS = Path(__file__).parent / "locks"
-FOLDER = Path(os.environ.get("SHAMPOO_FOREIGN") or Path(__file__).parents[3] / ".foreign")
+import click
 
-# Each environment and the files that lock it; the one of npm has the clients written for Node, and Node itself.
+from tests.support.programs import require
+
+LOCKS = Path(__file__).parent / "locks"
+FOLDER = Path(os.environ.get("SHAMPOO_INTEROP") or Path(__file__).parents[3] / ".interop")
+
+# The lock files of each environment. "node" has the JavaScript clients, the browser driver and Node itself.
 ENVIRONMENTS = {
     "node": ("package.json", "package-lock.json"),
     "python-sdk": ("python-sdk.txt",),
@@ -30,56 +27,48 @@ ENVIRONMENTS = {
 }
 
 
-def lock_of(name: str) -> str:
-    """Give the digest of an environment's lock files."""
+def hash_locks(name: str) -> str:
+    """Return the digest of an environment's lock files."""
     return hashlib.sha256(b"".join((LOCKS / file).read_bytes() for file in ENVIRONMENTS[name])).hexdigest()
 
 
-def is_installed(name: str, into: Path = FOLDER) -> bool:
-    """Tell whether an environment is there as its lock files say."""
-    stamp = into / name / "installed"
-    return stamp.exists() and stamp.read_text() == lock_of(name)
+def is_installed(name: str) -> bool:
+    """Return whether an environment was installed from the current lock files."""
+    stamp = FOLDER / name / "installed"
+    return stamp.exists() and stamp.read_text() == hash_locks(name)
 
 
-def install(name: str, into: Path) -> None:
-    """Install one environment afresh; raises `subprocess.CalledProcessError`."""
-    folder = into / name
+def install(name: str) -> None:
+    """Install one environment from scratch. Raises `subprocess.CalledProcessError`."""
+    folder = FOLDER / name
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     (_install_node if name == "node" else _install_python)(name, folder)
-    (folder / "installed").write_text(lock_of(name))
+    (folder / "installed").write_text(hash_locks(name))
 
 
 def _install_node(name: str, folder: Path) -> None:
     for file in ENVIRONMENTS[name]:
         shutil.copy(LOCKS / file, folder)
-    npm = shutil.which("npm")
-    if npm is None:
-        sys.exit("npm is not on PATH (Debian: apt-get install npm)")
-    # No package may run a program of its own. Their engines are checked against npm's Node, not the one installed here.
-    quiet = ("--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error")
-    # Not `npm ci`: it refuses a lock file in which an optional package of another system was not to be had.
-    subprocess.run([npm, "install", *quiet], cwd=folder, check=True)
+    flags = ("--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error")
+    # Not `npm ci`: it rejects a lock file that lacks optional packages for other platforms.
+    subprocess.run([require("npm"), "install", *flags], cwd=folder, check=True)
 
 
 def _install_python(name: str, folder: Path) -> None:
     venv.create(folder, with_pip=True)
-    quiet = ("-q", "--no-deps", "--disable-pip-version-check")
-    subprocess.run([folder / "bin/python", "-m", "pip", "install", *quiet, "-r", LOCKS / f"{name}.txt"], check=True)
+    flags = ("-q", "--no-deps", "--disable-pip-version-check")
+    subprocess.run([folder / "bin/python", "-m", "pip", "install", *flags, "-r", LOCKS / f"{name}.txt"], check=True)
 
 
-def main() -> None:
-    """Install what the line names, or everything."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"one of {', '.join(ENVIRONMENTS)}; all by default")
-    parser.add_argument("--into", type=Path, default=FOLDER, metavar="FOLDER", help="SHAMPOO_FOREIGN, else .foreign")
-    given = parser.parse_args()
-    for name in given.names or ENVIRONMENTS:
-        if name not in ENVIRONMENTS:
-            parser.error(f"there is no environment {name!r}")
-        if not is_installed(name, given.into):
-            print(f"installing {name}", flush=True)
-            install(name, given.into)
+@click.command()
+@click.argument("tier", type=click.Choice(["integration", "all"]), default="integration")
+def main(tier: str) -> None:
+    """Install the environments that a test tier needs, unless they are up to date."""
+    for name in ENVIRONMENTS if tier == "all" else ["node"]:
+        if not is_installed(name):
+            click.echo(f"installing {name}")
+            install(name)
 
 
 if __name__ == "__main__":

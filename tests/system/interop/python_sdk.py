@@ -1,4 +1,4 @@
-"""The Python SDK 1.x works a job: python_sdk.py URL TOKEN. Runs in that SDK's environment."""
+"""Process a job with the MCP Python SDK 1.x: python_sdk.py URL TOKEN. Runs in the python-sdk environment."""
 
 # mypy: ignore-errors
 import asyncio
@@ -12,26 +12,26 @@ from mcp.client.streamable_http import streamablehttp_client
 
 async def main(url: str, token: str) -> None:
     async with (
-        streamablehttp_client(url, headers={"Authorization": f"Bearer {token}"}) as (reading, writing, _),
-        ClientSession(reading, writing) as session,
+        streamablehttp_client(url, headers={"Authorization": f"Bearer {token}"}) as (reader, writer, _),
+        ClientSession(reader, writer) as session,
     ):
-        said = await session.initialize()
+        handshake = await session.initialize()
         assert len((await session.list_tools()).tools) == 9
 
-        async def call(name: str, arguments: dict[str, Any], **beside: Any) -> Any:
-            meta = {f"shampoo/{key}": value for key, value in beside.items()}
+        async def call(name: str, arguments: dict[str, Any], **options: Any) -> Any:
+            meta = {f"shampoo/{key}": value for key, value in options.items()}
             return await session.call_tool(name, arguments, meta=meta or None)
 
         await call("job_create", {"kind": "k", "payload": '"null"'})
         claim = await call("job_claim", {"kind": "k"})
         assert claim.structuredContent["payload"] == '"null"'
-        end = {"job_id": claim.structuredContent["job_id"], "outcome": "completed"}
+        completion = {"job_id": claim.structuredContent["job_id"], "outcome": "completed"}
         fence = claim.meta["shampoo/fence"]
-        late = await call("job_complete", end, fence=fence - 1)
-        assert late.isError and json.loads(late.content[0].text)["error"]["code"] == "lease_expired"
-        done = await call("job_complete", end, fence=fence)
+        stale = await call("job_complete", completion, fence=fence - 1)
+        assert stale.isError and json.loads(stale.content[0].text)["error"]["code"] == "lease_expired"
+        done = await call("job_complete", completion, fence=fence)
         assert done.structuredContent["state"] == "completed"
-        print(f"worked a job at {said.protocolVersion}")
+        print(f"completed with protocol {handshake.protocolVersion}")
 
 
 asyncio.run(main(*sys.argv[1:]))

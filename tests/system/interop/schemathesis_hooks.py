@@ -1,4 +1,4 @@
-"""What schemathesis must know of this API beyond its schema; it loads this file into its own environment."""
+"""Hooks that Schemathesis loads in its own environment."""
 
 # mypy: ignore-errors
 from __future__ import annotations
@@ -11,21 +11,21 @@ import schemathesis
 
 @schemathesis.hook
 def map_body(context: Any, body: Any) -> Any:
-    """Write whole numbers whole, and name a quorum that exists.
+    """Convert integral floats to integers, and use an existing quorum.
 
-    JSON Schema calls 300.0 an integer; the contract, which every door obeys, does not. Quorums are opened by operators
-    and not by a tool, so no link leads to one.
+    JSON Schema considers 300.0 an integer, but the contract does not. No tool opens a quorum, so Schemathesis cannot
+    get one by following links.
     """
-    found = _whole(body)
+    body = _convert_floats(body)
     creates_lane = context.operation.path.endswith("/lane_create")
-    if creates_lane and isinstance(found, dict) and isinstance(found.get("quorum_id"), str):
-        found["quorum_id"] = os.environ["QUORUM_ID"]
-    return found
+    if creates_lane and isinstance(body, dict) and isinstance(body.get("quorum_id"), str):
+        body["quorum_id"] = os.environ["QUORUM_ID"]
+    return body
 
 
-def _whole(value: Any) -> Any:
+def _convert_floats(value: Any) -> Any:
     if isinstance(value, float) and value.is_integer():
         return int(value)
     if isinstance(value, dict):
-        return {name: _whole(part) for name, part in value.items()}
-    return [_whole(part) for part in value] if isinstance(value, list) else value
+        return {name: _convert_floats(part) for name, part in value.items()}
+    return [_convert_floats(part) for part in value] if isinstance(value, list) else value

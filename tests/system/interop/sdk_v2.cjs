@@ -1,7 +1,7 @@
-// The TypeScript SDK v2 works a job: node sdk_v2.cjs URL TOKEN legacy|auto
+// Process a job with the TypeScript SDK v2: node sdk_v2.cjs URL TOKEN legacy|auto
 const assert = require("node:assert");
 const { pathToFileURL } = require("node:url");
-const { work } = require("./story.cjs");
+const { processJob } = require("./scenario.cjs");
 
 const [url, token, mode] = process.argv.slice(2);
 
@@ -13,10 +13,10 @@ async function main() {
   await client.connect(
     new StreamableHTTPClientTransport(new URL(url), { requestInit: { headers: { Authorization: `Bearer ${token}` } } }),
   );
-  await work(client, assert);
+  await processJob(client, assert);
   const version = client.getNegotiatedProtocolVersion();
   await client.close();
   return version;
 }
 
-main().then((version) => console.log(`worked a job at ${version}`));
+main().then((version) => console.log(`completed with protocol ${version}`));

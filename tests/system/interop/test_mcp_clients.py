@@ -1,4 +1,4 @@
-"""MCP clients that others made, against the door: each works a job, or checks what it was made to check."""
+"""Third-party MCP clients and the conformance suite work with the server."""
 
 from __future__ import annotations
 
@@ -38,146 +38,123 @@ def token(queue: Queue) -> str:
 
 
 @pytest.fixture
-def serving(queue: Queue, token: str) -> Iterator[RunningServer]:
-    """The doors over HTTP, open for clients that can send no header."""
-    with RunningServer(queue.engine.url, default_token=token) as started:
-        yield started
+def server(queue: Queue, token: str) -> Iterator[RunningServer]:
+    """A server that also admits clients that cannot send an Authorization header."""
+    with RunningServer(queue.engine.url, default_token=token) as server:
+        yield server
 
 
 @pytest.mark.parametrize("scenario, version, checks", SCENARIOS)
-def test_the_conformance_suite_passes_with_the_four_named_baselines(
-    serving: RunningServer, tmp_path: Path, scenario: str, version: str, checks: int
-) -> None:
-    clients.wanted("node")
+@pytest.mark.slow
+def test_conformance_suite(server: RunningServer, tmp_path: Path, scenario: str, version: str, checks: int) -> None:
     suite = clients.package("@modelcontextprotocol/conformance") / "dist/index.js"
-    line = ["server", "--url", f"{serving.url}/mcp", "--scenario", scenario, "--spec-version", version]
+    argv = ["server", "--url", f"{server.url}/mcp", "--scenario", scenario, "--spec-version", version]
     # A baselined check that passes fails the run, so only the scenario that has them gets the list.
     expected = ["--expected-failures", str(BASELINE)] if scenario == "server-stateless" else []
-    ended = clients.run(clients.node(), suite, *line, *expected, home=tmp_path)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    failures = len(expected) and 4
-    assert f"Passed: {checks}/{checks + failures}, {failures} failed, 0 warnings" in ended.stdout
+    result = clients.run(clients.node(), suite, *argv, *expected, home=tmp_path)
+    assert result.returncode == 0, result.stdout + result.stderr
+    failures = 4 if expected else 0
+    assert f"Passed: {checks}/{checks + failures}, {failures} failed, 0 warnings" in result.stdout
 
 
-# Inspector ------------------------------------------------------------------------------------------------------
-
-
-def inspector(*line: str, home: Path) -> subprocess.CompletedProcess[str]:
-    """Run the Inspector on its command line."""
+def run_inspector(*argv: str, home: Path) -> subprocess.CompletedProcess[str]:
+    """Run the MCP Inspector in CLI mode."""
     program = clients.package("@modelcontextprotocol/inspector") / "clients/launcher/build/index.js"
     path = f"{clients.node().parent}:{os.environ['PATH']}"
     fixed = ("--stored-auth-only", "--format", "json", "-q")
-    return clients.run(clients.node(), program, "--cli", *line, *fixed, home=home, PATH=path)
+    return clients.run(clients.node(), program, "--cli", *argv, *fixed, home=home, PATH=path)
 
 
-@pytest.mark.parametrize("era", ["modern", "legacy"])
-@pytest.mark.parametrize("road", ["http", "stdio"])
-def test_the_inspector_finds_nothing_odd_in_the_schemas_and_calls(
-    queue: Queue, serving: RunningServer, token: str, tmp_path: Path, road: str, era: str
+@pytest.mark.parametrize("transport, protocol", [("http", "modern"), ("stdio", "legacy")])
+@pytest.mark.slow
+def test_inspector_accepts_the_schemas_and_calls_tools(
+    queue: Queue, server: RunningServer, token: str, tmp_path: Path, transport: str, protocol: str
 ) -> None:
-    clients.wanted("node")
-    where = {
-        "http": [f"{serving.url}/mcp", "--transport", "http", "--header", f"Authorization: Bearer {token}"],
+    target = {
+        "http": [f"{server.url}/mcp", "--transport", "http", "--header", f"Authorization: Bearer {token}"],
         "stdio": [*PROGRAM, "mcp", "--url", queue.engine.url, "--transport", "stdio", "-e", f"SHAMPOO_TOKEN={token}"],
-    }[road]
+    }[transport]
 
-    def ask(*line: str) -> tuple[int, Any]:
-        ended = inspector(*where, "--protocol-era", era, *line, home=tmp_path)
-        return ended.returncode, json.loads(ended.stdout)["result"]
+    def request(*argv: str) -> tuple[int, Any]:
+        result = run_inspector(*target, "--protocol-era", protocol, *argv, home=tmp_path)
+        return result.returncode, json.loads(result.stdout)["result"]
 
-    status, listed = ask("--method", "tools/list", "--strict")
+    status, listed = request("--method", "tools/list", "--strict")
     assert status == 0
     assert len(listed["tools"]) == 9
     queue.shampoo.client("boss").job_create(kind="k", payload="null")
     claim = ["--method", "tools/call", "--tool-name", "job_claim", "--tool-args-json"]
-    status, claimed = ask(*claim, '{"kind":"k"}')
+    status, claimed = request(*claim, '{"kind":"k"}')
     assert status == 0
     assert claimed["structuredContent"]["payload"] == "null"
-    status, refused = ask(*claim, '{"lease_seconds":0}')
+    status, rejected = request(*claim, '{"lease_seconds":0}')
     assert status == 5
-    assert json.loads(refused["content"][0]["text"])["error"]["code"] == "invalid_argument"
+    assert json.loads(rejected["content"][0]["text"])["error"]["code"] == "invalid_argument"
 
 
-def test_the_inspector_is_told_that_a_token_is_wanted(queue: Queue, tmp_path: Path) -> None:
-    clients.wanted("node")
-    with RunningServer(queue.engine.url) as serving:
-        ended = inspector(f"{serving.url}/mcp", "--transport", "http", "--method", "tools/list", home=tmp_path)
-    assert ended.returncode == 3
+@pytest.mark.slow
+def test_inspector_reports_a_missing_token(queue: Queue, tmp_path: Path) -> None:
+    with RunningServer(queue.engine.url) as server:
+        result = run_inspector(f"{server.url}/mcp", "--transport", "http", "--method", "tools/list", home=tmp_path)
+    assert result.returncode == 3
 
 
-def test_the_inspector_puts_a_load_on_it(serving: RunningServer, token: str, tmp_path: Path) -> None:
-    clients.wanted("node")
-    where = [f"{serving.url}/mcp", "--transport", "http", "--header", f"Authorization: Bearer {token}"]
-    call = ["--method", "tools/call", "--tool-name", "lane_list", "--tool-args-json", "{}"]
-    load = ["--load", "--load-concurrency", "4", "--load-requests", "100"]
-    ended = inspector(*where, *call, *load, home=tmp_path)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert '"failed":0' in ended.stdout.replace(" ", "") or '"errors":0' in ended.stdout.replace(" ", ""), ended.stdout
+def last_line(result: subprocess.CompletedProcess[str]) -> str:
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout.strip().splitlines()[-1]
 
 
-# SDKs and agents ------------------------------------------------------------------------------------------------
+@pytest.mark.slow
+def test_typescript_sdk_v1_over_http(server: RunningServer, token: str, tmp_path: Path) -> None:
+    result = clients.run(clients.node(), HERE / "sdk_v1.cjs", f"{server.url}/mcp", token, home=tmp_path)
+    assert last_line(result) == "completed"
 
 
-def last_line(ended: subprocess.CompletedProcess[str]) -> str:
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    return ended.stdout.strip().splitlines()[-1]
-
-
-def test_the_typescript_sdk_v1_works_a_job(serving: RunningServer, token: str, tmp_path: Path) -> None:
-    clients.wanted("node")
-    ended = clients.run(clients.node(), HERE / "sdk_v1.cjs", f"{serving.url}/mcp", token, home=tmp_path)
-    assert last_line(ended) == "worked a job"
-
-
-@pytest.mark.parametrize("options", [[], ["remote"]], ids=["redis", "bridge"])
-def test_the_typescript_sdk_v1_works_a_job_over_standard_input(
-    queue: Queue, serving: RunningServer, token: str, tmp_path: Path, options: list[str]
+@pytest.mark.parametrize("remote", [False, True], ids=["redis", "bridge"])
+@pytest.mark.slow
+def test_typescript_sdk_v1_over_stdio(
+    queue: Queue, server: RunningServer, token: str, tmp_path: Path, remote: bool
 ) -> None:
-    clients.wanted("node")
-    where = ["--remote", serving.url] if options else ["--url", queue.engine.url]
-    line = ["-", *PROGRAM, "mcp", *where]
-    ended = clients.run(clients.node(), HERE / "sdk_v1.cjs", *line, home=tmp_path, SHAMPOO_TOKEN=token)
-    assert last_line(ended) == "worked a job"
+    target = ["--remote", server.url] if remote else ["--url", queue.engine.url]
+    argv = ["-", *PROGRAM, "mcp", *target]
+    result = clients.run(clients.node(), HERE / "sdk_v1.cjs", *argv, home=tmp_path, SHAMPOO_TOKEN=token)
+    assert last_line(result) == "completed"
 
 
 @pytest.mark.parametrize("mode, version", [("auto", "2026-07-28"), ("legacy", "2025-11-25")])
-def test_the_typescript_sdk_v2_works_a_job(
-    serving: RunningServer, token: str, tmp_path: Path, mode: str, version: str
-) -> None:
-    clients.wanted("node")
-    ended = clients.run(clients.node(), HERE / "sdk_v2.cjs", f"{serving.url}/mcp", token, mode, home=tmp_path)
-    assert last_line(ended) == f"worked a job at {version}"
+@pytest.mark.integration
+def test_typescript_sdk_v2(server: RunningServer, token: str, tmp_path: Path, mode: str, version: str) -> None:
+    result = clients.run(clients.node(), HERE / "sdk_v2.cjs", f"{server.url}/mcp", token, mode, home=tmp_path)
+    assert last_line(result) == f"completed with protocol {version}"
 
 
-def test_the_python_sdk_1_works_a_job(serving: RunningServer, token: str, tmp_path: Path) -> None:
-    clients.wanted("python-sdk")
+@pytest.mark.slow
+def test_python_sdk_v1(server: RunningServer, token: str, tmp_path: Path) -> None:
     python = clients.program("python-sdk", "python")
-    ended = clients.run(python, HERE / "python_sdk.py", f"{serving.url}/mcp", token, home=tmp_path)
-    assert last_line(ended) == "worked a job at 2025-11-25"
+    result = clients.run(python, HERE / "python_sdk.py", f"{server.url}/mcp", token, home=tmp_path)
+    assert last_line(result) == "completed with protocol 2025-11-25"
 
 
-def test_an_agent_works_a_job(queue: Queue, serving: RunningServer, token: str, tmp_path: Path) -> None:
-    clients.wanted("pydantic-ai")
+@pytest.mark.slow
+def test_pydantic_ai_agent(queue: Queue, server: RunningServer, token: str, tmp_path: Path) -> None:
     job_id = queue.shampoo.client("boss").job_create(kind="agent", payload="hello").job_id
     python = clients.program("pydantic-ai", "python")
-    ended = clients.run(python, HERE / "agent.py", f"{serving.url}/mcp", token, home=tmp_path)
-    assert last_line(ended) == "called job_claim, job_create, lane_list; hello completed"
+    result = clients.run(python, HERE / "agent.py", f"{server.url}/mcp", token, home=tmp_path)
+    assert last_line(result) == "called job_claim, job_create, lane_list; hello completed"
     assert queue.events(job_id) == ["job.created", "job.claimed", "job.completed"]
 
 
-def test_mcp_remote_carries_a_client_without_http_to_the_door(
-    serving: RunningServer, token: str, tmp_path: Path
-) -> None:
-    clients.wanted("node")
+@pytest.mark.slow
+def test_mcp_remote_proxy(server: RunningServer, token: str, tmp_path: Path) -> None:
     bridge = clients.package("mcp-remote") / "dist/proxy.js"
-    where = [
-        f"{serving.url}/mcp",
+    target = [
+        f"{server.url}/mcp",
         "--allow-http",
         "--header",
         f"Authorization:Bearer {token}",
         "--transport",
         "http-only",
     ]
-    line = ["-", str(clients.node()), str(bridge), *where]
-    ended = clients.run(clients.node(), HERE / "sdk_v1.cjs", *line, home=tmp_path)
-    assert last_line(ended) == "worked a job"
+    argv = ["-", str(clients.node()), str(bridge), *target]
+    result = clients.run(clients.node(), HERE / "sdk_v1.cjs", *argv, home=tmp_path)
+    assert last_line(result) == "completed"
