@@ -1,1 +1,1 @@
-"""One table of calls at every door: the same code, the same words, the same effect."""
+"""Every interface gives the same results and stores the same data."""

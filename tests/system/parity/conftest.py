@@ -1,49 +1,34 @@
-"""One server process for all profiles of the engine, and each door to a profile of its own."""
+"""An HTTP server, and interfaces to fresh profiles."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
+from tests.support.http_server import RunningServer
+from tests.support.interfaces import INTERFACES, Interface, OpenInterface
 from tests.support.queue import Engine, Queue
-from tests.system.parity.doors import DOORS, Door
-from tests.system.parity.serving import Serve
-
-Open = Callable[[str], Door]
-
-
-@pytest.fixture(scope="session")
-def servers() -> Iterator[dict[str, Serve]]:
-    started: dict[str, Serve] = {}
-    yield started
-    for server in started.values():
-        assert server.stop() == 0
-        assert "Traceback" not in server.err
 
 
 @pytest.fixture
-def serving(engine: Engine, servers: dict[str, Serve]) -> Serve:
-    """``shampoo serve`` on the engine."""
-    if engine.name not in servers:
-        servers[engine.name] = Serve(engine.url, "--failed-logins-per-minute", "1000000", "--log-level", "warning")
-    assert servers[engine.name].url
-    return servers[engine.name]
+def server(engine: Engine) -> Iterator[RunningServer]:
+    with RunningServer(engine.url, failed_per_minute=1_000_000) as server:
+        yield server
 
 
 @pytest.fixture
-def opened(engine: Engine, serving: Serve) -> Iterator[Open]:
-    """Open a door by its name, on a fresh profile that is audited afterwards."""
-    doors: list[Door] = []
+def open_interface(engine: Engine, request: pytest.FixtureRequest) -> Iterator[OpenInterface]:
+    """Open an interface by name, each time on a fresh profile that is audited after the test."""
+    queues: list[Queue] = []
 
-    def opening(name: str) -> Door:
-        doors.append(DOORS[name](Queue(engine), serving))
-        return doors[-1]
+    def open_interface(name: str) -> Interface:
+        queue = Queue(engine)
+        queues.append(queue)
+        cleanup.callback(queue.close)
+        return INTERFACES[name](queue, request.getfixturevalue("server").url if "http" in name else "", cleanup)
 
-    yield opening
-    found: list[str] = []
-    for door in doors:
-        door.close()
-        found += door.queue.problems()
-        door.queue.close()
-    assert not found, "\n".join(found)
+    with ExitStack() as cleanup:
+        yield open_interface
+        assert not [problem for queue in queues for problem in queue.problems()]

@@ -1,125 +1,126 @@
-"""The table of cases at every door: what a caller learns, and what then stands in Redis, is the same."""
+"""Each interface behaves exactly like the synchronous Python client."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
-from dataclasses import replace
-from typing import Any
+from contextlib import ExitStack
+from pathlib import Path
 
+import jsonschema  # type: ignore[import-untyped]
 import pytest
 
-from tests.system.parity.cases import LAST, STORY, UNKNOWN_TOOLS, Case, odd_arguments, wrong_arguments
-from tests.system.parity.conftest import Open
-from tests.system.parity.doors import DOORS, NOTHING, Door, Heard
-from tests.system.parity.stage import Names, set_up
-
-pytestmark = pytest.mark.parametrize(
-    "engine", ["embedded", pytest.param("redis7", marks=pytest.mark.slow)], indirect=True
+from shampoo_queue import contract
+from tests.server.auth.issuer import AUDIENCE, ISSUER, Key, key_set
+from tests.server.helpers import revoke
+from tests.support.interfaces import (
+    INTERFACES,
+    UUID,
+    Interface,
+    OpenInterface,
+    Outcome,
+    iter_stored,
+    normalize,
+    spawn_server,
 )
-each_door = pytest.mark.parametrize("name", [name for name in DOORS if name != "python"])
-# A process a principal: the older of MCP's two eras on standard input tells the story only, but for the slow tier.
-MOST = [pytest.param(name, marks=[pytest.mark.slow] if name == "mcp-stdio-2025" else []) for name in DOORS]
+from tests.support.queue import Queue
+from tests.system.parity.cases import SCENARIO, Case, boundary_cases, invalid_cases, populate
 
-Told = list[tuple[Case, Heard]]
+IN_PROCESS = ["asyncio", "cli", "http", "mcp-http", "mcp-http-2025"]
+UNAUTHENTICATED = Outcome("unauthenticated", "unauthenticated")
 
 
-def play(door: Door, ids: dict[str, str], cases: Iterable[Case]) -> Told:
-    """Make the calls in turn, each of which must end as the table says."""
-    told, last = [], 0
+def run_cases(interface: Interface, ids: dict[str, str], cases: Iterable[Case]) -> list[Outcome]:
+    """Make the calls in order and check their codes."""
+    outcomes = []
     for case in cases:
-        beside = case.beside
-        if beside.fence is not None and beside.fence <= LAST and beside.fence > -(10**9):
-            beside = replace(beside, fence=last + beside.fence - LAST)
-        heard = door.call(case.client_id, case.tool, case.text(ids), beside)
-        assert case.code in ("", heard.code), f"{case}: {heard}"
-        last = heard.fence or last
-        told.append((case, heard))
-    return told
+        outcome = interface.call(case.client_id, case.tool, case.encode_arguments(ids), **case.options)
+        assert case.code in (None, outcome.code), f"{case}: {outcome}"
+        outcomes.append(outcome)
+    return outcomes
 
 
-def same(names: Names, told: Told, other_names: Names, other: Told) -> None:
-    for (case, heard), (_, there) in zip(told, other, strict=True):
-        assert names.plain(vars_of(heard)) == other_names.plain(vars_of(there)), str(case)
+def record(interface: Interface, cases: Iterable[Case]) -> list[str]:
+    """Run cases on a fresh profile. Return the normalized outcomes, history and stored data."""
+    outcomes = run_cases(interface, populate(interface), cases)
+    events = [dict(event) for event in interface.queue.shampoo.history(limit=1000) if event.event != "token.issued"]
+    labels = {entry_id: f"entry {n}" for n, entry_id in enumerate(UUID.findall(json.dumps(events)))}
+
+    def serialize(value: object) -> str:
+        return normalize(value, lambda entry_id: labels.get(entry_id, entry_id))
+
+    stored = [
+        serialize([key, entry])
+        for key, entry in iter_stored(interface.queue, "token", "tokens", "replay", "history")
+        if not (key == "profile" and entry[0] in ("head", "history_bytes"))  # these depend on random IDs
+    ]
+    return [*(serialize(vars(outcome)) for outcome in outcomes), *map(serialize, events), *sorted(stored)]
 
 
-def vars_of(heard: Heard) -> dict[str, Any]:
-    return {field: getattr(heard, field) for field in ("code", "message", "result", "fence", "replayed")}
+@pytest.mark.parametrize("name", [*IN_PROCESS, "mcp-stdio", pytest.param("mcp-stdio-2025", marks=pytest.mark.slow)])
+def test_scenario_has_the_same_results_and_effects(open_interface: OpenInterface, name: str) -> None:
+    assert record(open_interface(name), SCENARIO) == record(open_interface("python"), SCENARIO)
 
 
-@each_door
-def test_one_story_is_heard_alike_and_leaves_the_same_behind(opened: Open, name: str) -> None:
-    ended = []
-    for door in (opened("python"), opened(name)):
-        told = play(door, set_up(door), STORY)
-        ended.append((Names(door.queue), told))
-    (here, heard), (there, told) = ended
-    same(here, heard, there, told)
-    assert there.history() == here.history()
-    assert there.facts() == here.facts()
+def test_scenario_covers_every_tool_and_matches_the_result_schemas(open_interface: OpenInterface) -> None:
+    interface = open_interface("python")
+    for case, outcome in zip(SCENARIO, run_cases(interface, populate(interface), SCENARIO), strict=True):
+        if outcome.code == "ok":
+            jsonschema.validate(outcome.result, contract.result_schema(contract.BY_NAME[case.tool]))
+    assert {case.tool for case in SCENARIO if case.code == "ok"} == {tool.name for tool in contract.TOOLS}
 
 
-@pytest.mark.parametrize("name", MOST[1:])
-def test_wrong_arguments_are_refused_in_the_same_words_and_change_nothing(opened: Open, name: str) -> None:
-    cases = list(wrong_arguments())
-    ended = []
-    for door in (opened("python"), opened(name)):
-        ids = set_up(door)
-        for client_id in ("c", "w"):
-            door.call(client_id, "lane_list", "{}")
-        before = door.queue.contents()
-        ended.append((Names(door.queue), play(door, ids, cases)))
-        assert door.queue.contents() == before
-    same(*ended[0], *ended[1])
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["cli", "http", "mcp-http", "mcp-stdio"])
+def test_invalid_and_boundary_arguments_are_treated_alike(open_interface: OpenInterface, name: str) -> None:
+    cases = [*invalid_cases(), *boundary_cases()]
+    assert record(open_interface(name), cases) == record(open_interface("python"), cases)
 
 
-@pytest.mark.parametrize("name", MOST[1:])
-def test_odd_arguments_that_are_right_have_the_same_effect(opened: Open, name: str) -> None:
-    cases = list(odd_arguments())
-    ended = []
-    for door in (opened("python"), opened(name)):
-        told = play(door, set_up(door), cases)
-        ended.append((Names(door.queue), told))
-    same(*ended[0], *ended[1])
-    assert ended[0][0].history() == ended[1][0].history()
-    assert ended[0][0].facts() == ended[1][0].facts()
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [*IN_PROCESS, "mcp-stdio"])
+def test_losing_access_takes_effect_on_an_open_connection(open_interface: OpenInterface, name: str) -> None:
+    interface = open_interface(name)
+    ids, queue = populate(interface), interface.queue
+    assert interface.call("w", "lane_list").code == "ok"
+    queue.shampoo.registry.disable_principal("w")
+    before = queue.contents()
+    for case in SCENARIO:
+        # A token is checked before the arguments; a plain client ID is checked after them.
+        if interface.uses_tokens or case.code not in ("invalid_argument", "unknown_tool"):
+            assert interface.call("w", case.tool, case.encode_arguments(ids)) == UNAUTHENTICATED, str(case)
+    assert queue.contents() == before
+
+    queue.shampoo.registry.enable_principal("w")
+    assert interface.call("w", "lane_list").code == "ok"
+    if interface.uses_tokens:
+        revoke(queue, interface.token("w"))
+        assert interface.call("w", "lane_list") == UNAUTHENTICATED
 
 
-@pytest.mark.parametrize("name", MOST)
-def test_an_unknown_tool_has_one_sentence(opened: Open, name: str) -> None:
-    python, door = opened("python"), opened(name)
-    for opened_ in (python, door):
-        set_up(opened_)
-    for tool in UNKNOWN_TOOLS:
-        for arguments in ("{}", '{"no_such":["x"]}'):
-            heard = door.call("w", tool, arguments)
-            assert heard == python.call("w", tool, arguments)
-            assert heard.code == "unknown_tool"
-
-
-@pytest.mark.parametrize("name", MOST)
-def test_who_is_not_live_is_refused_by_every_tool(opened: Open, name: str) -> None:
-    """A door that carries a credential checks it first; one that is told a name checks the arguments first."""
-    door = opened(name)
-    ids = set_up(door)
-    assert door.call("w", "lane_list", "{}").code == "ok"
-    door.queue.shampoo.registry.disable_principal("w")
-    before = door.queue.contents()
-    for case in STORY:
-        if case.client_id == "w" and case.beside == NOTHING:
-            heard = door.call("w", case.tool, case.text(ids))
-            assert (heard.code, heard.message) == ("unauthenticated", "unauthenticated"), str(case)
-    first = {True: "unauthenticated", False: "invalid_argument"}[door.credential]
-    assert door.call("w", "job_claim", '{"kind":""}').code == first
-    first = {True: "unauthenticated", False: "unknown_tool"}[door.credential]
-    assert door.call("w", "nope", "{}").code == first
-    assert door.queue.contents() == before
-
-
-@pytest.mark.parametrize("name", MOST[3:])
-def test_a_revoked_token_is_refused_on_the_same_connection(opened: Open, name: str) -> None:
-    door = opened(name)
-    set_up(door)
-    assert door.call("w", "job_claim", '{"kind":"none"}').result == {"claimed": False}
-    door.queue.shampoo.registry.revoke_token(door.token("w")[4:16])
-    heard = door.call("w", "job_claim", '{"kind":"none"}')
-    assert (heard.code, heard.message) == ("unauthenticated", "unauthenticated")
+@pytest.mark.integration
+def test_jwts_work_over_http_and_mcp(queue: Queue, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    key, forged_key = Key("k1", "RS256"), Key("k1", "RS256")
+    (tmp_path / "keys.json").write_bytes(key_set(key))
+    options = {"issuer": ISSUER, "audience": AUDIENCE, "keys": tmp_path / "keys.json", "profile": queue.profile}
+    queue.principal("c", "", conductor=True)
+    queue.principal("disabled")
+    queue.shampoo.registry.disable_principal("disabled")
+    jwts = {
+        "valid": key.sign(sub="c"),
+        "read-only": key.sign(sub="c", scope="openid tools:read"),
+        "forged": forged_key.sign(sub="c"),
+        "disabled": key.sign(sub="disabled"),
+    }
+    flags = [f"--jwt-{name}={value}" for name, value in options.items()]
+    with spawn_server(queue, *flags) as (_, url), ExitStack() as cleanup:
+        for name in ("http", "mcp-http", "mcp-http-2025"):
+            call = INTERFACES[name](queue, url, cleanup, dict(jwts)).call
+            assert call("valid", "job_create", '{"kind":"k"}', request_id=name).code == "ok"
+            assert call("c", "job_create", '{"kind":"k"}', request_id=name).replayed  # with a built-in token
+            assert call("read-only", "lane_list").code == "ok"
+            assert call("read-only", "job_claim").code == "denied"
+            for invalid in ("forged", "disabled"):
+                assert call(invalid, "job_claim") == call(invalid, "no_such_tool") == UNAUTHENTICATED
+    written = capfd.readouterr().err + repr(queue.snapshot())
+    assert not [part for jwt in jwts.values() for part in jwt.split(".") if part in written]

@@ -1,1 +1,1 @@
-"""What somebody with bad intentions tries."""
+"""Information leaks, injection and malformed input."""

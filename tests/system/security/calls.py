@@ -1,142 +1,86 @@
-"""Random calls of those who see one part of a queue, aimed at the other part too."""
+"""Random tool calls that target visible, hidden and malformed IDs."""
 
 from __future__ import annotations
 
 import random
-import re
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator
 from typing import Any
 
+from tests.contract.argument_cases import REQUIRED
 from tests.system.model.arguments import INVALID_CALLS
-from tests.system.security import worlds
-from tests.system.security.worlds import CALLERS, HIDDEN_PROJECTS, KINDS, PROJECTS, Call, World, even, stir
+from tests.system.security.worlds import CONDUCTOR_ONLY_QUORUM, GRANTS, HIDDEN_PROJECTS, KINDS, PROJECTS, Call, World
 
-_CODE = re.compile('"code": "([a-z_]+)"')
-OTHERS = tuple(name for name in CALLERS if name != "boss")
+WORKERS = [client_id for client_id in GRANTS if client_id != "boss"]
 
-
-class Calls:
-    """Calls drawn from a seed. A conductor sees every lane, so it is kept from hidden ones where there are any."""
-
-    def __init__(self, seed: object, lanes_hidden: bool) -> None:
-        self.chance = random.Random(repr(seed))
-        self._lanes_hidden = lanes_hidden
-
-    def next(self, world: World) -> Call:
-        """Draw a call, given what has a name in a world."""
-        pick, ids = self.chance.choice, world.ids
-        if self.chance.random() < 0.03:
-            tool, arguments = pick(INVALID_CALLS)
-            return Call(pick(tuple(CALLERS)), tool, arguments)
-        boss = self.chance.random() < 0.35
-        tool = pick(_BOSS if boss else _OTHERS)
-        if boss and tool == "lane_list" and self._lanes_hidden:
-            tool = "job_create"
-        client_id = "boss" if boss else pick((*OTHERS, "nobody") if self.chance.random() < 0.05 else OTHERS)
-        request_id = f"id-{self.chance.randrange(40)}" if self.chance.random() < 0.2 else None
-        fence = pick(("", "", "", "current", "older")) if tool in ("job_complete", "job_release") else ""
-        arguments = getattr(self, f"_{tool}")(ids, boss)
-        if tool in ("job_complete", "job_release") and world.claims and self.chance.random() < 0.5:
-            name = pick(list(world.claims)[-6:])
-            client_id, arguments["job_id"] = world.claims[name][0], f"${name}"
-        return Call(client_id, tool, arguments, request_id, fence)
-
-    def _id(self, what: str, ids: Mapping[str, str], boss: bool) -> str:
-        """Name an entry that is there, one that is hidden, or nothing."""
-        hidden = [name for name in ids if name.startswith(f"hidden {what}")]
-        if boss:  # who sees all lanes, and the quorums of its projects
-            hidden = [name for name in hidden if what != "lane" and name != worlds.HIDDEN_FROM_OTHERS]
-        if self.chance.random() < 0.05:
-            return self.chance.choice(worlds.ODD_IDS)
-        there = [name for name in ids if name.startswith(f"{what} ")][-12:]
-        return "$" + self.chance.choice(hidden if hidden and self.chance.random() < 0.4 else there)
-
-    def _maybe(self, **arguments: Any) -> dict[str, Any]:
-        return {name: value for name, value in arguments.items() if self.chance.random() < 0.5}
-
-    def _project(self) -> str:
-        return self.chance.choice((*PROJECTS, *PROJECTS, *HIDDEN_PROJECTS))
-
-    def _job_claim(self, ids: Mapping[str, str], boss: bool) -> dict[str, Any]:
-        kind, lease = self.chance.choice((*KINDS, "hidden-kind")), self.chance.choice((60, 600, 3_600))
-        return self._maybe(kind=kind, lease_seconds=lease)
-
-    def _job_complete(self, ids: Mapping[str, str], boss: bool) -> dict[str, Any]:
-        outcome = self.chance.choice(("completed", "failed"))
-        return {"job_id": self._id("job", ids, boss), "outcome": outcome} | self._maybe(result_ref="r")
-
-    def _job_release(self, ids: Mapping[str, str], boss: bool) -> dict[str, Any]:
-        return {"job_id": self._id("job", ids, boss)}
-
-    def _job_create(self, ids: Mapping[str, str], boss: bool) -> dict[str, Any]:
-        more = self._maybe(project=self._project(), payload="visible")
-        if self.chance.random() < 0.2:
-            more["lane_id"] = self._id("lane", ids, boss) or "-"
-        return {"kind": self.chance.choice(KINDS)} | more
-
-    def _lane_create(self, ids: Mapping[str, str], boss: bool) -> dict[str, Any]:
-        more = self._maybe(assignee_client_id=self.chance.choice(("part", "w", "nobody")), task_id="t", branch="b")
-        if self.chance.random() < 0.2:
-            more["depends_on"] = self._id("lane", ids, False) or "-"
-        return {"quorum_id": self._id("quorum", ids, boss)} | more
-
-    def _lane_list(self, ids: Mapping[str, str], boss: bool) -> dict[str, Any]:
-        state = self.chance.choice(("open", "in_progress", "cancelled", "none"))
-        more = self._maybe(project=self._project(), limit=self.chance.choice((1, 5, 100)), state=state)
-        return more | ({"quorum_id": self._id("quorum", ids, boss)} if self.chance.random() < 0.3 else {})
-
-    def _lane_merge(self, ids: Mapping[str, str], boss: bool) -> dict[str, Any]:
-        outcome = self.chance.choice(("merged", "conflicted", "skipped"))
-        return {"lane_id": self._id("lane", ids, boss), "outcome": outcome} | self._maybe(result_commit="c")
-
-    def _lane_review(self, ids: Mapping[str, str], boss: bool) -> dict[str, Any]:
-        decision = self.chance.choice(("submit", "submit", "approve", "request-changes"))
-        return {"lane_id": self._id("lane", ids, boss), "decision": decision}
-
-    def _lane_set_state(self, ids: Mapping[str, str], boss: bool) -> dict[str, Any]:
-        state = self.chance.choice(("in_progress", "in_progress", "done", "cancelled", "none"))
-        return {"lane_id": self._id("lane", ids, boss), "state": state}
+_INVALID_IDS = ("", "*", "\n", "urn:uuid:", "x" * 500, "00000000-0000-4000-8000-000000000000")
+_JOB_TOOLS = ["job_claim", "job_complete", "job_release"]
+_TOOLS = [*_JOB_TOOLS, "job_create", "lane_create", "lane_list", "lane_merge", "lane_review", "lane_set_state"]
+_CONDUCTOR_TOOLS = _TOOLS + ["job_create"] * 5
+_WORKER_TOOLS = _TOOLS + [*_JOB_TOOLS, "job_claim", "lane_list", "lane_review"] * 2
 
 
-def walk(worlds: Sequence[World], calls: Calls, steps: int) -> Counter[str]:
-    """Make the same calls in both worlds while hidden callers go about their work; give how often each code was heard.
-
-    Every answer, every waking and in the end what stands in Redis must be the same. In the last quarter hidden callers
-    rest, and nothing of theirs may change.
-    """
-    chance, heard = random.Random(repr(calls.chance.random())), Counter[str]()
-    for n in range(steps):
-        if n == steps * 3 // 4:
-            concealed = worlds[0].concealed()
-        if n < steps * 3 // 4 and chance.random() < 0.1:
-            for world in worlds:
-                stir(world, chance)
-            even(*worlds)
-        if worlds[0].clock:
-            _let_time_pass(worlds, chance)
-        call = calls.next(worlds[0])
-        one, other = (world.play(call) for world in worlds)
-        assert one == other, f"call {n}: {call}"
-        assert len({world.asleep() for world in worlds}) == 1, f"call {n}: {call} woke another"
-        heard[_CODE.findall(one)[0]] += 1
-    assert worlds[0].written() == worlds[1].written()
-    assert worlds[0].concealed() == concealed, "a caller wrote where it may not see"
-    return heard
+def probe_hidden_entries(world: World) -> Iterator[Call]:
+    """Call each tool that takes an ID on hidden entries in each state. Random calls could miss a combination."""
+    for tool, arguments in REQUIRED.items():
+        for name in arguments.keys() & {"job_id", "lane_id", "quorum_id"}:
+            labels = [label for label in world.ids if label.startswith(f"hidden {name.removesuffix('_id')}")]
+            for label in labels[:4]:
+                yield Call("w", tool, arguments | {name: f"${label}"})
+                if name != "lane_id" and label != CONDUCTOR_ONLY_QUORUM:
+                    yield Call("boss", tool, arguments | {name: f"${label}"})
 
 
-def _let_time_pass(worlds: Sequence[World], chance: random.Random) -> None:
-    """Now and then let somebody wait, or leases expire."""
-    client_id, kind = chance.choice(OTHERS), chance.choice(("", *KINDS, *["hidden-kind"] * 4))
-    wait, pass_on, seconds = chance.random() < 0.2, chance.random() < 0.2, chance.choice((0.001, 3, 3, 3, 700))
-    told = {world.wait(client_id, kind) for world in worlds if wait}
-    assert len(told) == wait, f"{client_id} hears {told}"
-    for world in worlds:
-        if pass_on and world.clock:
-            world.go_on(seconds)
+def generate_call(world: World, rng: random.Random) -> Call:
+    """Return a call whose outcome must not depend on hidden entries."""
+    if rng.random() < 0.03:
+        return Call(rng.choice(list(GRANTS)), *rng.choice(INVALID_CALLS))
+    conductor = rng.random() < 0.35
+    tool = rng.choice(_CONDUCTOR_TOOLS if conductor else _WORKER_TOOLS)
+    if conductor and tool == "lane_list" and "hidden lane 1" in world.ids:  # a conductor may list every lane
+        tool = "job_create"
+    client_id = "boss" if conductor else "nobody" if rng.random() < 0.02 else rng.choice(WORKERS)
+    request_id = f"id-{rng.randrange(40)}" if rng.random() < 0.2 else None
+    arguments = _generate_arguments(world, rng, conductor)[tool]
+    if "job_id" not in arguments:
+        return Call(client_id, tool, arguments, request_id)
+    if world.claims and rng.random() < 0.5:  # act as the owner of a recent claim, so that some calls succeed
+        label = rng.choice(list(world.claims)[-6:])
+        client_id, arguments["job_id"] = world.claims[label][0], f"${label}"
+    return Call(client_id, tool, arguments, request_id, rng.choice((None, None, None, 0, -1)))
 
 
-_BOSS = [*["job_create"] * 6, "lane_create", "lane_set_state", "lane_review", "lane_merge", "lane_list"]
-_BOSS += ["job_claim", "job_complete", "job_release"]
-_OTHERS = [*["job_claim"] * 5, *["job_complete", "job_release", "lane_list"] * 3, "lane_review", "lane_review"]
-_OTHERS += ["job_create", "lane_create", "lane_merge", "lane_set_state"]
+def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> dict[str, dict[str, Any]]:
+    def pick(*values: Any) -> Any:
+        return rng.choice(values)
+
+    def sometimes(probability: float, **arguments: Any) -> dict[str, Any]:
+        return {name: value for name, value in arguments.items() if rng.random() < probability}
+
+    job, lane, quorum = (_pick_id(world, rng, noun, conductor) for noun in ("job", "lane", "quorum"))
+    project = pick(*PROJECTS, *PROJECTS, *HIDDEN_PROJECTS)
+    state = pick("open", "in_progress", "in_progress", "done", "cancelled", "none")
+    return {
+        "job_claim": sometimes(0.5, kind=pick(*KINDS, "hidden-kind"), lease_seconds=pick(60, 600, 3_600)),
+        "job_complete": {"job_id": job, "outcome": pick("completed", "failed"), **sometimes(0.5, result_ref="r")},
+        "job_create": {"kind": pick(*KINDS), **sometimes(0.5, project=project), **sometimes(0.2, lane_id=lane)},
+        "job_release": {"job_id": job},
+        "lane_create": {
+            "quorum_id": quorum,
+            **sometimes(0.5, assignee_client_id=pick("member", "w", "nobody"), task_id="t", branch="b"),
+            **sometimes(0.2, depends_on=_pick_id(world, rng, "lane", conductor=False)),
+        },
+        "lane_list": sometimes(0.4, project=project, limit=pick(1, 5, 100), state=state, quorum_id=quorum),
+        "lane_merge": {"lane_id": lane, "outcome": pick("merged", "conflicted", "skipped"), "result_commit": "c"},
+        "lane_review": {"lane_id": lane, "decision": pick("submit", "submit", "approve", "request-changes")},
+        "lane_set_state": {"lane_id": lane, "state": state},
+    }
+
+
+def _pick_id(world: World, rng: random.Random, noun: str, conductor: bool) -> str:
+    if rng.random() < 0.05:
+        return rng.choice(_INVALID_IDS)
+    visible = [label for label in world.ids if label.startswith(noun)][-12:]
+    hidden = [label for label in world.ids if label.startswith(f"hidden {noun}")]
+    if conductor:  # it may see all lanes, and all quorums of its projects
+        hidden = [label for label in hidden if noun != "lane" and label != CONDUCTOR_ONLY_QUORUM]
+    return "$" + rng.choice(hidden if hidden and rng.random() < 0.4 else visible)

@@ -1,4 +1,4 @@
-"""What reads bytes that anybody may send: each reads them, or refuses in its own words, and nothing else happens."""
+"""The parsers of untrusted input, as fuzzing targets."""
 
 from __future__ import annotations
 
@@ -22,33 +22,33 @@ from shampoo_queue.transport.topology import resolve_route
 
 @dataclass(frozen=True)
 class Parser:
-    """One of them, how it refuses, and something that it reads."""
+    """A parser, the errors it may raise, and an input to start mutating from."""
 
-    read: Callable[[bytes], object]
-    refuses: tuple[type[Exception], ...]
+    parse: Callable[[bytes], object]
+    errors: tuple[type[Exception], ...]
     seed: bytes
 
-    def survive(self, raw: bytes) -> bool:
-        """Let it read; tell whether it did. An error that is no refusal comes through."""
+    def accepts(self, raw: bytes) -> bool:
+        """Return whether the input parses. Unexpected errors propagate."""
         try:
-            return self.read(raw) not in (None, False)
-        except self.refuses:
+            return self.parse(raw) not in (None, False)
+        except self.errors:
             return False
 
 
-def _text(raw: bytes) -> str:
+def _decode(raw: bytes) -> str:
     return raw.decode("utf-8", "surrogateescape")
 
 
-def _arguments(raw: bytes) -> object:
-    """Check the arguments of the tool that the first byte chooses."""
+def _parse_arguments(raw: bytes) -> object:
+    """Validate arguments for the tool selected by the first byte."""
     return validate_arguments(
         TOOLS[raw[0] % len(TOOLS)] if raw else TOOLS[0], strict_json.parse_object(raw[1:])
     ).provided()
 
 
-def _entry(raw: bytes) -> object:
-    """Read an event whose values were edited to anything, a line each."""
+def _parse_event(raw: bytes) -> object:
+    """Parse a stored event, with one line of the input per field."""
     names = ("event", "entity_id", "project", "actor", "at", "attempts", "fence", "digest", "link")
     fields = chain.from_iterable(zip(map(str.encode, names), raw.split(b"\n"), strict=False))
     return read_event((b"7-0", list(fields)))
@@ -57,33 +57,35 @@ def _entry(raw: bytes) -> object:
 _verifier = JwtVerifier("https://unrelated.example", "here", Path("none"))
 
 PARSERS = {
-    "a body": Parser(
+    "json-body": Parser(
         strict_json.parse_object, (BadRequest,), b'{"kind":"k","payload":"\\u00e9\\ud800","n":[1.5e3,null]}'
     ),
-    "a message": Parser(
+    "mcp-message": Parser(
         jsonrpc.parse_message,
         (jsonrpc.MalformedMessage,),
         b'{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"job_claim","arguments":{},'
         b'"_meta":{"shampoo/fence":1}}}',
     ),
-    "arguments": Parser(_arguments, (BadRequest, InvalidArgument), b'\2{"kind":"k","project":"p"}'),
-    "a delivery": Parser(
-        lambda raw: payload.parse(_text(raw)),
+    "arguments": Parser(_parse_arguments, (BadRequest, InvalidArgument), b'\2{"kind":"k","project":"p"}'),
+    "delivery": Parser(
+        lambda raw: payload.parse(_decode(raw)),
         (payload.BadPayload,),
         b'{"uri":"https://a.example:8443/b?c=d","method":"PUT","headers":{"X-Y":"z"},"body":"e"}',
     ),
-    "a token": Parser(tokens.read, (), tokens.mint().encode()),
-    "the head of a JSON Web Token": Parser(
-        lambda raw: asyncio.run(_verifier.verify(_text(raw))),
+    "token": Parser(tokens.read, (), tokens.mint().encode()),
+    "jwt": Parser(
+        lambda raw: asyncio.run(_verifier.verify(_decode(raw))),
         (),
         b"eyJhbGciOiJSUzI1NiIsImtpZCI6ImEifQ.eyJpc3MiOiJodHRwczovL2lzc3VlciJ9.c2lnbmF0dXJl",
     ),
-    "a cursor": Parser(lambda raw: parse_cursor(_text(raw)), (InvalidArgument,), b"history:12"),
-    "a URL": Parser(
-        lambda raw: resolve_route(_text(raw), "default"),
+    "cursor": Parser(lambda raw: parse_cursor(_decode(raw)), (InvalidArgument,), b"history:12"),
+    "url": Parser(
+        lambda raw: resolve_route(_decode(raw), "default"),
         (ConfigurationError,),
         b"redis+sentinel://u:p@a:1,[::1]:2/main/0?password=x",
     ),
-    "networks": Parser(lambda raw: parse_networks(_text(raw).split()), (ConfigurationError,), b"10.0.0.0/8 fe80::/10"),
-    "an event": Parser(_entry, (), b"job.created\na\np\nc\n1800000000000\n1\n2\nd\n"),
+    "networks": Parser(
+        lambda raw: parse_networks(_decode(raw).split()), (ConfigurationError,), b"10.0.0.0/8 fe80::/10"
+    ),
+    "event": Parser(_parse_event, (), b"job.created\na\np\nc\n1800000000000\n1\n2\nd\n"),
 }

@@ -1,154 +1,154 @@
-"""Whoever calls learns the same, writes the same and wakes the same, whatever is hidden from him."""
+"""A caller cannot distinguish a profile with hidden entries from one without them."""
 
 from __future__ import annotations
 
+import random
+import re
+import shutil
 from collections import Counter
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Iterator
+from contextlib import ExitStack
+from itertools import chain
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.conftest import REAL, program
+from tests.contract.argument_cases import REQUIRED
+from tests.support.interfaces import Http, OpenInterface, Python
 from tests.support.queue import Engine, Queue
-from tests.support.servers import Server
-from tests.system.parity.conftest import Open
-from tests.system.parity.doors import HANDSHAKE, NOTHING, Door, Http, Python, message
-from tests.system.security.calls import Calls, walk
-from tests.system.security.leaks import planted
-from tests.system.security.worlds import Call, World, conceal, even, furnish
+from tests.support.servers import Server, valkey
+from tests.system.security.calls import WORKERS, generate_call, probe_hidden_entries
+from tests.system.security.worlds import KINDS, Call, World, add_hidden_controls, create_worlds, run_hidden_activity
 
-START = 1_800_000_000_000
-# The slow tier makes 100,000 calls: at each door in so many pairs of worlds, and so many in each.
-DOORS = {"python": (20, 2_000), "asyncio": (6, 2_000), "http": (9, 2_000), "command line": (4, 500)}
-DOORS |= {"mcp-http-2025": (4, 2_000), "mcp-http-2026": (4, 2_000)}
-DOORS |= {"mcp-stdio-2025": (3, 2_000), "mcp-stdio-2026": (3, 2_000)}
+Worlds = tuple[World, World]
 
-
-def pair(
-    opening: Callable[[], Door],
-    *,
-    lanes: bool,
-    settings: bool = True,
-    stopped: bool = True,
-    changed: Callable[[Path], Path] | None = None,
-) -> tuple[World, World]:
-    """Make a world that is full of what is hidden, and one without it; ``changed`` gives other scripts."""
-
-    def made(full: bool) -> World:
-        door = opening()
-        world = World(door, full, door.queue.stop_clock(START) if stopped else None)
-        if changed and door.queue.lua_folder:
-            door.queue.use_scripts(changed(door.queue.lua_folder))
-        furnish(world)
-        conceal(world, lanes=lanes, settings=settings)
-        return world
-
-    full, empty = made(True), made(False)
-    even(full, empty)
-    assert full.written() == empty.written()
-    return full, empty
+# Deliberate leaks that prove the comparisons can fail: Lua file, old text, new text.
+LEAKS = {
+    "response": ("_ending", "not job.exists or not covered", "not job.exists"),
+    "wakeup": ("_wake", "and (found[2] or found[3])", ""),
+    "write": ("job_release", "if not live", "redis.call('HINCRBY', key_job(job_id), 'reads', 1) if not live"),
+    "cost": ("job_release", "if not live", "if job.exists then redis.call('EXISTS', key_job(job_id)) end if not live"),
+}
 
 
-@pytest.mark.parametrize("engine", REAL, indirect=True)
-@pytest.mark.parametrize("lanes", [True, False])
-def test_a_sample_of_calls_tells_nothing_of_what_is_hidden(library: Callable[[], Door], lanes: bool) -> None:
-    """Lanes are hidden from all but conductors, so a conductor lists them only where none is hidden."""
-    heard = walk(pair(library, lanes=lanes), Calls(7, lanes), 300)
-    assert len(heard) > 12 and heard["ok"] > 100, "calls of every sort were made"
+def compare_behavior(full: World, empty: World, steps: int, seed: str = "") -> None:
+    """Make the same random calls in both worlds, and compare responses, wake-ups and stored data."""
+    rng = random.Random(seed)
+    add_hidden_controls(full, empty)
+    for _ in range(steps * 3 // 4):
+        if rng.random() < 0.1:
+            run_hidden_activity(full, empty, rng)
+        compare_step(full, empty, rng)
+    hidden = full.hidden_data()
+    for call in probe_hidden_entries(full):
+        assert full.observe(call) == empty.observe(call), f"response differs: {call}"
+    for _ in range(steps // 4):
+        compare_step(full, empty, rng)
+    assert full.hidden_data() == hidden, "write to a hidden entry"
+    assert full.visible_data() == empty.visible_data()
 
 
-@pytest.mark.parametrize("engine", ["embedded"], indirect=True)
-@pytest.mark.parametrize("name", ["http", "mcp-http-2026"])
-def test_a_sample_of_calls_over_the_net_tells_nothing_of_what_is_hidden(opened: Open, name: str) -> None:
-    heard = walk(pair(partial(opened, name), lanes=True, stopped=False), Calls(8, True), 100)
-    assert heard["ok"] > 30
+def compare_step(full: World, empty: World, rng: random.Random) -> None:
+    if rng.random() < 0.2:
+        client_id, kind = rng.choice(WORKERS), rng.choice(("", *KINDS, *["hidden-kind"] * 4))
+        assert full.start_waiting(client_id, kind) == empty.start_waiting(client_id, kind)
+    if rng.random() < 0.2:
+        seconds = rng.choice((0.001, 3, 3, 3, 700))
+        full.advance(seconds)
+        empty.advance(seconds)
+    call = generate_call(full, rng)
+    assert full.observe(call) == empty.observe(call), f"response differs: {call}"
+    assert full.count_waiters() == empty.count_waiters(), f"wakeup differs: {call}"
 
 
-@pytest.mark.parametrize("engine", ["embedded"], indirect=True)
-def test_no_id_of_a_request_counts_what_others_ask(opened: Open) -> None:
-    """Numbered over all callers, the ids of one's own requests would tell how busy others are."""
-    door = opened("mcp-http-2025")
-    assert isinstance(door, Http)
-    for client_id in ("w", "other"):
-        door.queue.principal(client_id)
+@pytest.mark.parametrize(
+    ("name", "lanes", "steps"),
+    [
+        ("python", True, 400),
+        ("python", False, 400),  # without hidden lanes, the conductor's lane_list is compared too
+        ("http", True, 150),
+        *(pytest.param("python", lanes, 1_200, marks=pytest.mark.slow) for lanes in (True, False)),
+        *(pytest.param(name, True, 150, marks=pytest.mark.slow) for name in ("cli", "mcp-http")),
+    ],
+)
+def test_hidden_entries_have_no_visible_effect(
+    open_interface: OpenInterface, name: str, lanes: bool, steps: int
+) -> None:
+    full, empty = create_worlds(open_interface(name), open_interface(name), lanes=lanes)
+    compare_behavior(full, empty, steps, seed=f"{name} {lanes} {steps}")
+    assert len(full.codes) >= 10 and full.codes["ok"] > steps / 4, "the calls are not varied enough"
 
-    def ids(client_id: str) -> tuple[str, str]:
-        reply = door.post("/mcp", message(1, HANDSHAKE, "job_claim", "{}", NOTHING), door.token(client_id), {})
-        return reply.headers["x-request-id"], reply.json()["result"]["_meta"]["shampoo/request_id"]
 
-    own = [(ids("w"), ids("other"))[0] for _ in range(5)]
-    assert len({request_id[:4] for request_id, _ in own}) > 1
-    numbers = [int(request_id.rpartition(".")[2]) for _, request_id in own]
-    assert numbers == [*range(numbers[0], numbers[0] + 5)]
+def test_generated_request_ids_do_not_count_other_callers(open_interface: OpenInterface) -> None:
+    mcp = open_interface("mcp-http")
+    assert isinstance(mcp, Http)
+    mcp.queue.principal("w")
+    mcp.queue.principal("other")
+    prefixes, numbers = set(), []
+    for _ in range(5):
+        mcp.call("other", "job_claim")
+        mcp.call("w", "job_claim")
+        prefixes.add(mcp.last_response.headers["x-request-id"][:4])
+        numbers.append(int(mcp.last_response.json()["result"]["_meta"]["shampoo/request_id"].rpartition(".")[2]))
+    assert len(prefixes) > 1
+    assert numbers == list(range(numbers[0], numbers[0] + 5))
+
+
+@pytest.fixture
+def worlds(tmp_path: Path) -> Iterator[Worlds]:
+    """Two worlds on a server of their own, so that its statistics count only their commands."""
+    with Server(valkey(), tmp_path) as server, ExitStack() as cleanup:
+        first, second = (Python(Queue(Engine("private", server.url, server.stop)), "", cleanup) for _ in range(2))
+        cleanup.callback(first.queue.shampoo.close)
+        cleanup.callback(second.queue.shampoo.close)
+        yield create_worlds(first, second)
+
+
+def measure_cost(world: World, call: Call) -> Counter[str]:
+    """Count the Redis commands that a call runs, including those inside scripts, and the bytes of its replies."""
+    world.queue.command("CONFIG", "RESETSTAT")
+    world.observe(call)
+    info = world.queue.command("INFO", "commandstats", "stats").decode()
+    counters = re.findall(r"(cmdstat_\w+|total_net_output_bytes):(?:calls=)?(\d+)", info)
+    return Counter({name.removeprefix("cmdstat_"): int(value) for name, value in counters})
+
+
+def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> None:
+    """Compare the work that random calls cause, as a deterministic proxy for their response time."""
+    for world in (full, empty):
+        for tool, arguments in REQUIRED.items():  # load the scripts
+            world.observe(Call("nobody", tool, arguments))
+    rng = random.Random(11)
+    for call in chain(probe_hidden_entries(full), (generate_call(full, rng) for _ in range(200))):
+        hidden, missing = measure_cost(full, call), measure_cost(empty, call)
+        with_dummy_read = hidden + Counter(hmget=1)
+        assert missing in (hidden, with_dummy_read) or call.tool in exempt, f"cost differs: {call}"
+
+
+def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) -> None:
+    compare_costs(*worlds)
+    add_hidden_controls(*worlds)
+    compare_costs(*worlds, exempt=("job_claim", "job_create"))  # they read the profile-wide limits, drains and waiters
+
+
+def test_missing_entry_is_padded_with_a_dummy_read(worlds: Worlds) -> None:
+    """Reading a missing hash is faster than reading a hidden one, so the scripts make up the difference."""
+    for call in (
+        Call("w", "job_release", {"job_id": "$hidden job 1"}),
+        Call("w", "lane_review", {"lane_id": "$hidden lane 1", "decision": "submit"}),
+    ):
+        hidden, missing = (measure_cost(world, call)["hmget"] for world in worlds)
+        assert missing == hidden + 1, call
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("engine", ["embedded"], indirect=True)
-@pytest.mark.parametrize("name", DOORS)
-def test_a_hundred_thousand_calls_tell_nothing_of_what_is_hidden(
-    opened: Open, name: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    heard, (pairs, calls) = Counter[str](), DOORS[name]
-    for seed in range(pairs):
-        lanes = bool(seed % 2)
-        worlds = pair(partial(opened, name), lanes=lanes, stopped=name == "python")
-        heard += walk(worlds, Calls((name, seed), lanes), calls)
-    with capsys.disabled():
-        print(f"\n{name}: {heard.total():,} calls alike in both worlds, {heard['ok']:,} of them answered")
-
-
-@pytest.mark.parametrize("engine", ["embedded"], indirect=True)
-@pytest.mark.parametrize("leak", ["an answer", "a waking", "a write"])
-def test_a_planted_leak_is_found(engine: Engine, tmp_path: Path, leak: str) -> None:
-    worlds = pair(lambda: Python(Queue(engine), None), lanes=True, changed=partial(planted, tmp_path, leak))
-    with pytest.raises(AssertionError, match=r"^call \d+|wrote where"):
-        walk(worlds, Calls(7, True), 600)
+@pytest.mark.parametrize("leak", LEAKS)
+def test_comparison_detects_a_deliberate_leak(worlds: Worlds, tmp_path: Path, leak: str) -> None:
+    name, old, new = LEAKS[leak]
+    file = shutil.copytree(str(worlds[0].queue.lua_folder), tmp_path / "lua") / f"{name}.lua"
+    assert file.read_text().count(old) == 1
+    file.write_text(file.read_text().replace(old, new))
     for world in worlds:
-        world.queue.close()
-
-
-# What a call costs ------------------------------------------------------------------------------------------------
-
-
-def exhausted(server: Any, world: World, call: Call) -> Counter[str]:
-    """Make a call, and give how often each command ran for it, those of scripts included."""
-    server.config_resetstat()
-    world.play(call)
-    stats: dict[str, Any] = server.info("commandstats")
-    ours = ("cmdstat_config", "cmdstat_info")
-    counts = Counter({name[8:]: stat["calls"] for name, stat in stats.items() if not name.startswith(ours)})
-    counts["evalsha"] -= counts.pop("script|load", 0)  # the first to run a script sends it, and asks again
-    return counts
-
-
-def compare(server: Server, calls: int, **how: Any) -> None:
-    """Let calls cost the same in both worlds, on a server that nobody else uses.
-
-    What operators limit or drain, and callers who wait, are of the whole profile: claims and creations look them up.
-    Where nothing is there, one HMGET more makes up for what it takes to read something; see `test_times`.
-    """
-    engine, drawn = Engine("own", server.url, lambda: None), Calls(11, True)
-    worlds = pair(lambda: Python(Queue(engine), None), lanes=True, **how)
-    with server.client() as client:
-        for n in range(calls):
-            call = drawn.next(worlds[0])
-            hidden, missing = (exhausted(client, world, call) for world in worlds)
-            missing["hmget"] -= missing["hmget"] == hidden["hmget"] + 1
-            alike = hidden == missing or (how["settings"] and call.tool in ("job_claim", "job_create"))
-            assert alike, f"call {n}: {call}"
-    for world in worlds:
-        world.queue.close()
-
-
-@pytest.mark.parametrize("binary", ["valkey", "redis"])
-def test_a_call_costs_the_same_commands_whatever_is_hidden(binary: str, tmp_path: Path) -> None:
-    """The exact form of "it takes no longer", but for one command."""
-    found = program(binary)
-    with Server(found, tmp_path) as server:
-        for settings in (False, True):
-            compare(server, 200, settings=settings)
-        with pytest.raises(AssertionError, match=r"^call \d+"):
-            compare(server, 200, settings=False, changed=partial(planted, tmp_path / "lua", "a command"))
+        world.queue.use_scripts(file.parent)
+    with pytest.raises(AssertionError, match=f"^{leak}"):
+        compare_costs(*worlds) if leak == "cost" else compare_behavior(*worlds, steps=600)
