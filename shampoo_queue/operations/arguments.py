@@ -69,7 +69,7 @@ def check_fence(fence: Any) -> str:
         return ""
     if is_integer(fence) and abs(fence) < 10**18:
         return str(fence)
-    raise InvalidArgument("fence must be a whole number of at most 18 digits")
+    raise InvalidArgument("fence must be an integer of at most 18 digits")
 
 
 def check_holder(holder: Any) -> str:
