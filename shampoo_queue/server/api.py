@@ -101,7 +101,7 @@ def _parse_options(headers: Headers) -> dict[str, Any]:
         with suppress(UnicodeDecodeError):  # Starlette assumes Latin-1, but most clients send UTF-8
             holder = holder.encode("latin-1").decode()
         if len(holder) > limit("project"):
-            raise InvalidArgument(f"Shampoo-Holder must be at most {limit('project')} characters")
+            raise InvalidArgument(f"Shampoo-Holder must be text of at most {limit('project')} characters")
         options["holder"] = holder
     return options
 
