@@ -21,7 +21,7 @@ from tests.system.interop.install import FOLDER
 
 ROOT = Path(__file__).parents[3]
 DEPLOY = ROOT / "deploy"
-VALIDATORS = FOLDER / "deploy" / "bin"  # installed by `make interop`
+VALIDATORS = FOLDER / "deploy" / "bin"  # installed by `make interop TIER=all`
 SHUTDOWN_MARGIN_SECONDS = 15  # how long a process may need after --grace
 SERVERS = ["valkey", pytest.param("redis", marks=pytest.mark.slow)]
 
