@@ -66,6 +66,7 @@ def work(target: str, concurrency: int | None, burst: bool, no_maintenance: bool
     signal, it cancels or kills the handlers and releases their jobs. Threads cannot be killed, so the process exits
     without waiting for them.
     """
+    existing_threads = set(threading.enumerate())
     worker, client_id = load_worker(target), current().require_caller()
     with _monitor(worker, target) as queue, nullcontext() if no_maintenance else maintenance_thread(queue):
         stats = worker.run(
@@ -77,7 +78,7 @@ def work(target: str, concurrency: int | None, burst: bool, no_maintenance: bool
             grace_seconds=grace,
             on_stuck=_exit_stuck,
         )
-    return _finish(stats)
+    return _finish(stats, existing_threads)
 
 
 def load_worker(target: str) -> Worker:
@@ -161,6 +162,7 @@ def pump(
     The secrets file is a JSON object that maps each project to a base64 secret (the whsec_ prefix is optional), a list
     of two secrets during rotation, or null for unsigned requests. "*" is the fallback. It is reloaded when it changes.
     """
+    existing_threads = set(threading.enumerate())
     client_id = current().require_caller()
     require_extra("pump", "anyio", "httpcore2", "standardwebhooks")
     from shampoo_queue.pump import Pump, Signer, parse_networks
@@ -181,7 +183,7 @@ def pump(
         raise ConfigurationError(f"cannot load trusted certificates from {source}: {reason}") from None
     with _monitor(sender.worker, "pump") as queue:
         stats = sender.run(queue, client_id, holder=current().holder, burst=burst, grace_seconds=grace)
-    return _finish(stats)
+    return _finish(stats, existing_threads)
 
 
 @contextmanager
@@ -208,10 +210,11 @@ def _monitor(worker: Worker, title: str) -> Iterator[Shampoo]:
             raise
 
 
-def _finish(stats: Stats) -> ExitStatus:
-    """Return the exit status, or exit immediately if leftover threads would block interpreter shutdown."""
+def _finish(stats: Stats, existing_threads: set[threading.Thread]) -> ExitStatus:
+    """Return the exit status, or exit immediately if threads that this command started would block shutdown."""
     status = _exit_status(stats)
-    if stats.abandoned or not _join_threads():
+    if stats.abandoned or not _join_new_threads(existing_threads):
+        streams.log("warning: handlers or their threads are still running; exiting without them")
         exit_now(status or ExitStatus.FAILED)
     return status
 
@@ -222,10 +225,10 @@ def _exit_status(stats: Stats) -> ExitStatus:
     return ExitStatus.INTERRUPTED if stats.interrupted else ExitStatus.OK
 
 
-def _join_threads() -> bool:
-    """Wait briefly for non-daemon threads, and return whether they all finished."""
+def _join_new_threads(existing: set[threading.Thread]) -> bool:
+    """Wait briefly for new non-daemon threads, and return whether they all finished."""
     deadline = time.monotonic() + THREAD_JOIN_SECONDS
-    threads = [thread for thread in threading.enumerate() if not thread.daemon and thread != threading.main_thread()]
+    threads = [thread for thread in threading.enumerate() if not thread.daemon and thread not in existing]
     for thread in threads:
         thread.join(max(0.0, deadline - time.monotonic()))
     return not any(thread.is_alive() for thread in threads)

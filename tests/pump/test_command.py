@@ -22,12 +22,6 @@ SECRET = "whsec_" + base64.b64encode(KEY).decode()
 SENSITIVE = (KEY.decode(), SECRET, SECRET.removeprefix("whsec_"), KEY.hex(), "MARKER-PAYLOAD")
 
 
-@pytest.fixture(autouse=True)
-def ignore_test_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep the command from taking the sink's thread for a stuck handler and exiting this process."""
-    monkeypatch.setattr("shampoo_queue.cli.work._join_threads", lambda: True)
-
-
 def secrets_file(folder: Path, content: str | None = None) -> str:
     path = folder / "secrets.json"
     path.write_text(json.dumps({"*": SECRET}) if content is None else content)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import re
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -21,8 +22,6 @@ def cli(harness: Harness, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cl
     """The command line, in an empty working directory."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", sys.path.copy())
-    # The command would take the test session's threads for stuck handlers, and exit this process.
-    monkeypatch.setattr("shampoo_queue.cli.work._join_threads", lambda: True)
     return Cli(harness.queue)
 
 
@@ -60,6 +59,15 @@ def test_module_is_found_in_the_working_directory(harness: Harness, cli: Cli) ->
     job_id = harness.create(kind="thread")
     assert cli.run("work", "local_worker", "--as", "w", "--burst").status == 0
     assert harness.job(job_id).state == "completed"
+
+
+def test_unrelated_thread_does_not_force_an_exit(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    exits: list[int] = []
+    monkeypatch.setattr("os._exit", exits.append)
+    with ThreadPoolExecutor(1) as executor:
+        executor.submit(lambda: None)  # leaves an idle non-daemon thread
+        assert cli.run(*WORK_COMMAND, "--burst").status == 0
+    assert exits == []
 
 
 def test_unreachable_queue_and_unknown_principal_have_distinct_statuses(cli: Cli) -> None:
