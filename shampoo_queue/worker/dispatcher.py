@@ -159,7 +159,10 @@ class Dispatcher:
         if claim is None:
             self._inbox.put(partial(self._slots.record_wakeup, kinds))
         else:
-            self._start_prefetched(claim, sent_at)
+            try:
+                self._start_prefetched(claim, sent_at)
+            except Exception as error:  # otherwise the fetcher would die while the worker keeps running
+                self._inbox.put(partial(self._abort, error))
         self._inbox.put(self._fetcher.acknowledge)
 
     def _start_prefetched(self, claim: JobClaimResult, sent_at: float) -> None:
@@ -382,7 +385,7 @@ class Dispatcher:
         """Interrupt all handlers after a fatal error. Their leases are left to expire."""
         self.error = error
         if not isinstance(error, ToolError):
-            log.exception("the dispatcher failed")
+            log.error("the dispatcher failed", exc_info=error)
         self._shutdown.request(force=True)
         for lease in self._slots.running:
             self._interrupt(lease, "the worker failed")

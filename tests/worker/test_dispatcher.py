@@ -178,3 +178,26 @@ def test_job_prefetched_and_finished_while_results_are_collected_is_completed(
         wait_until(lambda: not worker.stats().running, "the slots are free", 10)
         run.stop()
     assert harness.job(prefetched[0]).state == "completed"
+
+
+@pytest.mark.parametrize("prefetched", [False, True])
+def test_failure_to_start_a_handler_thread_ends_the_run(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, prefetched: bool
+) -> None:
+    start = threading.Thread.start
+
+    def start_or_fail(thread: threading.Thread) -> None:
+        if thread.name == "k-0":
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", start_or_fail)
+    worker = make_worker()
+    worker.handles("other")(handle)
+    with harness.run(worker) as run:
+        if prefetched:  # the first job is always started by the dispatcher
+            harness.wait(harness.create(kind="other"))
+            harness.await_idle()
+        harness.create()
+        with pytest.raises(RuntimeError, match="can't start new thread"):
+            run.join()

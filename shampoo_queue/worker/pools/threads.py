@@ -58,7 +58,8 @@ class ThreadPool:
         for _ in self._threads:
             self._wakeups.put(False)
         for thread in self._threads:
-            thread.join(0 if self._busy else JOIN_SECONDS)
+            if thread.is_alive():  # joining a thread that failed to start would raise
+                thread.join(0 if self._busy else JOIN_SECONDS)
 
     def _wake_one(self) -> None:
         if not self._wakeup_pending:
