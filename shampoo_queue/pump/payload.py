@@ -17,7 +17,7 @@ DEFAULT_PORTS = {"http": 80, "https": 443}
 MAX_HEADERS = 64
 
 _URI = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#]*)(/?[^?#]*)(\?[^#]*)?(#.*)?")
-_AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::([0-9]*))?")
+_AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::([0-9]{0,5}))?")
 _HOST = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
 _HEADER_VALUE = re.compile(r"([!-~]([ -~]*[!-~])?)?")
@@ -137,12 +137,12 @@ def _parse_uri(uri: Any) -> tuple[Origin, str]:
 def _parse_origin(scheme: str, authority: str) -> Origin:
     parts = _AUTHORITY.fullmatch(authority)
     if parts is None:
-        raise BadPayload("uri has no valid host")
+        raise BadPayload("uri has no valid host and port")
     # Certificates and virtual hosts omit the trailing dot of a fully qualified name.
     host = _parse_ipv6(parts[1]) if parts[1].startswith("[") else parts[1].removesuffix(".").lower()
     if ":" not in host and (len(host) > 253 or not _HOST.fullmatch(host)):
         raise BadPayload("uri has no valid host")
-    port = int((parts[2] or "")[:6] or DEFAULT_PORTS[scheme])
+    port = int(parts[2] or DEFAULT_PORTS[scheme])
     if not 0 < port < 65536:
         raise BadPayload("uri has no valid port")
     return Origin(scheme, host, port)

@@ -134,6 +134,7 @@ def test_huge_numbers_are_accepted() -> None:
         "http://[]/",
         "http://example.com:0/",
         "http://example.com:65536/",
+        "http://example.com:0008080/",
         "http://example.com:99999999999/",
         "http://example.com:-1/",
         "http://example.com:80:80/",
