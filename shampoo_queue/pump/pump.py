@@ -73,7 +73,7 @@ class Pump:
         self._lease_seconds = lease_seconds
         limits = limits or Limits()
         self._limits = replace(limits, total_seconds=min(limits.total_seconds, lease_seconds * LEASE_SHARE))
-        self._backoff = tuple(backoff_seconds)
+        self._backoff = tuple(backoff_seconds) or (0.0,)
         self._connector = Connector(allowed, resolve)
         self._tls = httpcore2.default_ssl_context()
         self._host_policy = host_policy or HostPolicy()
