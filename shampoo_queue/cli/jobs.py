@@ -86,18 +86,19 @@ def job_show(job_id: str, payload: bool, history: bool) -> None:
 
 @job.command("requeue")
 @click.argument("job_id", required=False)
-@click.option("--exhausted", "status", flag_value="exhausted", help="Requeue all jobs with no attempts left.")
-@click.option("--failed", "status", flag_value="failed", help="Requeue all failed jobs.")
+@click.option("--exhausted", is_flag=True, help="Requeue all jobs with no attempts left.")
+@click.option("--failed", is_flag=True, help="Requeue all failed jobs.")
 @_kind_option
 @_project_option
-def job_requeue(job_id: str | None, status: str | None, kind: str | None, project: str | None) -> ExitStatus:
+def job_requeue(job_id: str | None, exhausted: bool, failed: bool, kind: str | None, project: str | None) -> ExitStatus:
     """Requeue exhausted or failed jobs and reset their attempts."""
-    if (status is None) == (job_id is None):
+    if sum([job_id is not None, exhausted, failed]) != 1:
         raise click.UsageError("Specify exactly one of JOB_ID, --exhausted, --failed.")
     if job_id is not None and (kind is not None or project is not None):
         raise click.UsageError("--kind and --project require --exhausted or --failed.")
     with current().connect() as queue:
         if job_id is None:
+            status = "exhausted" if exhausted else "failed"
             pages = _iter_pages(partial(queue.ops.jobs, status=status, kind=kind, project=project))
             return _apply_in_bulk("requeued", queue.ops.requeue_many, pages, {"exhausted", "failed"})
         queue.ops.requeue(job_id)

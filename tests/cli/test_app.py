@@ -95,6 +95,7 @@ def test_shell_completion_offers_tools(cli: Cli) -> None:
         ("explain ID --kind k", "require --claim"),
         ("job requeue", "exactly one"),
         ("job requeue ID --exhausted", "exactly one"),
+        ("job requeue --exhausted --failed", "exactly one"),
         ("job requeue ID --kind k", "require --exhausted"),
         ("job cancel --reason x", "exactly one"),
         ("job cancel ID --kind k --reason x", "exactly one"),
