@@ -14,6 +14,7 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.options import BaseCommand, Command, Group, SharedOption, caller_options, current, parse_int
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
+from shampoo_queue.contract.schemas import non_null_schema
 
 TOOLS = {tool.name: tool for tool in contract.TOOLS}
 # The potentially large arguments, for which "-" means stdin.
@@ -78,7 +79,7 @@ def _describe_as_text(tool: contract.Tool) -> dict[str, Any]:
 
 
 def _describe_argument(tool: contract.Tool, name: str) -> str:
-    schema = _non_null_schema(tool, name)
+    schema = non_null_schema(tool, name)
     parts = ["required" if name in tool.required else "optional"]
     if "enum" in schema:
         parts.append(" or ".join(schema["enum"]))
@@ -91,11 +92,6 @@ def _describe_argument(tool: contract.Tool, name: str) -> str:
     if description := tool.arguments.model_fields[name].description:
         parts.append(description)
     return "; ".join(parts)
-
-
-def _non_null_schema(tool: contract.Tool, name: str) -> dict[str, Any]:
-    schema: dict[str, Any] = contract.argument_schema(tool.name)["properties"][name]
-    return next((variant for variant in schema.get("anyOf", ()) if variant.get("type") != "null"), schema)
 
 
 class ToolGroup(Group):
@@ -117,7 +113,7 @@ class ToolGroup(Group):
 
 
 def _build_option(tool: contract.Tool, name: str) -> click.Option:
-    is_integer = _non_null_schema(tool, name)["type"] == "integer"
+    is_integer = non_null_schema(tool, name)["type"] == "integer"
     return click.Option(
         [f"--{name.replace('_', '-')}", name],
         type=parse_int if is_integer else str,

@@ -16,6 +16,12 @@ def argument_schema(tool: Tool | str) -> dict[str, Any]:
     return _build_schema((BY_NAME[tool] if isinstance(tool, str) else tool).arguments)
 
 
+def non_null_schema(tool: Tool, name: str) -> dict[str, Any]:
+    """Return the schema of one argument, without its `null` alternative."""
+    schema: dict[str, Any] = argument_schema(tool)["properties"][name]
+    return next((variant for variant in schema.get("anyOf", ()) if variant.get("type") != "null"), schema)
+
+
 def result_schema(tool: Tool | str) -> dict[str, Any]:
     """Return the schema of a tool's result."""
     return _build_schema((BY_NAME[tool] if isinstance(tool, str) else tool).result)

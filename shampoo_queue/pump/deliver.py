@@ -164,31 +164,29 @@ def _classify_error(error: Exception, limits: Limits) -> DeliveryResult:
             return DeliveryResult("failed", f"blocked: {error}")
         case _LeaseExpired():
             return DeliveryResult("retry", "lease: expired before the delivery was sent")
-        case ResolutionError():
-            return DeliveryResult("retry", f"network: {error}", responded=False)
         case httpcore2.LocalProtocolError():
             return DeliveryResult("failed", "payload: not a valid HTTP request")
         case _ResponseTooLarge():
-            return DeliveryResult(
-                "retry", f"network: no response within {limits.received_bytes} bytes", responded=False
-            )
+            reason = f"network: no response within {limits.received_bytes} bytes"
+        case ResolutionError():
+            reason = f"network: {error}"
         case TimeoutError():
-            return DeliveryResult("retry", f"timeout: no response within {limits.total_seconds:g} s", responded=False)
+            reason = f"timeout: no response within {limits.total_seconds:g} s"
         case httpcore2.ConnectTimeout():
-            return DeliveryResult(
-                "retry", f"timeout: no connection within {limits.connect_seconds:g} s", responded=False
-            )
+            reason = f"timeout: no connection within {limits.connect_seconds:g} s"
         case httpcore2.TimeoutException():
-            return DeliveryResult("retry", f"timeout: idle for {limits.idle_seconds:g} s", responded=False)
+            reason = f"timeout: idle for {limits.idle_seconds:g} s"
         case httpcore2.RemoteProtocolError():
-            return DeliveryResult("retry", "network: invalid or incomplete HTTP response", responded=False)
+            reason = "network: invalid or incomplete HTTP response"
         case httpcore2.ConnectError() if _caused_by(error, ssl.SSLCertVerificationError):
-            return DeliveryResult("retry", "network: the certificate is not trusted", responded=False)
+            reason = "network: the certificate is not trusted"
         case httpcore2.ConnectError():
-            return DeliveryResult("retry", "network: connection failed", responded=False)
+            reason = "network: connection failed"
         case httpcore2.NetworkError() | OSError():
-            return DeliveryResult("retry", "network: connection lost", responded=False)
-    raise error
+            reason = "network: connection lost"
+        case _:
+            raise error
+    return DeliveryResult("retry", reason, responded=False)
 
 
 def _caused_by(error: BaseException | None, error_type: type[BaseException]) -> bool:

@@ -12,8 +12,9 @@ from typing import Any, NamedTuple
 from starlette.requests import Request
 from starlette.responses import Response
 
-from shampoo_queue.contract import COMMON_ERRORS, LIMITS, TOOLS, LaneEntry, Tool, argument_schema, limit, result_schema
+from shampoo_queue.contract import COMMON_ERRORS, LIMITS, TOOLS, LaneEntry, Tool, limit, result_schema
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
+from shampoo_queue.contract.schemas import non_null_schema
 from shampoo_queue.server.ui.rendering import render
 
 _MAX_QUERY_LENGTH = 200
@@ -91,8 +92,7 @@ def build_entries() -> list[Entry]:
 
 def _describe_arguments(tool: Tool) -> Iterator[FieldRow]:
     for name in (*tool.required, *tool.optional):
-        schema = argument_schema(tool)["properties"][name]
-        schema = next((variant for variant in schema.get("anyOf", ()) if variant.get("type") != "null"), schema)
+        schema = non_null_schema(tool, name)
         description = tool.arguments.model_fields[name].description or ""
         yield FieldRow(name, schema["type"], _describe_limits(name, schema), description)
 
