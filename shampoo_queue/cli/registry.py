@@ -26,7 +26,7 @@ def _emit_change(changed: bool, **identity: str) -> None:
 def principal() -> None:
     """Manage principals, the identities that call the tools.
 
-    A grant is a project name, '' for untagged work, or '*' for star scope. Changes apply from the next call.
+    A grant is a project name, '' for untagged work, or '*' for all projects. Changes apply from the next call.
     """
 
 

@@ -77,7 +77,7 @@ class Pump:
         self._connector = Connector(allowed, resolve)
         self._tls = httpcore2.default_ssl_context()
         self._host_policy = host_policy or HostPolicy()
-        self._concurrency, self._keeps_up = concurrency, maintenance
+        self._concurrency, self._maintenance = concurrency, maintenance
         self._hosts = HostScheduler(self._host_policy, self._concurrency)
         self.worker = Worker()
         # Waiting jobs occupy worker slots. The extra slots keep jobs for healthy hosts flowing.
@@ -95,7 +95,7 @@ class Pump:
         self._hosts = HostScheduler(self._host_policy, self._concurrency)
         watcher = asyncio.create_task(self._evict_on_shutdown())
         try:
-            with maintenance_thread(shampoo) if self._keeps_up else nullcontext():
+            with maintenance_thread(shampoo) if self._maintenance else nullcontext():
                 return await self.worker.run_async(shampoo, client_id, **options)
         finally:
             watcher.cancel()

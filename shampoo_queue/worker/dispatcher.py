@@ -29,12 +29,12 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import Internal, ToolError, Unavailable
 from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
-from shampoo_queue.worker.backoff import OutageBackoff
 from shampoo_queue.worker.fetcher import Fetcher, Kinds
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner, Hooks
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.leases import DeadlineMonitor, Lease, LeaseLink, LeaseRenewer, LeaseSet
+from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.pools import Pool
 from shampoo_queue.worker.pools.processes import ProcessPool
 from shampoo_queue.worker.pools.tasks import TaskPool

@@ -14,7 +14,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
 from shampoo_queue.operations.waiting import claiming_waiter, new_waiter
-from shampoo_queue.worker.backoff import OutageBackoff
+from shampoo_queue.worker.outage import OutageBackoff
 
 log = logging.getLogger("shampoo_queue.worker")
 

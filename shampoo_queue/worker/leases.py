@@ -20,9 +20,9 @@ from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
-from shampoo_queue.worker.backoff import OutageBackoff
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.job import Job, Lost
+from shampoo_queue.worker.outage import OutageBackoff
 
 log = logging.getLogger("shampoo_queue.worker")
 

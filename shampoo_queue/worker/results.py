@@ -27,11 +27,11 @@ from shampoo_queue.contract.errors import (
     Unavailable,
 )
 from shampoo_queue.operations.batches import JobOutcome
-from shampoo_queue.worker.backoff import OutageBackoff
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner
 from shampoo_queue.worker.job import Fail, Release
 from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.telemetry import Tracer, log_job_end, quote
 
 log = logging.getLogger("shampoo_queue.worker")

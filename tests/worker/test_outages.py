@@ -14,7 +14,7 @@ from shampoo_queue.contract import JobReleaseResult
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.operations import waiting
 from shampoo_queue.worker import Job, Worker
-from shampoo_queue.worker.backoff import OutageBackoff
+from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.results import ResultSender
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Engine
