@@ -170,7 +170,8 @@ def invalid_cases() -> Iterator[Case]:
     skipped = [f"a{control}b" for n, control in enumerate(CONTROLS) if n % 13]
     for tool, name in EACH:
         lookalikes: list[Any] = ["5", "\uff15", "0x5", " 5 ", "1_0"] if name in ("limit", "lease_seconds") else [5]
-        for value in [*TABLE[tool][name].bad(), [], {"a": 1}, True, 5.5, *lookalikes]:
+        values: list[Any] = [*TABLE[tool][name].bad(), [], {"a": 1}, True, 5.5, *lookalikes]
+        for value in values:
             if _is_json(value) and value not in skipped:
                 yield Case("c", tool, REQUIRED[tool] | {name: value}, "invalid_argument")
     for number in ("1e2", "1E+2", "-0.0", "1e400", "-0", "9" * 900):
