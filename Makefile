@@ -55,7 +55,7 @@ check: $(VENV)/.dev ## check formatting, lint, types, import layers and generate
 	$(BIN)/lint-imports
 	$(BIN)/python -m scripts.generate --check
 	@command -v luacheck >/dev/null || { echo "luacheck is missing (Debian: apt-get install lua-check)" >&2; exit 1; }
-	rm -rf build/lua && $(BIN)/python -m scripts.generate --lua build/lua && luacheck -q build/lua
+	luacheck -q lua
 
 generate: $(VENV)/.dev ## regenerate the synchronous client and the ACL files
 	$(BIN)/python -m scripts.generate

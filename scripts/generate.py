@@ -48,15 +48,6 @@ def render_acl_files() -> dict[Path, str]:
     return {ROOT / "deploy" / "redis" / name: text for name, text in acl.rules().items()}
 
 
-def write_lua(directory: Path) -> None:
-    """Write each assembled Lua script for luacheck, with its `#!lua` line commented out."""
-    from shampoo_queue.transport import scripts
-
-    directory.mkdir(parents=True, exist_ok=True)
-    for name in scripts.names():
-        (directory / f"{name}.lua").write_text(scripts.script(name).plain.text, "utf-8")
-
-
 def update(files: dict[Path, str], check: bool) -> list[Path]:
     """Return the files that are out of date, and rewrite them unless `check` is set."""
     stale = [path for path, text in files.items() if not path.exists() or path.read_text("utf-8") != text]
@@ -75,11 +66,7 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="write nothing, and fail if a file is out of date")
     parser.add_argument("--client", action="store_true", help="only the synchronous client")
-    parser.add_argument("--lua", type=Path, metavar="DIR", help="write the assembled Lua scripts to DIR instead")
     options = parser.parse_args(arguments)
-    if options.lua:
-        write_lua(options.lua)
-        return 0
     stale = update({SYNC_CLIENT: render_sync_client()}, options.check)
     if not options.client:
         stale += update(render_acl_files(), options.check)

@@ -22,7 +22,7 @@ from tests.support.servers import Cluster, SentinelTrio, Server, valkey
 
 ENGINES = ("memory", "embedded", "redis7", "cluster", "sentinel")
 REAL = ("embedded", "redis7")
-INTEGRATION_BACKENDS = ("redis", "redis7", "cluster", "sentinel")
+INTEGRATION_BACKENDS = ("redis", "redis7", "evalsha", "cluster", "sentinel")
 
 # A shell starts background jobs with SIGINT ignored, and our subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -33,7 +33,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     chosen = any("engine" in mark.args[0] for mark in metafunc.definition.iter_markers("parametrize"))
     if metafunc.definition.path.parent.name == "contract" and "engine" in metafunc.fixturenames and not chosen:
         topologies = [pytest.param(name, marks=pytest.mark.slow) for name in ("cluster", "sentinel")]
-        metafunc.parametrize("engine", ["memory", *REAL, *topologies], indirect=True)
+        metafunc.parametrize("engine", ["memory", *REAL, "evalsha", *topologies], indirect=True)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -80,6 +80,9 @@ def engine(
 ) -> Engine:
     """The embedded Valkey, or the backend chosen with ``parametrize("engine", [...], indirect=True)``."""
     name: str = getattr(request, "param", "embedded")
+    if name == "evalsha":  # Redis without Functions
+        request.getfixturevalue("monkeypatch").setenv("SHAMPOO_SCRIPTING", "evalsha")
+        name = "redis7"
     if name not in engines:
         engines[name] = _start(name, tmp_path_factory.mktemp(name))
     return engines[name]

@@ -3,7 +3,6 @@
 Every function is synchronous, works in bounded steps, and is safe to run on a live queue.
 """
 
-from shampoo_queue.admin.check_history import history_head
 from shampoo_queue.admin.export import ExportPage, export_pages
 from shampoo_queue.admin.findings import CODES, Finding
 from shampoo_queue.admin.lock import LockHeld
@@ -19,7 +18,6 @@ __all__ = [
     "ScanState",
     "doctor",
     "export_pages",
-    "history_head",
     "scan_pages",
     "verify",
 ]

@@ -6,47 +6,23 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from shampoo_queue.admin.findings import RESTORE, Finding, mismatch, quote
-from shampoo_queue.admin.reads import (
-    FINISHED_STATES,
-    Check,
-    Entity,
-    Reading,
-    encode,
-    is_number,
-    key,
-    parse_event,
-    parse_hash,
-    to_int,
-)
+from shampoo_queue.admin.findings import RESTORE, Finding, quote
+from shampoo_queue.admin.reads import Check, Entity, Reading, event_read, to_int
 from shampoo_queue.admin.scan import Scanner
-from shampoo_queue.admin.state import ScanState
-from shampoo_queue.operations.arguments import creation_digest, is_unicode
+from shampoo_queue.admin.state import HistoryState, ScanState
 from shampoo_queue.operations.replay import (
-    LANE_LINKS,
+    FINISHED_STATES,
     Fields,
     StoredEvent,
     compare,
     contradictions,
     fold,
-    is_replayed_field,
     parse_checkpoint,
+    parse_event,
 )
-from shampoo_queue.storage.commands import split_batches
+from shampoo_queue.storage.codec import decode_hash
 
 CACHED_PER_FAMILY = 2_000
-_PAYLOADS_PER_CALL = 100
-
-# Valid fields whose values cannot be derived from events.
-_OTHER_FIELDS = {
-    "job": ("kind", "lane_id", "bytes", "lease_until", "due_at", "result_ref"),
-    "lane": (*LANE_LINKS, "result_commit"),
-    "token": ("scope", "digest", "expires_at"),
-    "profile": (
-        *("seq", "head", "history_bytes", "ended", "ended_bytes", "schema", "drained", "quotas", "pruned"),
-        *("checkpoint", "checkpoint_link"),
-    ),
-}
 
 
 class Replayed(NamedTuple):
@@ -54,12 +30,6 @@ class Replayed(NamedTuple):
 
     fields: Fields | None
     missing_event: str = ""
-
-
-class _Payload(NamedTuple):
-    job_id: str
-    digest: str
-    size: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,13 +52,10 @@ class RecordChecker:
         self._scanner = scanner
         self._state = scanner.state
         self._history = scanner.state.history
-        self._payloads: list[_Payload] = []
 
     def run(self, checks: Iterable[Check]) -> None:
-        """Run the checks, then check the payloads of the jobs that they compared."""
+        """Run the checks, then shrink the cache of replayed entities."""
         self._scanner.run(checks)
-        for batch in split_batches(self._payloads, lambda payload: payload.size, _PAYLOADS_PER_CALL):
-            self._scanner.run(map(_check_content, batch))
         for cache in self._scanner.replayed.values():
             for entity_id in list(cache)[:-CACHED_PER_FAMILY]:
                 del cache[entity_id]
@@ -106,7 +73,7 @@ class RecordChecker:
             cache[entity.id] = fields
 
         number = int(events[-1]["number"])
-        snapshot = yield from _read_record(entity)
+        snapshot = yield from _read_record(entity, self._history)
         if snapshot.record:
             findings += yield from self._check_record(entity, number, fields, snapshot)
         elif not snapshot.may_be_pruned(entity, events[-1]["to"], number):
@@ -136,12 +103,12 @@ class RecordChecker:
 
     def check_absent(self, number: int) -> Check:
         """Decide whether the entity whose latest event is ``number``, and which had no record, is lost."""
-        (entries,) = yield [("EVENT", "history", str(number))]
+        (entries,) = yield [event_read(number)]
         event = parse_event(entries[0]) if entries else None
         if event is None:
             return []  # trimmed in the meantime
         entity = Entity.of(event)
-        snapshot = yield from _read_record(entity)
+        snapshot = yield from _read_record(entity, self._history)
         finished_during_scan = entity.family == "job" and (snapshot.pruned_to or 0) > self._history.end
         return [] if snapshot.record or finished_during_scan else [_lost(entity)]
 
@@ -152,7 +119,7 @@ class RecordChecker:
         if fields is None or entity.key in self._state.untrusted_records:
             return []
         number = int(fields["last_event"])
-        snapshot = yield from _read_record(entity)
+        snapshot = yield from _read_record(entity, self._history)
         if snapshot.record:
             already_checked = self._history.trimmed_to < number <= snapshot.trimmed_to
             return [] if already_checked else (yield from self._check_record(entity, number, fields, snapshot))
@@ -170,8 +137,6 @@ class RecordChecker:
         if fields is None or fields["last_event"] != last_event:
             return []
         self._state.entities += 1
-        if entity.family == "job" and (self._state.payloads or self._state.command == "doctor"):
-            self._payloads.append(_Payload(entity.id, fields.get("digest", ""), to_int(snapshot.record.get("bytes"))))
         return list(_compare_record(entity, fields, snapshot))
 
 
@@ -182,7 +147,7 @@ def replay_entity(entity: Entity, number: str, before: int) -> Reading[Replayed]
     while number:
         if not 0 < to_int(number) < before:  # a corrupt reference could form a cycle
             return Replayed(None, number)
-        entries, checkpoint = yield [("EVENT", "history", number), entity.checkpoint_read]
+        entries, checkpoint = yield [event_read(int(number)), entity.checkpoint_read]
         event = entity.parse_event(entries)
         if event is None:
             fields = parse_checkpoint(checkpoint)
@@ -199,8 +164,8 @@ def replay_entity(entity: Entity, number: str, before: int) -> Reading[Replayed]
 
 def check_has_history(entity: Entity, state: ScanState) -> Check:
     """Report a record that has no events, which a scan of the history would never reach."""
-    last_event, size = yield [("HGET", entity.key, "last_event"), ("HLEN", entity.key)]
-    if not size or entity.key in state.untrusted_records or (yield from _has_event(entity, last_event, state)):
+    last_event, exists = yield [("HGET", entity.key, "last_event"), ("EXISTS", entity.key)]
+    if not exists or entity.key in state.untrusted_records or (yield from _has_event(entity, last_event, state)):
         return []
     message = f"last_event is {quote(last_event)}, which is not one of its events"
     return [Finding("record_without_history", entity.key, message, advice="compare it with a backup or an export")]
@@ -210,7 +175,7 @@ def _has_event(entity: Entity, last_event: str | None, state: ScanState) -> Read
     """Return whether a record's ``last_event`` is its own. One that changes meanwhile or lies in a gap passes."""
     current, entries, checkpoint = yield [
         ("HGET", entity.key, "last_event"),
-        ("EVENT", "history", last_event or ""),
+        event_read(to_int(last_event)),
         entity.checkpoint_read,
     ]
     if current != last_event or entity.parse_event(entries) or state.history.in_gap(to_int(last_event)):
@@ -219,52 +184,19 @@ def _has_event(entity: Entity, last_event: str | None, state: ScanState) -> Read
     return fields is not None and fields["last_event"] == last_event
 
 
-def _read_record(entity: Entity) -> Reading[_Snapshot]:
-    record, (checkpoint, pruned, seq) = yield [
-        ("HGETALL", entity.key),
-        ("HMGET", "profile", "checkpoint", "pruned", "seq"),
-    ]
-    valid = pruned is None or (is_number(pruned) and int(pruned) <= to_int(seq))
-    return _Snapshot(parse_hash(record), to_int(checkpoint), to_int(pruned) if valid else None)
+def _read_record(entity: Entity, history: HistoryState) -> Reading[_Snapshot]:
+    record, (checkpoint, pruned) = yield [("HGETALL", entity.key), ("HMGET", "profile", "checkpoint", "pruned")]
+    return _Snapshot(decode_hash(record), to_int(checkpoint), to_int(pruned) if history.pruned_is_valid else None)
 
 
 def _compare_record(entity: Entity, fields: Fields, snapshot: _Snapshot) -> Iterator[Finding]:
-    family, record = entity.family, snapshot.record
-    for name, actual, expected in compare(family, fields, record):
-        yield Finding("record_altered", entity.key, mismatch(name, actual, expected), advice=RESTORE)
-    for name in record:
-        if not is_replayed_field(family, name) and name not in _OTHER_FIELDS.get(family, ()):
-            yield Finding("unknown_field", entity.key, f"has the field {quote(name)}", advice="remove it with HDEL")
-    if family == "lane":
-        links = [record.get(name, "") for name in LANE_LINKS]
-        if not _matches_digest(fields.get("digest", ""), entity.id, *links):
-            yield Finding("content_altered", entity.key, "its links changed after creation", advice=RESTORE)
+    for name, actual, expected in compare(entity.family, fields, snapshot.record):
+        message = f"{name} is {quote(actual)}, expected {quote(expected)}"
+        yield Finding("record_altered", entity.key, message, advice=RESTORE)
     if snapshot.pruned_to and snapshot.may_be_pruned(entity, fields.get("state"), int(fields["last_event"])):
         message = f"finished at event {fields['last_event']}, but pruning has passed event {snapshot.pruned_to}"
         advice = "set the profile's `pruned` field to the value in the latest profile.pruned event, or delete the job"
         yield Finding("not_pruned", entity.key, message, advice=advice)
-
-
-def _check_content(job: _Payload) -> Check:
-    name = key("job", job.job_id)
-    (state, kind, lane_id, stored_size), payload = yield [
-        ("HMGET", name, "state", "kind", "lane_id", "bytes"),
-        ("GET", key("payload", job.job_id)),
-    ]
-    if state is None:
-        return []  # pruned in the meantime
-    if not _matches_digest(job.digest, job.job_id, kind or "", lane_id or "", payload or ""):
-        advice = f"{RESTORE}, or cancel the job and create it again"
-        return [Finding("content_altered", name, "its kind, lane or payload changed after creation", advice=advice)]
-    size = str(len(encode(payload))) if payload else ""
-    if (stored_size or "") == size:
-        return []
-    fix = ("HSET", "bytes", size) if size else ("HDEL", "bytes")
-    return [Finding("counter_mismatch", name, mismatch("bytes", stored_size, size), fix)]
-
-
-def _matches_digest(digest: str, *values: str) -> bool:
-    return is_unicode("".join(values)) and creation_digest(*values) == digest
 
 
 def _lost(entity: Entity) -> Finding:

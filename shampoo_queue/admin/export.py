@@ -10,11 +10,10 @@ from typing import Any
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.history import read_event
-from shampoo_queue.operations.replay import StoredEvent, read_entry
+from shampoo_queue.operations.history import decode_event, event_id, read_event
 from shampoo_queue.operations.retention import ScannedJob, scan_jobs
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_int, decode_timestamp
+from shampoo_queue.storage.codec import decode_timestamp
 from shampoo_queue.storage.commands import Command, run_step
 
 PARTS = ("jobs", "history")
@@ -22,7 +21,7 @@ PARTS = ("jobs", "history")
 _EVENTS_PER_PAGE = 500
 _CURSOR = re.compile(r"(jobs|history):([0-9]{1,18})")
 _TIMESTAMP_FIELDS = ("lease_until", "due_at", "created_at", "changed_at")
-_INTEGER_FIELDS = ("attempts", "fence", "seq", "last_event", "bytes")
+_INTEGER_FIELDS = ("attempts", "fence", "last_event", "max_attempts", "group_limit", "priority")
 
 Line = dict[str, Any]
 
@@ -65,12 +64,11 @@ def _event_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
     more = True
     while more:
         entries = queue.execute(
-            run_step(Command(("XRANGE", history, f"({position}-0", "+", "COUNT", _EVENTS_PER_PAGE)))
+            run_step(Command(("XRANGE", history, f"0-{position + 1}", "+", "COUNT", _EVENTS_PER_PAGE)))
         )
-        events = [read_entry(entry) for entry in entries]
-        position = int(events[-1]["number"]) if events else position
-        more = len(events) == _EVENTS_PER_PAGE
-        yield ExportPage([event_line(event) for event in events], position)
+        position = event_id(entries[-1]) if entries else position
+        more = len(entries) == _EVENTS_PER_PAGE
+        yield ExportPage([event_line(entry) for entry in entries], position)
 
 
 def parse_cursor(cursor: Any) -> tuple[str, int]:
@@ -87,19 +85,16 @@ def parse_cursor(cursor: Any) -> tuple[str, int]:
 
 def job_line(job: ScannedJob) -> Line:
     """Format a job with all its fields and its payload."""
-    line: Line = {"cursor": f"jobs:{job.event}", "job_id": job.job_id}
+    line: Line = {"cursor": f"jobs:{job.event}", "job_id": job.job_id, "attempts": 0, "bytes": job.bytes}
     for name, value in job.fields.items():
         if name in _TIMESTAMP_FIELDS:
             line[name] = decode_timestamp(value) or value
         else:
-            line[name] = decode_int(value) if name in _INTEGER_FIELDS else value
+            line[name] = int(value) if name in _INTEGER_FIELDS and re.fullmatch("-?[0-9]{1,18}", value) else value
     return line | {"payload": job.payload}
 
 
-def event_line(event: StoredEvent) -> Line:
-    """Format an event as `Shampoo.history` does, plus its ``prev`` and ``link`` fields."""
-    fields = [part for name, value in event.items() if name != "number" for part in (name, value)]
-    line: Line = {"cursor": f"history:{event['number']}", **read_event((event["number"], fields))}
-    if event.get("prev"):
-        line["prev"] = event["prev"]
-    return line | {"link": event.get("link", "")}
+def event_line(entry: Any) -> Line:
+    """Format a raw stream entry as `Shampoo.history` does, plus its ``prev`` field."""
+    prev = decode_event(entry)["prev"]
+    return {"cursor": f"history:{event_id(entry)}", **read_event(entry)} | ({"prev": prev} if prev else {})

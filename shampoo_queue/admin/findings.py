@@ -11,19 +11,14 @@ CODES = {
     "profile_mismatch": "A bookkeeping field of the profile hash disagrees with the history.",
     "events_missing": "Events are missing from the history.",
     "event_malformed": "A stream entry is not a valid event.",
-    "event_altered": "The hash chain shows that an event was changed after it was written.",
     "event_contradiction": "An event contradicts the earlier events of its entity.",
     "previous_event_missing": "An event refers to a previous event that its entity does not have.",
-    "unexpected_head": "The hash chain does not match the head passed as `--expect`.",
     "checkpoint_invalid": "The summary of an entity's trimmed events is missing or unreadable.",
     "record_lost": "An entity has events but no record, and was not pruned.",
     "record_altered": "A field of a record differs from the value that its events produce.",
-    "content_altered": "A job's kind, lane or payload, or a lane's links, changed after creation.",
     "record_without_history": "A record's last event does not exist or belongs to another entity.",
-    "record_invalid": "A required field of a record cannot be parsed.",
-    "unknown_field": "A record has a field that is not part of the storage layout.",
+    "record_invalid": "A required field of a record, or a job's payload, is missing or invalid.",
     "not_pruned": "A finished job exists in the range that the profile marks as pruned.",
-    "deadline_mismatch": "A job's lease or due time disagrees with its state or its indexes.",
     "orphan_payload": "A payload has no job.",
     "index_missing": "An index lacks an entry.",
     "index_stale": "An index has an entry that should not be there.",
@@ -43,7 +38,7 @@ class Finding:
         code: One of `CODES`.
         key: The affected Redis key, without the profile's prefix.
         message: What is wrong.
-        fix: The command and arguments that a repair applies to ``key``. ``COUNT`` adds to a counter.
+        fix: The command and arguments that a repair applies to ``key``.
         advice: What an operator should do when there is no automatic repair.
         repaired: Whether this scan applied the fix.
     """
@@ -54,37 +49,6 @@ class Finding:
     fix: tuple[str, ...] = ()
     advice: str = ""
     repaired: bool = False
-
-
-def compare_score(index: str, member: str, actual: str | None, expected: str | None) -> list[Finding]:
-    """Compare an entry of a sorted set with its expected score. None means absent."""
-    if actual is not None and expected is not None and float(actual) == float(expected):
-        return []
-    fix = ("ZREM", member) if expected is None else ("ZADD", expected, member)
-    return _compare_entry(index, member, actual, expected, fix)
-
-
-def compare_field(index: str, field: str, actual: str | None, expected: str | None) -> list[Finding]:
-    """Compare an entry of a hash index with its expected value. None means absent."""
-    fix = ("HDEL", field) if expected is None else ("HSET", field, expected)
-    return _compare_entry(index, field, actual, expected, fix)
-
-
-def _compare_entry(
-    index: str, name: str, actual: str | None, expected: str | None, fix: tuple[str, ...]
-) -> list[Finding]:
-    if actual == expected:
-        return []
-    if actual is None:
-        return [Finding("index_missing", index, f"entry {quote(name)} is missing", fix)]
-    if expected is None:
-        return [Finding("index_stale", index, f"entry {quote(name)} should not exist", fix)]
-    return [Finding("index_mismatch", index, mismatch(f"entry {quote(name)}", actual, expected), fix)]
-
-
-def mismatch(name: str, actual: str | None, expected: str) -> str:
-    """Describe a value that differs from the expected one."""
-    return f"{name} is {quote(actual)}, expected {quote(expected)}"
 
 
 def quote(value: str | None) -> str:

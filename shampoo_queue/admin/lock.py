@@ -26,7 +26,7 @@ def renew_lock(scanner: Scanner) -> None:
     """
     queue, state = scanner.queue, scanner.state
     paused, holder = scanner.read(("HGET", "profile", "paused"), ("GET", "maintenance"))
-    if WRONG_TYPE in (paused, holder):
+    if holder == WRONG_TYPE:
         return  # no process can take the lock until that key is repaired
     if not scanner.repair and (paused is not None or scanner.lock_forbidden):
         return
@@ -47,4 +47,4 @@ def release_lock(scanner: Scanner) -> None:
     with suppress(ShampooError):
         paused, holder = scanner.read(("HGET", "profile", "paused"), ("GET", "maintenance"))
         if paused is None and holder == name:
-            queue.execute(queue.operator.run_script("maintenance_leave", name))
+            queue.execute(Retention(queue.operator, queue.profile).release_lock(name))

@@ -57,15 +57,15 @@ class Pruner:
         usage = self._execute(self._retention.usage())
         with nullcontext() if self._dry_run else self._lock():
             if jobs:
-                self._prune_jobs(lambda: progress("jobs", self._report.jobs, usage.finished_jobs))
+                self._prune_jobs(lambda left: progress("jobs", self._report.jobs, self._report.jobs + left))
             if history:
                 self._trim_history(lambda: progress("events", self._report.events, usage.seq - usage.checkpoint))
         return self._report
 
-    def _prune_jobs(self, on_batch: Callable[[], None]) -> None:
+    def _prune_jobs(self, on_batch: Callable[[int], None]) -> None:
         batch, full = None, self._archive is not None
         while batch is None or batch.more:
-            batch = self._execute(self._retention.jobs_to_prune(batch if self._dry_run else None, full=full))
+            batch = self._execute(self._retention.jobs_to_prune(batch, full=full))
             if self._dry_run:
                 self._report.jobs += len(batch.jobs)
                 self._report.job_bytes += sum(job.bytes for job in batch.jobs)
@@ -74,7 +74,7 @@ class Pruner:
                 if pruned := self._execute(self._retention.prune_jobs(batch)):
                     self._report.jobs += pruned.jobs
                     self._report.job_bytes += pruned.bytes
-            on_batch()
+            on_batch(batch.remaining)
         if batch.error:
             self._report.errors.append(f"cannot prune jobs: {batch.error}")
 

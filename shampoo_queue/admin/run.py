@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from shampoo_queue.admin import check_counters, check_history, check_indexes, check_profile
+from shampoo_queue.admin import check_counters, check_history, check_indexes
 from shampoo_queue.admin.findings import Finding
 from shampoo_queue.admin.lock import release_lock, renew_lock
 from shampoo_queue.admin.scan import Scanner
@@ -19,17 +19,16 @@ _DONE = "done"
 # Each call does one page of work and returns whether the stage has more. Records are checked before indexes, so that
 # no index is repaired to match a corrupt record.
 _STAGES: dict[str, Callable[[Scanner], bool]] = {
-    "profile": check_profile.scan_profile,
-    "keys": check_profile.scan_keys,
     "history": check_history.find_bounds,
+    "keys": check_indexes.scan_keys,
     "events": check_history.scan_events,
     "absent": check_history.scan_absent_records,
     "checkpoint": check_history.scan_checkpoint,
-    "totals": check_counters.compare_history_totals,
     "indexes": check_indexes.scan_indexes,
-    "counters": check_counters.recount_jobs,
+    "counters": check_counters.read_counters,
+    "recount": check_counters.recount,
 }
-_ORDER = {"doctor": (*_STAGES, _DONE), "verify": ("profile", "history", "events", "absent", "checkpoint", _DONE)}
+_ORDER = {"doctor": (*_STAGES, _DONE), "verify": ("history", "events", "absent", "checkpoint", _DONE)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,20 +39,15 @@ class ScanPage:
     state: ScanState
 
 
-def verify(queue: Shampoo, *, payloads: bool = False, expect: tuple[int, str] | None = None) -> list[Finding]:
+def verify(queue: Shampoo) -> list[Finding]:
     """Replay the history and compare it with the stored records, without writing anything.
 
     A record that changes during the scan is left for the next run.
 
-    Args:
-        queue: The profile to check.
-        payloads: Also read every payload and check it against the digest recorded at creation.
-        expect: An earlier result of `history_head`, to detect a history that was rewritten as a whole.
-
     Raises:
         Unavailable: The server is unreachable.
     """
-    return [finding for page in scan_pages(queue, ScanState("verify", payloads, expect)) for finding in page.findings]
+    return [finding for page in scan_pages(queue, ScanState("verify")) for finding in page.findings]
 
 
 def doctor(queue: Shampoo, *, repair: bool = False) -> list[Finding]:
@@ -95,14 +89,21 @@ def scan_pages(queue: Shampoo, state: ScanState, *, repair: bool = False) -> Ite
     yield from _run_pass(Scanner(queue, state, repair=repair))
     # One fix can reveal the next: the upper indexes are derived from the lower ones.
     while state.needs_another_pass and state.passes < _MAX_PASSES:
-        state = ScanState(state.command, state.payloads, state.expect, state.passes + 1, state.repaired)
+        state = ScanState(state.command, state.passes + 1, state.repaired)
         yield from _run_pass(Scanner(queue, state, repair=repair))
 
 
 def _run_pass(scanner: Scanner) -> Iterator[ScanPage]:
     state = scanner.state
     order = _ORDER[state.command]
+    # Every script reads these two keys, so nothing can be checked without them.
+    if not all(scanner.check_type(name) for name in ("profile", "history")):
+        state.stage = _DONE
+        yield ScanPage(scanner.take_findings(), state)
+        return
     uses_lock = state.command == "doctor"
+    if state.command == "doctor" and not state.server_id:
+        state.server_id = scanner.server_id()
     try:
         while state.stage != _DONE:
             if uses_lock:

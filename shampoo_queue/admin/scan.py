@@ -2,29 +2,39 @@
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict, deque
 from collections.abc import Iterable
+from dataclasses import replace
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
-from shampoo_queue.admin.findings import Finding
-from shampoo_queue.admin.reads import WRONG_TYPE, Check, KeyBusy, Read, decode, encode, encode_commands, split_key
-from shampoo_queue.admin.repair import CheckResult, apply_fixes
+from shampoo_queue.admin.findings import RESTORE, Finding
+from shampoo_queue.admin.reads import WRONG_TYPE, Check, Read, decode
 from shampoo_queue.admin.state import ScanState
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.operations.arguments import is_unicode
+from shampoo_queue.operations.caller import CallHeader
 from shampoo_queue.operations.replay import Fields
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_info
 from shampoo_queue.storage.commands import Command, ScriptCall, run_step
 
 SCAN_COUNT = 300
-# Changes with every prune, trim and repair. A recount is valid only while this stays the same.
-COUNTER_GUARD: Read = ("HMGET", "profile", "pruned", "checkpoint", "last_event")
+CHECKS_PER_CALL = 100
 
-_READS_PER_CALL = 300
+_LARGE_CHECKS_PER_CALL = 10
 _COLLECTIONS_PER_PAGE = 20
-_UNTRUSTED_RECORD_CODES = ("record_lost", "record_altered", "content_altered")
+_MAX_REASON_LENGTH = 512
+_SCAN_COMMANDS = {"zset": "ZSCAN", "hash": "HSCAN", "set": "SSCAN"}
+
+
+class IndexCheck(NamedTuple):
+    """A check from lua/engine/checks.lua with its arguments, and the key of the record that its fixes would follow."""
+
+    request: tuple[str, ...]
+    record: str = ""
 
 
 class Scanner:
@@ -38,17 +48,24 @@ class Scanner:
         # Recently replayed entities, by family and ID. This is only a cache, so it is not part of the state.
         self.replayed: dict[str, dict[str, Fields]] = defaultdict(dict)
         self._prefix = keys.prefix(queue.profile)
-        self._findings: list[Finding] = []
+        self._findings: dict[Finding, None] = {}  # an ordered set
 
     def command(self, command: str, key: str, *arguments: str | int) -> Any:
         """Run a plain command on one key and return its raw reply."""
-        return self.queue.execute(run_step(Command((command, encode(self._prefix + key), *arguments))))
+        return self.queue.execute(run_step(Command((command, _encode(self._prefix + key), *arguments))))
 
     def read(self, *reads: Read) -> list[Any]:
         """Run reads atomically. A key of the wrong type yields `WRONG_TYPE`."""
-        no_caller = ("",) * 6  # every script starts with six arguments that identify the call
-        call = ScriptCall("doctor_read", (*no_caller, *map(encode, encode_commands(reads))))
+        requests = (_encode(json.dumps(read, ensure_ascii=False)) for read in reads)
+        call = ScriptCall("inspect", (*CallHeader(self.queue.operator.operator), "operator", *requests))
         return [decode(value) for value in self.queue.execute(run_step(call))]
+
+    def check_type(self, name: str) -> bool:
+        """Report a key of the wrong type. Return whether the key is usable."""
+        usable = decode(self.command("TYPE", name)) in ("none", expected_type(name))
+        if not usable:
+            self.report(Finding("wrong_type", name, f"is not a {expected_type(name)}", advice=RESTORE))
+        return usable
 
     def server_id(self) -> str:
         """Return the server's run ID, or "" if INFO is unavailable. A new ID invalidates SCAN cursors."""
@@ -78,13 +95,12 @@ class Scanner:
         cursors = self.state.member_cursors
         names = list(islice(cursors, _COLLECTIONS_PER_PAGE))
         members = []
-        for name, key_type in zip(names, self.read(*(("TYPE", name) for name in names)), strict=True):
-            cursor = cursors.pop(name)
-            if key_type != expected_type(name):
+        for name in names:
+            cursor, command = cursors.pop(name), _SCAN_COMMANDS[expected_type(name)]
+            if not self.check_type(name):
                 continue
-            command = "ZSCAN" if key_type == "zset" else "HSCAN"
-            cursor, pairs = decode(self.command(command, name, cursor, "COUNT", SCAN_COUNT))
-            members += [(name, member) for member in pairs[::2]]
+            cursor, page = decode(self.command(command, name, cursor, "COUNT", SCAN_COUNT))
+            members += [(name, member) for member in (page if command == "SSCAN" else page[::2])]
             if cursor != "0":
                 cursors[name] = cursor
         self.state.scanned += len(members)
@@ -95,74 +111,97 @@ class Scanner:
 
         A check that reads a key of the wrong type is abandoned, and that key is reported instead.
         """
-        started = [(check, CheckResult()) for check in checks]
-        waiting = deque((check, result) for check, result in started if self._advance(check, result))
+        waiting = deque((check, reads) for check in checks if (reads := self._advance(check, None)))
         while waiting:
-            batch: list[tuple[Check, CheckResult]] = []
-            reads: list[Read] = []
-            while waiting and len(reads) < _READS_PER_CALL:
-                check, result = waiting.popleft()
-                batch.append((check, result))
-                reads += result.reads
-            values = iter(self.read(*reads))
-            for check, result in batch:
-                result.values = list(islice(values, len(result.reads)))
-                if self._advance(check, result):
-                    waiting.append((check, result))
-        self.resolve([result for _, result in started if result.findings])
+            batch = [waiting.popleft() for _ in range(min(len(waiting), CHECKS_PER_CALL))]
+            replies = iter(self.read(*(read for _, reads in batch for read in reads)))
+            for check, reads in batch:
+                values = list(islice(replies, len(reads)))
+                if WRONG_TYPE in values:
+                    _, name, *_ = reads[values.index(WRONG_TYPE)]
+                    self.check_type(name)
+                elif next_reads := self._advance(check, values):
+                    waiting.append((check, next_reads))
 
-    def _advance(self, check: Check, result: CheckResult) -> bool:
-        """Resume a check with the values that it asked for. Return whether it needs more reads."""
-        if WRONG_TYPE in result.values:
-            _, name, *_ = result.reads[result.values.index(WRONG_TYPE)]
-            message = f"is not a {expected_type(name)}"
-            result.findings = [Finding("wrong_type", name, message, advice="run shampoo doctor")]
-            return False
+    def _advance(self, check: Check, values: Any) -> list[Read]:
+        """Resume a check with the values that it asked for. Return its next reads, or report its findings."""
         try:
-            result.reads = check.send(result.values) if result.reads else next(check)
+            return check.send(values)
         except StopIteration as stop:
-            result.findings = stop.value
-            return False
-        except KeyBusy:
-            self.state.inconclusive += 1
-            return False
-        return True
-
-    def resolve(self, results: list[CheckResult]) -> None:
-        """Apply the fixes of finished checks if this is a repair, and report their findings."""
-        for result in results:
-            # Following an edited record could give a job a second owner; following a lost one would delete its payload.
-            if untrusted := self.state.untrusted_records.intersection(name for _, name, *_ in result.reads):
-                result.withhold_fixes(f"restore {min(untrusted)} from a backup, then repair again")
-        if self.repair:
-            apply_fixes(self.queue, results)
-        for result in results:
-            for finding in result.findings:
+            for finding in stop.value:
                 self.report(finding)
+            return []
+
+    def check_indexes(self, checks: Iterable[IndexCheck]) -> None:
+        """Run checks on the server and report their findings. A repair also applies their fixes."""
+        batch: list[IndexCheck] = []
+        for check in dict.fromkeys(checks):
+            batch.append(check)
+            large = check.record.startswith(("quorum:", "principal:"))  # up to 1,000 participants or grants each
+            if len(batch) >= (_LARGE_CHECKS_PER_CALL if large else CHECKS_PER_CALL):
+                self.check_batch(batch)
+                batch = []
+        if batch:
+            self.check_batch(batch)
+
+    def check_batch(self, checks: list[IndexCheck]) -> str:
+        """Like `check_indexes`, for one call. Return the number of the repair's event, or "" if there is none."""
+        to_repair: dict[str, list[Finding]] = {}
+        for check, rows in zip(checks, self.read(*(check.request for check in checks)), strict=True):
+            for row in () if rows == WRONG_TYPE else rows:
+                finding = self._parse_finding(check, *row)
+                if self.repair and finding.fix:
+                    to_repair.setdefault(json.dumps(check.request, ensure_ascii=False), []).append(finding)
+                else:
+                    self.report(finding)
+        return self._repair(to_repair) if to_repair else ""
+
+    def _parse_finding(self, check: IndexCheck, code: str, key: str, message: str, *fix: str) -> Finding:
+        # Following an edited record could give a job a second owner; following a lost one would delete its payload.
+        if check.record in self.state.untrusted_records:
+            return Finding(code, key, message, advice=f"restore {check.record} from a backup, then repair again")
+        if not is_unicode("".join((key, *check.request, *fix))):
+            return Finding(code, key, message, advice="fix it by hand: a name is not valid UTF-8")
+        return Finding(code, key, message, fix, advice="" if fix else RESTORE)
+
+    def _repair(self, findings: dict[str, list[Finding]]) -> str:
+        """Run checks again with their fixes. A finding that has gone away in the meantime is dropped."""
+        reasons = dict.fromkeys(f"{finding.key}: {finding.code}" for group in findings.values() for finding in group)
+        reason = "; ".join(reasons)[:_MAX_REASON_LENGTH]
+        _, result = self.queue.execute(self.queue.operator.run_script("repair", reason, *findings))
+        event, digits = decode(result).split()
+        for group, fixed in zip(findings.values(), digits, strict=True):
+            for finding in group if fixed == "1" else ():
+                self.report(replace(finding, repaired=True))
+        self.state.needs_another_pass = True
+        return "" if event == "0" else str(event)
 
     def report(self, finding: Finding) -> None:
         """Add a finding to the current page and to the totals."""
         state = self.state
+        if finding in self._findings:
+            return
         if finding.code == "wrong_type":
             if finding.key in state.wrong_type_keys and not finding.repaired:
                 return
             state.wrong_type_keys.add(finding.key)
-        # The profile hash also holds the counters, which stay repairable when a setting was edited.
-        if finding.code in _UNTRUSTED_RECORD_CODES and finding.key != "profile":
+        if finding.code in ("record_lost", "record_altered"):
             state.untrusted_records.add(finding.key)
-        state.affected_families.add(split_key(finding.key)[0])
         state.found += 1
         state.repaired += finding.repaired
         state.unrepairable += not finding.fix
-        state.needs_another_pass |= finding.repaired
-        self._findings.append(finding)
+        self._findings[finding] = None
 
     def take_findings(self) -> list[Finding]:
         """Return the findings reported since the last call."""
-        findings, self._findings = self._findings, []
+        findings, self._findings = list(self._findings), {}
         return findings
 
 
 def expected_type(name: str) -> str:
     """Return the Redis type that a key of the storage layout must have."""
     return keys.BY_NAME[name.partition(":")[0]].type
+
+
+def _encode(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")

@@ -14,21 +14,15 @@ from shampoo_queue.contract.errors import InvalidArgument
 
 @dataclass(slots=True)
 class HistoryState:
-    """The position in the history, and totals of the events read so far. Positions are event numbers."""
+    """The position in the history and what was found there. Positions are event numbers."""
 
     start: int = 0
     end: int = 0  # the newest event when the scan began
     position: int = 0
-    entry_id: str = "0-0"
-    head: str | None = ""  # of the hash chain at `position`; None after a gap
     trimmed_to: int = 0  # events up to here were trimmed before they could be read
     gaps: list[tuple[int, int]] = field(default_factory=list)  # inclusive ranges, already reported
     without_record: set[int] = field(default_factory=set)  # the latest event of each entity that has no record
-    last_claims: dict[str, str] = field(default_factory=dict)  # by project
-    expected_head_seen: bool = False
-    counted_bytes: int = 0
-    stored_bytes: str | None = None
-    guard: list[str | None] | None = None  # COUNTER_GUARD at the start; None if the bytes cannot be compared
+    pruned_is_valid: bool = True
 
     def in_gap(self, number: int) -> bool:
         """Return whether an event was already reported as missing or malformed."""
@@ -37,24 +31,30 @@ class HistoryState:
 
 @dataclass(slots=True)
 class JobCount:
-    """A recount of the jobs as they were at event ``as_of``."""
+    """A recount in progress. The first three dicts are keyed by ``counts:<project>``."""
 
-    as_of: int
-    guard: list[str | None]
-    server_id: str
-    stored: dict[str, str]
-    counted: dict[str, int] = field(default_factory=dict)
-    seen: dict[int, int] = field(default_factory=dict)  # a sparse bitmap of job sequence numbers
+    start: int = 0  # the newest event when it began
+    offset: str | None = None
+    guard: list[str | None] = field(default_factory=list)
+    as_of: dict[str, int] = field(default_factory=dict)  # the newest event when `stored` was read
+    stored: dict[str, dict[str, str]] = field(default_factory=dict)
+    counted: dict[str, dict[str, int]] = field(default_factory=dict)
+    seen_jobs: dict[int, int] = field(default_factory=dict)  # a sparse bitmap of events; SCAN can repeat a key
+    seen_groups: set[str] = field(default_factory=set)
+
+    def add(self, key: str, amounts: dict[str, int]) -> None:
+        """Add to the recounted values of a project."""
+        counted = self.counted.setdefault(key, {})
+        for name, amount in amounts.items():
+            counted[name] = counted.get(name, 0) + amount
 
 
 @dataclass(slots=True)
 class ScanState:
-    """What to scan, and how far the scan has come. Set only the first three attributes; the scan updates the rest.
+    """What to scan, and how far the scan has come. Set only ``command``; the scan updates the rest.
 
     Attributes:
         command: ``verify`` checks the history and the records. ``doctor`` also checks keys, indexes and counters.
-        payloads: Whether ``verify`` reads every payload and checks its digest. ``doctor`` always does.
-        expect: A result of `history_head` that the history must still contain.
         passes: The number of the current pass. A repair scans again until nothing more can be repaired.
         repaired: Fixes applied in all passes.
         found: Findings of this pass.
@@ -65,9 +65,6 @@ class ScanState:
     """
 
     command: Literal["doctor", "verify"]
-    payloads: bool = False
-    expect: tuple[int, str] | None = None
-
     passes: int = 1
     repaired: int = 0
     found: int = 0
@@ -76,7 +73,7 @@ class ScanState:
     scanned: int = 0
     entities: int = 0
 
-    stage: str = "profile"
+    stage: str = "history"
     needs_another_pass: bool = False
     lock_name: str = field(default_factory=lambda: f"doctor {uuid.uuid4().hex}")
     server_id: str = ""
@@ -84,10 +81,8 @@ class ScanState:
     member_cursors: dict[str, str] = field(default_factory=dict)  # collections that remain to be scanned
     wrong_type_keys: set[str] = field(default_factory=set)
     untrusted_records: set[str] = field(default_factory=set)
-    affected_families: set[str] = field(default_factory=set)  # key families with findings
     history: HistoryState = field(default_factory=HistoryState)
-    count: JobCount | None = None
-    count_attempts: int = 0
+    count: JobCount = field(default_factory=JobCount)
 
     def to_json(self) -> str:
         """Serialize the state for `from_json`."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -18,6 +17,7 @@ from shampoo_queue.cli.options import Command, current
 from shampoo_queue.cli.output import ExitStatus, emit, is_interactive, progress
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.retention import Retention
 
 LOCK_WAIT_SECONDS = 30.0  # long enough for the lock of a killed doctor to expire
 SAVE_INTERVAL_SECONDS = 1.0
@@ -35,7 +35,7 @@ _resume_option = click.option(
 def doctor(repair: bool, dry_run: bool, resume: str | None) -> None:
     """Check records, indexes and counters.
 
-    Includes everything that `verify --payloads` checks. It is safe on a live queue; pruning waits until it ends. A lost
+    Includes everything that `verify` checks. It is safe on a live queue; pruning waits until it ends. A lost
     or edited record cannot be repaired: restore it from a backup.
 
     Prints one line per finding, then a summary. Exits with 0 if no problem remains, 1 if one does, and 3 if the queue
@@ -45,7 +45,7 @@ def doctor(repair: bool, dry_run: bool, resume: str | None) -> None:
         raise InvalidArgument("--repair and --dry-run cannot be combined")
     state = _scan(admin.ScanState("doctor"), resume, repair=repair, show_fixes=dry_run)
     if state.inconclusive:
-        streams.log("some checks were inconclusive, for example because of pruning or a server restart: run it again")
+        streams.log("some checks were inconclusive, because of pruning, a server restart or busy groups: run it again")
     summary = {
         "found": state.found,
         "repaired": state.repaired,
@@ -59,11 +59,8 @@ def doctor(repair: bool, dry_run: bool, resume: str | None) -> None:
 
 
 @click.command(cls=Command)
-@click.option("--payloads", is_flag=True, help="Also read every payload and check its digest.")
-@click.option("--head", is_flag=True, help="Only print the newest event's number and link, for a later --expect.")
-@click.option("--expect", metavar="NUMBER:LINK", help="Require the history to match an earlier result of --head.")
 @_resume_option
-def verify(payloads: bool, head: bool, expect: str | None, resume: str | None) -> None:
+def verify(resume: str | None) -> None:
     """Check stored records against the history.
 
     It writes nothing and is safe on a live queue; a record that changes meanwhile is left for the next run.
@@ -71,30 +68,16 @@ def verify(payloads: bool, head: bool, expect: str | None, resume: str | None) -
     Prints one line per finding, then a summary. Exits with 0 if nothing was found, 1 if something was, and 3 if the
     queue is unavailable.
     """
-    expected_head = None if expect is None else _parse_head(expect)
-    if head:
-        with current().connect() as queue:
-            number, link = admin.history_head(queue)
-        emit({"number": number, "link": link})
-        return
-    state = _scan(admin.ScanState("verify", payloads, expected_head), resume)
+    state = _scan(admin.ScanState("verify"), resume)
     summary = {
         "found": state.found,
         "events": state.history.position - state.history.start,
         "entities": state.entities,
         "number": state.history.position,
-        "link": state.history.head or "",
     }
     emit(summary, failed=bool(state.found))
     if state.found:
         raise click.exceptions.Exit(ExitStatus.FAILED)
-
-
-def _parse_head(text: str) -> tuple[int, str]:
-    match = re.fullmatch(r"([1-9][0-9]{0,17}):([0-9a-f]{40})", text)
-    if match is None:
-        raise InvalidArgument("--expect takes NUMBER:LINK, as printed by --head")
-    return int(match[1]), match[2]
 
 
 def _scan(
@@ -126,9 +109,8 @@ def _load_state(path: str, requested: admin.ScanState) -> admin.ScanState:
         if not Path(path).exists():
             return requested
         saved = admin.ScanState.from_json(Path(path).read_bytes())
-    new_options = (requested.payloads and not saved.payloads) or requested.expect not in (None, saved.expect)
-    if saved.command != requested.command or new_options:
-        raise InvalidArgument(f"{path} was saved by another command or with other options")
+    if saved.command != requested.command:
+        raise InvalidArgument(f"{path} was saved by another command")
     return saved
 
 
@@ -184,7 +166,7 @@ def export(part: str, out: str | None, resume: str | None, after: str | None) ->
     # Connect first, so that a failed connection leaves no empty file to block the next attempt.
     with current().connect() as queue, destination as (write, last_cursor), progress() as report:
         for name, start in _remaining_parts(part, last_cursor or after):
-            end, _ = admin.history_head(queue)
+            end = queue.execute(Retention(queue.operator, queue.profile).usage()).seq
             for page in admin.export_pages(queue, f"{name}:{start}"):
                 write(page.lines)
                 report(name, page.position - start, end - start)

@@ -29,6 +29,7 @@ SECTIONS = {
         "admin": ["doctor", "verify", "export"],
         "prune": ["prune"],
         "jobs": ["expire"],
+        "scripts": ["scripts"],
     },
 }
 COMMANDS = {name: module for section in SECTIONS.values() for module, names in section.items() for name in names}

@@ -19,7 +19,7 @@ DEFAULT_LIMIT = 100
 POLL_SECONDS = 1.0
 EVENT_COLORS = {
     **dict.fromkeys(("created", "requeued", "resumed"), "cyan"),
-    **dict.fromkeys(("claimed", "reclaimed", "released"), "yellow"),
+    **dict.fromkeys(("claimed", "reclaimed", "released", "deferred"), "yellow"),
     **dict.fromkeys(("completed", "merged", "reviewed"), "green"),
     **dict.fromkeys(("failed", "disabled", "paused", "drained", "revoked"), "red"),
 }

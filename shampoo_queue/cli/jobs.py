@@ -62,6 +62,7 @@ def job() -> None:
 def job_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
     """List jobs, most recently changed first.
 
+    With --status, claimed and expired jobs are ordered by the end of their lease, and delayed jobs by due time.
     A job that changes during the listing may be skipped or appear twice.
     """
     with current().inspect() as queue:
@@ -148,7 +149,7 @@ def _apply_in_bulk(
     label: str, action: Callable[[list[str]], BulkResult], pages: Iterator[Page[Any]], statuses: Collection[str]
 ) -> ExitStatus:
     """Apply `action` to the jobs with one of `statuses`. Print the count, and the rejections by error code."""
-    succeeded = newest_event = 0
+    succeeded = 0
     rejected: Counter[str] = Counter()
     finished = False
     try:
@@ -157,9 +158,7 @@ def _apply_in_bulk(
                 result = action([entry["job_id"] for entry in page.entries if entry["status"] in statuses])
                 succeeded += len(result.succeeded)
                 rejected.update(code for _, code in result.rejected)
-                position = int(page.cursor or 0)
-                newest_event = max([newest_event, position, *(entry["event"] for entry in page.entries)])
-                report("events scanned", newest_event - position, newest_event)
+                report(f"jobs {label}", succeeded, 0)
         finished = True
     finally:
         if finished or succeeded or rejected:  # earlier batches stay committed after an error or Ctrl-C
@@ -169,12 +168,12 @@ def _apply_in_bulk(
 
 @click.command(cls=Command)
 def expire() -> None:
-    """Count expired leases and restore missing job index entries.
+    """Process due delays and expired leases now.
 
     No job changes state or owner. You do not need to schedule this: claims take over expired leases on their own.
     """
     with current().connect() as queue:
-        emit(asdict(queue.ops.expire()), committed=True)
+        emit({"processed": queue.ops.expire()}, committed=True)
 
 
 @click.group(cls=Group)
@@ -292,10 +291,16 @@ def explain(job_id: str | None, client_id: str | None, kind: str | None, holder:
 def _describe_job(job: JobExplanation) -> Iterator[RenderableType]:
     project = render.format_project(job.project)
     yield f"kind {streams.escape(job.kind)}, project {project}, attempts {job.attempts} of {job.attempts_max}"
+    if job.priority:
+        yield f"priority {job.priority}"
+    if job.group:
+        yield f"group {streams.escape(job.group)}, limited to {render.pluralize(job.group_limit, 'lease')}"
+    if job.deferred:
+        yield "deferred by its last holder, which did not use an attempt"
     if job.reason == "leased":
         yield f"held by {render.format_caller(job.owner, job.holder)}"
     if job.since:
-        yield f"claimable since {job.since}, with {job.jobs_ahead:,} ahead of it in its kind and project"
+        yield f"due since {job.since}, with {job.jobs_ahead:,} ahead of it in its kind and project"
     if job.claimable_by:
         yield f"{streams.escape(job.claimable_by)} can claim it"
     if job.partial:

@@ -74,7 +74,7 @@ def progress() -> Iterator[ProgressCallback]:
         nonlocal logged_at
         if time.monotonic() - logged_at >= PROGRESS_INTERVAL_SECONDS:
             logged_at = time.monotonic()
-            streams.log(f"{label}: {completed:,} of {max(completed, total):,}")
+            streams.log(f"{label}: {completed:,}" + (f" of {max(completed, total):,}" if total else ""))
 
     yield log_progress
 

@@ -124,10 +124,10 @@ def progress_bar() -> Iterator[Callable[[str, int, int], None]]:
     display = Progress(
         *columns, console=make_console(stderr=True), transient=True, redirect_stdout=False, redirect_stderr=False
     )
-    task = display.add_task("")
+    task = display.add_task("", total=None)
 
     def update(label: str, completed: int, total: int) -> None:
-        display.update(task, description=label, completed=completed, total=max(completed, total))
+        display.update(task, description=label, completed=completed, total=max(completed, total) if total else None)
         display.start()
 
     streams.before_write.append(display.live.stop)

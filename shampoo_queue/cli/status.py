@@ -21,9 +21,8 @@ from shampoo_queue.cli.options import Command, current
 from shampoo_queue.cli.output import is_interactive
 from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
 from shampoo_queue.operations.queries import Holders
-from shampoo_queue.operations.stats import Status
+from shampoo_queue.operations.stats import UNFINISHED_STATUSES, Status, count_unfinished
 
-KIND_STATUSES = ("queued", "delayed", "claimed", "expired", "exhausted")
 BAR_WIDTH = 16
 SPARKLINE_MINUTES = 45
 OVERVIEW_LINES = 22  # the height of `top` without the rows of its three variable tables
@@ -147,7 +146,7 @@ def _count_lines(snapshot: Status) -> Iterator[RenderableType]:
     counts = [
         Text(f"{count:,} {name}", style=f"bold {STATE_COLORS.get(name, 'green')}" if count else "dim")
         for name, count in snapshot.jobs.items()
-        if count is not None
+        if name != "finished"
     ]
     yield Columns(counts, padding=render.PADDING)
     if snapshot.oldest_since:
@@ -176,16 +175,16 @@ def _sparkline(counts: Sequence[float], color: str) -> Text:
 
 def _kinds_table(snapshot: Status, max_rows: int) -> Table:
     kinds: Sequence[Mapping[str, Any]] = snapshot.kinds
-    largest = max(sum(kind[name] for name in KIND_STATUSES) for kind in kinds) or 1
+    largest = max(map(count_unfinished, kinds)) or 1
     bar_width = min(BAR_WIDTH, render.terminal_width() // 10)
     rows = []
     for kind in kinds[:max_rows]:
         bar, counts = Text(overflow="crop"), []
-        for name in KIND_STATUSES:
+        for name in UNFINISHED_STATUSES:
             bar.append(render.bar(kind[name] / largest, bar_width, STATE_COLORS[name]))
             counts.append(Text(f"{kind[name]:,}", STATE_COLORS[name]) if kind[name] else Text("-", "dim"))
         rows.append((kind["kind"], bar, *counts, "paused" if kind["paused"] else kind["limit"] or ""))
-    numeric = (*KIND_STATUSES, "limit")
+    numeric = (*UNFINISHED_STATUSES, "limit")
     return _note_omitted(render.table(("kind", "", *numeric), rows, numeric=numeric, flexible={"kind", ""}), len(kinds))
 
 

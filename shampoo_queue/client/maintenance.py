@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import NotDurable, ShampooError
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.retention import Batch, Retention
+from shampoo_queue.operations.retention import Batch, JobBatch, Retention
 from shampoo_queue.storage.commands import Operation, OperationCancelled, Sleep
 from shampoo_queue.transport.durability import defer_not_durable
 
@@ -44,6 +44,7 @@ class Maintenance:
         self._jobs = 0
         self._events = 0
         self._last_problem = ""
+        self._last_batch: JobBatch | None = None  # Carries the totals through a pass.
 
     def once(self, should_stop: Callable[[], bool] = lambda: False) -> Operation[None]:
         """Run one pass, unless another process holds the lock. ``should_stop`` is checked between batches."""
@@ -71,7 +72,7 @@ class Maintenance:
 
     def _run_batches(self, should_stop: Callable[[], bool]) -> Operation[None]:
         deadline = now() + MAX_PASS_SECONDS
-        error = ""
+        error, self._last_batch = "", None
         for delete_batch in (self._prune_jobs, self._trim_events):
             while not should_stop() and now() < deadline:
                 started_at = now()
@@ -84,7 +85,7 @@ class Maintenance:
         self._warn_once("corrupt" if error else "", error)
 
     def _prune_jobs(self) -> Operation[Batch]:
-        batch = yield from self._retention.jobs_to_prune()
+        batch = self._last_batch = yield from self._retention.jobs_to_prune(self._last_batch)
         if batch.upto > batch.after:
             pruned = yield from self._retention.prune_jobs(batch)
             self._jobs += pruned.jobs if pruned else 0

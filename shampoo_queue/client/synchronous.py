@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
 from functools import cached_property
 from typing import Any
 
@@ -23,16 +24,17 @@ from shampoo_queue.contract import (
     LaneSetStateResult,
     ToolResult,
 )
-from shampoo_queue.contract.errors import ToolError, Unavailable
+from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.operations import batches, jobs, lanes, queries, stats, waiting
-from shampoo_queue.operations.batches import JobOutcome
+from shampoo_queue.operations.arguments import encode_options
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, explain_claim, explain_job
 from shampoo_queue.operations.history import Event, event_before, events_after
+from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.operations.settings import Settings
-from shampoo_queue.operations.tools import call_tool
+from shampoo_queue.operations.tools import call_tool, resume
 from shampoo_queue.transport import scripts
 
 
@@ -77,7 +79,7 @@ class Client:
 
     Tools that write accept a `request_id`, an idempotency key of up to 128 visible ASCII characters that is generated
     if omitted. Repeating a call with the same ID returns the original result; using it for a different call raises
-    `RequestIdReused`. If an error has `outcome_unknown` set, repeat the call with `error.request_id`.
+    `RequestIdReused`. If an error has `outcome_unknown` set, pass it to `resume` instead of making a new call.
 
     Attributes:
         caller: The identity to pass to low-level operations.
@@ -134,9 +136,9 @@ class Client:
         payload: str | None = None,
         project: str | None = None,
         request_id: str | None = None,
-        delay_seconds: float = 0.0,
+        delay_seconds: float | None = None,
     ) -> JobCreateResult:
-        """Create a queued job.
+        """Create a queued job. `enqueue` does the same with more options.
 
         Args:
             kind: The type of work, up to 64 characters. Claims can filter by it.
@@ -153,7 +155,8 @@ class Client:
             QuotaExceeded: The project or the payload exceeds a limit set by an operator.
         """
         arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
-        return self.execute(jobs.create(self.caller, arguments, delay_seconds, request_id))
+        options = encode_options(delay_seconds=delay_seconds)
+        return self.execute(jobs.create(self.caller, arguments, options, request_id))
 
     def job_claim(
         self, *, kind: str | None = None, lease_seconds: int | None = None, request_id: str | None = None
@@ -334,6 +337,49 @@ class Client:
         arguments = {"lane_id": lane_id, "outcome": outcome, "result_commit": result_commit}
         return self.execute(lanes.MERGE.run(self.caller, arguments, request_id=request_id))
 
+    # Creating a job with options
+
+    def enqueue(
+        self,
+        *,
+        kind: str,
+        project: str | None = None,
+        payload: str | None = None,
+        lane_id: str | None = None,
+        priority: int | None = None,
+        delay_seconds: float | None = None,
+        run_at: datetime | None = None,
+        max_attempts: int | None = None,
+        group: str | None = None,
+        group_limit: int | None = None,
+        request_id: str | None = None,
+    ) -> JobCreateResult:
+        """Create a queued job with scheduling options. Rights, result and errors are those of `job_create`.
+
+        Args:
+            kind: The type of work, up to 64 characters.
+            project: The job's project. Without a project or a lane, the job is untagged.
+            payload: Opaque text for the executor, up to 1 MiB of UTF-8.
+            lane_id: The lane the job belongs to.
+            priority: From -100 to 100, by default 0. Higher goes first within the project, on every attempt.
+            delay_seconds: How long until the job becomes claimable, up to a year.
+            run_at: When the job becomes claimable by the server's clock, instead of a delay. Needs a time zone.
+            max_attempts: How often the job can be claimed, from 1 to 5. Defaults to 5.
+            group: A concurrency group within the project, up to 300 characters. It can span kinds.
+            group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
+            request_id: The idempotency key.
+        """
+        arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
+        options = encode_options(
+            priority=priority,
+            delay_seconds=delay_seconds,
+            run_at=run_at,
+            max_attempts=max_attempts,
+            group=group,
+            group_limit=group_limit,
+        )
+        return self.execute(jobs.create(self.caller, arguments, options, request_id))
+
     # Working with a claim
 
     def renew(self, claim: JobClaimResult, *, lease_seconds: int | None = None) -> JobRenewResult:
@@ -347,7 +393,7 @@ class Client:
 
     def complete(self, claim: JobClaimResult, *, result_ref: str | None = None) -> JobCompleteResult:
         """Mark a job as completed by calling `job_complete` with the claim's fence."""
-        return self.execute(jobs.finish(self.caller, claim, "completed", result_ref))
+        return self.execute(jobs.finish(self.caller, JobOutcome(claim, "completed", result_ref)))
 
     def fail(self, claim: JobClaimResult, *, reason: str = "", result_ref: str | None = None) -> JobCompleteResult:
         """Mark a job as failed by calling `job_complete` with the claim's fence. To retry it, use `release` instead.
@@ -357,7 +403,7 @@ class Client:
             reason: Stored with the job, truncated to 512 characters.
             result_ref: An opaque reference to the job's output.
         """
-        return self.execute(jobs.finish(self.caller, claim, "failed", result_ref, reason))
+        return self.execute(jobs.finish(self.caller, JobOutcome(claim, "failed", result_ref, reason)))
 
     def release(self, claim: JobClaimResult, *, delay_seconds: float = 0.0, reason: str = "") -> JobReleaseResult:
         """Return a job to the queue by calling `job_release` with the claim's fence.
@@ -367,7 +413,31 @@ class Client:
             delay_seconds: How long until the job is claimable again, up to a year. Rounded up to a millisecond.
             reason: Recorded in the history, truncated to 512 characters.
         """
-        return self.execute(jobs.release(self.caller, claim, delay_seconds, reason))
+        outcome = JobOutcome(claim, "released", reason=reason, delay_seconds=delay_seconds)
+        return self.execute(jobs.return_to_queue(self.caller, outcome))
+
+    def defer(
+        self,
+        claim: JobClaimResult,
+        *,
+        delay_seconds: float = 0.0,
+        group: str | None = None,
+        group_limit: int | None = None,
+        reason: str = "",
+    ) -> JobReleaseResult:
+        """Return a job to the queue and get the attempt back. Only the owner of the live lease may do this.
+
+        Errors are as for `job_complete`.
+
+        Args:
+            claim: The caller's current claim.
+            delay_seconds: How long until the job is claimable again, up to a year.
+            group: Moves the job to this concurrency group (see `enqueue`). By default it keeps its group and limit.
+            group_limit: The limit for `group`. Defaults to 1.
+            reason: Recorded in the `job.deferred` event, truncated to 512 characters.
+        """
+        outcome = JobOutcome(claim, "deferred", None, reason, delay_seconds, group, group_limit)
+        return self.execute(jobs.return_to_queue(self.caller, outcome))
 
     # Reading and waiting
 
@@ -411,11 +481,10 @@ class Client:
     def create_many(self, jobs: Iterable[Mapping[str, Any]]) -> list[JobCreateResult | ToolError]:
         """Create many jobs in few round trips. Each job succeeds or fails independently.
 
-        To resolve errors with `outcome_unknown`, call `job_create` with each error's `request_id`, in the original
-        order. `RequestIdReused` then means that the job was rejected and does not exist.
+        If any error has `outcome_unknown` set, pass it to `resume`. Creating those jobs again could duplicate them.
 
         Args:
-            jobs: For each job, a mapping with `kind` and optionally `payload`, `project`, `lane_id`, `delay_seconds`.
+            jobs: For each job, a mapping with the arguments of `enqueue`, except `request_id`.
 
         Returns:
             One result or error per job, in order.
@@ -427,8 +496,11 @@ class Client:
     ) -> list[JobClaimResult]:
         """Claim up to `count` jobs (at most 10,000), each with its own lease and fence.
 
-        All leases start now, so claim only as many jobs as you can work on at once. Errors are raised only if nothing
-        was claimed. Claims that missed the requested durability are still returned; check their `durability`.
+        All leases start now, so claim only as many jobs as you can work on at once. Claims that missed the requested
+        durability are still returned; check their `durability`.
+
+        Raises:
+            ToolError: A round trip failed. `error.result` holds the claims made before it, which are valid.
         """
         return self.execute(batches.claim_many(self.caller, count, kind, lease_seconds))
 
@@ -443,21 +515,41 @@ class Client:
         return self.execute(batches.complete_many(self.caller, done))
 
     def finish_many(self, outcomes: Iterable[JobOutcome]) -> list[JobCompleteResult | JobReleaseResult | ToolError]:
-        """Complete, fail or release many claims, and return one result or error per outcome, in order."""
-        results, _ = self.finish_and_claim(outcomes, 0)
-        return results
+        """Complete, fail, release or defer many claims, and return one result or error per outcome, in order."""
+        return self.execute(batches.finish_many(self.caller, outcomes))
 
     def finish_and_claim(
         self, outcomes: Iterable[JobOutcome], count: int, *, kind: str | None = None, lease_seconds: int | None = None
     ) -> tuple[list[JobCompleteResult | JobReleaseResult | ToolError], list[JobClaimResult]]:
-        """Record outcomes and claim up to `count` more jobs (at most 25) in one round trip.
+        """Record outcomes and claim up to `count` more jobs (at most 100), normally in one round trip.
 
-        If the whole call fails, the error is returned for each outcome. It is raised only if no outcome was sent.
+        If a round trip fails, the error is returned for each of its outcomes. If it had none, the error is raised,
+        with the pair of results so far in `error.result`.
 
         Returns:
             The results of `finish_many` and `claim_many`, as a pair.
         """
         return self.execute(batches.finish_and_claim(self.caller, outcomes, count, kind, lease_seconds))
+
+    # Recovering from an outage
+
+    def resume(self, error: ToolError) -> Any:
+        """Continue a call that failed with `Unavailable`, without applying anything twice.
+
+        This works for single calls and batches that create, claim or finish jobs, and for the lane tools. Call it
+        within 60 seconds of the original call, while the server still has its request ID.
+
+        Args:
+            error: The error that the call raised, or any `Unavailable` among a batch's results.
+
+        Returns:
+            What the original method returns: for a batch, the results of all its items, including earlier ones.
+            It can also fail in the same way, and the new error can be resumed in turn.
+
+        Raises:
+            InvalidArgument: The error did not come from such a call.
+        """
+        return self.execute(resume(error))
 
     # Building blocks for workers
 
@@ -485,7 +577,7 @@ class Client:
         """Wait like `wait_for_work`, and have the server claim the job as soon as the notification arrives.
 
         Args:
-            waiter: An ID from `operations.waiting.claiming_waiter`.
+            waiter: An ID from `operations.waiting.new_waiter`.
             kinds: The kinds to wait for; empty for any.
             timeout: The longest wait in seconds.
             lease_seconds: The lease duration, or `None` for the default.
@@ -499,17 +591,6 @@ class Client:
     def stop_waiting(self, waiter: str) -> None:
         """Unregister a waiter, and wake it if it is blocked in another thread or task."""
         self.execute(waiting.stop_waiting(self.caller, waiter))
-
-    def recover_claim(self, waiter: str, lease_seconds: int | None, request_id: str) -> JobClaimResult:
-        """Resend the claim of a `wait_and_claim` whose outcome is unknown. The result is falsy if it got no job."""
-        return self.execute(waiting.claim_if_notified(self.caller, waiter, lease_seconds, request_id))
-
-    def recover_claims(self, error: Unavailable) -> list[JobClaimResult]:
-        """Resend the `claim_many` or `finish_and_claim` call that failed with `error`, and return its live claims.
-
-        Call this within 60 seconds of the original call, while the server still has its request ID.
-        """
-        return self.execute(batches.recover_claims(error))
 
 
 class Registry(Namespace[SyncExecute]):
@@ -640,7 +721,7 @@ class Ops(Namespace[SyncExecute]):
 
     def explain_claim(self, client_id: str, kind: str | None = None, holder: str | None = None) -> ClaimExplanation:
         """Explain what a principal's claim would return now, optionally for one kind or as one holder."""
-        return self.execute(explain_claim(self.profile, client_id, kind, holder))
+        return self.execute(explain_claim(self.operator, client_id, kind, holder))
 
     def event_before(self, since: str) -> str:
         """Return the event ID to pass to `history(after=...)` to read from a point in time.
@@ -658,6 +739,6 @@ class Ops(Namespace[SyncExecute]):
         """Return job counts, throughput, active controls and server health.
 
         Args:
-            thorough: Count up to 20,000 combinations of project and kind instead of 1,000.
+            thorough: Count all combinations of project and kind instead of the first 5,000.
         """
         return self.execute(stats.read_status(self.operator, self.profile, scripts.digest(), thorough=thorough))

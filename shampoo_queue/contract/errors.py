@@ -13,6 +13,7 @@ Lua scripts return only an error's code, in upper case. The messages are defined
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, ClassVar
 
 
@@ -64,7 +65,15 @@ def _rebuild(
 
 
 class ToolError(CallError):
-    """A tool call was rejected or failed. Each direct subclass is one error code of the contract."""
+    """A tool call was rejected or failed. Each direct subclass is one error code of the contract.
+
+    Attributes:
+        result: What the call had achieved when it failed, if anything, such as the first claims of `claim_many`.
+        resume: The rest of the call, for `Client.resume`. Like `result`, it is lost if the error is pickled.
+    """
+
+    result: Any = None
+    resume: Callable[[], Any] | None = None
 
 
 class Unauthenticated(ToolError, code="unauthenticated", message="unauthenticated", http=401):
@@ -81,6 +90,8 @@ class UnknownTool(ToolError, code="unknown_tool", message="unknown tool", http=4
 
 class InvalidArgument(ToolError, code="invalid_argument", message="invalid argument", http=422):
     """An argument is missing, unknown, of the wrong type or out of range."""
+
+    details: ClassVar[dict[str, str]] = {"run_at": "run_at must be at most a year from now"}
 
 
 class JobNotFound(ToolError, code="job_not_found", message="job not found", http=404):
@@ -163,7 +174,6 @@ class Unavailable(ToolError, code="unavailable", message="queue unavailable", ht
     """Redis is unreachable, read-only, loading, busy, out of memory or migrating, or the profile is paused."""
 
     retryable = True
-    call: Any = None  # The failed batch, for `batches.recover_claims`
 
 
 class NotDurable(Unavailable):
@@ -176,7 +186,6 @@ class NotDurable(Unavailable):
     """
 
     written = True
-    result: Any = None
 
 
 class Internal(ToolError, code="internal", message="internal error", http=500):
@@ -196,7 +205,7 @@ class PrincipalExists(
 ):
     """The principal exists with a different role or grants. Use `grant`, `revoke` or `set_conductor` to change it."""
 
-    details: ClassVar[dict[str, str]] = {"refused": "use `principal grant`, `revoke` or `conductor` to change it"}
+    details: ClassVar[dict[str, str]] = {"rejected": "use `principal grant`, `revoke` or `conductor` to change it"}
 
 
 class UnknownQuorum(OperatorError, code="unknown_quorum", message="unknown quorum", http=404):

@@ -13,20 +13,19 @@ EVENT_FIELDS = (
     "fence",
     "request_id",
     "reason",
-    "digest",
     "prev",
-    "link",
 )
 
 # The fields that each event always has, even when empty, in addition to event, entity_id, actor and at.
 # Other fields are omitted when empty.
 FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
-    "job.created": ("project", "to", "digest"),
+    "job.created": ("project", "to"),
     "job.claimed": ("project", "from", "to", "attempts", "fence"),
     "job.reclaimed": ("project", "reason"),
     "job.completed": ("project", "from", "to", "attempts", "fence"),
     "job.failed": ("project", "from", "to", "attempts"),
     "job.released": ("project", "from", "to", "attempts", "fence"),
+    "job.deferred": ("project", "from", "to", "attempts", "fence"),
     "job.requeued": ("project", "from", "to", "attempts", "fence"),
     "kind.limited": ("from", "to"),
     "kind.paused": (),
@@ -43,7 +42,7 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "profile.set": ("from", "to", "reason"),
     "profile.pruned": ("to", "reason"),
     "profile.repaired": ("reason",),
-    "lane.created": ("project", "to", "digest"),
+    "lane.created": ("project", "to"),
     "lane.state_changed": ("project", "from", "to"),
     "lane.reviewed": ("project", "from", "to"),
     "lane.merged": ("project", "from", "to"),
@@ -53,7 +52,7 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "principal.conductor_set": ("from", "to"),
     "principal.disabled": ("from", "to"),
     "principal.enabled": ("from", "to"),
-    "quorum.opened": ("project", "to", "digest"),
+    "quorum.opened": ("project", "to"),
     "quorum.closed": ("project", "from", "to"),
     "quorum.participant_added": ("project", "reason"),
     "quorum.participant_removed": ("project", "reason"),

@@ -30,7 +30,13 @@ LIMITS: dict[str, Limit] = {
     "attempts": Limit(5, "claims", "attempts of one job"),
     "grants": Limit(1_000, "grants", "grants of one principal"),
     "participants": Limit(1_000, "principals", "participants of one quorum"),
-    "star_projects": Limit(64, "projects", "projects one claim considers under a * grant, longest waiting first"),
+    "priority": Limit(100, "levels", "a job's priority, above or below zero"),
+    "group": Limit(300, "characters", "a group name"),
+    "group_limit": Limit(100_000, "leases", "a group's concurrency limit"),
+    "batch_jobs": Limit(100, "jobs", "jobs that one script call creates, finishes or claims"),
+    "batch_bytes": Limit(
+        1_048_576, "UTF-8 bytes", "payloads that one script call creates, or after which a claim stops"
+    ),
     "history_page": Limit(1_000, "events", "one page of history"),
     "replay_library": Limit(60_000, "milliseconds", "retention of generated request IDs"),
     "replay_caller": Limit(600_000, "milliseconds", "retention of request IDs chosen by the caller"),
@@ -42,7 +48,6 @@ LIMITS: dict[str, Limit] = {
     "drained": Limit(100, "names", "drained principals, holders and projects"),
     "waiter_kinds": Limit(16, "kinds", "kinds per waiter; a waiter with more is woken for any kind"),
     "wait_poll": Limit(8_000, "milliseconds", "the longest interval between a waiter's polls"),
-    "waiter_ttl": Limit(60_000, "milliseconds", "the lifetime of a waiter's registration unless renewed"),
 }
 
 

@@ -2,36 +2,37 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, SkipValidation
 from pydantic.json_schema import SkipJsonSchema
 
+from shampoo_queue.contract.limits import limit
 from shampoo_queue.contract.states import ExplainReason, JobStatus
 
 
-@dataclass(frozen=True, slots=True)
-class Meta:
+class Meta(NamedTuple):
     """Metadata about a call, returned alongside its result.
 
     Attributes:
         request_id: The call's idempotency key.
-        fence: The claim's fencing token.
         replayed: Whether this is the stored result of an earlier call.
-        damaged: The IDs of corrupt jobs that the claim quarantined.
-        lease_seconds: The claim's lease duration.
-        more: False if the claim took the last available job.
         durability: The level confirmed for the write: `memory`, `fsynced` or `replicated:N`.
+        fence: The claim's fencing token.
+        lease_seconds: The claim's lease duration.
+        max_attempts: How many attempts the claimed job has in total.
+        more: False if the claim took the last available job.
+        damaged: The IDs of corrupt jobs that the claim quarantined.
     """
 
     request_id: str | None = None
-    fence: int | None = None
     replayed: bool = False
-    damaged: tuple[str, ...] = ()
-    lease_seconds: int | None = None
-    more: bool = True
     durability: str = "memory"
+    fence: int | None = None
+    lease_seconds: int | None = None
+    max_attempts: int = limit("attempts")
+    more: bool = True
+    damaged: tuple[str, ...] = ()
 
 
 class ToolResult(dict[str, Any]):
@@ -207,6 +208,10 @@ class JobEntry(_Model):
     owner: str
     holder: str
     attempts: int
+    max_attempts: int
+    priority: int
+    group: str
+    group_limit: int
     fence: int
     lease_until: str
     due_at: str
@@ -233,17 +238,18 @@ class EventEntry(_Model):
     fence: int | None = None
     request_id: str | None = None
     reason: str | None = None
-    digest: str | None = None
 
 
 class Counts(_Model):
-    """The number of unfinished jobs in each status."""
+    """The number of stored jobs in each status."""
 
     queued: int
     claimed: int
     delayed: int
     expired: int
     exhausted: int
+    completed: int
+    failed: int
     oldest_since: str
     oldest_seconds: float
 
@@ -254,6 +260,14 @@ class KindCounts(Counts):
     kind: str
     limit: int | None
     paused: bool
+
+
+class ProjectCounts(Counts):
+    """The counts for one project, with the number of its unfinished `jobs` and the `bytes` of their payloads."""
+
+    project: str
+    jobs: int
+    bytes: int
 
 
 class JobListResult(Result):
@@ -273,9 +287,10 @@ class JobHistoryResult(Result):
 
 
 class QueueStatusResult(Result):
-    """Counts of unfinished jobs. If `partial` is set, they may be too low."""
+    """Job counts. If `partial` is set, they may be too low."""
 
     kinds: list[KindCounts]
+    projects: list[ProjectCounts]
     total: Counts
     partial: bool
     damaged: int | None
@@ -296,4 +311,8 @@ class JobExplainResult(Result):
     kind_limit: int | None
     attempts: int
     attempts_max: int
+    priority: int
+    group: str
+    group_limit: int
+    deferred: bool
     now: str

@@ -18,6 +18,7 @@ ExplainReason = Literal[
     "delayed",
     "exhausted",
     "terminal",
+    "group_full",
     "kind_full",
     "kind_paused",
     "project_drained",
@@ -25,7 +26,6 @@ ExplainReason = Literal[
     "principal_drained",
     "holder_drained",
     "no_principal_covers",
-    "behind_other_projects",
     "unindexed",
     "damaged",
 ]

@@ -41,7 +41,7 @@ class Tool:
     example_result: Mapping[str, Any]
     extension: bool = False
 
-    @property
+    @cached_property
     def writes(self) -> bool:
         """Whether the tool can change stored data."""
         return self.access.startswith("Write")
@@ -80,6 +80,8 @@ _COUNTS = {
     "delayed": 0,
     "expired": 0,
     "exhausted": 0,
+    "completed": 40,
+    "failed": 1,
     "oldest_since": _TIMESTAMP,
     "oldest_seconds": 1.5,
 }
@@ -298,7 +300,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
         name="job_list",
         extension=True,
         access="Read · Basic",
-        summary="List jobs, most recently changed first.",
+        summary="List jobs, newest first; delayed jobs by due time.",
         arguments=arguments.JobListArguments,
         result=results.JobListResult,
         boundaries="Only jobs within the caller's grants. A short page is not necessarily the last: pass the returned "
@@ -319,6 +321,10 @@ ALL_TOOLS: tuple[Tool, ...] = (
                     "owner": "worker-1",
                     "holder": "host-1/4711",
                     "attempts": 5,
+                    "max_attempts": 5,
+                    "priority": 0,
+                    "group": "",
+                    "group_limit": 0,
                     "fence": 1_800_000_000_000,
                     "lease_until": _TIMESTAMP,
                     "due_at": "",
@@ -357,7 +363,6 @@ ALL_TOOLS: tuple[Tool, ...] = (
                     "at": _TIMESTAMP,
                     "to": "queued",
                     "request_id": "create-7",
-                    "digest": "<32 hex digits>",
                 }
             ],
             "cursor": "",
@@ -368,7 +373,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
         name="queue_status",
         extension=True,
         access="Read · Basic",
-        summary="Count unfinished jobs by kind.",
+        summary="Count jobs by status, per kind and per project.",
         arguments=arguments.QueueStatusArguments,
         result=results.QueueStatusResult,
         boundaries="Only jobs within the caller's grants. If partial is true, a scan limit was reached and the counts "
@@ -379,6 +384,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
         example={},
         example_result={
             "kinds": [{"kind": "delivery", **_COUNTS, "limit": None, "paused": False}],
+            "projects": [{"project": "shared-ops", **_COUNTS, "jobs": 4, "bytes": 400}],
             "total": _COUNTS,
             "partial": False,
             "damaged": None,
@@ -409,6 +415,10 @@ ALL_TOOLS: tuple[Tool, ...] = (
             "kind_limit": None,
             "attempts": 1,
             "attempts_max": 5,
+            "priority": 0,
+            "group": "",
+            "group_limit": 0,
+            "deferred": False,
             "now": _TIMESTAMP,
         },
     ),

@@ -19,10 +19,11 @@ def validate_arguments(tool: Tool, arguments: Any) -> Arguments:
     Raises:
         InvalidArgument: The message names the argument and the rule, but never repeats the value.
     """
-    if not isinstance(arguments, Mapping):
+    if not isinstance(arguments, (dict, Mapping)):  # Checking for a dict is much faster.
         raise InvalidArgument("arguments must be an object")
-    if unknown := [name for name in arguments if name not in tool.argument_names]:
-        raise InvalidArgument(f"{tool.name} takes no argument {safe_name(unknown[0])}")
+    if not tool.argument_names.issuperset(arguments):
+        unknown = next(name for name in arguments if name not in tool.argument_names)
+        raise InvalidArgument(f"{tool.name} takes no argument {safe_name(unknown)}")
     try:
         return tool.arguments.model_validate(arguments)
     except ValidationError as error:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import math
+import os
 import re
+from datetime import UTC, datetime, timedelta
 from typing import Any, TypeGuard
-
-import orjson
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
@@ -17,8 +16,18 @@ ScriptArgs = tuple[str, ...]
 # Sent in place of a malformed ID. No record has this ID, so the caller gets the same error as for a missing one.
 INVALID_ID = "-"
 
+JOB_OPTIONS = frozenset(("priority", "delay_seconds", "run_at", "max_attempts", "group", "group_limit"))
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_UUID_VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+
+
+def new_id() -> str:
+    """Return a random version 4 UUID, several times faster than `str(uuid.uuid4())`."""
+    digits = os.urandom(16).hex()
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{_UUID_VARIANT[digits[16]]}{digits[17:20]}-{digits[20:]}"
 
 
 def is_uuid(value: Any) -> bool:
@@ -50,17 +59,58 @@ def encode_id(value: Any) -> str:
     return value if is_uuid(value) else INVALID_ID
 
 
-def encode_delay(delay_seconds: Any) -> str:
-    """Validate a delay and return it in milliseconds, rounded up."""
-    if not is_number(delay_seconds) or not 0 <= delay_seconds <= limit("delay"):
-        raise InvalidArgument(f"delay_seconds must be a number from 0 to {limit('delay'):,}")
-    return str(math.ceil(delay_seconds * 1000))
+def encode_options(
+    *,
+    priority: Any = None,
+    delay_seconds: Any = None,
+    run_at: Any = None,
+    max_attempts: Any = None,
+    group: Any = None,
+    group_limit: Any = None,
+    reason: Any = "",
+) -> dict[str, Any]:
+    """Validate the options of a job or an outcome, and return those that are in use, as `options.lua` names them.
+
+    Times are rounded up to a millisecond, so that a job is never claimable early.
+    """
+    options: dict[str, Any] = {}
+    if priority is not None and check_integer("priority", priority, -limit("priority"), limit("priority")):
+        options["priority"] = priority
+    if delay_seconds is not None:
+        if run_at is not None:
+            raise InvalidArgument("pass either delay_seconds or run_at, not both")
+        if not is_number(delay_seconds) or not 0 <= delay_seconds <= limit("delay"):
+            raise InvalidArgument(f"delay_seconds must be a number from 0 to {limit('delay'):,}")
+        if delay_seconds:
+            options["delay_ms"] = math.ceil(delay_seconds * 1000)
+    if run_at is not None:
+        if not isinstance(run_at, datetime) or run_at.utcoffset() is None:
+            raise InvalidArgument("run_at must be a datetime with a time zone, such as datetime.now(UTC)")
+        options["run_at_ms"] = max(0, math.ceil((run_at - _EPOCH) / timedelta(milliseconds=1)))
+    if max_attempts is not None:
+        options["max_attempts"] = check_integer("max_attempts", max_attempts, 1, limit("attempts"))
+    if group is not None:
+        options["group"] = check_name("group", group, max_length=limit("group"))
+        group_limit = 1 if group_limit is None else group_limit
+        options["group_limit"] = check_integer("group_limit", group_limit, 1, limit("group_limit"))
+    elif group_limit is not None:
+        raise InvalidArgument("group_limit needs a group")
+    if reason and (text := encode_reason(reason)):
+        options["reason"] = text
+    return options
 
 
 def encode_reason(reason: Any) -> str:
     """Truncate a reason and replace invalid characters, so that a bad reason never prevents recording an outcome."""
     text = "" if reason is None else str(reason)
     return text[: limit("reason")].encode("utf-8", "replace").decode()
+
+
+def check_integer(label: str, value: Any, minimum: int, maximum: int) -> int:
+    """Validate and return a whole number in a range. `label` is the argument's name."""
+    if is_integer(value) and minimum <= value <= maximum:
+        return value
+    raise InvalidArgument(f"{label} must be a whole number from {minimum:,} to {maximum:,}")
 
 
 def check_fence(fence: Any) -> str:
@@ -79,32 +129,21 @@ def check_holder(holder: Any) -> str:
     raise InvalidArgument(f"holder must be text of at most {limit('project')} characters")
 
 
-def check_name(label: str, value: Any, empty: bool = False) -> str:
-    """Validate and return a name chosen by an operator, such as a client ID or a project.
+def check_name(label: str, value: Any, empty: bool = False, max_length: int = limit("project")) -> str:
+    """Validate and return a name, such as a client ID, a project or a group.
 
     Args:
         label: The argument's name, for the error message.
         value: The value to check.
         empty: Whether the empty string is allowed.
+        max_length: The limit in characters.
     """
     if not isinstance(value, str) or not is_unicode(value):
         raise InvalidArgument(f"{label} must be text")
     if not value and not empty:
         raise InvalidArgument(f"{label} must not be empty")
-    if len(value) > limit("project"):
-        raise InvalidArgument(f"{label} is longer than {limit('project')} characters")
+    if len(value) > max_length:
+        raise InvalidArgument(f"{label} is longer than {max_length} characters")
     if _CONTROL_CHARACTER.search(value):
         raise InvalidArgument(f"{label} must not contain control characters")
     return value
-
-
-def creation_digest(*fields: str) -> str:
-    """Hash a record's immutable fields for its creation event, so that later edits can be detected.
-
-    The digest is the first 32 hex digits of the SHA-256 of these fields as a JSON array:
-
-    - job: job_id, kind, lane_id, payload
-    - lane: lane_id, quorum_id, assignee, task_id, depends_on, repo, branch, base_ref, worktree
-    - quorum: quorum_id, project
-    """
-    return hashlib.sha256(orjson.dumps(fields)).hexdigest()[:32]

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, Denied, Unauthenticated
 from shampoo_queue.contract.tokens import TokenCredential
-from shampoo_queue.operations.arguments import check_fence, check_holder, check_name, is_unicode
-from shampoo_queue.operations.request_ids import RequestIds, call_digest, is_final
-from shampoo_queue.storage.commands import Effect, Operation, ScriptCall, always_unchanged, always_written
+from shampoo_queue.operations.arguments import check_holder, check_name, is_unicode
+from shampoo_queue.operations.request_ids import RequestIds, Reservation, call_digest, is_final
+from shampoo_queue.storage.commands import Operation, ScriptCall
 
-# Operator scripts that verify a token. The others would accept any token as if it were an operator's name.
+# Operator scripts that accept a token. The others would report even a valid one as unauthenticated.
 TOKEN_SCRIPTS = ("job_requeue", "token_revoke")
 
 _PID_SUFFIX_LENGTH = 12
@@ -29,7 +28,6 @@ class CallHeader(NamedTuple):
     request_id: str = ""
     slot: str = ""
     digest: str = ""
-    fence: str = ""
 
 
 class Caller:
@@ -75,12 +73,9 @@ class Caller:
             raise Unauthenticated
         return client_id
 
-    def run_script(
-        self, script: str, *arguments: str, fence: int | None = None, classify: Callable[[Any], Effect] = always_written
-    ) -> Operation[Any]:
+    def run_script(self, script: str, *arguments: str) -> Operation[Any]:
         """Run a script that is safe to repeat without a request ID, and return its raw reply."""
-        header = CallHeader(self.encode_identity(), self.holder, fence=check_fence(fence))
-        return (yield ScriptCall(script, (*header, *arguments), classify=classify))
+        return (yield ScriptCall(script, CallHeader(self.encode_identity(), self.holder) + arguments))
 
 
 class Operator:
@@ -96,17 +91,23 @@ class Operator:
         self.operator = str(operator) if self._uses_token else check_name("operator", operator)
         self._request_ids = RequestIds()
 
-    def run_script(self, script: str, *arguments: str, fence: int | None = None) -> Operation[Any]:
+    def run_script(self, script: str, *arguments: str) -> Operation[Any]:
         """Run a script under a new request ID, and return its raw reply."""
         if self._uses_token and script not in TOKEN_SCRIPTS:
             raise Denied("this operation needs direct access to Redis and cannot be run with a token")
         # Any server process may handle a token's request, so none of them is recorded as the holder.
         holder = "" if self._uses_token else default_holder()
-        encoded_fence = check_fence(fence)
-        digest = call_digest(script, arguments, encoded_fence)
-        with self._request_ids.reserve() as reservation:
-            header = CallHeader(self.operator, holder, reservation.request_id, reservation.slot, digest, encoded_fence)
-            return (yield from send_and_close(ScriptCall(script, (*header, *arguments), header.request_id)))
+        reservation = self._request_ids.reserve()
+        digest = call_digest(script, arguments)
+        header = CallHeader(self.operator, holder, reservation.request_id, reservation.slot, digest)
+        call = ScriptCall(script, header + arguments, header.request_id)
+        try:
+            reply = yield call
+        except CallError as error:
+            yield from settle_call(call, reservation, error)
+            raise
+        yield from settle_call(call, reservation)
+        return reply
 
 
 def default_holder() -> str:
@@ -114,32 +115,17 @@ def default_holder() -> str:
     return f"{socket.gethostname()[:100]}/{os.getpid()}"
 
 
-def send_call(call: ScriptCall) -> Operation[Any]:
-    """Send a script call and return its reply."""
-    return (yield call)
-
-
-def send_and_close(call: ScriptCall, send: Callable[[ScriptCall], Operation[Any]] = send_call) -> Operation[Any]:
-    """Send a call that has a generated request ID, and close the ID once the result is final."""
-    try:
-        reply = yield from send(call)
-    except CallError as error:
-        if is_final(error) and not isinstance(error, Unauthenticated):
-            yield from close_call(call)
-        raise
-    yield from close_call(call)
-    return reply
-
-
-def close_call(call: ScriptCall) -> Operation[None]:
-    """Stop a delayed copy of a retried call from taking effect.
+def settle_call(call: ScriptCall | None, reservation: Reservation, error: CallError | None = None) -> Operation[None]:
+    """Release a call's slot if its result is final, after stopping any delayed copy of the call from taking effect.
 
     An attempt that got no reply may still be in the network. If the retry stored no idempotency record, because it was
     rejected or claimed nothing, that copy would run as a new call. Closing is best effort: the result is valid anyway.
     """
-    if not call.unanswered:
+    if error and not is_final(error):
         return
-    header = CallHeader._make(call.arguments[: len(CallHeader._fields)])
-    if header.slot:
-        with suppress(CallError):
-            yield ScriptCall("call_close", header, call.request_id, classify=always_unchanged)
+    if call and call.unanswered and not isinstance(error, Unauthenticated):
+        header = CallHeader._make(call.arguments[: len(CallHeader._fields)])
+        if header.slot:
+            with suppress(CallError):
+                yield ScriptCall("call_close", header, call.request_id)
+    reservation.release()

@@ -15,10 +15,10 @@ from shampoo_queue.contract.errors import (
     LeaseExpired,
     Unavailable,
 )
-from shampoo_queue.operations.arguments import check_name, encode_id, is_integer, is_unicode
+from shampoo_queue.operations.arguments import check_fence, check_name, encode_id, is_integer, is_unicode
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.pipelining import gather
-from shampoo_queue.operations.queries import ClaimList, scan_claims
+from shampoo_queue.operations.queries import ClaimList, list_claims
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
@@ -27,7 +27,6 @@ DRAINABLE = ("principal", "holder", "project")
 
 _MAX_CONCURRENCY = 1_000_000
 _MAX_BULK_SIZE = 1_000
-_SWEEP_BATCH_SIZE = 500
 _PAUSED = "0"  # A paused kind is stored as a concurrency limit of zero.
 
 
@@ -37,23 +36,6 @@ class BulkResult:
 
     succeeded: tuple[str, ...]
     rejected: tuple[tuple[str, str], ...]
-
-
-@dataclass(frozen=True, slots=True)
-class SweepResult:
-    """The result of checking every job against the indexes.
-
-    Attributes:
-        expired: Jobs that are claimable again because their lease expired.
-        exhausted: Jobs with no attempts left.
-        reindexed: Jobs whose index entries were restored.
-        damaged: The IDs of jobs with corrupt records.
-    """
-
-    expired: int
-    exhausted: int
-    reindexed: int
-    damaged: tuple[str, ...]
 
 
 class Controls:
@@ -73,7 +55,7 @@ class Controls:
             JobNotRequeueable: The job is neither exhausted nor failed.
             LeaseExpired: The job was claimed again after ``fence``.
         """
-        yield from self._operator.run_script("job_requeue", encode_id(job_id), fence=fence)
+        yield from self._operator.run_script("job_requeue", encode_id(job_id), check_fence(fence))
 
     def cancel(self, job_id: str, reason: str) -> Operation[None]:
         """Mark an unfinished job as failed, with a reason of 1 to 512 characters.
@@ -104,31 +86,23 @@ class Controls:
     def hand_back(self, job_id: str, fence: int, reason: str = "") -> Operation[bool]:
         """Release a job on its owner's behalf, if ``fence`` still identifies the current claim."""
         try:
-            yield from self._operator.run_script("job_hand_back", encode_id(job_id), _check_reason(reason), fence=fence)
+            yield from self._operator.run_script(
+                "job_hand_back", encode_id(job_id), check_fence(fence), _check_reason(reason)
+            )
         except (JobNotClaimed, LeaseExpired, JobNotFound):
             return False
         return True
 
-    def expire(self) -> Operation[SweepResult]:
-        """Scan every job, counting expired leases and restoring missing index entries."""
-        expired = exhausted = reindexed = 0
-        damaged: set[str] = set()
-        prefix = build_key(self._profile, "job", "")
-        pattern = re.sub(r"[*?\[\]^\\]", r"\\\g<0>", prefix) + "*"
-        cursor = "0"
-        while True:
-            position, keys = yield Command(("SCAN", cursor, "MATCH", pattern, "COUNT", str(_SWEEP_BATCH_SIZE)))
-            job_ids = [decode_text(key).removeprefix(prefix) for key in keys]
-            for start in range(0, len(job_ids), _SWEEP_BATCH_SIZE):  # COUNT is only a hint.
-                reply = yield from self._operator.run_script("job_expire", *job_ids[start : start + _SWEEP_BATCH_SIZE])
-                batch_expired, batch_exhausted, batch_reindexed, damaged_ids = reply
-                expired += batch_expired
-                exhausted += batch_exhausted
-                reindexed += batch_reindexed
-                damaged.update(decode_text(damaged_ids).split())
-            cursor = decode_text(position)
-            if cursor == "0":
-                return SweepResult(expired, exhausted, reindexed, tuple(sorted(damaged)))
+    def expire(self) -> Operation[int]:
+        """Process all due delays and expired leases now, and return how many there were.
+
+        Claims do this themselves, so it never needs to be scheduled. No job's state or owner changes.
+        """
+        total, more = 0, True
+        while more:
+            _, promoted, more = yield from self._operator.run_script("job_expire")
+            total += promoted
+        return total
 
     # Limits and pauses
 
@@ -140,7 +114,7 @@ class Controls:
         """
         if limit is not None and (not is_integer(limit) or not 1 <= limit <= _MAX_CONCURRENCY):
             raise InvalidArgument(f"limit must be an integer from 1 to {_MAX_CONCURRENCY:,}")
-        return self._change("kind_limit", _check_kind(kind), str(limit or ""))
+        return self._set_kind(kind, "limit", str(limit or ""))
 
     def kind_limits(self) -> Operation[dict[str, int]]:
         """Return the concurrency limits of the kinds that are not paused."""
@@ -152,11 +126,11 @@ class Controls:
         Raises:
             LimitReached: 50 kinds are already limited or paused.
         """
-        return self._change("kind_pause", _check_kind(kind), "paused")
+        return self._set_kind(kind, "paused", "1")
 
     def resume_kind(self, kind: str) -> Operation[bool]:
         """Allow claims of a paused kind again, under its previous limit."""
-        return self._change("kind_pause", _check_kind(kind), "")
+        return self._set_kind(kind, "paused", "")
 
     def paused_kinds(self) -> Operation[list[str]]:
         """Return the paused kinds, sorted."""
@@ -193,10 +167,18 @@ class Controls:
 
     def held_by(self, target: str, name: str) -> Operation[ClaimList]:
         """Return the claims of a principal, holder or project, including those whose lease has expired."""
-        return scan_claims(self._operator, "owner" if target == "principal" else target, _check_target(target, name))
+        filters = {"owner" if target == "principal" else target: _check_target(target, name)}
+        return list_claims(self._operator, limit=None, **filters)
 
     def _change(self, script: str, *arguments: str) -> Operation[bool]:
-        return bool((yield from self._operator.run_script(script, *arguments)))
+        (effect,) = yield from self._operator.run_script(script, *arguments)
+        return decode_text(effect) != "unchanged"
+
+    def _set_kind(self, kind: str, field: str, value: str) -> Operation[bool]:
+        effect, cursor = yield from self._operator.run_script("kind_set", _check_kind(kind), field, value, "")
+        while cursor:
+            _, cursor = yield from self._operator.run_script("kind_set", kind, field, value, decode_text(cursor))
+        return decode_text(effect) != "unchanged"
 
     def _read_limits(self) -> Operation[list[tuple[str, str]]]:
         reply = yield Command(("HGETALL", build_key(self._profile, "limits")))

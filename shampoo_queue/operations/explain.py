@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import starmap
 from typing import Any, NamedTuple, TypedDict
 
-from shampoo_queue.contract import limit
 from shampoo_queue.operations.arguments import check_name, encode_id
-from shampoo_queue.operations.queries import Scope, encode_filter, parse_time, read_call, run_query
-from shampoo_queue.operations.stats import count_projects
-from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
+from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.queries import JobRecord, Scope, encode_filter, parse_row, parse_time, run_query
+from shampoo_queue.operations.stats import QueueCounts
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation
+
+_MAX_PAIRS = 50
 
 JOB_REASONS = {
     "claimable": "The job can be claimed now.",
@@ -19,6 +23,7 @@ JOB_REASONS = {
     "delayed": "The job is not due yet.",
     "exhausted": "The job has no attempts left. An operator can requeue it.",
     "terminal": "The job has already finished.",
+    "group_full": "The job's group is at its concurrency limit.",
     "kind_full": "The job's kind is at its concurrency limit.",
     "kind_paused": "The job's kind is paused. An operator can resume it.",
     "project_drained": "The job's project is drained. An operator can resume it.",
@@ -26,9 +31,8 @@ JOB_REASONS = {
     "principal_drained": "The principal that would claim the job is drained. An operator can resume it.",
     "holder_drained": "This holder is drained. An operator can resume it.",
     "no_principal_covers": "No enabled principal has a grant for the job's project. An operator can add one.",
-    "behind_other_projects": "Principals with a wildcard grant serve the longest-waiting projects first.",
     "unindexed": "The job is missing from the indexes. Run `shampoo doctor --repair`.",
-    "damaged": "The job's record is corrupt, so a claim will quarantine it.",
+    "damaged": "The job's record is corrupt, so claims skip it. Run `shampoo doctor`.",
 }
 """The reason codes of `explain_job` and their messages."""
 
@@ -43,6 +47,7 @@ CLAIM_REASONS = {
     "kind_paused": "The next job's kind is paused. An operator can resume it.",
     "no_grants": "The principal has no grants. An operator can add one.",
     "kind_full": "The next job's kind is at its concurrency limit.",
+    "group_full": "The next job's group is at its concurrency limit.",
     "all_delayed": "No job in the principal's projects is due yet.",
     "all_leased": "Every job in the principal's projects is already claimed.",
     "none_due": "Every job in the principal's projects is claimed or not due yet.",
@@ -64,7 +69,8 @@ class JobExplanation:
         until: When the reason stops applying, if waiting is enough.
         since: When the job became due.
         other_reasons: Further reason codes that also block the job.
-        jobs_ahead: Jobs of the same project and kind that would be claimed first.
+        jobs_ahead: Jobs of the same project and kind that would be claimed first. Another group counts as one job.
+        deferred: The last holder deferred the job, which did not use an attempt.
         claimable_by: One principal that may claim the job. Set for operators only.
         partial: Only the first 1,000 principals were considered.
     """
@@ -82,6 +88,10 @@ class JobExplanation:
     project: str
     attempts: int
     attempts_max: int
+    priority: int
+    group: str
+    group_limit: int
+    deferred: bool
     owner: str
     holder: str
     claimable_by: str
@@ -110,7 +120,7 @@ class ClaimExplanation:
         job_id: A job the principal could claim, if there is one.
         later: Jobs that are delayed or under a live lease.
         pairs: The first 50 combinations of project and kind that have jobs.
-        partial: A scan limit was reached, so the counts may be too low.
+        partial: The search ended at a claimable job, so the counts may be too low.
     """
 
     client_id: str
@@ -130,19 +140,28 @@ class ClaimExplanation:
     now: str
 
 
+class _JobReply(NamedTuple):
+    now: bytes
+    job: list[bytes]
+    reason: bytes
+    until: int | bytes
+    other_reasons: list[bytes]
+    since: bytes
+    jobs_ahead: int
+    kind_limit: int  # -1 for none.
+    last_event: bytes
+    claimable_by: bytes
+    partial: int
+
+
 class _ClaimReply(NamedTuple):
     now: bytes
-    reason: bytes
-    until: bytes
-    job_id: bytes
-    partial: bytes
-    due: bytes
-    later: bytes
-    exhausted: bytes
-    damaged: bytes
-    pairs: list[list[bytes]]
-    wildcard: bytes
-    cursor: bytes
+    rejection: bytes  # The reason if the principal cannot claim at all. No other field follows then.
+    cursor: bytes = b""
+    queues: Sequence[Any] = ()  # Per queue: its counts and, if jobs are due, a reason and when that ends.
+    job_id: bytes = b""
+    damaged: int = 0
+    work_elsewhere: int = 0
 
 
 def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
@@ -151,33 +170,36 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     Raises:
         JobNotFound: The job is missing or outside the scope.
     """
-    *values, partial, other_reasons = yield from run_query(scope, "job_explain", encode_id(job_id))
-    fields = map(decode_text, values)
-    now, reason, until, since, jobs_ahead, kind_limit, attempts, kind, project, owner, holder, claimable_by = fields
+    reply = _JobReply(*(yield from run_query(scope, "job_explain", encode_id(job_id))))
+    job, reason = parse_row(JobRecord, reply.job), decode_text(reply.reason)
     return JobExplanation(
         job_id=job_id,
         claimable=reason == "claimable",
         reason=reason,
         message=JOB_REASONS[reason],
-        until=decode_timestamp(until),
-        since=decode_timestamp(since),
-        other_reasons=tuple(map(decode_text, other_reasons)),
-        jobs_ahead=decode_int(jobs_ahead),
-        kind=kind,
-        kind_limit=decode_int(kind_limit) if kind_limit else None,
-        project=project,
-        attempts=decode_int(attempts),
-        attempts_max=limit("attempts"),
-        owner=owner,
-        holder=holder,
-        claimable_by=claimable_by,
-        partial=bool(partial),
-        now=decode_timestamp(now),
+        until=parse_time(reply.until),
+        since=parse_time(reply.since),
+        other_reasons=tuple(map(decode_text, reply.other_reasons)),
+        jobs_ahead=reply.jobs_ahead,
+        kind=job["kind"],
+        kind_limit=None if reply.kind_limit < 0 else reply.kind_limit,
+        project=job["project"],
+        attempts=job["attempts"],
+        attempts_max=job["max_attempts"],
+        priority=job["priority"],
+        group=job["group"],
+        group_limit=job["group_limit"],
+        deferred=decode_text(reply.last_event) == "job.deferred",
+        owner=job["owner"],
+        holder=job["holder"],
+        claimable_by=decode_text(reply.claimable_by),
+        partial=bool(reply.partial),
+        now=parse_time(reply.now),
     )
 
 
 def explain_claim(
-    profile: str, client_id: str, kind: str | None = None, holder: str | None = None
+    operator: Operator, client_id: str, kind: str | None = None, holder: str | None = None
 ) -> Operation[ClaimExplanation]:
     """Explain what a principal's claim would return now.
 
@@ -185,13 +207,22 @@ def explain_claim(
     """
     client_id = check_name("client_id", client_id)
     holder = "" if holder is None else check_name("holder", holder)
-    reply = yield from _simulate_claim(client_id, holder, encode_filter("kind", kind))
-    reason = decode_text(reply.reason)
-    if reason == "nothing_queued" and kind is None and reply.wildcard:
-        # A wildcard grant covers every project, so any job that is still counted must be missing from the indexes.
-        projects, _ = yield from count_projects(profile)
-        if projects:
-            reason = "unindexed"
+    arguments = client_id, holder, encode_filter("kind", kind)
+    rows: list[tuple[QueueCounts, str, str]] = []
+    cursor = ""
+    while True:
+        reply = _ClaimReply(*(yield from run_query(operator, "claim_explain", *arguments, cursor)))
+        rows += [(QueueCounts.parse(row), decode_text(code), parse_time(end)) for row, code, end in reply.queues]
+        cursor = decode_text(reply.cursor)
+        if reply.job_id or not cursor:
+            break
+    rows.sort(key=lambda row: row[0].ready_at_ms or math.inf)
+    queues = [queue for queue, _, _ in rows]
+    pairs = [pair for pair in starmap(_explain_pair, rows) if pair["due"] or pair["later"]]
+    if reply.rejection or reply.job_id:
+        reason, until = decode_text(reply.rejection) or "claimable", ""
+    else:
+        reason, until = _main_reason(pairs) if pairs else (_explain_no_work(reply, queues, kind), "")
     return ClaimExplanation(
         client_id=client_id,
         kind=kind,
@@ -199,31 +230,42 @@ def explain_claim(
         claimable=reason == "claimable",
         reason=reason,
         message=CLAIM_REASONS[reason],
-        until=parse_time(reply.until),
+        until=until,
         job_id=decode_text(reply.job_id),
-        due=int(reply.due),
-        later=int(reply.later),
-        exhausted=int(reply.exhausted),
-        damaged=int(reply.damaged),
-        pairs=tuple(map(_parse_pair, reply.pairs)),
-        partial=bool(reply.partial),
+        due=sum(pair["due"] for pair in pairs),
+        later=sum(pair["later"] for pair in pairs),
+        exhausted=sum(queue.exhausted for queue in queues),
+        damaged=reply.damaged,
+        pairs=tuple(pairs[:_MAX_PAIRS]),
+        partial=bool(cursor),
         now=parse_time(reply.now),
     )
 
 
-def _simulate_claim(client_id: str, holder: str, kind: str) -> Operation[_ClaimReply]:
-    """Search as far as a real claim would. If nothing is claimable, return the reply for the front of the queue."""
-    first = reply = _ClaimReply._make((yield read_call(client_id, "claim_explain", kind, holder=holder)))
-    while decode_text(reply.reason) != "claimable":
-        if not reply.cursor:
-            return first
-        call = read_call(client_id, "claim_explain", kind, decode_text(reply.cursor), holder=holder)
-        reply = _ClaimReply._make((yield call))
-    return reply
+def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanation:
+    due, later = queue.queued + queue.expired, queue.delayed + queue.claimed
+    if not due:
+        reason = "none_due" if queue.delayed and queue.claimed else "all_delayed" if queue.delayed else "all_leased"
+        until = parse_time(queue.ready_at_ms or "")
+    elif reason and reason not in CLAIM_REASONS:  # The job's own state contradicts the index.
+        reason = "unindexed"
+    return PairExplanation(project=queue.project, kind=queue.kind, due=due, later=later, reason=reason, until=until)
 
 
-def _parse_pair(row: Sequence[Any]) -> PairExplanation:
-    project, kind, due, later, reason, until = map(decode_text, row)
-    return PairExplanation(
-        project=project, kind=kind, due=int(due), later=int(later), reason=reason, until=decode_timestamp(until)
-    )
+def _main_reason(pairs: Sequence[PairExplanation]) -> tuple[str, str]:
+    """Return the reason and its end for the oldest due job, or else for the job that becomes due next."""
+    for pair in pairs:
+        if pair["due"]:
+            return pair["reason"] or "unindexed", pair["until"]
+    reasons = {pair["reason"] for pair in pairs}
+    return reasons.pop() if len(reasons) == 1 else "none_due", pairs[0]["until"]
+
+
+def _explain_no_work(reply: _ClaimReply, queues: Sequence[QueueCounts], kind: str | None) -> str:
+    if any(queue.exhausted for queue in queues):
+        return "all_exhausted"
+    if reply.damaged:
+        return "damaged"
+    if kind is None and any(queue.project_jobs > 0 for queue in queues):
+        return "unindexed"
+    return "other_projects" if reply.work_elsewhere else "nothing_queued"

@@ -41,7 +41,7 @@ def _read_history(caller: Caller, arguments: Fields, fence: int | None) -> Opera
 
 def _count_jobs(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:
     counts = yield from stats.count_jobs(caller)
-    return {**asdict(counts), "kinds": list(counts.kinds)}
+    return {**asdict(counts), "kinds": list(counts.kinds), "projects": list(counts.projects)}
 
 
 def _explain_job(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:

@@ -17,14 +17,23 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import encode_id, is_unicode
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import Scope, clamp, encode_cursor, encode_filter, parse_time, run_query
+from shampoo_queue.operations.queries import Scope, clamp, encode_cursor, encode_filters, parse_time, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
 _MAX_PAGE_SIZE = contract.limit("history_page")
 _REQUIRED_FIELDS = ("event", "entity_id", "actor", "at")
 _INTEGER_FIELDS = ("attempts", "fence")
-_INTERNAL_FIELDS = ("prev", "link")
+# The states before and after an event, unless it stores others.
+_IMPLIED_STATES = {
+    "job.created": ("", "queued"),
+    "job.claimed": ("queued", "claimed"),
+    "job.completed": ("claimed", "completed"),
+    "job.failed": ("claimed", "failed"),
+    "job.released": ("claimed", "queued"),
+    "job.deferred": ("claimed", "queued"),
+    "job.requeued": ("claimed", "queued"),
+}
 _DURATION = re.compile(r"(?P<amount>[0-9]{1,9}(?:\.[0-9]{1,3})?)(?P<unit>ms|s|m|h|d|w)")
 _UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 
@@ -53,15 +62,32 @@ class EventPage:
     now: str
 
 
+def decode_event(entry: Any) -> dict[str, str]:
+    """Unpack a raw stream entry into all of `contract.EVENT_FIELDS`. Unset fields are empty strings."""
+    _, fields = entry
+    stored = decode_hash(fields)
+    event = {name: stored.get(name, "") for name in contract.EVENT_FIELDS}
+    event["entity_id"] = stored.get("entity", "")
+    event["actor"], _, call = stored.get("caller", "").partition("\t")
+    event["request_id"], _, event["holder"] = call.partition("\t")
+    event["attempts"], _, event["fence"] = stored.get("claim", "").partition(" ")
+    before, after = _IMPLIED_STATES.get(event["event"], ("", ""))
+    return event | {"from": stored.get("from", before), "to": stored.get("to", after)}
+
+
+def event_id(entry: Any) -> int:
+    """Return the event ID of a raw stream entry."""
+    stream_id, _ = entry
+    return decode_int(decode_text(stream_id).partition("-")[2])
+
+
 def read_event(entry: Any) -> Event:
     """Parse a raw stream entry, dropping empty fields that are optional for its event type."""
-    entry_id, fields = entry
-    stored = decode_hash(fields)
-    required = (*_REQUIRED_FIELDS, *contract.FIELDS_BY_EVENT.get(stored.get("event", ""), ()))
-    event = Event(id=decode_int(decode_text(entry_id).partition("-")[0]))
-    for name in contract.EVENT_FIELDS:
-        value = stored.get(name, "")
-        if name not in _INTERNAL_FIELDS and (value or name in required):
+    stored = decode_event(entry)
+    required = (*_REQUIRED_FIELDS, *contract.FIELDS_BY_EVENT.get(stored["event"], ()))
+    event = Event(id=event_id(entry))
+    for name, value in stored.items():
+        if name != "prev" and (value or name in required):
             event[name] = decode_int(value) if name in _INTEGER_FIELDS else value
     event["at"] = decode_timestamp(event["at"])
     return event
@@ -83,13 +109,13 @@ def list_events(
     oldest first, the last cursor can be used again later to get new events.
     """
     direction = "back" if newest_first else ""
-    filters = encode_filter("event", event), *queries.encode_project_filter(project), encode_filter("actor", actor)
+    filters = encode_filters(event=event, project=project, actor=actor)
     limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
     deadline = clock.now() + queries.PAGE_SECONDS
     events: list[Event] = []
     while True:
         count = str(limit - len(events))
-        now, position, more, entries = yield from run_query(scope, "event_list", direction, cursor, count, *filters)
+        now, position, more, entries = yield from run_query(scope, "event_list", direction, cursor, count, filters)
         events += map(read_event, entries)
         cursor = decode_text(position)
         if not more or len(events) == limit or clock.now() >= deadline:
@@ -164,8 +190,7 @@ def event_before(operator: Operator, since: str) -> Operation[str]:
     ``since`` is a duration before the server's current time (``90s``, ``15m``, ``2h``, ``7d``), an ISO 8601 timestamp
     (UTC by default), or ``0`` for the start of the history.
     """
-    _, event_id = yield queries.read_call(operator.operator, "event_before", *_encode_since(since))
-    return decode_text(event_id)
+    return str((yield from run_query(operator, "event_before", *_encode_since(since))))
 
 
 def _encode_since(since: object) -> tuple[str, str]:

@@ -1,10 +1,11 @@
-"""Operations on a single job: the four job tools, lease renewal and reading a job's state."""
+"""The four job tools and their extensions. A single call is a batch of one: `batches` uses the same encoding."""
 
 from __future__ import annotations
 
 import logging
-import uuid
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
+
+import orjson
 
 from shampoo_queue.contract import (
     JOB_STATES,
@@ -17,179 +18,235 @@ from shampoo_queue.contract import (
     Meta,
     limit,
 )
-from shampoo_queue.contract.errors import Internal, InvalidArgument, NotDurable
+from shampoo_queue.contract.errors import Internal, InvalidArgument
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import (
     ScriptArgs,
-    creation_digest,
-    encode_delay,
+    check_fence,
+    check_integer,
     encode_id,
-    encode_reason,
-    is_integer,
+    encode_options,
+    new_id,
 )
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, durability_of
+from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.storage.codec import decode_text, format_timestamp
-from shampoo_queue.storage.commands import Effect, Operation, ScriptCall
+from shampoo_queue.storage.commands import Operation
 
 log = logging.getLogger("shampoo_queue")
 
-_CURSOR_PREFIX = b"after "
+NO_CLAIM = ("0",)  # Takes the place of `encode_claim` in a call that only records outcomes.
+_MAX_ATTEMPTS = limit("attempts")
+
+FinishResult = JobCompleteResult | JobReleaseResult
 
 
-class _ClaimReply(NamedTuple):
-    """The reply of `job_claim.lua`. The job's fields are empty if nothing was claimed."""
+class JobOutcome(NamedTuple):
+    """The outcome to record for a claimed job.
 
-    job_id: bytes
-    kind: bytes
-    payload: bytes
-    lease_until_ms: bytes
-    attempts: bytes
-    fence: bytes
-    replay_marker: bytes
-    quarantined: bytes  # Job IDs, separated by spaces.
-    remaining: bytes  # "more" if other jobs may be claimable, or "after CURSOR" if the scan stopped early.
+    Attributes:
+        claim: The caller's current claim.
+        outcome: `"completed"`, `"failed"`, `"released"` for another attempt, or `"deferred"` to get this one back.
+        result_ref: An opaque reference to the output of a completed or failed job.
+        reason: Why the job failed, or was released or deferred.
+        delay_seconds: How long until a released or deferred job is claimable again.
+        group: The concurrency group that a deferred job moves to.
+        group_limit: That group's limit. Defaults to 1.
+    """
+
+    claim: JobClaimResult
+    outcome: Literal["completed", "failed", "released", "deferred"]
+    result_ref: str | None = None
+    reason: str = ""
+    delay_seconds: float = 0.0
+    group: str | None = None
+    group_limit: int | None = None
+
+
+class ClaimReply(NamedTuple):
+    """The reply of `finish_and_claim.lua` to a call that claims."""
+
+    effect: bytes
+    statuses: bytes
+    claims: bytes
+    contents: list[bytes]
+    more: int
+    cursor: bytes
+    quarantined: bytes
+
+    def decode(self, call_meta: Meta, lease_seconds: int, damaged: tuple[str, ...]) -> list[JobClaimResult]:
+        """Return the claims, of which there must be at least one. The first reports the `damaged` jobs."""
+        request_id, replayed, durability, *_ = call_meta
+        entries, contents = self.claims.decode().split(","), iter(self.contents)
+        claims = []
+        previous_ms = lease_until = ""
+        for entry, kind, payload in zip(entries, contents, contents, strict=True):
+            job_id, fence, attempts, lease_until_ms, *own_limit = entry.split(" ")
+            if lease_until_ms != previous_ms:  # Usually the same for the whole batch, and slow to format.
+                previous_ms, lease_until = lease_until_ms, format_timestamp(int(lease_until_ms))
+            max_attempts = int(own_limit[0]) if own_limit else _MAX_ATTEMPTS
+            more = self.more == 1 or entry is not entries[-1]
+            claims.append(
+                JobClaimResult(
+                    meta=Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, damaged),
+                    claimed=True,
+                    job_id=job_id,
+                    kind=kind.decode("utf-8", "replace"),
+                    payload=payload.decode("utf-8", "replace"),
+                    lease_until=lease_until,
+                    attempts=int(attempts),
+                )
+            )
+            damaged = ()
+        return claims
+
+    def log_quarantined(self) -> tuple[str, ...]:
+        """Log and return the IDs of the corrupt jobs that the call quarantined."""
+        job_ids = tuple(decode_text(self.quarantined).split())
+        for job_id in job_ids:
+            log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
+        return job_ids
+
+
+def encode_claim(arguments: Fields, count: int, cursor: str = "") -> ScriptArgs:
+    """Return the script arguments that claim up to `count` jobs."""
+    lease_ms = str(arguments["lease_seconds"] * 1000)
+    return (str(count), arguments.get("kind", ""), lease_ms, cursor, arguments.get("waiter", ""))
+
+
+def encode_outcome(item: Any) -> ScriptArgs:
+    """Validate a `JobOutcome` and return its script arguments."""
+    if not isinstance(item, JobOutcome):
+        raise InvalidArgument("outcomes must be JobOutcome objects")
+    fence, options = require_fence(item.claim), _outcome_options(item)
+    if item.result_ref is not None:
+        COMPLETE.validate({"job_id": "", "outcome": "completed", "result_ref": item.result_ref})
+    return _pack_outcome(item.claim.job_id, item.outcome, str(fence), item.result_ref or "", options)
+
+
+def decode_outcome(encoded: tuple[Any, ...], status: str, meta: Meta) -> FinishResult:
+    """Return the result of an accepted outcome, given script arguments that start with its job ID and outcome."""
+    job_id, outcome = encoded[:2]
+    if outcome not in ("completed", "failed"):
+        return JobReleaseResult(meta=meta, job_id=job_id, state="queued")
+    if status == "idempotent":
+        return JobCompleteResult(meta=meta._replace(replayed=True), job_id=job_id, state=outcome, idempotent=True)
+    return JobCompleteResult(meta=meta, job_id=job_id, state=outcome)
+
+
+def _outcome_options(item: JobOutcome) -> Fields | None:
+    if item.outcome != "deferred" and (item.group is not None or item.group_limit is not None):
+        raise InvalidArgument("only a deferred job can be given a group")
+    match item.outcome:
+        case "completed":
+            return None
+        case "failed":
+            return encode_options(reason=item.reason)
+        case "released" | "deferred":
+            return encode_options(
+                reason=item.reason, delay_seconds=item.delay_seconds, group=item.group, group_limit=item.group_limit
+            )
+    raise InvalidArgument("outcome must be 'completed', 'failed', 'released' or 'deferred'")
+
+
+def _pack_outcome(job_id: str, outcome: str, fence: str, result_ref: str, options: Fields | None) -> ScriptArgs:
+    return (encode_id(job_id), outcome, fence, result_ref, orjson.dumps(options).decode() if options else "")
 
 
 class _Create(ToolScript[JobCreateResult]):
     def encode(self, arguments: Fields) -> ScriptArgs:
-        job_id, kind, payload = str(uuid.uuid4()), arguments["kind"], arguments.get("payload", "")
-        lane_id = encode_id(arguments["lane_id"]) if "lane_id" in arguments else ""
-        digest = creation_digest(job_id, kind, lane_id, payload)
-        return (job_id, kind, payload, arguments.get("project", ""), lane_id, digest)
+        options = arguments.get("options", {})
+        if "lane_id" in arguments:
+            options = options | {"lane_id": encode_id(arguments["lane_id"])}
+        packed = orjson.dumps(options).decode() if options else ""
+        return (new_id(), arguments.get("project", ""), arguments["kind"], arguments.get("payload", ""), packed)
 
-    def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"job_id": decode_text(reply[0]), "state": "queued"}
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobCreateResult:
+        _effect, job_id = reply
+        return JobCreateResult(meta=decode_meta(reply, request_id), job_id=job_id.decode(), state="queued")
 
 
 class _Claim(ToolScript[JobClaimResult]):
-    def validate(self, arguments: Any) -> Fields:
+    def validate(self, arguments: Any) -> dict[str, Any]:
         return {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return (arguments.get("kind", ""), str(arguments["lease_seconds"] * 1000))
+        return encode_claim(arguments, 1)
 
-    def send(self, call: ScriptCall) -> Operation[Reply]:
-        """Send the claim, continuing from a cursor for as long as the script's bounded scan stops early."""
-        arguments = call.arguments
-        quarantined: list[str] = []
-        not_durable = None
-        while True:
-            try:
-                reply: Reply = yield call
-            except NotDurable as error:
-                reply, not_durable = error.result, error
-            claim = _ClaimReply._make(reply)
-            quarantined += log_quarantined(claim.quarantined)
-            if not_durable or not claim.remaining.startswith(_CURSOR_PREFIX):
-                break
-            no_waiter, cursor = "", claim.remaining.removeprefix(_CURSOR_PREFIX)
-            call.arguments = (*arguments, no_waiter, cursor)
-        if quarantined:
-            reply[:] = claim._replace(quarantined=" ".join(quarantined).encode())
-        if not_durable:
-            raise not_durable
-        return reply
+    def continuation(self, arguments: dict[str, Any], reply: Reply) -> ScriptArgs | None:
+        batch = ClaimReply._make(reply)
+        if batch.claims or not batch.more:
+            return None
+        arguments["damaged"] = arguments.get("damaged", ()) + batch.log_quarantined()
+        return encode_claim(arguments, 1, batch.cursor.decode())
 
-    def classify(self, reply: Reply) -> Effect:
-        claim = _ClaimReply._make(reply)
-        if not claim.job_id:
-            return Effect.UNCHANGED
-        return Effect.REPLAYED if claim.replay_marker == b"replay" else Effect.WRITTEN
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobClaimResult:
+        batch, meta = ClaimReply._make(reply), decode_meta(reply, request_id)
+        damaged = arguments.get("damaged", ()) + batch.log_quarantined()
+        if not batch.claims:
+            return JobClaimResult(meta=meta._replace(damaged=damaged), claimed=False)
+        return batch.decode(meta, arguments["lease_seconds"], damaged)[0]
 
-    def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        claim = _ClaimReply._make(reply)
-        if not claim.job_id:
-            return {"claimed": False}
-        return {
-            "claimed": True,
-            "job_id": decode_text(claim.job_id),
-            "kind": decode_text(claim.kind),
-            "payload": decode_text(claim.payload),
-            "lease_until": format_timestamp(int(claim.lease_until_ms)),
-            "attempts": int(claim.attempts),
-        }
 
-    def decode_meta(self, arguments: Fields, reply: Reply, request_id: str | None) -> Meta:
-        claim = _ClaimReply._make(reply)
-        return Meta(
-            request_id=request_id,
-            fence=int(claim.fence) if claim.job_id else None,
-            replayed=claim.replay_marker == b"replay",
-            damaged=tuple(decode_text(claim.quarantined).split()),
-            lease_seconds=arguments["lease_seconds"] if claim.job_id else None,
-            more=not claim.job_id or claim.remaining == b"more",
-            durability=durability_of(reply),
+class _Finish(ToolScript[Any]):
+    def is_idempotent(self, arguments: Fields) -> bool:
+        return self is COMPLETE and "fence" in arguments
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        get = arguments.get
+        return NO_CLAIM + _pack_outcome(
+            arguments["job_id"], get("outcome", "released"), get("fence", ""), get("result_ref", ""), get("options")
         )
 
-
-class _Complete(ToolScript[JobCompleteResult]):
-    def encode(self, arguments: Fields) -> ScriptArgs:
-        return (encode_id(arguments["job_id"]), arguments["outcome"], arguments.get("result_ref", ""))
-
-    def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        state, *idempotent = reply
-        result = {"job_id": arguments["job_id"], "state": decode_text(state)}
-        return result | {"idempotent": True} if idempotent else result
-
-
-class _Release(ToolScript[JobReleaseResult]):
-    def encode(self, arguments: Fields) -> ScriptArgs:
-        return (encode_id(arguments["job_id"]),)
-
-    def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"job_id": arguments["job_id"], "state": "queued"}
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> FinishResult:
+        _effect, status = reply
+        outcome = (arguments["job_id"], arguments.get("outcome", "released"))
+        return decode_outcome(outcome, status.decode(), decode_meta(reply, request_id))
 
 
 CREATE = _Create("job_create", JobCreateResult)
-CLAIM = _Claim("job_claim", JobClaimResult)
-COMPLETE = _Complete("job_complete", JobCompleteResult)
-RELEASE = _Release("job_release", JobReleaseResult)
+CLAIM = _Claim("job_claim", JobClaimResult, "finish_and_claim")
+COMPLETE: ToolScript[JobCompleteResult] = _Finish("job_complete", JobCompleteResult, "finish_and_claim")
+RELEASE: ToolScript[JobReleaseResult] = _Finish("job_release", JobReleaseResult, "finish_and_claim")
 SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, CLAIM, COMPLETE, RELEASE)
 
 
-# The next three operations omit `extra` when they have nothing to add. The call then has the same digest as the plain
-# tool call, so it can be retried through the tool.
+# The next three operations omit empty options. The call then has the same digest as the plain tool call, so it can be
+# retried through the tool.
 
 
-def create(
-    caller: Caller, arguments: Fields, delay_seconds: float, request_id: str | None
-) -> Operation[JobCreateResult]:
-    """Create a job that becomes claimable after a delay."""
-    delay_ms = encode_delay(delay_seconds)
-    return CREATE.run(caller, arguments, request_id=request_id, extra=() if delay_ms == "0" else (delay_ms,))
+def create(caller: Caller, arguments: Fields, options: Fields, request_id: str | None) -> Operation[JobCreateResult]:
+    """Create a job, with options from `encode_options`."""
+    return CREATE.run(caller, arguments, request_id=request_id, extra=options and {"options": options})
 
 
-def finish(
-    caller: Caller, claim: JobClaimResult, outcome: str, result_ref: str | None, reason: str = ""
-) -> Operation[JobCompleteResult]:
+def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
     """Mark a job as completed or failed, using the claim's fence."""
-    fence = require_fence(claim)
-    arguments = {"job_id": claim.job_id, "outcome": outcome, "result_ref": result_ref}
-    return COMPLETE.run(caller, arguments, fence=fence, extra=(encode_reason(reason),) if reason else ())
+    fence, options = require_fence(item.claim), _outcome_options(item)
+    arguments = {"job_id": item.claim.job_id, "outcome": item.outcome, "result_ref": item.result_ref}
+    return COMPLETE.run(caller, arguments, fence=fence, extra=options and {"options": options})
 
 
-def release(caller: Caller, claim: JobClaimResult, delay_seconds: float, reason: str) -> Operation[JobReleaseResult]:
-    """Return a job to the queue, using the claim's fence."""
-    fence = require_fence(claim)
-    delay_ms, reason = encode_delay(delay_seconds), encode_reason(reason)
-    extra = (delay_ms, reason) if delay_ms != "0" or reason else ()
-    return RELEASE.run(caller, {"job_id": claim.job_id}, fence=fence, extra=extra)
+def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseResult]:
+    """Release or defer a job, using the claim's fence."""
+    fence, options = require_fence(item.claim), _outcome_options(item)
+    extra = {"outcome": item.outcome, "options": options} if options or item.outcome == "deferred" else None
+    return RELEASE.run(caller, {"job_id": item.claim.job_id}, fence=fence, extra=extra)
 
 
 def renew(caller: Caller, claim: JobClaimResult, lease_seconds: int | None = None) -> Operation[JobRenewResult]:
     """Renew a claim's lease, by default for its original duration."""
     fence = require_fence(claim)
     seconds = claim.meta.lease_seconds if lease_seconds is None else lease_seconds
-    if not is_integer(seconds) or not limit("lease_min") <= seconds <= limit("lease_max"):
-        raise InvalidArgument(f"lease_seconds must be a whole number from {limit('lease_min')} to {limit('lease_max')}")
+    seconds = check_integer("lease_seconds", seconds, limit("lease_min"), limit("lease_max"))
     return (yield from renew_lease(caller, claim.job_id, fence, seconds))
 
 
 def renew_lease(caller: Caller, job_id: str, fence: int, lease_seconds: int) -> Operation[JobRenewResult]:
     """Make a job's lease expire `lease_seconds` from now."""
-    reply = yield from caller.run_script("job_renew", encode_id(job_id), str(lease_seconds * 1000), fence=fence)
-    return JobRenewResult(job_id=job_id, lease_until=format_timestamp(int(reply[0])))
+    arguments = (encode_id(job_id), check_fence(fence), str(lease_seconds * 1000))
+    _effect, lease_until_ms = yield from caller.run_script("job_renew", *arguments)
+    return JobRenewResult(job_id=job_id, lease_until=format_timestamp(int(lease_until_ms)))
 
 
 def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
@@ -202,15 +259,7 @@ def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
 
 def require_fence(claim: Any) -> int:
     """Return a claim's fencing token, or raise `InvalidArgument` if the claim is empty."""
-    fence = claim.fence if isinstance(claim, JobClaimResult) else None
+    fence = claim.meta.fence if isinstance(claim, JobClaimResult) else None
     if fence is None:
         raise InvalidArgument("this claim holds no job")
     return fence
-
-
-def log_quarantined(field: bytes) -> tuple[str, ...]:
-    """Log and return the IDs of the corrupt jobs that a claim quarantined."""
-    job_ids = tuple(decode_text(field).split())
-    for job_id in job_ids:
-        log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
-    return job_ids

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from typing import Any
 
 from shampoo_queue.contract import (
@@ -15,31 +14,24 @@ from shampoo_queue.contract import (
     LaneSetStateResult,
     limit,
 )
-from shampoo_queue.operations.arguments import INVALID_ID, ScriptArgs, creation_digest, encode_id
+from shampoo_queue.operations.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
 from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Effect
 
 
 class _Create(ToolScript[LaneCreateResult]):
     def encode(self, arguments: Fields) -> ScriptArgs:
-        fields = (
-            str(uuid.uuid4()),
+        return (
+            new_id(),
             encode_id(arguments["quorum_id"]),
             arguments.get("assignee_client_id", ""),
             arguments.get("task_id", ""),
             encode_id(arguments["depends_on"]) if "depends_on" in arguments else "",
             *(arguments.get(name, "") for name in ("repo", "branch", "base_ref", "worktree")),
         )
-        return (*fields, creation_digest(*fields))
-
-    def classify(self, reply: Reply) -> Effect:
-        # Checking the last value would misread a project that is named "replay".
-        _lane_id, _project, *replay_marker = reply
-        return Effect.REPLAYED if replay_marker else Effect.WRITTEN
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        lane_id, project, *_ = map(decode_text, reply)
+        _effect, lane_id, project = map(decode_text, reply)
         return {"lane_id": lane_id, "project": project, "state": "open"}
 
 
@@ -48,6 +40,7 @@ class _List(ToolScript[LaneListResult]):
         # Each filter is a name (empty if unused) and a value. An impossible value is replaced by one that no lane has.
         project, state = arguments.get("project", ""), arguments.get("state", "")
         return (
+            "",  # as a principal, not an operator
             "quorum_id" if "quorum_id" in arguments else "",
             encode_id(arguments.get("quorum_id")),
             "project" if "project" in arguments else "",
@@ -57,11 +50,9 @@ class _List(ToolScript[LaneListResult]):
             str(arguments.get("limit", limit("list_default"))),
         )
 
-    def classify(self, reply: Reply) -> Effect:
-        return Effect.UNCHANGED
-
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        lanes = [dict(zip(LaneEntry.model_fields, map(decode_text, row), strict=True)) for row in reply]
+        _now, rows = reply
+        lanes = [dict(zip(LaneEntry.model_fields, map(decode_text, row), strict=True)) for *row, _seq in rows]
         for lane in lanes:
             lane |= {name: decode_timestamp(lane[name]) for name in ("created_at", "changed_at")}
         return {"lanes": lanes, "count": len(lanes)}
@@ -73,7 +64,7 @@ class _SetState(ToolScript[LaneSetStateResult]):
         return (encode_id(arguments["lane_id"]), state if state in LANE_STATES else INVALID_ID)
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"lane_id": arguments["lane_id"], "state": decode_text(reply[0])}
+        return {"lane_id": arguments["lane_id"], "state": decode_text(reply[-1])}
 
 
 class _Review(ToolScript[LaneReviewResult]):
@@ -81,7 +72,7 @@ class _Review(ToolScript[LaneReviewResult]):
         return (encode_id(arguments["lane_id"]), arguments["decision"])
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"lane_id": arguments["lane_id"], "review_state": decode_text(reply[0])}
+        return {"lane_id": arguments["lane_id"], "review_state": decode_text(reply[-1])}
 
 
 class _Merge(ToolScript[LaneMergeResult]):
@@ -89,7 +80,7 @@ class _Merge(ToolScript[LaneMergeResult]):
         return (encode_id(arguments["lane_id"]), arguments["outcome"], arguments.get("result_commit", ""))
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"lane_id": arguments["lane_id"], "merge_state": decode_text(reply[0])}
+        return {"lane_id": arguments["lane_id"], "merge_state": decode_text(reply[-1])}
 
 
 CREATE = _Create("lane_create", LaneCreateResult)

@@ -4,17 +4,21 @@ Each query takes a scope. A principal sees only what its grants cover: a hidden 
 leaves no gap in a page. An operator sees everything. Any query can raise `Unauthenticated`, `Unavailable` or
 `InvalidArgument`.
 
-Timestamps are ISO 8601 in UTC, ``now`` is the server's time, and unset text fields are empty strings. A cursor is an
-event ID, so it reveals how many events the profile has had, but nothing else about hidden entries.
+Timestamps are ISO 8601 in UTC, ``now`` is the server's time, and unset text fields are empty strings. A cursor can hold
+an event ID, so it reveals how many events the profile has had, but nothing else about hidden entries.
 """
 
 from __future__ import annotations
 
+import json
+import math
 import re
+import sys
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypedDict, TypeVar, cast, get_args
+from functools import partial
+from typing import Any, Generic, NamedTuple, TypedDict, TypeVar, cast, get_args
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
@@ -36,8 +40,14 @@ PAGE_SECONDS = 1.0
 _MAX_PAGE_SIZE = 100
 _MAX_HOLDER_CLAIMS = 2_000
 _MAX_HOLDER_KINDS = 10
-_DECODERS = {
-    **dict.fromkeys(("attempts", "fence", "event"), decode_int),
+_ASCENDING, _DESCENDING = 1, -1
+# The statuses that have an index, and the direction in which each is listed.
+_INDEX_ORDER = {"delayed": _ASCENDING} | dict.fromkeys(
+    ("claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
+)
+_DECODERS: dict[str, Callable[[str], object]] = {
+    "priority": lambda text: -decode_int(text[1:]) if text.startswith("-") else decode_int(text),
+    **dict.fromkeys(("attempts", "max_attempts", "group_limit", "fence", "event"), decode_int),
     **dict.fromkeys(("lease_until", "due_at", "created_at", "changed_at"), decode_timestamp),
 }
 
@@ -46,7 +56,10 @@ _DECODERS = {
 
 
 class JobRecord(TypedDict):
-    """A job without its payload. ``status`` is one of `STATUSES`; ``event`` is the ID of its latest event."""
+    """A job without its payload.
+
+    ``status`` is one of `STATUSES`, ``event`` is the ID of its latest event, and ``group_limit`` is 0 without a group.
+    """
 
     job_id: str
     status: str
@@ -57,6 +70,10 @@ class JobRecord(TypedDict):
     owner: str
     holder: str
     attempts: int
+    max_attempts: int
+    priority: int
+    group: str
+    group_limit: int
     fence: int
     lease_until: str
     due_at: str
@@ -154,13 +171,8 @@ class Holders:
 def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
     """Run a read-only script whose first argument selects principal or operator scope."""
     if isinstance(scope, Operator):
-        return (yield read_call(scope.operator, script, "operator", *arguments))
+        return (yield ScriptCall(script, (*CallHeader(scope.operator), "operator", *arguments)))
     return (yield from scope.run_script(script, "", *arguments))
-
-
-def read_call(actor: str, script: str, *arguments: str, holder: str = "") -> ScriptCall:
-    """Build a call to a read-only script, which needs no idempotency fields or fencing token."""
-    return ScriptCall(script, (*CallHeader(actor, holder), *arguments))
 
 
 # Jobs
@@ -177,7 +189,7 @@ def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[J
     payload = prefix if isinstance(prefix, bytes) else prefix.encode()
     truncated = len(payload) < int(length)
     return JobDetail(
-        job=_parse_row(JobRecord, row),
+        job=parse_row(JobRecord, row),
         payload=payload.decode("utf-8", "ignore" if truncated else "replace"),  # A cut can split a character.
         payload_bytes=int(length),
         truncated=truncated,
@@ -198,76 +210,108 @@ def list_jobs(
 ) -> Operation[Page[JobRecord]]:
     """Return one page of jobs, most recently changed first.
 
-    A job that changes between pages moves to the front of the listing. The jobs of a lane are ordered by creation
-    instead, so they keep their positions. ``project=""`` selects untagged jobs. ``limit`` is clamped to 1..100.
+    Some listings have their own index and order: a lane's jobs by creation, claimed and expired jobs by the end of
+    their lease, and exhausted and damaged jobs by when they became so, all latest first; delayed jobs next due first.
+    Those and failed jobs are listed without reading the history.
+
+    A job that changes between pages can be skipped; other jobs are not affected. ``project=""`` selects untagged jobs.
+    ``limit`` is clamped to 1..100.
     """
-    filters = (
-        _encode_choice("status", status, STATUSES),
-        encode_filter("kind", kind),
-        *encode_project_filter(project),
-        _encode_id_filter("lane_id", lane_id),
-        encode_filter("owner", owner),
-    )
-    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
-    deadline = clock.now() + PAGE_SECONDS
-    rows: list[Sequence[Any]] = []
+    _encode_choice("status", status, STATUSES)
+    lane_id = _encode_id_filter("lane_id", lane_id) or None
+    filters = encode_filters(status=status, kind=kind, project=project, lane_id=lane_id, owner=owner)
+    direction = None if lane_id else _INDEX_ORDER.get(status or "")
+    read = partial(_read_by_status, scope, filters, direction) if direction else partial(_read_by_event, scope, filters)
+    # All projects share the index of damaged jobs, so the cursor of a short page could name a hidden job.
+    seconds = math.inf if direction and status == "damaged" else PAGE_SECONDS
+    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor, with_job_id=bool(direction))
+    return (yield from _fill_page(read, cursor, limit, seconds))
+
+
+class _Match(NamedTuple):
+    """A listed job and the cursor that continues after it."""
+
+    cursor: str
+    job: JobRecord
+
+
+def _fill_page(
+    read: Callable[[str, int], Operation[Page[_Match]]], cursor: str, limit: int, seconds: float
+) -> Operation[Page[JobRecord]]:
+    """Call ``read`` with a cursor and a count until the page is full, the listing ends or the time is up."""
+    deadline = clock.now() + seconds
+    matches: list[_Match] = []
     while True:
-        # One extra row shows whether there is a next page.
-        now, position, batch = yield from run_query(scope, "job_list", cursor, str(limit + 1 - len(rows)), *filters)
-        rows += batch
-        cursor = decode_text(position)
-        if not cursor or len(rows) > limit or clock.now() >= deadline:
-            break
-    if len(rows) > limit:
-        *_, position = rows[limit - 1]
-        cursor = decode_text(position)
-    return Page(tuple(_parse_row(JobRecord, row) for row in rows[:limit]), cursor, parse_time(now))
+        batch = yield from read(cursor, limit + 1 - len(matches))  # One extra job shows whether there is a next page.
+        matches += batch.entries
+        cursor = matches[limit - 1].cursor if len(matches) > limit else batch.cursor
+        if not cursor or len(matches) > limit or clock.now() >= deadline:
+            return Page(tuple(match.job for match in matches[:limit]), cursor, batch.now)
+
+
+def _parse_matches(now: bytes, cursor: bytes, rows: Iterable[Any]) -> Page[_Match]:
+    matches = tuple(_Match(decode_text(position), parse_row(JobRecord, row)) for position, row in rows)
+    return Page(matches, decode_text(cursor), parse_time(now))
+
+
+def _read_by_event(scope: Scope, filters: str, cursor: str, count: int) -> Operation[Page[_Match]]:
+    return _parse_matches(*(yield from run_query(scope, "job_list", cursor, str(count), filters)))
+
+
+def _read_by_status(scope: Scope, filters: str, direction: int, cursor: str, count: int) -> Operation[Page[_Match]]:
+    """Merge the next jobs of every page of queues, as far as all of those have been read."""
+    pages: list[Page[_Match]] = []
+    queue_cursor = b""
+    while queue_cursor or not pages:
+        *reply, queue_cursor = yield from run_query(
+            scope, "job_list_by_status", str(direction), cursor, str(count), filters, decode_text(queue_cursor)
+        )
+        pages.append(_parse_matches(*reply))
+    matches = {match.cursor: match for page in pages for match in page.entries}
+    stops = {page.cursor for page in pages if page.cursor}
+    merged = []
+    for position in sorted({*matches, *stops}, key=_index_position, reverse=direction == _DESCENDING):
+        if position in matches:
+            merged.append(matches[position])
+        if position in stops:
+            return Page(tuple(merged), position, pages[-1].now)
+    return Page(tuple(merged), "", pages[-1].now)
+
+
+def _index_position(cursor: str) -> tuple[int, str]:
+    score, _, job_id = cursor.partition(":")
+    return int(score), job_id
 
 
 # Claims
 
 
-def list_claims(
-    scope: Scope, *, status: str | None = None, kind: str | None = None, limit: int = 100
-) -> Operation[ClaimList]:
-    """Return the claims whose leases end first.
-
-    ``status`` is ``claimed`` for live leases, ``expired``, or None for both. ``limit`` is clamped to 1..100.
-    """
-    filters = _encode_choice("status", status, ("claimed", "expired")), encode_filter("kind", kind)
-    now, more, rows, _ = yield from run_query(
-        scope, "claims_list", *filters, str(clamp("limit", limit, _MAX_PAGE_SIZE))
-    )
-    return ClaimList(tuple(_parse_row(JobRecord, row) for row in rows), bool(more), parse_time(now))
-
-
-def scan_claims(
-    operator: Operator, field: str = "", value: str = "", *, stop_after: int | None = None
-) -> Operation[ClaimList]:
-    """Return all claims, live or expired, of up to 100 kinds.
+def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None) -> Operation[ClaimList]:
+    """Return claimed jobs, whether their leases are live or expired.
 
     Args:
-        operator: The operator making the query.
-        field: ``owner``, ``holder`` or ``project``, to return only jobs where that field equals ``value``.
-        value: The value to match.
-        stop_after: Read no further batches once this many claims were found.
+        scope: The caller.
+        limit: Return only the jobs whose leases end first, or all if None.
+        filters: Values of `JobRecord` fields, such as ``kind``, ``project``, ``owner`` or ``holder``.
     """
-    claims: dict[str, JobRecord] = {}  # By ID, because a lease renewed during the scan appears twice.
-    cursor = ""
-    while True:
-        now, more, rows, position = yield from run_query(operator, "claims_list", "", "", "", cursor, field, value)
-        for row in rows:
-            job = _parse_row(JobRecord, row)
-            claims[job["job_id"]] = job
-        cursor = decode_text(position)
-        if not cursor or (stop_after is not None and len(claims) >= stop_after):
-            ordered = sorted(claims.values(), key=lambda job: job["lease_until"])
-            return ClaimList(tuple(ordered), bool(more), parse_time(now))
+    claims: dict[
+        str, JobRecord
+    ] = {}  # By ID, because a lease that is renewed or expires during the scan appears twice.
+    more = False
+    for status in ("claimed", "expired", "exhausted"):
+        read = partial(_read_by_status, scope, encode_filters(status=status, state="claimed", **filters), _ASCENDING)
+        # Any number of exhausted jobs may have been released, so only a complete listing searches through them.
+        seconds = 0 if limit and status == "exhausted" else math.inf
+        page = yield from _fill_page(read, "", limit or sys.maxsize, seconds)
+        claims |= {job["job_id"]: job for job in page.entries}
+        more = more or bool(page.cursor)
+    ordered = sorted(claims.values(), key=lambda job: (job["lease_until"], job["job_id"]))[:limit]
+    return ClaimList(tuple(ordered), more or len(ordered) < len(claims), page.now)
 
 
 def list_holders(operator: Operator) -> Operation[Holders]:
-    """Group about the first 2,000 claims by the process that holds them."""
-    scan = yield from scan_claims(operator, stop_after=_MAX_HOLDER_CLAIMS)
+    """Group the first 2,000 claims by the process that holds them."""
+    scan = yield from list_claims(operator, limit=_MAX_HOLDER_CLAIMS)
     groups: dict[tuple[str, str], list[JobRecord]] = defaultdict(list)
     for job in scan.claims:
         groups[job["owner"], job["holder"]].append(job)
@@ -298,8 +342,9 @@ def get_lane(scope: Scope, lane_id: str) -> Operation[LaneDetail]:
     Raises:
         UnknownLane: The lane is missing or outside the scope.
     """
-    now, row = yield from run_query(scope, "lane_get", encode_id(lane_id))
-    return LaneDetail(_parse_row(LaneRecord, (lane_id, *row)), parse_time(now))
+    _, *fields = LaneRecord.__annotations__
+    now, row = yield from run_query(scope, "lane_get", encode_id(lane_id), *fields)
+    return LaneDetail(parse_row(LaneRecord, (lane_id, *row)), parse_time(now))
 
 
 def list_lanes(
@@ -319,7 +364,7 @@ def list_lanes(
     filters = (
         "quorum_id" if quorum_id else "",
         _encode_id_filter("quorum_id", quorum_id),
-        *encode_project_filter(project),
+        *_encode_project_filter(project),
         "state" if state else "",
         _encode_choice("state", state, contract.LANE_STATES),
     )
@@ -328,9 +373,9 @@ def list_lanes(
     deadline = clock.now() + PAGE_SECONDS
     lanes: list[LaneSummary] = []
     while True:
-        now, rows = yield read_call(operator.operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), "operator", cursor)
+        now, rows = yield from run_query(operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), cursor)
         for *row, position in rows:
-            lane = _parse_row(LaneSummary, row)
+            lane = parse_row(LaneSummary, row)
             if assignee in ("", lane["assignee"]):
                 if len(lanes) == limit:
                     return Page(tuple(lanes), cursor, parse_time(now))
@@ -358,7 +403,8 @@ def parse_time(milliseconds: Any) -> str:
     return decode_timestamp(decode_text(milliseconds))
 
 
-def _parse_row(row_type: type[T], values: Iterable[Any]) -> T:
+def parse_row(row_type: type[T], values: Iterable[Any]) -> T:
+    """Decode a reply whose values come in the order of a TypedDict's fields."""
     fields = zip(row_type.__annotations__, map(decode_text, values), strict=False)
     return cast(T, {name: _DECODERS.get(name, str)(value) for name, value in fields})
 
@@ -375,7 +421,15 @@ def encode_filter(name: str, value: object) -> str:
     return value
 
 
-def encode_project_filter(project: object) -> tuple[str, str]:
+def encode_filters(**filters: object) -> str:
+    """Validate text filters and encode those that are not None as JSON. Only ``project`` may be empty."""
+    for name, value in filters.items():
+        if (name, value) != ("project", ""):
+            encode_filter(name, value)
+    return json.dumps({name: value for name, value in filters.items() if value is not None})
+
+
+def _encode_project_filter(project: object) -> tuple[str, str]:
     """Encode a project filter as a flag and a value, because the empty project is a valid filter."""
     if project is None:
         return "", ""
@@ -393,15 +447,16 @@ def _encode_choice(name: str, value: str | None, choices: Sequence[str]) -> str:
     return value or ""
 
 
-def encode_cursor(cursor: object) -> str:
+def encode_cursor(cursor: object, *, with_job_id: bool = False) -> str:
     """Validate a cursor, encoding the first page as an empty string."""
     if cursor is None or cursor == "":
         return ""
-    if not isinstance(cursor, str) or not re.fullmatch(r"[0-9]{1,18}", cursor):
+    pattern = r"[0-9]{1,18}(:[!-~]{1,128})?" if with_job_id else r"[0-9]{1,18}"
+    if not isinstance(cursor, str) or not re.fullmatch(pattern, cursor):
         raise InvalidArgument(
             f"invalid cursor {contract.safe_name(cursor)}: pass the cursor returned with the previous page"
         )
-    return str(int(cursor))
+    return cursor if with_job_id else str(int(cursor))
 
 
 def clamp(name: str, value: object, maximum: int, *, minimum: int = 1) -> int:

@@ -18,7 +18,7 @@ from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 
 _MINUTE_MS = 60_000
-_BATCH_SIZE = 500
+_BATCH_SIZE = 500  # The most events that event_count reads.
 _SAMPLE_SIZE = 2 * _BATCH_SIZE
 
 
@@ -140,7 +140,7 @@ class _EventCounter:
 
     def _read(self, start: int, end: int) -> Operation[_Totals]:
         """Sum one batch of events, spread evenly over the range if it is larger than that."""
-        _, *sums = yield from run_query(self._scope, "event_count", str(start), str(end), str(_BATCH_SIZE))
+        sums = yield from run_query(self._scope, "event_count", str(start), str(end))
         if not sums:
             raise _ScopeNarrowed
         return _Totals(*map(int, sums))

@@ -13,7 +13,7 @@ from typing import Any
 
 from shampoo_queue.contract import limit, tokens
 from shampoo_queue.contract.errors import CallError, InvalidArgument, UnknownToken
-from shampoo_queue.operations.arguments import INVALID_ID, check_name, creation_digest, encode_id, is_integer
+from shampoo_queue.operations.arguments import INVALID_ID, check_name, encode_id, is_integer
 from shampoo_queue.operations.caller import CallHeader, Operator
 from shampoo_queue.operations.request_ids import is_final
 from shampoo_queue.storage import keys
@@ -110,32 +110,33 @@ class RegistryOperations:
             LimitReached: The principal already has 1,000 grants.
         """
         check_name("project", project, empty=True)
-        return self._change("principal_grant", check_name("client_id", client_id), project)
+        return self._change("member_add", "principal", check_name("client_id", client_id), project)
 
     def revoke(self, client_id: str, project: str) -> Operation[bool]:
         """Remove a grant and return whether the principal had it."""
         check_name("project", project, empty=True)
-        return self._change("principal_revoke", check_name("client_id", client_id), project)
+        return self._change("member_remove", "principal", check_name("client_id", client_id), project)
 
     def set_conductor(self, client_id: str, conductor: bool = True) -> Operation[bool]:
         """Add or remove the conductor role and return whether it changed."""
-        return self._change("principal_set_conductor", check_name("client_id", client_id), _encode_conductor(conductor))
+        check_name("client_id", client_id)
+        return self._change("registry_set", "principal", client_id, "conductor", _encode_conductor(conductor))
 
     def disable_principal(self, client_id: str) -> Operation[bool]:
         """Reject all of a principal's calls as unauthenticated. Return whether it was enabled."""
-        return self._change("principal_set_state", check_name("client_id", client_id), "disabled")
+        return self._change("registry_set", "principal", check_name("client_id", client_id), "state", "disabled")
 
     def enable_principal(self, client_id: str) -> Operation[bool]:
         """Accept a principal's calls again. Return whether it was disabled."""
-        return self._change("principal_set_state", check_name("client_id", client_id), "live")
+        return self._change("registry_set", "principal", check_name("client_id", client_id), "state", "live")
 
     def principals(self) -> Operation[list[Principal]]:
         """Return all principals, oldest first."""
-        return self._read_all("principals", _decode_principal)
+        return self._read_all("principal", _decode_principal)
 
     def principals_page(self, after: str | None = None) -> Operation[tuple[list[Principal], str]]:
         """Return up to 100 principals, and the cursor to pass as `after` next. It is empty on the last page."""
-        return self._read_page("principals", _decode_principal, after)
+        return self._read_page("principal", _decode_principal, after)
 
     def open_quorum(self, project: str, participants: Iterable[str] = ()) -> Operation[str]:
         """Open a quorum and return its ID.
@@ -151,24 +152,24 @@ class RegistryOperations:
             raise InvalidArgument("project must not be '*'")
         client_ids = _check_names("participant", participants, limit("participants"))
         quorum_id = str(uuid.uuid4())
-        yield from self._change("quorum_open", quorum_id, project, creation_digest(quorum_id, project), *client_ids)
+        yield from self._change("quorum_open", quorum_id, project, *client_ids)
         return quorum_id
 
     def close_quorum(self, quorum_id: str) -> Operation[bool]:
         """Close a quorum to new lanes and return whether it was open."""
-        return self._change("quorum_close", encode_id(quorum_id))
+        return self._change("registry_set", "quorum", encode_id(quorum_id), "state", "closed")
 
     def add_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
         """Add a principal to a quorum and return whether it is a new participant."""
-        return self._change("quorum_add_participant", encode_id(quorum_id), check_name("client_id", client_id))
+        return self._change("member_add", "quorum", encode_id(quorum_id), check_name("client_id", client_id))
 
     def remove_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
         """Remove a principal from a quorum and return whether it was a participant."""
-        return self._change("quorum_remove_participant", encode_id(quorum_id), check_name("client_id", client_id))
+        return self._change("member_remove", "quorum", encode_id(quorum_id), check_name("client_id", client_id))
 
     def quorums(self) -> Operation[list[Quorum]]:
         """Return all quorums, oldest first."""
-        return self._read_all("quorums", _decode_quorum)
+        return self._read_all("quorum", _decode_quorum)
 
     def add_task(self, task_id: str | None = None) -> Operation[str]:
         """Register a task and return its ID, which defaults to a new UUID.
@@ -182,11 +183,11 @@ class RegistryOperations:
 
     def close_task(self, task_id: str) -> Operation[bool]:
         """Close a task to new lanes and return whether it was open."""
-        return self._change("task_close", check_name("task_id", task_id))
+        return self._change("registry_set", "task", check_name("task_id", task_id), "state", "closed")
 
     def tasks(self) -> Operation[list[Task]]:
         """Return all tasks, oldest first."""
-        return self._read_all("tasks", _decode_task)
+        return self._read_all("task", _decode_task)
 
     def issue_token(
         self, client_id: str, *, scope: str = "tools", expires_seconds: int | None = None
@@ -239,15 +240,16 @@ class RegistryOperations:
 
     def tokens(self) -> Operation[list[Token]]:
         """Return all tokens, including revoked and expired ones, oldest first."""
-        return self._read_all("tokens", _decode_token)
+        return self._read_all("token", _decode_token)
 
     def tokens_page(self, after: str | None = None) -> Operation[tuple[list[Token], str]]:
         """Return up to 100 tokens, and the cursor to pass as `after` next. It is empty on the last page."""
-        return self._read_page("tokens", _decode_token, after)
+        return self._read_page("token", _decode_token, after)
 
     def _change(self, script: str, *arguments: str) -> Operation[bool]:
         """Run a script and return whether it changed anything."""
-        return bool((yield from self._operator.run_script(script, *arguments)))
+        _effect, changed = yield from self._operator.run_script(script, *arguments)
+        return bool(changed)
 
     def _issue(
         self, client_id: str, scope: str, ttl_ms: str, replaces: str = "", overlap_ms: int = 0
@@ -262,25 +264,25 @@ class RegistryOperations:
         yield Command(("SADD", keys.build_key(keys.GLOBAL_PROFILE, "profiles"), self._profile), outside=True)
         arguments = (credential.token_id, client_id, scope, credential.digest, ttl_ms, replaces, str(overlap_ms))
         try:
-            expires_at_ms, *_ = yield from self._operator.run_script("token_issue", *arguments)
+            _effect, expires_at_ms = yield from self._operator.run_script("token_issue", *arguments)
         except CallError as error:
             if is_final(error):
                 yield Command(("DEL", lookup_key), outside=True)
             raise
         return IssuedToken(token, credential.token_id, client_id, scope, decode_timestamp(decode_text(expires_at_ms)))
 
-    def _read_all(self, collection: str, decode: Decoder[T]) -> Operation[list[T]]:
-        records, cursor = yield from self._read_page(collection, decode, None)
+    def _read_all(self, family: str, decode: Decoder[T]) -> Operation[list[T]]:
+        records, cursor = yield from self._read_page(family, decode, None)
         while cursor:
-            page, cursor = yield from self._read_page(collection, decode, cursor)
+            page, cursor = yield from self._read_page(family, decode, cursor)
             records += page
         return records
 
-    def _read_page(self, collection: str, decode: Decoder[T], after: str | None) -> Operation[tuple[list[T], str]]:
+    def _read_page(self, family: str, decode: Decoder[T], after: str | None) -> Operation[tuple[list[T], str]]:
         if after is not None and not (isinstance(after, str) and re.fullmatch("[0-9]{1,18}", after)):
             raise InvalidArgument("after must be the cursor returned with the previous page")
         header = CallHeader(self._operator.operator)
-        rows = yield ScriptCall("registry_list", (*header, collection, after or "0", str(_PAGE_SIZE)))
+        rows = yield ScriptCall("registry_list", (*header, "operator", family, after or "0", str(_PAGE_SIZE)))
         records = [decode(decode_text(name), decode_hash(fields)) for _, name, fields in rows]
         if len(rows) < _PAGE_SIZE:
             return records, ""

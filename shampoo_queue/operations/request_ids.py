@@ -12,7 +12,6 @@ import itertools
 import os
 import re
 import secrets
-import threading
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -32,32 +31,22 @@ class _Series:
     def __init__(self) -> None:
         self.pid = os.getpid()
         self.name = secrets.token_urlsafe(9)
-        self.lock = threading.Lock()
-        self.last_number = 0
+        self.call_numbers = itertools.count(1)
         self.slot_numbers = itertools.count()
         self.free_slots: list[str] = []
 
 
 @dataclass(slots=True)
 class Reservation:
-    """A slot and consecutive request IDs, one per item of a call.
+    """A slot and the request ID of the call that uses it.
 
     As a context manager it releases the slot once the call has a final result. Otherwise the slot is never reused,
     because the next call would overwrite the record that a retry needs.
     """
 
     slot: str
-    numbers: range
+    request_id: str
     series: _Series
-
-    @property
-    def request_id(self) -> str:
-        """The ID of the whole call, which is that of its last item."""
-        return self.item_id(-1)
-
-    def item_id(self, index: int) -> str:
-        """Return the request ID of one item."""
-        return f"~{self.slot}.{self.numbers[index]}"
 
     def release(self) -> None:
         """Make the slot available to another call."""
@@ -77,17 +66,17 @@ class RequestIds:
     def __init__(self) -> None:
         self._series = _Series()
 
-    def reserve(self, count: int = 1) -> Reservation:
-        """Reserve a free slot and `count` new IDs."""
+    def reserve(self) -> Reservation:
+        """Reserve a free slot and a new ID."""
         series = self._series
         if series.pid != os.getpid():
             # Threads of a forked child may race here. Each then uses its own series, so IDs stay unique.
             series = self._series = _Series()
-        with series.lock:
-            slot = series.free_slots.pop() if series.free_slots else f"{series.name}.{next(series.slot_numbers)}"
-            first = series.last_number + 1
-            series.last_number += count
-        return Reservation(slot, range(first, first + count), series)
+        try:
+            slot = series.free_slots.pop()
+        except IndexError:
+            slot = f"{series.name}.{next(series.slot_numbers)}"
+        return Reservation(slot, f"~{slot}.{next(series.call_numbers)}", series)
 
 
 def is_final(error: BaseException) -> bool:

@@ -12,24 +12,27 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
+from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import read_call
-from shampoo_queue.operations.replay import Chain, Fields, StoredEvent, bound_error, family_of, fold, parse_checkpoint
+from shampoo_queue.operations.queries import JobRecord, run_query
+from shampoo_queue.operations.replay import (
+    FINISHED_STATES,
+    Fields,
+    StoredEvent,
+    family_of,
+    fold,
+    parse_checkpoint,
+    parse_event,
+)
 from shampoo_queue.operations.settings import SETTINGS
+from shampoo_queue.operations.stats import measure_history
 from shampoo_queue.storage.codec import decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation
-from shampoo_queue.storage.keys import build_key
+from shampoo_queue.storage.keys import build_key, unescape
 
 BATCH_SIZE = 200  # Small enough to process on an event loop without stalling it.
 
-_COUNTERS = ("seq", "pruned", "checkpoint", "ended", "ended_bytes", "history_bytes")
-_JOB_FIELDS = (  # In the order job_scan returns them.
-    *("state", "changed_at", "bytes", "kind", "project", "lane_id", "owner", "holder", "attempts", "fence"),
-    *("lease_until", "due_at", "created_at", "result_ref", "reason", "seq", "last_event"),
-)
-_PRUNE_EVENT_BYTES = 1_000
-_FINISHED_STATES = ("completed", "failed")
+_ROW_FIELDS = tuple("last_event" if name == "event" else name for name in JobRecord.__annotations__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,21 +54,18 @@ class Policy:
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """How much a profile stores, and how much it may keep.
+    """How far retention has come, and how much the profile may keep.
 
     Attributes:
         seq: The ID of the newest event.
-        checkpoint_link: The head of the hash chain at ``checkpoint``.
-        error: Set if a counter is corrupt, in which case nothing is deleted.
+        event_bytes: The mean size of recent events, from which the size of the history is estimated.
+        error: Set if ``pruned`` or ``checkpoint`` is corrupt, in which case nothing is deleted.
     """
 
     seq: int
     pruned: int
     checkpoint: int
-    checkpoint_link: str
-    finished_jobs: int
-    finished_bytes: int
-    history_bytes: int
+    event_bytes: int
     job_policy: Policy
     history_policy: Policy
     error: str
@@ -77,12 +77,10 @@ class ScannedJob:
 
     Attributes:
         event: The ID of the job's last event.
-        snapshot: The job's raw checkpoint entry, if it is finished and its last event was trimmed.
     """
 
     job_id: str
     event: int
-    snapshot: str
     changed_at_ms: int
     bytes: int
     fields: dict[str, str]
@@ -104,24 +102,23 @@ class Batch:
     """Entries selected for deletion, covering the event IDs in ``(after, upto]``.
 
     Attributes:
-        remaining: How many entries will be left once this batch is deleted.
         more: Another batch may follow.
         error: Why nothing can be deleted safely, if that is the case.
     """
 
     after: int
     upto: int
-    remaining: int
-    remaining_bytes: int
     more: bool = False
     error: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobBatch(Batch):
-    """Finished jobs selected for pruning."""
+    """Finished jobs selected for pruning, and the number and size of those that remain afterwards."""
 
     jobs: tuple[ScannedJob, ...] = ()
+    remaining: int = 0
+    remaining_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,12 +126,11 @@ class EventBatch(Batch):
     """Events selected for trimming.
 
     Attributes:
-        link: The head of the hash chain at ``upto``.
+        events: The raw stream entries.
         snapshots: The state of each affected entity after these events, keyed by ``type:id``.
     """
 
-    link: str
-    events: tuple[StoredEvent, ...] = ()
+    events: tuple[Any, ...] = ()
     bytes: int = 0
     snapshots: Mapping[str, Fields] = field(default_factory=dict)
 
@@ -156,51 +152,65 @@ class Retention:
 
     def acquire_lock(self, name: str, seconds: float) -> Operation[bool]:
         """Acquire or extend the maintenance lock. Return False if another name holds it."""
-        return bool((yield from self._operator.run_script("maintenance_take", name, str(round(seconds * 1000)))))
+        _, acquired = yield from self._operator.run_script("maintenance_lock", name, str(round(seconds * 1000)))
+        return bool(acquired)
 
-    def release_lock(self, name: str, jobs: int, events: int) -> Operation[bool]:
+    def release_lock(self, name: str, jobs: int = 0, events: int = 0) -> Operation[None]:
         """Release the maintenance lock, recording a ``profile.pruned`` event if anything was deleted."""
-        return bool((yield from self._operator.run_script("maintenance_end", name, str(jobs), str(events))))
+        yield from self._operator.run_script("maintenance_lock", name, "0", str(jobs), str(events))
 
     def usage(self) -> Operation[Usage]:
-        """Return the profile's storage counters and retention policies."""
-        names = (*_COUNTERS, "checkpoint_link", *SETTINGS)
-        reply = yield Command(("HMGET", build_key(self._profile, "profile"), *names))
-        stored = dict(zip(names, reply, strict=True))
-        counters = {name: decode_int(decode_text(stored[name] or "")) for name in _COUNTERS}
-        limits = {name: setting.decode(stored[name]).value for name, setting in SETTINGS.items()}
-        problems = (bound_error(name, stored[name], counters["seq"]) for name in ("seq", "pruned", "checkpoint"))
+        """Return the profile's retention progress and policies."""
+        profile = build_key(self._profile, "profile")
+        pruned, checkpoint, *values = yield Command(("HMGET", profile, "pruned", "checkpoint", *SETTINGS))
+        history = yield from measure_history(self._profile)
+        newest = history["newest"]
+        limits = {name: SETTINGS[name].decode(value).value for name, value in zip(SETTINGS, values, strict=True)}
+        problem = bound_error("pruned", pruned, newest) or bound_error("checkpoint", checkpoint, newest)
         return Usage(
-            seq=counters["seq"],
-            pruned=counters["pruned"],
-            checkpoint=counters["checkpoint"],
-            checkpoint_link=decode_text(stored["checkpoint_link"] or ""),
-            finished_jobs=counters["ended"],
-            finished_bytes=counters["ended_bytes"],
-            history_bytes=counters["history_bytes"],
+            seq=newest,
+            pruned=decode_int(decode_text(pruned)),
+            checkpoint=decode_int(decode_text(checkpoint)),
+            event_bytes=history["bytes"] // max(1, history["events"]),
             job_policy=Policy(limits["keep_jobs_seconds"], limits["keep_jobs"], limits["keep_jobs_bytes"]),
             history_policy=Policy(limits["keep_history_seconds"], limits["keep_history"], limits["keep_history_bytes"]),
-            error=next((f"{problem}: run shampoo doctor --repair" for problem in problems if problem), ""),
+            error=problem and f"{problem}: run shampoo doctor",
         )
+
+    def count_finished(self) -> Operation[tuple[int, int]]:
+        """Return the number of finished jobs in all projects, and the size of their payloads."""
+        count, size, start, queues = 0, 0, "-", build_key(self._profile, "queues")
+        while names := (yield Command(("ZRANGE", queues, start, "+", "BYLEX", "LIMIT", 0, BATCH_SIZE))):
+            projects = [decode_text(name).partition(":")[0] for name in names]
+            keys = {build_key(self._profile, "counts", unescape(project)) for project in projects}
+            for reply in (yield [Command(("HMGET", key, "finished", "finished_bytes")) for key in keys]):
+                if isinstance(reply, ShampooError):
+                    raise reply
+                jobs, payload_bytes = (decode_int(decode_text(value)) for value in reply)
+                count, size = count + jobs, size + payload_bytes
+            if len(names) < BATCH_SIZE:
+                break
+            start = f"[{projects[-1]};"  # ";" follows ":", so this skips the project's other queues
+        return count, size
 
     def jobs_to_prune(self, previous: JobBatch | None = None, *, full: bool = False) -> Operation[JobBatch]:
         """Select the next batch of finished jobs that exceed the policy.
 
         Args:
-            previous: For a dry run, a batch to treat as already pruned.
+            previous: The batch before this one in the same pass. Without it, all projects are counted first.
             full: Include each job's fields and payload, for archiving.
         """
         usage = yield from self.usage()
-        if previous:
+        if usage.error:
+            return JobBatch(after=usage.pruned, upto=usage.pruned, error=usage.error)
+        if previous and previous.upto >= usage.pruned:
             after, count, size = previous.upto, previous.remaining, previous.remaining_bytes
         else:
-            after, count, size = usage.pruned, usage.finished_jobs, usage.finished_bytes
-        if usage.error:
-            return JobBatch(after=after, upto=after, remaining=count, remaining_bytes=size, error=usage.error)
+            after, (count, size) = usage.pruned, (yield from self.count_finished())
         scan = yield from scan_jobs(self._operator, after, finished_only=True, full=full)
         upto, more = scan.upto, scan.more
         jobs = []
-        for job in filter(_history_confirms_finished, scan.jobs):
+        for job in scan.jobs:
             if not usage.job_policy.exceeded(scan.now_ms - job.changed_at_ms, count, size):
                 upto, more = job.event - 1, False
                 break
@@ -210,9 +220,9 @@ class Retention:
 
     def prune_jobs(self, batch: JobBatch) -> Operation[Pruned | None]:
         """Delete a batch's jobs, except those that changed since. Return None if another process pruned first."""
-        arguments = (value for job in batch.jobs for value in (job.job_id, str(job.event), job.snapshot))
-        count, size = yield from self._operator.run_script("job_prune", str(batch.after), str(batch.upto), *arguments)
-        return None if count < 0 else Pruned(count, size)
+        job_ids = (job.job_id for job in batch.jobs)
+        _, result = yield from self._operator.run_script("job_prune", str(batch.after), str(batch.upto), *job_ids)
+        return Pruned(*map(int, result.split())) if result else None
 
     def events_to_trim(self, previous: EventBatch | None = None) -> Operation[EventBatch]:
         """Select the next batch of events that exceed the policy. The newest event is always kept.
@@ -221,44 +231,44 @@ class Retention:
             previous: For a dry run, a batch to treat as already trimmed.
         """
         usage = yield from self.usage()
-        now_ms = (yield from scan_jobs(self._operator, usage.seq, limit=0)).now_ms
+        after = max(usage.checkpoint, previous.upto if previous else 0)
+        empty = EventBatch(after=after, upto=after, error=usage.error)
+        if usage.error:
+            return empty
+        now_ms = (yield from scan_jobs(self._operator, usage.seq, limit=1)).now_ms
         key = build_key(self._profile, "history")
-        while True:
-            if previous and previous.upto >= usage.checkpoint:
-                start = f"({previous.upto}-0"
-                empty = _empty_batch(previous.upto, previous.link, previous.remaining, previous.remaining_bytes)
+        entries = yield Command(("XRANGE", key, f"0-{after + 1}", "+", "COUNT", BATCH_SIZE + 1))
+        events = []
+        for number, event in enumerate(map(parse_event, entries), after + 1):
+            if event and event["number"] == str(number):
+                events.append(event)
+            elif (yield from self.usage()).checkpoint != usage.checkpoint:
+                return replace(empty, more=True)  # another process has trimmed these
             else:
-                start, count = "-", usage.seq - usage.checkpoint
-                empty = _empty_batch(usage.checkpoint, usage.checkpoint_link, count, usage.history_bytes)
-            if usage.error:
-                return replace(empty, error=usage.error)
-            entries = yield Command(("XRANGE", key, start, "+", "COUNT", str(BATCH_SIZE + 1)))
-            batch = _select_events(empty, entries, usage.history_policy, now_ms)
-            if not batch.error:
-                break
-            # A concurrent trim also looks like a broken chain, so report one only if the checkpoint has not moved.
-            checkpoint = usage.checkpoint
-            usage = yield from self.usage()
-            if usage.checkpoint == checkpoint:
-                return batch
-        snapshots = yield from self._build_snapshots(batch.events)
+                return replace(empty, error=f"event {number} is missing or malformed")
+        count = _count_excess_events(events[:-1], usage.seq - after, usage, now_ms)
+        snapshots = yield from self._build_snapshots(events[:count])
         if snapshots is None:
             return replace(empty, error="the checkpoint contains an unreadable entry")
-        return replace(batch, snapshots=snapshots)
+        selected, more = tuple(entries[:count]), count == BATCH_SIZE
+        return replace(
+            empty, upto=after + count, events=selected, bytes=_size_of(selected), snapshots=snapshots, more=more
+        )
 
     def trim_history(self, batch: EventBatch) -> Operation[bool]:
         """Replace a batch's events with its snapshots. Return False if it is empty or another process trimmed first."""
         if not batch.events or batch.error:
             return False
         pruned = (yield from self.usage()).pruned
-        arguments = [str(batch.after), batch.events[0]["number"], str(batch.upto), batch.link, str(batch.bytes)]
+        arguments = [str(batch.after), str(batch.upto)]
         for entity, snapshot in batch.snapshots.items():
             # The script drops the snapshot of a missing job only if pruning explains its absence.
-            finished = snapshot.get("state") in _FINISHED_STATES or pruned > batch.upto
+            finished = snapshot.get("state") in FINISHED_STATES or pruned > batch.upto
             may_be_pruned = entity.startswith("job:") and finished and int(snapshot["last_event"]) <= pruned
             encoded = json.dumps(snapshot, ensure_ascii=False, separators=(",", ":"))
-            arguments += (entity, snapshot["last_event"], encoded, "ended" if may_be_pruned else "")
-        return bool((yield from self._operator.run_script("history_trim", *arguments)))
+            arguments += (entity, snapshot["last_event"], encoded, "prunable" if may_be_pruned else "")
+        (effect,) = yield from self._operator.run_script("history_trim", *arguments)
+        return decode_text(effect) != "unchanged"
 
     def _build_snapshots(self, events: Sequence[StoredEvent]) -> Operation[dict[str, Fields] | None]:
         """Apply events to their entities' stored snapshots. Return None if one of those is corrupt."""
@@ -277,7 +287,12 @@ class Retention:
         return {entity: snapshot for entity, snapshot in snapshots.items() if snapshot}
 
 
-# Jobs
+def bound_error(name: str, stored: bytes | str | None, maximum: int) -> str:
+    """Describe why an event number in the profile hash is invalid. Return "" if it is valid or unset."""
+    value = decode_int(decode_text(stored))
+    if stored is not None and decode_text(stored) != str(value):
+        return f"the profile's `{name}` is not a number"
+    return f"the profile's `{name}` is above {maximum}" if value > maximum else ""
 
 
 def scan_jobs(
@@ -287,96 +302,38 @@ def scan_jobs(
 
     A ``full`` scan includes all fields and payloads, and stops early at about 1 MiB.
     """
-    options = "ended" if finished_only else "", "whole" if full else ""
-    now, upto, more, rows = yield read_call(operator.operator, "job_scan", *options, str(after), str(limit))
-    return JobScan(tuple(_parse_job(row, full) for row in rows), decode_int(decode_text(upto)), bool(more), int(now))
+    options = "finished" if finished_only else "", "full" if full else ""
+    now, upto, more, rows = yield from run_query(operator, "job_scan", *options, str(after), str(limit))
+    return JobScan(tuple(_parse_job(*row) for row in rows), int(upto), bool(more), int(now))
 
 
-def _parse_job(row: Sequence[Any], full: bool) -> ScannedJob:
-    event, job_id, snapshot, *values = map(decode_text, row)
-    fields = dict(zip(_JOB_FIELDS, values, strict=False))
+def _parse_job(
+    job_id: bytes, event: bytes, changed_at: bytes, size: bytes, row: Sequence[bytes] = (), payload: bytes = b""
+) -> ScannedJob:
     return ScannedJob(
-        job_id=job_id,
-        event=decode_int(event),
-        snapshot=snapshot,
-        changed_at_ms=decode_int(fields["changed_at"]),
-        bytes=decode_int(fields["bytes"]),
-        fields={name: value for name, value in fields.items() if value} if full else {},
-        payload=values[-1] if full else "",
+        job_id=decode_text(job_id),
+        event=int(event),
+        changed_at_ms=decode_int(decode_text(changed_at)),
+        bytes=decode_int(decode_text(size)),
+        fields={name: decode_text(value) for name, value in zip(_ROW_FIELDS, row, strict=False) if value},
+        payload=decode_text(payload),
     )
 
 
-def _history_confirms_finished(job: ScannedJob) -> bool:
-    """Guard against pruning a live job whose record was edited to look finished."""
-    if not job.snapshot:
-        return True  # The last event still exists, and the script has checked it.
-    snapshot = parse_checkpoint(job.snapshot) or {}
-    return snapshot.get("state") in _FINISHED_STATES and snapshot["last_event"] == str(job.event)
+def _size_of(entries: Sequence[Any]) -> int:
+    """Return the size of the entries' values. The stream stores their field names only once."""
+    return sum(len(value) for _, fields in entries for value in fields[1::2])
 
 
-# Events
-
-
-def _empty_batch(position: int, link: str, count: int, size: int) -> EventBatch:
-    return EventBatch(after=position, upto=position, link=link, remaining=count, remaining_bytes=size)
-
-
-def _select_events(empty: EventBatch, entries: Sequence[Any], policy: Policy, now_ms: int) -> EventBatch:
-    """Verify the hash chain over ``entries`` and fill a batch with the leading events that exceed the policy.
-
-    The events of one script call share a link, so a batch can only end just before an event that has its own link.
-    That also means the last entry is never selected.
-    """
-    policy = _leave_headroom(policy, empty.remaining, empty.remaining_bytes)
-    chain = Chain(empty.link)
-    batch = empty
-    events: list[StoredEvent] = []
-    size, selecting = 0, True
-    for entry in entries:
-        event, values = _parse_event(entry)
-        head = chain.head or ""
-        valid = event.get("event") in FIELDS_BY_EVENT and chain.follow(event["number"], event["link"], values)
-        if not valid or int(event["number"]) <= empty.after:
-            return replace(empty, error=f"event {event['number']} or an earlier one was altered or removed")
-        if not selecting:
-            continue
-        remaining, remaining_bytes = empty.remaining - len(events), max(0, empty.remaining_bytes - size)
-        if events and event["link"]:
-            batch = EventBatch(
-                events=tuple(events),
-                after=empty.after,
-                upto=int(events[-1]["number"]),
-                link=head,
-                bytes=size,
-                remaining=remaining,
-                remaining_bytes=remaining_bytes,
-            )
-        selecting = policy.exceeded(now_ms - decode_int(event["at"]), remaining, remaining_bytes)
-        events.append(event)
-        size += sum(len(value) + len(str(len(value))) + 2 for value in values)  # As counted in history_bytes.
-
+def _count_excess_events(oldest: Sequence[StoredEvent], total: int, usage: Usage, now_ms: int) -> int:
+    """Return how many of the oldest events exceed the policy, in a history of ``total`` events."""
+    policy, count = usage.history_policy, 0
+    too_large = replace(policy, max_age_seconds=None).exceeded(0, total, total * usage.event_bytes)
+    for event in oldest:
+        remaining = total - count + too_large  # leaves room for the event that records this pass
+        if not policy.exceeded(now_ms - decode_int(event["at"]), remaining, remaining * usage.event_bytes):
+            break
+        count += 1
     # An idle profile would otherwise trim its last pruning event, record a new one, and repeat forever.
-    only_pruning = all(event["event"] == "profile.pruned" for event in batch.events)
-    if only_pruning and len(batch.events) < BATCH_SIZE and policy.max_count is None and policy.max_bytes is None:
-        return empty
-    return replace(batch, more=bool(batch.events) and selecting and len(entries) > BATCH_SIZE)
-
-
-def _leave_headroom(policy: Policy, count: int, size: int) -> Policy:
-    """Lower the exceeded size limits to fit the event that records this pass, and drop those that are met."""
-    max_count, max_bytes = policy.max_count, policy.max_bytes
-    return replace(
-        policy,
-        max_count=max_count - 1 if max_count is not None and count > max_count else None,
-        max_bytes=max_bytes - _PRUNE_EVENT_BYTES if max_bytes is not None and size > max_bytes else None,
-    )
-
-
-def _parse_event(entry: Any) -> tuple[StoredEvent, list[bytes]]:
-    """Return an event and the raw values its link covers. A malformed entry has only its number."""
-    entry_id, fields = entry
-    event = {"number": decode_text(entry_id).partition("-")[0]}
-    if tuple(map(decode_text, fields[::2])) != EVENT_FIELDS:
-        return event, []
-    values = [value if isinstance(value, bytes) else value.encode() for value in fields[1::2]]
-    return event | dict(zip(EVENT_FIELDS, map(decode_text, values), strict=True)), values[:-1]
+    only_pruning = all(event["event"] == "profile.pruned" for event in oldest[:count])
+    return 0 if only_pruning and count < BATCH_SIZE and not too_large else count

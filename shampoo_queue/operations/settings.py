@@ -116,11 +116,11 @@ class Settings:
 
     def change_setting(self, name: str, value: int | None) -> Operation[bool]:
         """Change a setting. None means unlimited."""
-        return bool((yield from self._operator.run_script("profile_set", name, get_setting(name).encode(value))))
+        return self._set(name, get_setting(name).encode(value))
 
     def reset_setting(self, name: str) -> Operation[bool]:
         """Restore a setting's default."""
-        return bool((yield from self._operator.run_script("profile_set", get_setting(name).name, "")))
+        return self._set(get_setting(name).name, "")
 
     def project_settings(self, project: str) -> Operation[dict[str, SettingValue]]:
         """Return a project's quotas, falling back to the profile's."""
@@ -142,4 +142,8 @@ class Settings:
 
     def _override(self, project: str, name: str, stored: str) -> Operation[bool]:
         project = check_name("project", project, empty=True)
-        return bool((yield from self._operator.run_script("project_limit", project, name, stored)))
+        return self._set(name, stored, project)
+
+    def _set(self, *arguments: str) -> Operation[bool]:
+        (effect,) = yield from self._operator.run_script("setting_set", *arguments)
+        return decode_text(effect) != "unchanged"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ from typing import Any, NamedTuple, TypedDict
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import DRAINABLE, Controls
+from shampoo_queue.operations.history import event_id
 from shampoo_queue.operations.queries import Scope, list_jobs, parse_time, run_query
 from shampoo_queue.operations.rates import Rates, read_rates
 from shampoo_queue.storage.codec import decode_hash, decode_info, decode_int, decode_text, format_timestamp
@@ -18,8 +20,11 @@ from shampoo_queue.storage.keys import build_key
 from shampoo_queue.version import __version__
 
 UNFINISHED_STATUSES = ("queued", "delayed", "claimed", "expired", "exhausted")
+FINISHED_STATUSES = ("completed", "failed")
 
-_MAX_BATCHES = 20  # Of 1,000 entries each.
+MAX_QUEUE_PAGES = 20
+"""Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
+
 _MAX_ROWS = 1_000
 _MEMORY_SAMPLE_SIZE = 20
 _QUOTAS = ("payload_max", "max_jobs", "max_bytes")
@@ -27,13 +32,15 @@ _THROUGHPUT_FIELDS = ("events", "created", "claimed", "completed", "failed")
 
 
 class Counts(TypedDict):
-    """Unfinished jobs by status, and how long the oldest claimable job has waited."""
+    """Stored jobs by status, and how long the oldest claimable job has waited."""
 
     queued: int
     delayed: int
     claimed: int
     expired: int
     exhausted: int
+    completed: int
+    failed: int
     oldest_since: str
     oldest_seconds: float
 
@@ -46,8 +53,8 @@ class KindCounts(Counts):
     paused: bool
 
 
-class ProjectCounts(TypedDict):
-    """The number of unfinished jobs in a project and the size of their payloads."""
+class ProjectCounts(Counts):
+    """The counts for one project, with the number of its unfinished ``jobs`` and the ``bytes`` of their payloads."""
 
     project: str
     jobs: int
@@ -56,14 +63,15 @@ class ProjectCounts(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class JobCounts:
-    """Unfinished jobs by kind, largest first.
+    """Jobs by kind and by project, most unfinished jobs first.
 
     Attributes:
-        partial: A scan limit was reached. Some jobs are not counted, or claimed jobs count as queued or delayed.
+        partial: `MAX_QUEUE_PAGES` was reached, so some jobs are not counted.
         damaged: The number of quarantined jobs, or None unless the scope covers all projects.
     """
 
     kinds: tuple[KindCounts, ...]
+    projects: tuple[ProjectCounts, ...]
     total: Counts
     partial: bool
     damaged: int | None
@@ -75,12 +83,13 @@ class Status:
     """A report on a profile and its server. It is not an atomic snapshot, and values the server withholds are None.
 
     Attributes:
-        jobs: The number of jobs in each unfinished status, plus ``damaged`` and ``finished``.
+        jobs: The number of jobs in each status. ``finished`` is the sum of ``completed`` and ``failed``.
         partial: A scan limit was reached, so counts may be too low.
         kinds: The 1,000 largest kinds.
-        projects: The 1,000 largest projects, each with ``project``, ``jobs``, ``bytes`` and ``drained``.
+        projects: The 1,000 largest projects, each with the fields of `ProjectCounts` and ``drained``.
         throughput: Event counts for the last full ``minute``, the last ``hour`` and each of its ``minutes``.
         controls: The pauses, concurrency limits, drains and quotas in effect.
+        history: The number of ``events``, their estimated ``bytes``, and the ID of the ``newest``.
         scripts: A digest of this client's Lua scripts.
     """
 
@@ -107,85 +116,86 @@ class Status:
 # Counts
 
 
-class _KindRow(NamedTuple):
-    """One kind in a ``queue_status`` reply. The first three fields cover one batch; the rest cover the whole kind."""
+class QueueCounts(NamedTuple):
+    """The counts for one project and kind, as the scripts return them."""
 
-    due: int  # Includes expired leases.
-    later: int  # Includes live leases.
-    oldest_ms: int
-    live: int
+    project: str
+    kind: str
+    queued: int
+    delayed: int
+    claimed: int
     expired: int
-    final_leases: int  # Live leases on a job's last attempt, which no other field includes.
     exhausted: int
-    limit: int
-    paused: int
+    completed: int
+    failed: int
+    ready_at_ms: int  # When the oldest job became claimable or the next one will; 0 for neither.
+    project_jobs: int
+    project_bytes: int
+
+    @classmethod
+    def parse(cls, row: Sequence[Any]) -> QueueCounts:
+        """Decode a row of a reply."""
+        project, kind, *numbers = row
+        return cls(decode_text(project), decode_text(kind), *numbers)
 
 
 def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[JobCounts]:
-    """Count the unfinished jobs in up to 1,000 combinations of project and kind.
+    """Count the jobs in up to 5,000 combinations of project and kind, or with ``thorough`` in all.
 
-    ``thorough`` raises that to 20,000 for a scope that covers all projects.
+    The cost does not depend on the number of jobs or events.
     """
-    batches: dict[str, list[_KindRow]] = defaultdict(list)
-    cursor = ""
-    for _ in range(_MAX_BATCHES if thorough else 1):
-        now, partial, damaged, rows, position = yield from run_query(scope, "queue_status", cursor)
-        for kind, *values in rows:
-            batches[decode_text(kind)].append(_KindRow(*map(int, values)))
-        cursor = decode_text(position)
+    by_kind: dict[str, list[QueueCounts]] = defaultdict(list)
+    by_project: dict[str, list[QueueCounts]] = defaultdict(list)
+    limits: dict[str, int | None] = {}
+    paused: dict[str, bool] = {}
+    cursor = b""
+    for _ in itertools.count() if thorough else range(MAX_QUEUE_PAGES):
+        now, cursor, damaged, rows = yield from run_query(scope, "queue_status", decode_text(cursor))
+        for row, limit, is_paused in rows:
+            queue = QueueCounts.parse(row)
+            by_kind[queue.kind].append(queue)
+            by_project[queue.project].append(queue)
+            limits[queue.kind], paused[queue.kind] = limit or None, bool(is_paused)
         if not cursor:
             break
-    kinds = [_merge_batches(kind, rows, int(now)) for kind, rows in batches.items()]
-    kinds.sort(key=lambda row: (-sum(_by_status(row).values()), row["kind"]))
-    total = Counts(
-        queued=sum(row["queued"] for row in kinds),
-        delayed=sum(row["delayed"] for row in kinds),
-        claimed=sum(row["claimed"] for row in kinds),
-        expired=sum(row["expired"] for row in kinds),
-        exhausted=sum(row["exhausted"] for row in kinds),
-        oldest_since=min((row["oldest_since"] for row in kinds if row["oldest_since"]), default=""),
-        oldest_seconds=max((row["oldest_seconds"] for row in kinds), default=0.0),
+    kinds = [
+        KindCounts(kind=kind, **_sum_counts(queues, int(now)), limit=limits[kind], paused=paused[kind])
+        for kind, queues in sorted(by_kind.items())
+    ]
+    projects = [
+        ProjectCounts(
+            project=project, **_sum_counts(queues, int(now)), jobs=queues[0].project_jobs, bytes=queues[0].project_bytes
+        )
+        for project, queues in sorted(by_project.items())
+    ]
+    return JobCounts(
+        kinds=tuple(sorted(kinds, key=count_unfinished, reverse=True)),
+        projects=tuple(sorted(projects, key=count_unfinished, reverse=True)),
+        total=_sum_counts([queue for queues in by_kind.values() for queue in queues], int(now)),
+        partial=bool(cursor),
+        damaged=None if damaged < 0 else damaged,
+        now=parse_time(now),
     )
-    return JobCounts(tuple(kinds), total, bool(partial), int(damaged) if damaged else None, parse_time(now))
 
 
-def _merge_batches(kind: str, rows: Sequence[_KindRow], now_ms: int) -> KindCounts:
-    latest = rows[-1]
-    oldest_ms = min((row.oldest_ms for row in rows if row.oldest_ms), default=None)
-    return KindCounts(
-        kind=kind,
-        queued=max(0, sum(row.due for row in rows) - latest.expired),
-        delayed=max(0, sum(row.later for row in rows) - latest.live),
-        claimed=latest.live + latest.final_leases,
-        expired=latest.expired,
-        exhausted=latest.exhausted,
+def _sum_counts(queues: Sequence[QueueCounts], now_ms: int) -> Counts:
+    oldest_ms = min((queue.ready_at_ms for queue in queues if 0 < queue.ready_at_ms <= now_ms), default=None)
+    return Counts(
+        queued=sum(queue.queued for queue in queues),
+        delayed=sum(queue.delayed for queue in queues),
+        claimed=sum(queue.claimed for queue in queues),
+        expired=sum(queue.expired for queue in queues),
+        exhausted=sum(queue.exhausted for queue in queues),
+        completed=sum(queue.completed for queue in queues),
+        failed=sum(queue.failed for queue in queues),
         oldest_since=format_timestamp(oldest_ms) if oldest_ms else "",
-        oldest_seconds=max(0, now_ms - oldest_ms) / 1000 if oldest_ms else 0.0,
-        limit=latest.limit or None,
-        paused=bool(latest.paused),
+        oldest_seconds=(now_ms - oldest_ms) / 1000 if oldest_ms else 0.0,
     )
 
 
-def _by_status(counts: Mapping[str, Any]) -> dict[str, int]:
-    return {status: counts[status] for status in UNFINISHED_STATUSES}
-
-
-def count_projects(profile: str) -> Operation[tuple[list[ProjectCounts], bool]]:
-    """Return the projects that have unfinished jobs, largest first, and whether the list is incomplete."""
-    counters: dict[str, int] = {}
-    cursor = "0"
-    for _ in range(_MAX_BATCHES):
-        position, page = yield Command(("HSCAN", build_key(profile, "backlog"), cursor, "COUNT", "1000"))
-        counters |= {field: decode_int(value) for field, value in decode_hash(page).items()}
-        cursor = decode_text(position)
-        if cursor == "0":
-            break
-    projects = []
-    for field, count in counters.items():
-        unit, _, project = field.partition(":")
-        if unit == "jobs" and count:
-            projects.append(ProjectCounts(project=project, jobs=count, bytes=counters.get(f"bytes:{project}", 0)))
-    return sorted(projects, key=lambda row: (-row["jobs"], row["project"])), cursor != "0"
+def count_unfinished(counts: Mapping[str, Any]) -> int:
+    """Return the number of unfinished jobs in a `Counts`."""
+    return sum(counts[status] for status in UNFINISHED_STATUSES)
 
 
 # Status report
@@ -193,15 +203,15 @@ def count_projects(profile: str) -> Operation[tuple[list[ProjectCounts], bool]]:
 
 def profile_exists(profile: str) -> Operation[bool]:
     """Return whether the profile has ever recorded an event."""
-    return bool((yield Command(("HEXISTS", build_key(profile, "profile"), "seq"))))
+    return bool((yield Command(("EXISTS", build_key(profile, "history")))))
 
 
 def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorough: bool = True) -> Operation[Status]:
     """Build the status report. ``thorough`` is passed to `count_jobs`."""
     counts = yield from count_jobs(operator, thorough=thorough)
-    projects, more_projects = yield from count_projects(profile)
+    total: Mapping[str, Any] = counts.total
     stored = decode_hash((yield Command(("HGETALL", build_key(profile, "profile")))))
-    event_count = yield Command(("XLEN", build_key(profile, "history")))
+    history = yield from _measure_history(profile)
     controls = yield from _read_controls(Controls(operator, profile), stored)
     drained_projects = controls["drained"]["projects"]
     rates = yield from read_rates(operator)
@@ -209,23 +219,18 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     return Status(
         profile=profile,
         jobs={
-            **_by_status(counts.total),
+            **{status: total[status] for status in (*UNFINISHED_STATUSES, *FINISHED_STATUSES)},
             "damaged": counts.damaged or 0,
-            "finished": decode_int(stored.get("ended", "")),
+            "finished": total["completed"] + total["failed"],
         },
-        partial=counts.partial or more_projects or max(len(counts.kinds), len(projects)) > _MAX_ROWS,
+        partial=counts.partial or max(len(counts.kinds), len(counts.projects)) > _MAX_ROWS,
         oldest_since=counts.total["oldest_since"],
         oldest_seconds=counts.total["oldest_seconds"],
         kinds=counts.kinds[:_MAX_ROWS],
-        projects=tuple({**row, "drained": row["project"] in drained_projects} for row in projects[:_MAX_ROWS]),
+        projects=tuple({**row, "drained": row["project"] in drained_projects} for row in counts.projects[:_MAX_ROWS]),
         throughput=_describe_throughput(rates),
         controls=controls,
-        history={
-            "events": event_count,
-            "newest": decode_int(stored.get("seq", "")),
-            "bytes": decode_int(stored.get("history_bytes", "")),
-            **{name: stored.get(name, "") for name in ("head", "checkpoint", "pruned")},
-        },
+        history={**history, **{name: stored.get(name, "") for name in ("checkpoint", "pruned")}},
         memory=_describe_memory(info, bytes_per_job),
         engine=_describe_engine(info),
         persistence=_describe_persistence(info),
@@ -239,6 +244,17 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         schema=stored.get("schema", ""),
         now=counts.now,
     )
+
+
+def _measure_history(profile: str) -> Operation[dict[str, int]]:
+    """Return the number of ``events``, the ID of the ``newest``, and their ``bytes`` as estimated from a sample."""
+    key = build_key(profile, "history")
+    events = yield Command(("XLEN", key))
+    sample = yield Command(("XREVRANGE", key, "+", "-", "COUNT", str(_MEMORY_SAMPLE_SIZE)))
+    if not sample:
+        return {"events": 0, "newest": 0, "bytes": 0}
+    sample_bytes = sum(len(value) for _, fields in sample for value in decode_hash(fields).values())
+    return {"events": events, "newest": event_id(sample[0]), "bytes": sample_bytes * events // len(sample)}
 
 
 def _read_controls(controls: Controls, stored: Mapping[str, str]) -> Operation[dict[str, Any]]:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Generic, TypeVar
 
-from shampoo_queue.contract import BY_NAME, Meta, Result, ToolResult, validate_arguments
-from shampoo_queue.contract.errors import NotDurable, ToolError
+from shampoo_queue.contract import BY_NAME, Meta, Result, validate_arguments
+from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
 from shampoo_queue.operations.arguments import ScriptArgs, check_fence, check_holder
-from shampoo_queue.operations.caller import Caller, CallHeader, send_and_close, send_call
+from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.request_ids import call_digest, check_request_id, is_final, slot_of
-from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import DurableReply, Effect, Operation, ScriptCall
+from shampoo_queue.storage.commands import DurableReply, Operation, ScriptCall
 
 R = TypeVar("R", bound=Result)
 Fields = Mapping[str, Any]
@@ -19,13 +19,17 @@ Reply = list[Any]
 
 
 class ToolScript(Generic[R]):
-    """Connects a tool to the Lua script of the same name. Subclasses implement `encode` and `decode`."""
+    """Connects a tool to a Lua script, by default the one of the same name.
 
-    def __init__(self, name: str, result_type: type[R]) -> None:
+    Subclasses implement `encode`, and either `decode` or `build_result`.
+    """
+
+    def __init__(self, name: str, result_type: type[R], script: str | None = None) -> None:
         self.tool = BY_NAME[name]
         self.result_type = result_type
+        self.script = script or name
 
-    def validate(self, arguments: Any) -> Fields:
+    def validate(self, arguments: Any) -> dict[str, Any]:
         """Return the arguments in a canonical form, so that equivalent calls have the same digest."""
         return validate_arguments(self.tool, arguments).provided()
 
@@ -33,44 +37,24 @@ class ToolScript(Generic[R]):
         """Return the script arguments that follow the `CallHeader`."""
         raise NotImplementedError
 
-    def send(self, call: ScriptCall) -> Operation[Reply]:
-        """Send the call and return the script's reply."""
-        return send_call(call)
+    def is_idempotent(self, arguments: Fields) -> bool:
+        """Return whether any copy of this write is harmless, so that a generated request ID needs no lookup."""
+        return False
 
-    def classify(self, reply: Reply) -> Effect:
-        """Return whether the script wrote, replayed an earlier result or changed nothing."""
-        return Effect.REPLAYED if decode_text(reply[-1]) in ("replay", "idempotent") else Effect.WRITTEN
+    def continuation(self, arguments: dict[str, Any], reply: Reply) -> ScriptArgs | None:
+        """Return the arguments for another call if the script stopped at its work bound without a result."""
+        return None
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        """Return the fields of the tool's result."""
+        """Return the fields of the tool's result. The reply to a write starts with its effect."""
         raise NotImplementedError
 
-    def decode_meta(self, arguments: Fields, reply: Reply, request_id: str | None) -> Meta:
-        """Return the result's metadata."""
-        return Meta(request_id, replayed=self.classify(reply) is Effect.REPLAYED, durability=durability_of(reply))
-
-    def digest(self, holder: str, arguments: Fields, fence: str = "", extra: ScriptArgs = ()) -> str:
-        """Return the idempotency digest of a call with validated arguments."""
-        return call_digest(self.tool.name, holder, fence, arguments, *extra)
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> R:
+        """Return the tool's result with its metadata."""
+        meta = decode_meta(reply, request_id) if self.tool.writes else Meta(request_id)
+        return self.result_type(meta=meta, **self.decode(arguments, reply))
 
     def run(
-        self,
-        caller: Caller,
-        arguments: Fields,
-        *,
-        request_id: str | None = None,
-        fence: int | None = None,
-        extra: ScriptArgs = (),
-    ) -> Operation[R]:
-        """Call the tool like `call`, and return its result model."""
-        try:
-            result = yield from self.call(caller, arguments, request_id=request_id, fence=fence, extra=extra)
-        except NotDurable as error:
-            error.result = self.result_type(meta=error.result.meta, **error.result)
-            raise
-        return self.result_type(meta=result.meta, **result)
-
-    def call(
         self,
         caller: Caller,
         arguments: Any,
@@ -78,55 +62,61 @@ class ToolScript(Generic[R]):
         request_id: str | None = None,
         fence: int | None = None,
         holder: str | None = None,
-        extra: ScriptArgs = (),
-    ) -> Operation[ToolResult]:
-        """Call the tool and return its result as a dict.
+        extra: Fields | None = None,
+    ) -> Operation[R]:
+        """Call the tool and return its result.
 
         Args:
             caller: The calling principal.
             arguments: The tool's arguments, not yet validated.
             request_id: The idempotency key. Generated if omitted.
-            fence: The claim's fencing token.
+            fence: The claim's fencing token. `encode` finds it among the arguments.
             holder: Overrides the caller's holder.
-            extra: Trailing script arguments that only the library offers, such as a delay.
+            extra: Validated arguments that only the library offers.
 
         Raises:
             ToolError: The call failed. The error has the call's `request_id`.
         """
-        reservation = None
+        reservation = call = None
         if request_id is None:
             reservation = caller.request_ids.reserve()
             request_id = reservation.request_id
         try:
-            arguments = self.validate(arguments)
+            fields = self.validate(arguments)
             slot = reservation.slot if reservation else slot_of(check_request_id(request_id))
-            encoded_fence = check_fence(fence)
+            if fence is not None:
+                fields["fence"] = check_fence(fence)
+            if extra:
+                fields.update(extra)
             holder = caller.holder if holder is None else check_holder(holder)
-            if self.tool.writes:
-                digest = self.digest(holder, arguments, encoded_fence, extra)
-                header = CallHeader(caller.encode_identity(), holder, request_id, slot, digest, encoded_fence)
+            if self.tool.writes and not (reservation and self.is_idempotent(fields)):
+                digest = call_digest(self.tool.name, holder, fields)
+                header = CallHeader(caller.encode_identity(), holder, request_id, slot, digest)
             else:
-                header = CallHeader(caller.encode_identity(), holder, fence=encoded_fence)
-            script_args = (*header, *self.encode(arguments), *extra)
-            call = ScriptCall(self.tool.name, script_args, request_id, classify=self.classify)
-            reply = yield from (send_and_close(call, self.send) if reservation else self.send(call))
+                header = CallHeader(caller.encode_identity(), holder, request_id)
+            call = ScriptCall(self.script, header + self.encode(fields), request_id)
+            reply = yield call
+            while next_arguments := self.continuation(fields, reply):
+                call.arguments = header + next_arguments
+                reply = yield call
         except ToolError as error:
             error.request_id = request_id if isinstance(request_id, str) else None
             if isinstance(error, NotDurable):
-                error.result = self._build_result(arguments, error.result, request_id)
-            if reservation and is_final(error):
-                reservation.release()
+                error.result = self.build_result(fields, error.result, request_id)
+            if isinstance(error, (Unavailable, Internal)):
+                retry_id = None if reservation and is_final(error) else request_id
+                error.resume = partial(
+                    self.run, caller, arguments, request_id=retry_id, fence=fence, holder=holder, extra=extra
+                )
+            if reservation:
+                yield from settle_call(call, reservation, error)
             raise
         if reservation:
-            reservation.release()
-        return self._build_result(arguments, reply, request_id)
-
-    def _build_result(self, arguments: Fields, reply: Reply, request_id: str) -> ToolResult:
-        result = ToolResult(self.decode(arguments, reply))
-        result.meta = self.decode_meta(arguments, reply, request_id)
-        return result
+            yield from settle_call(call, reservation)
+        return self.build_result(fields, reply, request_id)
 
 
-def durability_of(reply: Any) -> str:
-    """Return the durability level that the transport confirmed for a reply."""
-    return reply.durability if isinstance(reply, DurableReply) else "memory"
+def decode_meta(reply: Reply, request_id: str | None) -> Meta:
+    """Return the metadata of a write."""
+    durability = reply.durability if isinstance(reply, DurableReply) else "memory"
+    return Meta(request_id, reply[0] == b"replayed", durability)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from shampoo_queue.contract import BY_NAME, Meta, ToolResult, safe_name, validate_arguments
-from shampoo_queue.contract.errors import UnknownTool
+from shampoo_queue.contract import BY_NAME, Meta, Result, ToolResult, safe_name, validate_arguments
+from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, UnknownTool
 from shampoo_queue.operations import jobs, lanes
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.extensions import HANDLERS
@@ -47,7 +49,32 @@ def call_tool(
     if arguments is None:
         arguments = {}
     if not tool.extension:
-        return (yield from _SCRIPTS[name].call(caller, arguments, request_id=request_id, fence=fence, holder=holder))
+        run = partial(_SCRIPTS[name].run, caller, arguments, request_id=request_id, fence=fence, holder=holder)
+        return (yield from _run_as_dict(run))
     result = ToolResult((yield from HANDLERS[name](caller, validate_arguments(tool, arguments).provided(), fence)))
     result.meta = Meta(request_id)
+    return result
+
+
+def resume(error: ToolError) -> Operation[Any]:
+    """Continue the call that failed with `error`, and return what it would have returned."""
+    if not isinstance(error, ToolError) or error.resume is None:
+        raise InvalidArgument("this error has no call to resume; make the call again")
+    return (yield from error.resume())
+
+
+def _run_as_dict(run: Callable[[], Operation[Result]]) -> Operation[ToolResult]:
+    try:
+        return _to_dict((yield from run()))
+    except ToolError as error:
+        if isinstance(error, NotDurable):
+            error.result = _to_dict(error.result)
+        if error.resume:
+            error.resume = partial(_run_as_dict, error.resume)
+        raise
+
+
+def _to_dict(model: Result) -> ToolResult:
+    result = ToolResult(model.model_dump(exclude_unset=True))
+    result.meta = model.meta
     return result

@@ -2,7 +2,7 @@
 
 An idle caller registers as a waiter and blocks with BLPOP on its own list. A script that makes a job claimable pushes a
 notification to one waiter. Delays and leases expire without any script running, so waiters also poll at an interval
-that the server chooses.
+that the server chooses, and that it can cut short with a `timer` notification.
 """
 
 from __future__ import annotations
@@ -21,34 +21,19 @@ from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import is_number, is_unicode
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.pipelining import gather
-from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, always_unchanged
+from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep
 
-# Blocks for at most the given seconds. Returns a claim, or whether a notification arrived.
-Block = Callable[[float], Operation[JobClaimResult | bool]]
+# Blocks for at most the given seconds. Returns a claim or a notification, or None if there was neither.
+Block = Callable[[float], Operation[JobClaimResult | bytes | None]]
 
 _MIN_BACKOFF_SECONDS = 0.01
 _MAX_BACKOFF_SECONDS = 1.0
-_CLAIMING_PREFIX = "+"  # Also known to _waiter.lua.
-
-# Special values of the `ttl_ms` argument of job_wait.lua.
-_KEEP_REGISTRATION = ""
-_UNREGISTER = "0"
-_UNREGISTER_AND_WAKE = "-1"
+_POLL_AGAIN = b"timer"
 
 
 def new_waiter() -> str:
     """Return a new random waiter ID."""
     return secrets.token_urlsafe(9)
-
-
-def claiming_waiter(waiter: str, kinds: Sequence[str]) -> str:
-    """Mark a waiter ID as having a claim pipelined after its BLPOP.
-
-    The ID is returned unchanged if `kinds` exceeds the limit. Such a waiter is woken for any kind, so it must not
-    claim the job it was woken for unseen.
-    """
-    return _CLAIMING_PREFIX + waiter if len(kinds) <= limit("waiter_kinds") else waiter
 
 
 def claim_wait(
@@ -57,7 +42,7 @@ def claim_wait(
     """Claim a job, waiting up to `timeout` seconds for one. The result is falsy after a timeout."""
     kinds = _parse_kinds(kind)
     deadline = _deadline_after(timeout)
-    waiter = claiming_waiter(new_waiter(), kinds)
+    waiter = new_waiter()
     backoff = 0.0
     while True:
         for candidate in kinds or (None,):
@@ -97,40 +82,35 @@ def wait_and_claim(
     Returns:
         The claim if there is one, and otherwise whether a claim is worth trying.
     """
-    if not waiter.startswith(_CLAIMING_PREFIX):
+    if len(kinds) > limit("waiter_kinds"):  # Such a waiter is woken for any kind, so it must not claim unseen.
         return (yield from wait_for_work(caller, waiter, kinds, timeout))
+    _check_waiter(waiter)
+    _check_kinds(kinds)
 
-    def pop_and_claim(request_id: str, seconds: float) -> Operation[JobClaimResult | bool]:
+    def pop_and_claim(request_id: str, seconds: float) -> Operation[JobClaimResult | bytes | None]:
         if before_send:
             before_send()
-        pipeline: list[Operation[JobClaimResult | bool]] = [
+        pipeline: list[Operation[JobClaimResult | bytes | None]] = [
             _pop_notification(waiter, seconds),
-            claim_if_notified(caller, waiter, lease_seconds, request_id),
+            jobs.CLAIM.run(caller, {"lease_seconds": lease_seconds}, request_id=request_id, extra={"waiter": waiter}),
         ]
-        notified, claim = yield from gather(pipeline)
-        for result in (claim, notified):  # A successful claim counts even if the BLPOP failed.
+        notification, claim = yield from gather(pipeline)
+        for result in (claim, notification):  # A successful claim counts even if the BLPOP failed.
             if isinstance(result, ToolError):
                 raise result
             if result:
                 return result
-        return False
+        return None
 
     # All claims of the wait share a request ID. If one succeeds on an abandoned connection, the next one replays it.
     with caller.request_ids.reserve() as reservation:
         return (yield from _wait(caller, waiter, kinds, timeout, partial(pop_and_claim, reservation.request_id)))
 
 
-def claim_if_notified(
-    caller: Caller, waiter: str, lease_seconds: int | None, request_id: str
-) -> Operation[JobClaimResult]:
-    """Claim the job a waiter was notified of, or replay the claim already made with this request ID."""
-    return jobs.CLAIM.run(caller, {"lease_seconds": lease_seconds}, request_id=request_id, extra=(waiter,))
-
-
 def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
     """Unregister a waiter and wake it if it is blocked."""
     _check_waiter(waiter)
-    yield from _update_waiter(caller, waiter, _UNREGISTER_AND_WAKE)
+    yield from caller.run_script("waiter_leave", waiter, "interrupt")
 
 
 def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> Operation[JobInfo]:
@@ -155,24 +135,22 @@ def _wait(
     if not 0 < len(kinds) <= limit("waiter_kinds"):
         kinds = ("",)  # Any kind.
     deadline = _deadline_after(timeout)
-    register_at = -math.inf
     try:
-        while (now := time.monotonic()) < deadline:
-            ttl_ms = _KEEP_REGISTRATION
-            if now >= register_at:
-                ttl_ms = str(limit("waiter_ttl"))
-                register_at = now + limit("waiter_ttl") / 1000 * random.uniform(0.6, 0.8)
-            delay_ms, *_ = yield from _update_waiter(caller, waiter, ttl_ms, *kinds)
-            if decode_text(delay_ms) == "now":
+        while time.monotonic() < deadline:
+            _effect, delay_ms = yield from caller.run_script("waiter_poll", waiter, *kinds)
+            if delay_ms < 0:
                 return True
             # Count from the reply, not the request, so that the next poll is never too early for a delayed job.
-            poll_at = min(deadline, time.monotonic() + _poll_seconds(int(delay_ms)))
+            poll_at = min(deadline, time.monotonic() + _poll_seconds(delay_ms))
             while (remaining := poll_at - time.monotonic()) > 0:
-                if woken := (yield from block(remaining)):
-                    return woken
-        yield from _update_waiter(caller, waiter, _UNREGISTER)
+                woken = yield from block(remaining)
+                if woken == _POLL_AGAIN:
+                    break
+                if woken:
+                    return woken if isinstance(woken, JobClaimResult) else True
+        yield from caller.run_script("waiter_leave", waiter, "")
     except OperationCancelled:
-        yield from _update_waiter(caller, waiter, _UNREGISTER)
+        yield from caller.run_script("waiter_leave", waiter, "")
         raise
     return False
 
@@ -183,12 +161,9 @@ def _poll_seconds(delay_ms: int) -> float:
     return delay_ms / 1000 * jitter
 
 
-def _update_waiter(caller: Caller, waiter: str, ttl_ms: str, *kinds: str) -> Operation[Any]:
-    return caller.run_script("job_wait", waiter, ttl_ms, *kinds, classify=always_unchanged)
-
-
-def _pop_notification(waiter: str, seconds: float) -> Operation[bool]:
-    return bool((yield BlockingPop("wake", waiter, seconds)))
+def _pop_notification(waiter: str, seconds: float) -> Operation[bytes | None]:
+    _key, notification = (yield BlockingPop("wake", waiter, seconds)) or (None, None)
+    return notification
 
 
 def _deadline_after(timeout: Any) -> float:

@@ -120,12 +120,12 @@ class RequestContext:
         Raises:
             Unauthenticated: The token is wrong, expired or revoked, or the principal is disabled.
         """
-        _, conductor, all_projects = await self.execute(self.caller.run_script("token_check"))
+        _, conductor, all_projects = await self.execute(self.caller.run_script("token_check", ""))
         return Role(decode_text(conductor) == "1", decode_text(all_projects) == "1")
 
     async def verify_if_reachable(self) -> None:
         """Check the credential like `verify`, but try only once and ignore an outage."""
-        call = next(self.caller.run_script("token_check"))
+        call = next(self.caller.run_script("token_check", ""))
         assert isinstance(call, ScriptCall)
         try:
             await self.queue.transport.once(call)

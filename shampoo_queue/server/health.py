@@ -11,6 +11,7 @@ from starlette.routing import BaseRoute, Route
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import CallError, Denied, EngineError, Unauthenticated, Unavailable
+from shampoo_queue.operations.caller import CallHeader
 from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS, JsonResponse, is_loopback
 from shampoo_queue.server.metrics import CONTENT_TYPE
@@ -26,7 +27,7 @@ _CHECK_BY_ERROR = {"": "redis", "LOADING": "redis", "READONLY": "primary", "MAST
 
 # Redis rejects this script exactly when it would reject real work. If it does run, it fails authentication and
 # writes nothing.
-_PROBE = ScriptCall("job_create", ("", "", "", "", "", "", "-", "-", "", "", "", ""))
+_PROBE = ScriptCall("job_create", CallHeader(identity=""))
 
 
 def build_routes(service: ToolService, *, open_metrics: bool) -> list[BaseRoute]:

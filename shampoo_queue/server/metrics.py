@@ -21,7 +21,7 @@ from prometheus_client.registry import Collector
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.stats import UNFINISHED_STATUSES, JobCounts, count_jobs
+from shampoo_queue.operations.stats import FINISHED_STATUSES, UNFINISHED_STATUSES, JobCounts, count_jobs
 from shampoo_queue.server.backend import MAX_PROFILES, read_redis_info
 from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.version import __version__
@@ -107,6 +107,9 @@ class _QueueCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         yield GaugeMetricFamily("shampoo_up", "1 if every profile could be read, otherwise 0.", int(self._up))
         jobs = GaugeMetricFamily("shampoo_jobs", "Unfinished jobs.", labels=("profile", "kind", "status"))
+        finished = GaugeMetricFamily(
+            "shampoo_finished_jobs", "Finished jobs that are still stored.", labels=("profile", "kind", "status")
+        )
         oldest = GaugeMetricFamily(
             "shampoo_oldest_queued_seconds", "Wait time of the oldest claimable job.", labels=("profile", "kind")
         )
@@ -121,10 +124,12 @@ class _QueueCollector(Collector):
             for kind, rows in rows_by_kind.items():
                 for status in UNFINISHED_STATUSES:
                     jobs.add_metric((profile, kind, status), sum(row[status] for row in rows))
+                for status in FINISHED_STATUSES:
+                    finished.add_metric((profile, kind, status), sum(row[status] for row in rows))
                 oldest.add_metric((profile, kind), max(row["oldest_seconds"] for row in rows))
             damaged.add_metric((profile,), snapshot.counts.damaged or 0)
             partial.add_metric((profile,), int(snapshot.counts.partial))
-        yield from (jobs, oldest, damaged, partial)
+        yield from (jobs, finished, oldest, damaged, partial)
         # Profiles share one Redis. On a cluster, this reports the first profile's node.
         first = next(iter(self._snapshots.values()), None)
         if first and first.redis_info:
@@ -134,7 +139,10 @@ class _QueueCollector(Collector):
 def _collect_redis_metrics(info: Mapping[str, str]) -> Iterator[Metric]:
     for name, description, field in _REDIS_GAUGES:
         yield GaugeMetricFamily(name, description, decode_int(info.get(field, "")))
-    evalsha = dict(part.split("=", 1) for part in info.get("cmdstat_evalsha", "").split(",") if "=" in part)
-    calls, microseconds = decode_int(evalsha.get("calls", "")), decode_int(evalsha.get("usec", ""))
+    calls = microseconds = 0
+    for command in ("fcall", "evalsha"):
+        usage = dict(part.split("=", 1) for part in info.get(f"cmdstat_{command}", "").split(",") if "=" in part)
+        calls += decode_int(usage.get("calls", ""))
+        microseconds += decode_int(usage.get("usec", ""))
     yield CounterMetricFamily("shampoo_redis_script_calls", "Scripts run by Redis.", calls)
     yield CounterMetricFamily("shampoo_redis_script_seconds", "Time Redis spent running scripts.", microseconds / 1e6)

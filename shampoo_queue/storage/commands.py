@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
-from enum import Enum, auto
+from enum import Enum
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -19,19 +19,14 @@ MAX_BATCH_BYTES = 2**20
 class Effect(Enum):
     """What a successful script call did, which decides whether its reply waits for a durability check."""
 
-    WRITTEN = auto()
-    REPLAYED = auto()  # some or all of the result was written by an earlier call
-    UNCHANGED = auto()
+    WRITTEN = b"written"
+    REPLAYED = b"replayed"  # some or all of the result was written by an earlier call
+    UNCHANGED = b"unchanged"
 
 
-def always_written(_reply: Any) -> Effect:
-    """Classify every reply as a new write."""
-    return Effect.WRITTEN
-
-
-def always_unchanged(_reply: Any) -> Effect:
-    """Classify the replies of a script whose writes are safe to lose, such as waiter registrations."""
-    return Effect.UNCHANGED
+def effect_of(reply: Any) -> Effect:
+    """Return the effect that the reply of a writing script starts with."""
+    return Effect(reply[0])
 
 
 @dataclass(slots=True)
@@ -43,14 +38,12 @@ class ScriptCall:
         arguments: Its ``ARGV``.
         request_id: Reported in errors, so that the caller can retry.
         unanswered: Set by the transport when an attempt got no reply. That copy may still reach the server later.
-        classify: Returns the effect of a successful reply. Not used for scripts flagged ``no-writes``.
     """
 
     script: str
     arguments: tuple[str | bytes, ...]
     request_id: str | None = None
     unanswered: bool = False
-    classify: Callable[[Any], Effect] = always_written
 
 
 @dataclass(slots=True)
@@ -126,8 +119,3 @@ def split_batches(items: Iterable[T], size_of: Callable[[T], int], max_items: in
         batch_size += size
     if batch:
         yield batch
-
-
-def encoded_size(arguments: Iterable[str | bytes]) -> int:
-    """Return an upper bound on the arguments' size in UTF-8 bytes, without encoding them."""
-    return sum(len(argument) if argument.isascii() else 4 * len(argument) for argument in arguments)

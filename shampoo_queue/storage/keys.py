@@ -1,4 +1,4 @@
-"""The table of Redis keys, and the functions that build their names in Python and in Lua.
+"""The table of Redis keys, and the function that builds their names.
 
 Every key starts with ``shampoo:{profile}:``. The braces are a hash tag, so a profile lives in one cluster slot. Profile
 names cannot contain braces, so no later part of a key can change its slot.
@@ -12,7 +12,7 @@ import re
 from dataclasses import dataclass
 
 # Version of the storage layout. Clients reject a profile that stores any other number.
-SCHEMA = 3
+SCHEMA = 4
 
 PROFILE = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
 
@@ -30,19 +30,12 @@ class Key:
         """Return the family's pattern for documentation, such as ``job:<job_id>``."""
         return ":".join((self.name, *(f"<{part}>" for part in self.parts)))
 
-    def lua(self) -> str:
-        """Return the source of the Lua function ``key_<name>``, which builds a key of this family."""
-        arguments = [f"a{n}" for n in range(1, len(self.parts) + 1)]
-        terms = [f"P .. '{self.name}'"]
-        for n, argument in enumerate(arguments, 1):
-            terms.append("':'")
-            terms.append(argument if n == len(arguments) else f"escaped({argument})")
-        return f"local function key_{self.name}({', '.join(arguments)}) return {' .. '.join(terms)} end"
 
+_QUEUE = ("project", "kind")
 
 KEYS = (
-    Key("profile", "hash", (), "newest event number (`seq`), hash chain digest (`head`), counters and settings"),
-    Key("history", "stream", (), "every state change, oldest first; entry IDs are `<event number>-0`"),
+    Key("profile", "hash", (), "schema, settings, control flags, queue `offset`, `next_due` and retention progress"),
+    Key("history", "stream", (), "every state change, oldest first; entry IDs are `0-<event number>`"),
     Key("principal", "hash", ("client_id",), "state, conductor flag, and a field `grant:<project>` per grant"),
     Key("principals", "zset", (), "client IDs, scored by creation event number"),
     Key("joined", "hash", ("client_id",), "a principal's quorums: quorum ID to project"),
@@ -54,39 +47,42 @@ KEYS = (
     Key("tokens", "zset", (), "token IDs, scored by creation event number"),
     Key("job", "hash", ("job_id",), "a job, without its payload"),
     Key("jobs_of", "zset", ("lane_id",), "a lane's job IDs, scored by creation event number"),
-    Key("payload", "string", ("job_id",), "a job's payload, verbatim; absent if empty"),
+    Key("payload", "string", ("job_id",), "a job's payload, verbatim"),
+    Key("queues", "zset", (), "`<project>:<kind>` of every queue that has jobs in any state, in lexical order"),
+    Key("ready", "zset", _QUEUE, "claimable job IDs and group markers (`@<group>`), by priority and then arrival"),
+    Key("kinds", "zset", ("project",), "kinds with a `ready` queue, scored by a lower bound of its first score"),
+    Key("rotation", "zset", ("kind",), "projects with a `ready` queue of the kind (empty: any), in round-robin order"),
+    Key("delayed", "zset", _QUEUE, "delayed jobs, scored by due time"),
+    Key("leases", "zset", _QUEUE, "claimed jobs with attempts left, scored by lease expiry"),
+    Key("last_leases", "zset", _QUEUE, "claimed jobs on their last attempt, scored by lease expiry"),
+    Key("timers", "zset", (), "`<project>:<kind>`, scored by a lower bound of its next due time or lease expiry"),
+    Key("expired", "zset", _QUEUE, "the jobs in `ready` and `grouped` whose lease expired, scored by when it did"),
+    Key("exhausted", "zset", _QUEUE, "unfinished jobs with no attempt and no lease left, scored by when that happened"),
+    Key("failed", "zset", _QUEUE, "failed jobs, scored by last event number"),
+    Key("damaged", "zset", (), "corrupt jobs, scored by when they were quarantined"),
+    Key("grouped", "zset", (*_QUEUE, "group"), "a group's waiting jobs, scored as in `ready`"),
+    Key("group_leases", "set", ("project", "group"), "the jobs that hold a group's slots"),
+    Key("group_blocked", "zset", ("project", "group"), "kinds that have no marker in `ready` while the group is full"),
+    Key("unblocking", "hash", (), "`<project>:<group>` to a cursor in `group_blocked`, while markers are restored"),
     Key(
-        "ready",
-        "zset",
-        ("project", "kind"),
-        "jobs with attempts left, as `<seq>:<job_id>`, scored by when they become claimable",
+        "counts",
+        "hash",
+        ("project",),
+        "`jobs`, `bytes`, `finished`, `finished_bytes`, `completed:<kind>`, `grouped:<kind>` and `markers:<kind>`",
     ),
-    Key("kinds", "zset", ("project",), "kinds in `ready`, as `<seq>:<kind>`, scored by their earliest entry"),
-    Key("projects", "zset", (), "projects in `kinds`, as `<seq>:<project>`, scored by their earliest entry"),
-    Key("projects_of", "zset", ("kind",), "projects with this kind in `ready`, scored by their earliest entry"),
-    Key("turns", "hash", (), "round-robin order: project to the event number of its latest claim"),
-    Key("exhausted", "zset", (), "unfinished jobs with no attempts left, scored by when the last lease expires"),
-    Key("damaged", "zset", (), "corrupt jobs, scored by when a claim quarantined them"),
-    Key("backlog", "hash", (), "number (`jobs:<project>`) and payload size (`bytes:<project>`) of unfinished jobs"),
     Key("kind", "hash", ("kind",), "a kind's concurrency limit (empty if removed) and whether it is paused"),
     Key("limits", "hash", (), "kind to its effective concurrency limit; 0 while paused"),
     Key("project", "hash", ("project",), "a project's settings: max_jobs, max_bytes, drained"),
     Key("holder", "hash", ("holder",), "a holder's settings: drained"),
     Key("drained", "hash", (), "active drains: `principal:<client_id>`, `holder:<holder>`, `project:<project>`"),
-    Key("running", "zset", ("kind",), "claimed jobs of a kind, scored by lease expiry; includes expired leases"),
-    Key("waiting", "zset", ("kind",), "waiters for a kind (empty: any kind), scored by registration expiry"),
-    Key("waiter", "hash", ("waiter",), "a waiter's client ID, holder, `kind:<kind>` fields and watched job; has a TTL"),
-    Key("wake", "list", ("waiter",), "a waiter's wake-up notification; has a TTL"),
-    Key("watched", "zset", (), "sequence numbers of jobs due soon, scored by when a waiter will poll; has a TTL"),
+    Key("running", "hash", ("kind",), "for a kind in `limits`: project to its number of leases, and `*` to their sum"),
+    Key("waiting", "zset", ("kind",), "`<waiter> <client_id>` for a kind (empty: any), scored by expiry; has a TTL"),
+    Key("waiter", "hash", ("waiter",), "a waiter's client ID and kinds, or the kind it was woken for; has a TTL"),
+    Key("wake", "list", ("waiter",), "a waiter's notifications: `work` or `timer`; has a TTL"),
+    Key("sleepers", "zset", (), "waiters, scored by the time of their next poll; has a TTL"),
     Key("lane", "hash", ("lane_id",), "a lane"),
     Key("lanes", "zset", ("state", "scope", "name"), "lane IDs by seq, per state and scope (all, project or quorum)"),
-    Key(
-        "newest",
-        "zset",
-        (),
-        "quorum IDs, scored by their newest lane's seq; member '' counts the indexed lanes, and the index is "
-        "ignored while that count is wrong",
-    ),
+    Key("newest", "zset", (), "quorum IDs, scored by their newest lane's seq"),
     Key("carried", "zset", (), "`<family>:<entity_id>` with trimmed events, scored by the newest of those events"),
     Key("checkpoint", "hash", (), "`<family>:<entity_id>` to its state as of the trimmed history"),
     Key("maintenance", "string", (), "the maintenance lock; has a TTL"),
@@ -117,17 +113,6 @@ def build_key(profile: str, name: str, *parts: str) -> str:
     return prefix(profile) + ":".join((name, *escaped, last) if parts else (name,))
 
 
-ESCAPED_LUA = """local function escaped(text)
-  if not text:find('[%%:]') then return text end
-  return (text:gsub('[%%:]', { ['%'] = '%25', [':'] = '%3A' }))
-end"""
-
-
-def lua_functions(body: str) -> str:
-    """Return the source of the key functions that ``body`` calls. Unused ones would cost time on every run."""
-    called = set(re.findall(r"\bkey_(\w+)", body))
-    used = [key for key in KEYS if key.name in called]
-    lines = ["local P = KEYS[1]:sub(1, -8) -- the profile's prefix: KEYS[1] is its key `profile`"]
-    if any(len(key.parts) > 1 for key in used):
-        lines.append(ESCAPED_LUA)
-    return "\n".join(lines + [key.lua() for key in used]) + "\n"
+def unescape(part: str) -> str:
+    """Restore a key part that `build_key` escaped."""
+    return part.replace("%3A", ":").replace("%25", "%")

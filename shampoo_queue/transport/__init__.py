@@ -2,6 +2,7 @@
 
 - Where to connect: `urls`, `topology`, and `embedded` with its `supervisor`.
 - What to send, without I/O: `executor` runs the retry loop under the rules in `retry`. Each attempt is a `pipeline`,
-  which adds the `durability` and `rollback` checks. `scripts` loads the Lua; `handshake` checks the server.
+  which adds the `durability` and `rollback` checks. `handshake` checks the server.
+- The Lua: `scripts` links it, and `scripting` chooses between FCALL and EVALSHA.
 - The I/O itself: `sync_io` and `async_io`.
 """

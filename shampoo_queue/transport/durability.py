@@ -65,7 +65,7 @@ class DurabilityCheck:
 
     def __init__(self, level: DurabilityLevel, profile: str, max_block_seconds: float) -> None:
         self._level = level
-        self._no_op_write = ("HINCRBY", keys.build_key(profile, "profile"), "history_bytes", "0")
+        self._no_op_write = ("HINCRBY", keys.build_key(profile, "profile"), "schema", "0")
         if level.replicas:
             timeout_ms = max(1, round(min(level.seconds, max_block_seconds) * 1000))
             self._confirm: tuple[str, ...] = ("WAIT", str(level.replicas), str(timeout_ms))
@@ -109,8 +109,6 @@ class DurabilityCheck:
             not_durable = NotDurable(message, request_id=call.request.request_id)
             not_durable.result = call.reply
             return not_durable
-        if not isinstance(call.reply, list):
-            return call.reply
         confirmed = DurableReply(call.reply)
         confirmed.durability = self._level.name
         return confirmed

@@ -35,6 +35,7 @@ from shampoo_queue.transport.handshake import READ_SETTINGS, check_schema, check
 from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command, pack_command
 from shampoo_queue.transport.retry import Call
 from shampoo_queue.transport.rollback import Rollback, RollbackDetector
+from shampoo_queue.transport.scripting import Scripting
 from shampoo_queue.transport.topology import Node, Route
 
 log = logging.getLogger("shampoo_queue")
@@ -65,6 +66,7 @@ class Executor:
         self.retry_seconds = retry_seconds
         self.warnings: list[str] = []
         self.schema = 0
+        self.scripting = Scripting(route.in_memory)
         # A blocking command must return before the socket times out.
         self._max_block_seconds = 0.8 * (route.socket_timeout or float("inf"))
         self._durability = None if level.name == "memory" else DurabilityCheck(level, profile, self._max_block_seconds)
@@ -196,6 +198,10 @@ class Executor:
         """Decide which failed calls to retry, then wait and look for the server again if it was unavailable."""
         outage, longest_delay = None, 0.0
         for call in failed:
+            if call.script and isinstance(call.request, ScriptCall) and self.scripting.fall_back(call):
+                call.as_function = call.load_script = call.sent = False
+                call.data = self._encode_script(call.request, call.script, as_function=False)
+                continue
             error = call.reply
             delay = call.next_delay() or 0.0
             longest_delay = max(longest_delay, delay)
@@ -211,13 +217,16 @@ class Executor:
         if not isinstance(request, ScriptCall):
             return Call(request, None, self._encode(request), deadline)
         script = scripts.script(request.script, scripts.folder_overrides.get(self.profile))
-        if self.route.in_memory:
-            script = script.plain
+        as_function = self.scripting.uses_functions
+        data = self._encode_script(request, script, as_function)
+        return Call(request, script, data, deadline, outcome_unknown=request.unanswered, as_function=as_function)
+
+    def _encode_script(self, request: ScriptCall, script: scripts.Script, as_function: bool) -> bytes:
+        command = ("FCALL", script.function) if as_function else ("EVALSHA", script.sha)
         try:
-            data = pack_command(("EVALSHA", script.sha, *self._script_keys, *request.arguments))
+            return pack_command((*command, *self._script_keys, *request.arguments))
         except (TypeError, UnicodeError) as error:
             raise log_internal_error(script.name, str(error), request.request_id) from error
-        return Call(request, script, data, deadline, outcome_unknown=request.unanswered)
 
     def _encode(self, request: Command | BlockingPop) -> bytes:
         if isinstance(request, Command):

@@ -9,7 +9,7 @@ from typing import Any
 import hiredis
 from redis.exceptions import ResponseError
 
-from shampoo_queue.storage.commands import Effect, ScriptCall
+from shampoo_queue.storage.commands import Effect, effect_of
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import TRANSIENT_ERRORS, Call, error_code
 from shampoo_queue.transport.rollback import RollbackDetector
@@ -73,7 +73,7 @@ class Pipeline:
             else:
                 yield READ
                 self._accept(self._awaiting[0], self._reply)
-                self._awaiting.popleft()  # only now, so that `fail` still finds the call if its classifier raises
+                self._awaiting.popleft()  # only now, so that `fail` still finds the call if its reply is malformed
         if self._durability and self._unconfirmed:
             yield from self._confirm(self._durability)
         self.reusable = not self._must_reconnect
@@ -96,15 +96,17 @@ class Pipeline:
         self._awaiting.clear()
 
     def _prepare_first_batch(self) -> list[bytes]:
-        """Drop calls that were cancelled or expired while connecting. Return the SCRIPT LOADs that the rest need."""
-        loads = {}
+        """Drop calls that were cancelled or expired while connecting. Return the commands that load missing code."""
+        loads = set()
         for call in self.calls:
             if call.cancelled or (call.failures and not call.check_deadline()):
                 self._awaiting.remove(call)
                 self._resolve(call, call.reply)
             elif call.load_script and call.script:
-                loads[call.script.sha] = encode_command(("SCRIPT", "LOAD", call.script.text))
-        return [*loads.values()]
+                script = call.script
+                # Without REPLACE: if another client was first, the server rejects the library before compiling it.
+                loads.add(("FUNCTION", script.library.text) if call.as_function else ("SCRIPT", script.text))
+        return [encode_command((command, "LOAD", text)) for command, text in loads]
 
     def _take_batch(self, batches: Iterator[list[Call]]) -> list[Call]:
         batch = next(batches, []) if len(self.calls) < MAX_CALLS else []
@@ -114,9 +116,8 @@ class Pipeline:
 
     def _accept(self, call: Call, reply: Any) -> None:
         """Resolve a call, unless its reply reports a write that must be confirmed first."""
-        request = call.request
-        if self._durability and call.writes and isinstance(request, ScriptCall) and not isinstance(reply, Exception):
-            effect = request.classify(reply)
+        if self._durability and call.writes and not isinstance(reply, Exception):
+            effect = effect_of(reply)
             if effect is not Effect.UNCHANGED:
                 self._replayed |= effect is Effect.REPLAYED or call.outcome_unknown
                 call.reply = reply
@@ -126,9 +127,9 @@ class Pipeline:
 
     def _confirm(self, durability: DurabilityCheck) -> Iterator[bytes | None]:
         known = self._detector.position
-        commands = [self._detector.read_sequence, *durability.commands(self._replayed)]
-        sequence, *replies = yield from self._round_trip(commands)
-        self._detector.advance(known, sequence)
+        commands = [self._detector.read_newest, *durability.commands(self._replayed)]
+        newest, *replies = yield from self._round_trip(commands)
+        self._detector.advance(known, newest)
         for call in self._unconfirmed:
             self._resolve(call, durability.evaluate(call, replies))
         self._unconfirmed.clear()

@@ -1,11 +1,12 @@
 """Classify failed attempts and decide whether and when to retry.
 
-A retry sends the same bytes, and so the same request ID, which lets the script recognize a duplicate.
+A retry sends the same arguments, and so the same request ID, which lets the script recognize a duplicate.
 """
 
 from __future__ import annotations
 
 import random
+import re
 from dataclasses import dataclass
 from typing import Any
 
@@ -35,6 +36,7 @@ TRANSIENT_ERRORS = {
     "UNBLOCKED": "it has become a replica",
     "PAUSED": "an operator paused this profile",
     "NOSCRIPT": "its scripts are flushed faster than they load",
+    "NOFUNCTION": "its function library is missing and could not be loaded; see `shampoo scripts load`",
 }
 # The command did not run, and waiting a few seconds will not help.
 PERSISTENT_ERRORS = {
@@ -43,9 +45,10 @@ PERSISTENT_ERRORS = {
     "NOAUTH": "it requires a password",
     "WRONGPASS": "it rejected the user name or password",
     "NOPERM": "the Redis user lacks a permission; see ACL LOG",
+    "NOFCALL": "it lacks FCALL or denies it to this Redis user; see SHAMPOO_SCRIPTING",
     "CLOSED": "the client was closed",
 }
-ACCESS_ERRORS = ("NOAUTH", "WRONGPASS", "NOPERM")
+ACCESS_ERRORS = ("NOAUTH", "WRONGPASS", "NOPERM", "NOFCALL")
 _REASONS = TRANSIENT_ERRORS | PERSISTENT_ERRORS
 
 # Errors that are complete replies. redis-py files the last two under connection errors.
@@ -71,13 +74,19 @@ _CODES_BY_CLASS: dict[type[BaseException], str] = {
     exceptions.NoScriptError: "NOSCRIPT",
     ClientClosedError: "CLOSED",
 }
-_ACL_DENIED_IN_SCRIPT = ("The user executing the script can't", "ACL failure in script")
+# Errors that have no code of their own.
+_CODES_BY_MESSAGE = re.compile(
+    r"(?P<NOPERM>The user executing the script can't|ACL failure in script)"
+    r"|(?P<NOFUNCTION>Function not found)"
+    r"|(?P<NOFCALL>(unknown command|unsupported command|.*no permissions to run the) \W?fcall)",
+    re.IGNORECASE,
+)
 
 
 def error_code(error: BaseException) -> str:
-    """Return the first word of a Redis error, such as ``OOM``."""
-    if str(error).startswith(_ACL_DENIED_IN_SCRIPT):
-        return "NOPERM"
+    """Return the code of a Redis error, which is usually its first word, such as ``OOM``."""
+    if match := _CODES_BY_MESSAGE.match(str(error)):
+        return str(match.lastgroup)
     return _CODES_BY_CLASS.get(type(error)) or str(error).partition(" ")[0]
 
 
@@ -99,7 +108,8 @@ class Call:
         reply: The latest attempt's reply or error. Errors are final once they are a `ShampooError`.
         sent: Whether the latest attempt may have reached the server.
         outcome_unknown: Whether any attempt may have run without its reply being received.
-        load_script: Whether to send SCRIPT LOAD first.
+        as_function: Whether ``data`` is an FCALL.
+        load_script: Whether to send FUNCTION LOAD or SCRIPT LOAD first.
         failures: The number of attempts that failed because the server was unavailable.
         timed_out: Whether the call failed for good because the deadline passed.
         cancelled: Whether the caller has stopped waiting, so that the call must not be sent.
@@ -112,6 +122,7 @@ class Call:
     reply: Any = None
     sent: bool = False
     outcome_unknown: bool = False
+    as_function: bool = False
     load_script: bool = False
     failures: int = 0
     timed_out: bool = False
@@ -131,7 +142,7 @@ class Call:
         """Record a failed attempt. Return the seconds until the retry, or None after making the error final."""
         code = error_code(self.reply)
         sent, self.sent = self.sent, False
-        if code == "NOSCRIPT" and not self.load_script:
+        if code in ("NOSCRIPT", "NOFUNCTION") and not self.load_script:
             self.load_script = True
             return 0.0
         if code not in _REASONS:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_counter, decode_info
+from shampoo_queue.storage.codec import decode_info
 from shampoo_queue.transport.retry import error_code
 
 log = logging.getLogger("shampoo_queue")
@@ -51,10 +51,9 @@ class Rollback:
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """The newest event number seen, and one recent history entry. ``generation`` counts earlier rollbacks."""
+    """The number and fields of the newest event seen. ``generation`` counts earlier rollbacks."""
 
     sequence: int = 0
-    entry_id: str = "0-0"
     entry_fields: list[bytes] | None = None
     epoch: str = ""
     generation: int = 0
@@ -79,7 +78,9 @@ class RollbackDetector:
     def __init__(self, profile: str, enabled: bool) -> None:
         self.rollbacks: list[Rollback] = []
         self.position = Position()
-        self.read_sequence: tuple[str, ...] = ("HMGET", keys.build_key(profile, "profile"), "seq")
+        self._history = keys.build_key(profile, "history")
+        # Trimming always keeps the newest event.
+        self.read_newest: tuple[str, ...] = ("XREVRANGE", self._history, "+", "-", "COUNT", "1")
         self._profile = profile
         self._enabled = enabled
         self._checked: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -90,13 +91,9 @@ class RollbackDetector:
 
     def begin_check(self, connection: Any) -> Check:
         """Return a check whose commands are to be sent on this connection."""
-        known, history = self.position, keys.build_key(self._profile, "history")
-        commands = [
-            self.read_sequence,
-            ("XREVRANGE", history, "+", "-", "COUNT", "1"),
-            ("XRANGE", history, known.entry_id, known.entry_id),
-            ("INFO", "replication"),
-        ]
+        known = self.position
+        entry_id = f"0-{known.sequence}"
+        commands = [self.read_newest, ("XRANGE", self._history, entry_id, entry_id), ("INFO", "replication")]
         return Check(connection, known, commands)
 
     def finish_check(self, check: Check, replies: list[Any]) -> None:
@@ -106,7 +103,7 @@ class RollbackDetector:
                 self._enabled = False
                 log.warning("profile %s: rollback detection is off: this Redis user lacks a permission", self._profile)
             return
-        sequence, newest_entry, known_entry, info = replies
+        newest_entry, known_entry, info = replies
         replication = decode_info(info)
         if replication.get("role") in ("slave", "replica"):  # it may simply be lagging
             return
@@ -114,7 +111,7 @@ class RollbackDetector:
         check.connection.register_connect_callback(self._forget)
 
         known, epoch = check.known, replication.get("master_replid", "")
-        current = Position(decode_counter(sequence), *_decode_entry(newest_entry), epoch, known.generation)
+        current = Position(*_decode_entry(newest_entry), epoch, known.generation)
         _, fields = _decode_entry(known_entry)
         rewritten = fields is not None and fields != known.entry_fields  # a missing entry may have been trimmed
         with _lock:
@@ -128,11 +125,11 @@ class RollbackDetector:
         self._report(known, current)
 
     def advance(self, known: Position, reply: Any) -> None:
-        """Record the reply to `read_sequence`. ``known`` is the position before that command was sent."""
-        sequence = decode_counter(reply)
+        """Record the reply to `read_newest`. ``known`` is the position before that command was sent."""
+        sequence, fields = _decode_entry(reply)
         with _lock:
             if self.position.generation == known.generation and sequence > self.position.sequence:
-                self.position = replace(self.position, sequence=sequence)
+                self.position = replace(self.position, sequence=sequence, entry_fields=fields)
 
     def _forget(self, connection: Any) -> None:
         self._checked.discard(connection)
@@ -154,9 +151,9 @@ class RollbackDetector:
         )
 
 
-def _decode_entry(reply: Any) -> tuple[str, list[bytes] | None]:
-    """Return the ID and fields of the only entry in a stream range. The fields are None if the range is empty."""
-    if not reply:
-        return "0-0", None
+def _decode_entry(reply: Any) -> tuple[int, list[bytes] | None]:
+    """Return the number and fields of the only entry in a stream range, or 0 and None if there is none."""
+    if not reply or isinstance(reply, Exception):
+        return 0, None
     ((entry_id, fields),) = reply
-    return entry_id.decode(), fields
+    return int(entry_id.partition(b"-")[2]), fields

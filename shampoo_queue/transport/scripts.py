@@ -1,110 +1,172 @@
-"""Load Lua scripts and combine them with the shared modules listed in their headers.
+"""Link the Lua modules into a Redis Function library, and into standalone scripts for EVALSHA.
 
-A composed script consists of its ``#!lua`` line, the constants and key functions it uses, its modules, and its body.
+Redis has no ``require``, so each file is wrapped in a function, which runs when the module is first required. A library
+keeps its modules between calls; a standalone script builds them again on every call.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cache, cached_property
 from pathlib import Path
 
-from shampoo_queue.contract import limit
+from shampoo_queue.contract import LIMITS
 from shampoo_queue.storage import keys
 
-# Shared modules in load order. Each may use the ones before it.
-PIECES = (
-    "clock",
-    "call",
-    "operator",
-    "profile",
-    "unpaused",
-    "token",
-    "caller",
-    "replay",
-    "event_lookup",
-    "event",
-    "count",
-    "create",
-    "ended",
-    "ready",
-    "waiter",
-    "wake",
-    "wake_all",
-    "gather",
-    "running",
-    "claimable",
-    "anywhere",
-    "job",
-    "sound",
-    "ending",
-    "release",
-    "give_back",
-    "claim",
-    "inspect",
-    "lane",
-    "newest",
-    "scope",
-    "visible",
-    "job_record",
-    "covered",
-    "exhausted",
-)
-
-_LIMITS_IN_LUA = {
-    "MAX_ATTEMPTS": "attempts",
-    "MAX_GRANTS": "grants",
-    "MAX_PARTICIPANTS": "participants",
-    "STAR_PROJECTS": "star_projects",
-    "REPLAY_LIBRARY": "replay_library",
-    "REPLAY_CALLER": "replay_caller",
-    "REPLAY_SHELF": "replay_bucket",
-    "LIMITED_KINDS": "limited_kinds",
-    "WAIT_LOOK": "wait_poll",
-    "WAIT_STAY": "waiter_ttl",
-    "MAX_DRAINED": "drained",
-}
-# Constants, each defined in the scripts that mention it.
-NUMBERS_IN_LUA = {**{lua: limit(name) for lua, name in _LIMITS_IN_LUA.items()}, "SCHEMA": keys.SCHEMA}
+LIBRARY_NAME = re.compile(r"shampoo_[0-9a-f]{12}")
 
 # Profiles whose scripts this process loads from another folder. Tests use it to substitute the clock.
 folder_overrides: dict[str, Path | None] = {}
 
-_MODULES_LINE = re.compile(r"^-- Pieces: +(.+(?:\n-- {10}.+)*)$", re.MULTILINE)
+_MODULE_FOLDERS = ("lib", "engine")
+_REQUIRE = re.compile(r"\brequire\('([\w.]+)'\)")
+_FLAGS = re.compile(r"^-- Flags: +(none|allow-oom|no-writes)\b", re.MULTILINE)
+
+_DEFINE_REQUIRE = """\
+local sources, loaded = {}, {}
+local function require(name)
+  loaded[name] = loaded[name] or sources[name]()
+  return loaded[name]
+end"""
+
+# Modules cannot be built while a library loads, because Redis hides `redis.call` and the standard library then.
+_DEFINE_REGISTER = """\
+local function register(name, module, flags)
+  local run
+  redis.register_function({ function_name = name, flags = flags, callback = function(keys, args)
+    if not run then run = require(module) end
+    return run(keys, args)
+  end })
+end"""
+
+
+class LinkError(Exception):
+    """The Lua sources cannot be linked."""
+
+
+@dataclass(frozen=True)
+class Module:
+    """A Lua file, named as in ``require``."""
+
+    name: str
+    text: str
+
+    @cached_property
+    def code(self) -> dict[int, str]:
+        """The lines by number, without blank lines and comment lines."""
+        lines = enumerate(map(str.strip, self.text.splitlines()), 1)
+        return {number: line for number, line in lines if line and not line.startswith("--")}
+
+    @cached_property
+    def requires(self) -> list[str]:
+        """The names of the modules that this one requires directly."""
+        return _REQUIRE.findall("\n".join(self.code.values()))
+
+
+class Library:
+    """All scripts in a folder, as a Redis Function library.
+
+    Attributes:
+        scripts: The scripts by name, which is the stem of their file.
+        digest: A hash of the code. It is part of every name on the server, so that versions can run side by side.
+        name: The library's name on the server.
+        text: The argument of FUNCTION LOAD.
+    """
+
+    def __init__(self, source: Path) -> None:
+        limits = ", ".join(f"{name} = {limit.value}" for name, limit in LIMITS.items())
+        self.modules = {"limits": Module("limits", f"return {{ schema = {keys.SCHEMA}, {limits} }}")}
+        self.scripts: dict[str, Script] = {}
+        for path in sorted(source.glob("*/*.lua")):
+            module = Module(f"{path.parent.name}.{path.stem}", path.read_text("utf-8"))
+            self.modules[module.name] = module
+            if path.parent.name not in _MODULE_FOLDERS:
+                self._add_script(path.stem, module)
+        self.resolve(self.modules)
+        self.digest = _sha1(self._link(""))[:12]
+        self.name = f"shampoo_{self.digest}"
+        self.text = self._link(self.digest)
+
+    def resolve(self, roots: Iterable[str]) -> list[Module]:
+        """Return the named modules and all their dependencies. Raise `LinkError` for a cycle or a missing module."""
+        resolved: dict[str, Module] = {}
+
+        def visit(name: str, path: tuple[str, ...]) -> None:
+            if name in path or name not in self.modules:
+                problem = "require cycle" if name in path else "missing module"
+                raise LinkError(f"{problem}: {' -> '.join((*path, name))}")
+            if name not in resolved:
+                for dependency in self.modules[name].requires:
+                    visit(dependency, (*path, name))
+                resolved[name] = self.modules[name]
+
+        for root in roots:
+            visit(root, ())
+        return list(resolved.values())
+
+    def _add_script(self, name: str, module: Module) -> None:
+        header = _FLAGS.search(module.text)
+        if not header:
+            raise LinkError(f"{module.name} needs a header line '-- Flags: none', 'allow-oom' or 'no-writes'")
+        if name in self.scripts:
+            raise LinkError(f"two scripts are named {name}")
+        self.scripts[name] = Script(name, module.name, "" if header[1] == "none" else header[1], self)
+
+    def _link(self, digest: str) -> str:
+        footer = [_DEFINE_REGISTER]
+        for entry in self.scripts.values():
+            flags = f"'{entry.flags}'" if entry.flags else ""
+            footer.append(f"register('{entry.name}_{digest}', '{entry.module}', {{{flags}}})")
+        return _link(f"#!lua name=shampoo_{digest}", self.modules.values(), footer)
 
 
 @dataclass(frozen=True)
 class Script:
-    """A composed script. ``origin`` has the source file and line number of each line of ``text``."""
+    """An entry point. ``flags`` is ``allow-oom``, ``no-writes`` or empty."""
 
     name: str
-    text: str
-    origin: tuple[tuple[str, int], ...]
+    module: str
+    flags: str
+    library: Library
+
+    @cached_property
+    def function(self) -> str:
+        """The name that FCALL takes."""
+        return f"{self.name}_{self.library.digest}"
+
+    @cached_property
+    def writes(self) -> bool:
+        """Whether the script may write."""
+        return self.flags != "no-writes"
+
+    @cached_property
+    def modules(self) -> list[Module]:
+        """The script's own module and all its dependencies."""
+        return self.library.resolve([self.module])
+
+    @cached_property
+    def text(self) -> str:
+        """The argument of SCRIPT LOAD."""
+        shebang = f"#!lua flags={self.flags}" if self.flags else "#!lua"
+        return _link(shebang, self.modules, [f"return require('{self.module}')(KEYS, ARGV)"])
 
     @cached_property
     def sha(self) -> str:
         """The digest that EVALSHA takes."""
-        return hashlib.sha1(self.text.encode(), usedforsecurity=False).hexdigest()
-
-    @cached_property
-    def plain(self) -> Script:
-        """This script with its ``#!lua`` line commented out, because fakeredis rejects that line."""
-        return Script(self.name, "--" + self.text, self.origin)
-
-    @cached_property
-    def writes(self) -> bool:
-        """Whether the script lacks the ``no-writes`` flag."""
-        return "no-writes" not in self.text.partition("\n")[0]
+        return _sha1(self.text)
 
     def locate(self, message: str) -> str:
-        """Map the ``user_script:N`` in an error message to ``file:line``. Fall back to the script's file name."""
-        match = re.search(r"user_script:(\d+)", message)
-        if match and 0 < int(match[1]) <= len(self.origin):
-            file, line = self.origin[int(match[1]) - 1]
-            return f"{file}:{line}"
-        return f"{self.name}.lua"
+        """Map the line number in a Lua error to ``file:line``. Fall back to the script's file."""
+        if match := re.search(r"user_(script|function):(\d+)", message):
+            index = int(match[2]) - len(_link("", [], []).splitlines()) - 1
+            for module in self.modules if match[1] == "script" else self.library.modules.values():
+                if 1 <= index <= len(module.code):
+                    return f"{_file_name(module.name)}:{list(module.code)[index - 1]}"
+                index -= len(_wrap(module))
+        return _file_name(self.module)
 
 
 def folder() -> Path:
@@ -113,36 +175,42 @@ def folder() -> Path:
     return packaged if packaged.is_dir() else Path(__file__).parents[2] / "lua"
 
 
-@cache
+def library(source: Path | None = None) -> Library:
+    """Return the library of the files in ``source``, by default `folder`. It is linked only once."""
+    return _cached_library(source)
+
+
 def script(name: str, source: Path | None = None) -> Script:
-    """Compose the script ``name`` from the files in ``source``, by default `folder`."""
-    source = source or folder()
-    body = (source / f"{name}.lua").read_text("utf-8")
-    match = _MODULES_LINE.search(body)
-    required = re.findall(r"\w+", match[1]) if match else []
-    modules = {module: (source / f"_{module}.lua").read_text("utf-8") for module in PIECES if module in required}
-    combined = "\n".join((*modules.values(), body))
-    shebang, _, rest = body.partition("\n")
-    limits = "".join(f"local {lua} = {number}\n" for lua, number in NUMBERS_IN_LUA.items() if lua in combined)
-    parts = [
-        ("keys.py", limits + keys.lua_functions(combined)),
-        *((f"_{module}.lua", text) for module, text in modules.items()),
-    ]
-    lines, origin = [shebang], [(f"{name}.lua", 1)]
-    for file, text in parts:
-        lines += text.splitlines()
-        origin += [(file, n) for n in range(1, len(text.splitlines()) + 1)]
-    lines += rest.splitlines()
-    origin += [(f"{name}.lua", n) for n in range(2, len(rest.splitlines()) + 2)]
-    return Script(name, "\n".join(lines) + "\n", tuple(origin))
+    """Return a script of `library`."""
+    return _cached_library(source).scripts[name]
 
 
 def names() -> list[str]:
     """Return the names of all scripts, sorted."""
-    return sorted(path.stem for path in folder().glob("*.lua") if not path.name.startswith("_"))
+    return sorted(library().scripts)
 
 
 def digest() -> str:
     """Return a short digest of all scripts, to check whether two clients run the same Lua."""
-    shas = "".join(script(name).sha for name in names())
-    return hashlib.sha1(shas.encode(), usedforsecurity=False).hexdigest()[:12]
+    return library().digest
+
+
+@cache
+def _cached_library(source: Path | None) -> Library:
+    return Library(source or folder())
+
+
+def _link(shebang: str, modules: Iterable[Module], footer: list[str]) -> str:
+    return "\n".join([shebang, _DEFINE_REQUIRE, *(line for module in modules for line in _wrap(module)), *footer, ""])
+
+
+def _wrap(module: Module) -> list[str]:
+    return [f"sources['{module.name}'] = function()", *module.code.values(), "end"]
+
+
+def _file_name(module: str) -> str:
+    return module.replace(".", "/") + ".lua"
+
+
+def _sha1(text: str) -> str:
+    return hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()

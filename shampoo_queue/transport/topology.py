@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import re
 from abc import ABC, abstractmethod
@@ -201,31 +200,8 @@ def _get_memory_server(name: str) -> Any:
     except ImportError:
         raise ConfigurationError("memory:// needs fakeredis: pip install 'shampoo_queue[memory]'") from None
     if name not in memory_servers:
-        server = fakeredis.FakeServer()
-        _add_sha1hex(server)
-        memory_servers.setdefault(name, server)
+        memory_servers.setdefault(name, fakeredis.FakeServer())
     return memory_servers[name]
-
-
-def _find_memory_server(pool: Any) -> Any:
-    """Return the server behind a fakeredis client's pool."""
-    import fakeredis
-
-    options = pool.connection_kwargs
-    if options.get("server"):
-        return options["server"]
-    key = pool.connection_class(**options).server_key  # building a connection registers its default server
-    return fakeredis.FakeServer.get_server(key, version=(7,), server_type="redis")
-
-
-def _add_sha1hex(server: Any) -> None:
-    """Add ``redis.sha1hex`` to a fakeredis server, which lacks it and has no public way to extend its Lua."""
-    import fakeredis
-
-    with fakeredis.FakeRedis(server=server) as client:
-        client.eval("return 1", 0)  # the first script creates the runtime
-    install = server._lua_runtime.eval("function(sha1) redis.sha1hex = function(text) return sha1(text) end end")  # noqa: SLF001
-    install(lambda text: hashlib.sha1(text, usedforsecurity=False).hexdigest().encode())
 
 
 class ClientRoute(Route):
@@ -237,8 +213,6 @@ class ClientRoute(Route):
         self._pool: Any = client.connection_pool
         self._asynchronous = isinstance(client, redis.asyncio.Redis)
         self.in_memory = self._pool.connection_class.__module__.startswith("fakeredis")
-        if self.in_memory:
-            _add_sha1hex(_find_memory_server(self._pool))
         super().__init__(type(client).__name__)
 
     def create_pool(self, node: Node, *, asynchronous: bool) -> Any:

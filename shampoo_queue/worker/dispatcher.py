@@ -39,7 +39,7 @@ from shampoo_queue.worker.pools import Pool
 from shampoo_queue.worker.pools.processes import ProcessPool
 from shampoo_queue.worker.pools.tasks import TaskPool
 from shampoo_queue.worker.pools.threads import ThreadPool
-from shampoo_queue.worker.results import HandlerResult, ResultSender
+from shampoo_queue.worker.results import HandlerResult, ResultSender, require_claims
 from shampoo_queue.worker.shutdown import Phase, Shutdown
 from shampoo_queue.worker.slots import KindState, Slots
 from shampoo_queue.worker.telemetry import Stats, Tracer, describe_lease
@@ -83,8 +83,7 @@ class Dispatcher:
         self.error: BaseException | None = None
         self._burst = options.burst
         self._on_exit = on_exit
-        new_client = partial(shampoo.client, options.client_id, holder=options.holder)
-        self._client = new_client()
+        self._client = shampoo.client(options.client_id, holder=options.holder)
 
         self._inbox: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._finished: deque[tuple[Lease, HandlerResult]] = deque()
@@ -108,7 +107,7 @@ class Dispatcher:
         self._leases = LeaseSet()
         self._renewer = LeaseRenewer(self._leases, self._client, self._on_lost, self._outage)
         self._deadlines = DeadlineMonitor(self._leases, self._on_lost, self._on_timeout, self._ping_watchdog)
-        kinds = [KindState(handler, self._create_pool(handler, loop), new_client()) for handler in handlers]
+        kinds = [KindState(handler, self._create_pool(handler, loop)) for handler in handlers]
         self._slots = Slots(kinds, options.concurrency)
 
     def _create_pool(self, handler: Handler, loop: asyncio.AbstractEventLoop | None) -> Pool:
@@ -184,7 +183,7 @@ class Dispatcher:
 
     def _create_job(self, lease: Lease, kind: KindState) -> None:
         claim = lease.claim
-        link = LeaseLink(lease, kind.client, self._renewer)
+        link = LeaseLink(lease, self._client, self._renewer)
         lease.job = Job(
             claim.job_id, kind=claim.kind, payload=claim.payload, attempts=claim.attempts, fence=claim.fence, link=link
         )
@@ -286,8 +285,6 @@ class Dispatcher:
         sent_at = now()
         try:
             claims = self._results.flush_and_claim(count, handler)
-            if claims is None:
-                claims = kind.client.claim_many(count, kind=handler.kind, lease_seconds=handler.lease_seconds)
         except (Unavailable, Internal) as error:
             if isinstance(error, Unavailable) and error.outcome_unknown:
                 self._unconfirmed.append(_UnconfirmedClaim(error, kind, sent_at))
@@ -308,7 +305,7 @@ class Dispatcher:
             resent_at = now()
             if resent_at < sent_at + self._recovery_seconds:
                 try:
-                    for claim in kind.client.recover_claims(original_error):
+                    for claim in require_claims(*self._client.resume(original_error)):
                         self._start_jobs(kind, [claim], sent_at if claim.replayed else resent_at)
                 except Unavailable as error:
                     self._next_claim_at = now() + self._outage.record_failure(error)

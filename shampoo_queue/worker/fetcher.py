@@ -7,13 +7,12 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from random import uniform
-from typing import NamedTuple
 
 from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
-from shampoo_queue.operations.waiting import claiming_waiter, new_waiter
+from shampoo_queue.operations.waiting import new_waiter
 from shampoo_queue.worker.outage import OutageBackoff
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -24,12 +23,6 @@ MAX_DELAY_SECONDS = 2.0
 Kinds = tuple[str, ...]
 # Receives the kinds waited for, the prefetched claim if any, and a time no later than the start of its lease.
 OnWakeup = Callable[[Kinds, JobClaimResult | None, float], None]
-
-
-class _UnconfirmedClaim(NamedTuple):
-    waiter: str
-    lease_seconds: int
-    request_id: str
 
 
 class Fetcher(threading.Thread):
@@ -52,7 +45,7 @@ class Fetcher(threading.Thread):
         self._awaiting_ack = False
         self._closed = False
         self._sent_at = 0.0
-        self._unconfirmed: _UnconfirmedClaim | None = None
+        self._unconfirmed: Unavailable | None = None
 
     def watch(self, kinds: Kinds, empty_wakeups: int, lease_seconds: int | None) -> None:
         """Set the kinds to wait for, restarting the long poll if they have changed.
@@ -122,8 +115,7 @@ class Fetcher(threading.Thread):
                     delay, self._delay_seconds = self._delay_seconds, 0.0
                     self._condition.wait(delay)
                 else:
-                    waiter = new_waiter()  # a fresh ID cannot receive a notification left over from the last poll
-                    self._waiter = claiming_waiter(waiter, self._kinds) if self._lease_seconds else waiter
+                    self._waiter = new_waiter()  # a fresh ID cannot receive a notification meant for the last poll
                     return self._waiter, self._kinds, self._lease_seconds
         return None
 
@@ -137,20 +129,21 @@ class Fetcher(threading.Thread):
         try:
             result = self._client.wait_and_claim(waiter, kinds, timeout, lease_seconds, self._mark_sent)
         except Unavailable as error:
-            if error.outcome_unknown and error.request_id:
-                self._unconfirmed = _UnconfirmedClaim(waiter, lease_seconds, error.request_id)
+            if error.outcome_unknown and error.resume:
+                self._unconfirmed = error
             raise
         return (True, self._renew_if_replayed(result)) if isinstance(result, JobClaimResult) else (result, None)
 
-    def _recover(self, unconfirmed: _UnconfirmedClaim) -> JobClaimResult:
+    def _recover(self, unconfirmed: Unavailable) -> JobClaimResult:
         """Resend a prefetch claim whose reply was lost."""
         self._mark_sent()
         self._unconfirmed = None
         try:
-            return self._client.recover_claim(*unconfirmed)
+            claim: JobClaimResult = self._client.resume(unconfirmed)
         except (Unavailable, Internal):
             self._unconfirmed = unconfirmed
             raise
+        return claim
 
     def _renew_if_replayed(self, claim: JobClaimResult) -> JobClaimResult:
         """Restart the lease of a replayed claim, because it began at an unknown earlier time."""

@@ -10,7 +10,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from shampoo_queue.operations.batches import JobOutcome
+from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.worker.job import Job
 
 log = logging.getLogger("shampoo_queue.worker")

@@ -26,7 +26,7 @@ from shampoo_queue.contract.errors import (
     Unauthenticated,
     Unavailable,
 )
-from shampoo_queue.operations.batches import JobOutcome
+from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner
 from shampoo_queue.worker.job import Fail, Release
@@ -100,9 +100,9 @@ class HandlerResult:
         match self.action:
             case "complete":
                 return JobOutcome(claim, "completed", result_ref=self.result_ref)
-            case "retry" if claim.attempts < handler.attempts:
+            case "retry" if claim.attempts < min(handler.attempts, claim.meta.max_attempts):
                 return JobOutcome(claim, "released", reason=reason, delay_seconds=handler.retry_delay(claim.attempts))
-            case "release" if claim.attempts < limit("attempts"):
+            case "release" if claim.attempts < claim.meta.max_attempts:
                 return JobOutcome(claim, "released", reason=reason, delay_seconds=self.delay_seconds)
             case "release":
                 reason = f"no attempts left: {reason}" if reason else "no attempts left"
@@ -141,6 +141,14 @@ def _log_failure(claim: JobClaimResult, result: HandlerResult) -> None:
     log.warning("job %s, attempt %d: %s", claim.job_id, claim.attempts, quote(result.reason), exc_info=error)
 
 
+def require_claims(replies: Sequence[Reply], claims: Sequence[JobClaimResult]) -> Sequence[JobClaimResult]:
+    """Return the claims of `finish_and_claim`, or raise the failure that they share with its last outcome."""
+    last = replies[-1] if replies else None
+    if not claims and isinstance(last, Unavailable | Internal) and not isinstance(last, NotDurable):
+        raise last
+    return claims
+
+
 class ResultSender:
     """Buffers outcomes and resends each until Redis replies or its lease expires. Dispatcher thread only.
 
@@ -177,37 +185,26 @@ class ResultSender:
     def flush(self) -> None:
         """Send all pending outcomes. Raises `ToolError` if the queue rejects the principal."""
         if batch := self._take_batch(len(self._pending)):
-            try:
-                replies = self._client.finish_many([outcome for _, outcome in batch])
-            except (Unavailable, Internal) as error:
-                replies = [error] * len(batch)
-            self._handle_replies(batch, replies)
+            self._handle_replies(batch, self._client.finish_many([outcome for _, outcome in batch]))
 
-    def flush_and_claim(self, count: int, handler: Handler) -> Sequence[JobClaimResult] | None:
+    def flush_and_claim(self, count: int, handler: Handler) -> Sequence[JobClaimResult]:
         """Send pending outcomes and claim up to ``count`` jobs in the same round trip.
-
-        Returns:
-            The claims, or None if there was nothing to send and no call was made.
 
         Raises:
             ToolError: The claim failed or its outcome is unknown, or the queue rejects the principal.
         """
         batch = self._take_batch(MAX_RESULTS_PER_CLAIM)
-        if not batch:
-            return None
-        claims: Sequence[JobClaimResult] = ()
         try:
             replies, claims = self._client.finish_and_claim(
                 [outcome for _, outcome in batch], count, kind=handler.kind, lease_seconds=handler.lease_seconds
             )
-        except (Unavailable, Internal) as error:
-            replies = [error] * len(batch)
+        except ToolError as error:
+            if error.result:  # the outcomes were recorded before the claim failed
+                replies, _ = error.result
+                self._handle_replies(batch, replies)
+            raise
         self._handle_replies(batch, replies)
-        # The claim shares a script call with the last outcome, so it also shares that outcome's failure.
-        last = replies[-1]
-        if not claims and isinstance(last, Unavailable | Internal) and not isinstance(last, NotDurable):
-            raise last
-        return claims
+        return require_claims(replies, claims)
 
     def report_lost(self, lease: Lease, reason: str) -> None:
         """Count and log a lost job and run its hooks, unless it never reached a handler."""

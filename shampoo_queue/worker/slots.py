@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from shampoo_queue.client import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.worker.fetcher import Kinds
 from shampoo_queue.worker.handlers import Handler
@@ -23,7 +22,6 @@ class KindState:
 
     handler: Handler
     pool: Pool
-    client: Client
     busy: int = 0
     empty: bool = False
 

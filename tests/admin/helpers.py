@@ -8,14 +8,15 @@ from collections.abc import Iterable
 from typing import Any
 
 from shampoo_queue import admin
-from shampoo_queue.operations.replay import StoredEvent, link_of, read_entry
+from shampoo_queue.operations.replay import StoredEvent, parse_event
 from shampoo_queue.operations.retention import Retention
+from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.storage.keys import prefix
 from tests.support.sample_profile import SampleProfile
 
 
 def corrupt(sample: SampleProfile, commands: str) -> None:
-    """Run commands such as ``DEL job:{queued}; DEL backlog``. Keys omit the prefix; placeholders are ``sample.ids``."""
+    """Run commands such as ``DEL job:{queued}; DEL timers``. Keys omit the prefix; placeholders are ``sample.ids``."""
     for command in commands.format(**sample.ids).split(";"):
         name, key, *arguments = shlex.split(command)
         sample.command(name, prefix(sample.queue.profile) + key, *arguments)
@@ -42,7 +43,7 @@ def prune(sample: SampleProfile, **settings: int) -> None:
 
 
 def read_events(sample: SampleProfile) -> list[StoredEvent]:
-    return [read_entry(entry) for entry in sample.command("XRANGE", sample.key("history"), "-", "+")]
+    return list(filter(None, map(parse_event, sample.command("XRANGE", sample.key("history"), "-", "+"))))
 
 
 _WRITE_STREAM = """
@@ -51,21 +52,16 @@ for _, entry in ipairs(cjson.decode(ARGV[1])) do redis.call('XADD', KEYS[1], unp
 """
 
 
-def write_events(sample: SampleProfile, events: list[StoredEvent], *, relink: bool = False) -> None:
-    """Replace the history. ``relink`` also forges a valid hash chain."""
-    entries, link = [], ""
-    for event in map(dict, events):
-        number = event.pop("number")
-        if relink:
-            event["link"] = link = link_of(link, number, [value.encode() for value in event.values()][:-1])
-        entries.append([number, *(part for pair in event.items() for part in pair)])
+def edit_event(sample: SampleProfile, number: int, changes: dict[str, str]) -> None:
+    """Rewrite the history with other values in the stored fields of one event."""
+    entries = []
+    for entry_id, fields in sample.command("XRANGE", sample.key("history"), "-", "+"):
+        stored = decode_hash(fields) | (changes if entry_id == b"0-%d" % number else {})
+        entries.append([entry_id.decode(), *(part for pair in stored.items() for part in pair)])
     sample.command("EVAL", _WRITE_STREAM, 1, sample.key("history"), json.dumps(entries))
-    if relink:
-        sample.command("HSET", sample.key("profile"), "head", link)
 
 
 def create_batch(sample: SampleProfile, size: int = 4) -> None:
-    """Create jobs with one call, so that their events share a link."""
     sample.boss.create_many([{"kind": "batch", "project": "p"}] * size)
 
 

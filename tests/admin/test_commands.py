@@ -63,21 +63,17 @@ def test_repair_waits_for_the_lock(sample: SampleProfile, cli: Cli, monkeypatch:
     assert "waiting: " in result.err and "held by 'pruner'" in result.err
 
 
-def test_verify_head_and_expect(sample: SampleProfile, cli: Cli) -> None:
-    events = read_events(sample)
-    head = {"number": len(events), "link": events[-1]["link"]}
-    assert cli.done("verify", "--head") == head
-    summary = cli.done("verify", "--payloads", "--expect", f"10:{events[9]['link']}")
-    assert summary.items() >= {"found": 0, "events": len(events), **head}.items()
-    result = cli.run("verify", "--expect", "10:" + "0" * 40)
+def test_verify_prints_findings_and_a_summary(sample: SampleProfile, cli: Cli) -> None:
+    count = len(read_events(sample))
+    assert cli.done("verify").items() >= {"found": 0, "events": count, "number": count}.items()
+    corrupt(sample, "XDEL history 0-2")
+    result = cli.run("verify")
     finding, summary = json_lines(result.out)
-    assert (result.status, finding["code"], summary["found"]) == (1, "unexpected_head", 1)
-    for invalid in ("10", "0:" + "0" * 40, "10:abc"):
-        assert cli.run("verify", "--expect", invalid).error == "2 invalid_argument"
+    assert (result.status, finding["code"], summary["found"]) == (1, "events_missing", 1)
 
 
 def test_resume_skips_finished_work_and_keeps_totals(sample: SampleProfile, cli: Cli, tmp_path: Path) -> None:
-    corrupt(sample, "SET notes x; HSET profile ended 77")
+    corrupt(sample, "SET notes x; HSET counts:p finished 77")
     state = next(page.state for page in admin.scan_pages(sample.shampoo, admin.ScanState("doctor")) if page.findings)
     path = tmp_path / "progress"
     path.write_text(state.to_json())
@@ -89,9 +85,9 @@ def test_resume_skips_finished_work_and_keeps_totals(sample: SampleProfile, cli:
 
 def test_unusable_resume_file_is_rejected(cli: Cli, tmp_path: Path) -> None:
     path = tmp_path / "progress"
-    states = (admin.ScanState("doctor", True), admin.ScanState("verify"), admin.ScanState("verify", True, stage="x"))
+    states = (admin.ScanState("doctor"), admin.ScanState("verify", stage="x"))
     for content in ("", "{", "{}", "[]", *(state.to_json() for state in states)):
         path.write_text(content)
-        assert cli.run("verify", "--payloads", "--resume", str(path)).error == "2 invalid_argument", content
+        assert cli.run("verify", "--resume", str(path)).error == "2 invalid_argument", content
     for unwritable in (tmp_path, tmp_path / "missing" / "progress"):
         assert cli.run("verify", "--resume", str(unwritable)).error == "2 configuration"

@@ -39,7 +39,8 @@ def work(sample: SampleProfile, rng: random.Random) -> None:
     """Make one random change to a job, a lane or a principal."""
     action = rng.choice(("create", "create", "claim", "complete", "release", "requeue", "cancel", "lane", "grant"))
     if action == "create":
-        sample.boss.job_create(kind=rng.choice("ab"), project=rng.choice(("p", "q:r", "")), payload="xyz")
+        options: dict[str, Any] = rng.choice(({}, {"priority": 3}, {"group": "g", "group_limit": 2}))
+        sample.boss.enqueue(kind=rng.choice("ab"), project=rng.choice(("p", "q:r", "")), payload="xyz", **options)
     elif action == "lane":
         lane_id = sample.boss.lane_create(quorum_id=sample.ids["quorum"]).lane_id
         sample.boss.lane_set_state(lane_id=lane_id, state=rng.choice(("in_progress", "cancelled")))
@@ -72,7 +73,7 @@ def test_no_false_findings_on_a_busy_queue(sample: SampleProfile, small_pages: N
 
 def test_counters_are_repaired_exactly_on_a_busy_queue(sample: SampleProfile) -> None:
     rng = random.Random(0)
-    corrupt(sample, "HSET profile ended 1000; HSET backlog jobs:p 500 bytes:p 9000")
+    corrupt(sample, "HSET counts:p finished 1000 jobs 500 bytes 9000")
     with interleaved(sample, lambda: work(sample, rng)) as shampoo:
         findings = admin.doctor(shampoo, repair=True)
     assert [finding.repaired for finding in findings] == [True] * 3
@@ -80,37 +81,30 @@ def test_counters_are_repaired_exactly_on_a_busy_queue(sample: SampleProfile) ->
 
 
 def test_fix_is_skipped_if_the_job_changed_after_the_check(sample: SampleProfile) -> None:
-    corrupt(sample, "DEL running:claimed")
+    corrupt(sample, "DEL leases:p:claimed")
     with sample.queue.connect() as shampoo:
         original = shampoo.operator.run_script
 
         def run_script(script: str, *arguments: str) -> Operation[Any]:
-            if script == "doctor_repair":
+            if script == "repair":
                 sample.worker.job_complete(job_id=sample.ids["claimed"], outcome="completed")
             return original(script, *arguments)
 
         with patch.object(shampoo.operator, "run_script", run_script):
-            (finding,) = admin.doctor(shampoo, repair=True)
-    assert not finding.repaired
+            assert admin.doctor(shampoo, repair=True) == []
     assert sample.queue.problems() == []
-
-
-def test_lane_count_is_written_only_after_the_entries_are_right(sample: SampleProfile) -> None:
-    corrupt(sample, "DEL newest; DEL quorum:{quorum}")
-    repair(sample)
-    assert sample.command("ZSCORE", sample.key("newest"), "") is None
 
 
 def pause_while_counting(sample: SampleProfile) -> Iterator[admin.ScanPage]:
     """Start a repair, stop in the middle of its job count, and return the remaining pages."""
     create_batch(sample, 400)
     pages = admin.scan_pages(sample.shampoo, admin.ScanState("doctor"), repair=True)
-    assert any(page.state.count for page in pages)
+    assert any(page.state.count.counted for page in pages)
     return pages
 
 
 def test_counter_is_not_repaired_twice(sample: SampleProfile) -> None:
-    corrupt(sample, "HSET backlog jobs:p 500")
+    corrupt(sample, "HSET counts:p jobs 500")
     pages = pause_while_counting(sample)
     corrupt(sample, "DEL maintenance")  # as if the lock had expired
     assert repair(sample) == []
@@ -119,7 +113,7 @@ def test_counter_is_not_repaired_twice(sample: SampleProfile) -> None:
 
 
 @pytest.mark.integration
-def test_count_starts_over_after_a_server_restart(tmp_path: Path) -> None:
+def test_count_is_inconclusive_after_a_server_restart(tmp_path: Path) -> None:
     with Server(valkey(), tmp_path, "--appendonly", "yes", "--appendfsync", "always") as server:
         sample = SampleProfile(Queue(Engine("restarting", server.url, server.stop)))
         with sample.shampoo:
@@ -127,7 +121,7 @@ def test_count_starts_over_after_a_server_restart(tmp_path: Path) -> None:
             server.stop()
             server.start()
             *_, last = pages
-            assert (last.state.found, last.state.repaired, last.state.inconclusive) == (0, 0, 0)
+            assert (last.state.found, last.state.repaired, last.state.inconclusive) == (0, 0, 1)
 
 
 @pytest.mark.integration
@@ -159,26 +153,19 @@ def test_doctor_locks_out_pruning_and_other_repairs(sample: SampleProfile) -> No
 
 def test_paused_profile_is_checked_but_not_repaired(sample: SampleProfile) -> None:
     sample.shampoo.ops.pause_profile("maintenance")
-    corrupt(sample, "SET history x")
+    corrupt(sample, "SET timers x")
     before = sample.queue.contents()
     with sample.queue.connect(retry_seconds=0) as shampoo:
         assert codes(admin.doctor(shampoo)) == {"wrong_type"}
         with pytest.raises(Unavailable, match="paused"):
             admin.doctor(shampoo, repair=True)
-        with pytest.raises(Unavailable, match="paused"):
-            shampoo.execute(shampoo.operator.run_script("doctor_clear", "history", "stream"))
     assert sample.queue.contents() == before
-
-
-def test_late_clear_keeps_a_key_of_the_right_type(sample: SampleProfile) -> None:
-    assert sample.shampoo.execute(sample.shampoo.operator.run_script("doctor_clear", "history", "stream")) == 0
-    assert sample.queue.problems() == []
 
 
 def test_scan_can_be_saved_and_resumed_after_every_page(sample: SampleProfile, small_pages: None) -> None:
     create_batch(sample, 20)
-    corrupt(sample, "DEL job:{claimed}; XDEL history 2-0; HSET profile ended 77; DEL turns")
-    sample.command("ZADD", sample.key("running", "").encode() + b"\xff", 5, "x")
+    corrupt(sample, "DEL job:{claimed}; XDEL history 0-2; HSET counts:p finished 77; DEL timers")
+    sample.command("ZADD", sample.key("jobs_of", "").encode() + b"\xff", 5, "x")
     state, findings = admin.ScanState("doctor"), []
     while page := next(admin.scan_pages(sample.shampoo, state), None):
         findings += page.findings

@@ -5,109 +5,98 @@ from __future__ import annotations
 import pytest
 
 from shampoo_queue import admin
-from shampoo_queue.client.maintenance import Maintenance
-from shampoo_queue.storage.keys import SCHEMA
-from tests.admin.helpers import codes, corrupt, create_batch, prune, read_events, repair, write_events
+from tests.admin.helpers import codes, corrupt, create_batch, prune, read_events, repair
 from tests.support.queue import Queue
 from tests.support.sample_profile import SampleProfile
 
 REPAIRABLE = {
-    "deadline_mismatch": [
-        "HDEL job:{claimed} lease_until",
-        "HSET job:{claimed} lease_until 5",
-        "HSET job:{queued} lease_until 5",
-        "HSET job:{completed} due_at 5",
-    ],
     "index_missing": [
-        "DEL running:claimed",
-        "DEL ready:p:claimed",
+        "HDEL job:{claimed} lease_until",
+        "DEL leases:p:claimed",
+        "DEL last_leases:p:exhausted",
         "DEL ready:q%3Ar:odd:kind",
-        "DEL exhausted",
+        "DEL ready:p:expired; DEL expired:p:expired",
+        "DEL exhausted:p:one_attempt",
+        "DEL delayed:p:build",
+        "DEL failed:p:failed",
         "DEL kinds:p",
-        "DEL projects",
-        "DEL projects_of:build",
+        "DEL rotation:",
+        "DEL rotation:build",
+        "DEL queues",
+        "DEL timers",
+        "DEL running:fetch",
+        "DEL ready:p:fetch",
+        "DEL grouped:p:fetch:full; DEL grouped:p:fetch:free",
+        "DEL group_leases:p:full",
+        "DEL group_blocked:p:full",
+        "HDEL profile next_due",
+        "HDEL profile limited controls",
+        "HDEL profile schema",
         "DEL jobs_of:{open_lane}",
         "DEL lanes:open:all:",
         "DEL newest",
         "DEL principals",
         "DEL joined:worker",
-        "DEL turns",
         "DEL limits",
         "DEL drained",
         "HDEL profile drained",
         "HDEL profile quotas",
     ],
     "index_stale": [
-        "ZADD running:build 5 x",
-        "ZADD running:queued 5 {queued}",
-        "ZADD running:build 5 {claimed}",
-        "ZADD ready:p:build 5 000000000001:x",
-        "ZADD exhausted 5 x",
+        "HSET job:{queued} lease_until 5",
+        "HSET job:{completed} due_at 5",
+        "ZADD leases:p:queued 5 {queued}",
+        "ZADD ready:p:claimed 5 {claimed}",
+        "ZADD ready:p:build 5 x 5 @x",
+        "SADD group_leases:p:free {deferred}",
+        "ZADD group_blocked:p:free 0 fetch 0 x",
+        "HSET running:build p 1 * 1",
+        "ZADD queues 0 p:x",
         "ZADD damaged 5 x",
         "ZADD damaged 5 {completed}",
-        "ZADD projects 5 000000000001:x",
+        "ZADD rotation: 5 x; ZADD rotation:build 5 x; ZADD kinds:p 5 x",
         "ZADD jobs_of:{open_lane} 5 x",
         "ZADD lanes:open:all: 5 x",
         "ZADD lanes:open:all: 5 {done_lane}",
         "ZADD newest 5 x",
         "ZADD tokens 5 x",
-        "ZADD carried 5 x",
-        "HSET checkpoint x y",
         "HSET joined:worker x p",
         "HSET limits x 1",
         "HSET drained x:y 1",
-        "HSET turns x 1",
-        "HSET backlog x 1",
     ],
     "index_mismatch": [
-        "ZADD exhausted 5 {exhausted}",
-        "ZADD running:claimed 5 {claimed}",
-        "ZINCRBY newest -1 {quorum}",
+        "HSET job:{claimed} lease_until 5",
+        "ZADD leases:p:claimed 5 {claimed}",
+        "ZADD ready:p:expired 5 {expired}",
+        "ZINCRBY ready:p:fetch 1 @free",
+        "ZINCRBY kinds:p 999 build",
+        "ZINCRBY timers 9999999 p:build",
+        "HSET running:fetch * 7",
         "ZADD principals 2 boss",
-        "HSET turns p 1",
+        "ZINCRBY newest -1 {quorum}",
     ],
     "counter_mismatch": [
-        "DEL backlog",
-        "HSET backlog jobs:p inf bytes:p nan",
-        "HSET backlog jobs:p " + "9" * 30,
-        "HSET profile ended 77",
-        "HSET profile ended inf ended_bytes nan",
-        "HDEL profile ended_bytes",
-        "HSET profile history_bytes 7",
-        "HSET profile history_bytes 1e9",
-        "HSET job:{failed} bytes 9999",
-        "ZINCRBY newest -1 ''",
+        "DEL counts:p",
+        "HSET counts:p jobs inf bytes -4 finished " + "9" * 30,
+        "HSET counts:p completed:x 1 grouped:fetch 9 markers:fetch 0",
+        "HDEL profile offset",
     ],
-    "profile_mismatch": [
-        "HSET profile seq 7",
-        "HSET profile seq 9999",
-        "HSET profile seq x",
-        "HSET profile head " + "0" * 40,
-        "HDEL profile schema",
-        "HSET profile checkpoint 1000000",
-        "HSET profile checkpoint x",
-        "HSET profile pruned 1000000",
-        "HSET profile pruned x",
-    ],
-    "record_altered": ["HDEL profile last_event"],
     "orphan_payload": ["SET payload:x y"],
-    "wrong_type": ["SET turns x", "SET backlog x", "SET carried x", "HSET maintenance x y"],
-    "wrong_ttl": ["EXPIRE job:{queued} 3600", "LPUSH wake:x 1"],
+    "wrong_type": ["SET timers x", "SET counts:p x", "SET carried x", "HSET maintenance x y"],
+    "wrong_ttl": ["EXPIRE job:{queued} 3600", "LPUSH wake:x work"],
 }
 UNREPAIRABLE = {
     "unknown_key": ["SET notes x", "SET limits:copy x"],
-    "unknown_field": ["HSET job:{queued} note x"],
     "wrong_type": ["SET profile x", "SET history x", "SET job:{queued} x"],
-    "content_altered": ["APPEND payload:{queued} !"],
     "record_without_history": ["HSET principal:intruder state live grant:* 1 last_event 1"],
     "record_invalid": [
-        "HSET token:{token} digest x",
+        "APPEND payload:{queued} !",
         "HSET job:{queued} state x; DEL history",
         "HSET job:{queued} changed_at x; DEL history",
-        "HSET lane:{open_lane} state x; DEL history",
+        "HSET lane:{open_lane} seq x; DEL history",
     ],
-    "events_missing": ["XDEL history 1-0"],
-    "profile_mismatch": ["HSET profile checkpoint 9 checkpoint_link x", f"HSET profile schema {SCHEMA + 1}"],
+    "events_missing": ["XDEL history 0-1"],
+    "profile_mismatch": ["HSET profile checkpoint 9"],
 }
 
 
@@ -121,7 +110,7 @@ def test_check_and_repair_on_every_backend(queue: Queue) -> None:
     sample = SampleProfile(queue)
     create_batch(sample)
     assert admin.doctor(queue.shampoo) == []
-    corrupt(sample, "DEL ready:p:claimed; DEL backlog; DEL newest")
+    corrupt(sample, "DEL leases:p:claimed; DEL counts:p; DEL group_leases:p:full; SET newest x")
     assert repair(sample) == []
 
 
@@ -142,14 +131,6 @@ def test_unrepairable_damage_comes_with_advice(sample: SampleProfile, code: str,
     assert remaining and all(finding.advice for finding in remaining)
 
 
-def test_wrong_ready_score_is_repaired(sample: SampleProfile) -> None:
-    index = sample.key("ready", "p", "queued")
-    (member,) = sample.command("ZRANGE", index, 0, 0)
-    sample.command("ZADD", index, 9, member)
-    assert repair(sample) == []
-    assert sample.queue.problems() == []
-
-
 @pytest.mark.parametrize(
     "damage",
     [
@@ -160,7 +141,6 @@ def test_wrong_ready_score_is_repaired(sample: SampleProfile) -> None:
         "HSET job:{claimed} state queued",
         "HSET job:{claimed} state queued last_event 1",
         "HSET job:{queued} state completed",
-        "HSET job:{queued} kind build",
     ],
 )
 @pytest.mark.parametrize("trimmed", [False, True])
@@ -175,14 +155,14 @@ def test_repair_does_not_follow_a_damaged_record(sample: SampleProfile, damage: 
     assert remaining and all("backup" in finding.advice for finding in remaining)
     after = sample.queue.contents()
     changed = {key.split(":")[2] for key in before | after if before.get(key) != after.get(key)}
-    assert changed <= {"profile", "history", "backlog", "replay"}
+    assert changed <= {"profile", "history", "counts", "replay"}
 
     sample.command("RESTORE", record, 0, backup, "REPLACE")
     assert repair(sample) == []
     assert sample.queue.problems() == []
 
 
-@pytest.mark.parametrize("damage", ["HDEL job:{claimed} lease_until", "DEL ready:p:claimed", "DEL running:claimed"])
+@pytest.mark.parametrize("damage", ["HDEL job:{claimed} lease_until", "DEL leases:p:claimed"])
 def test_lease_survives_the_loss_of_one_copy(sample: SampleProfile, damage: str) -> None:
     before = sample.shampoo.ops.job(sample.ids["claimed"])
     corrupt(sample, damage)
@@ -193,65 +173,60 @@ def test_lease_survives_the_loss_of_one_copy(sample: SampleProfile, damage: str)
 
 def test_claim_without_any_deadline_becomes_claimable(sample: SampleProfile) -> None:
     """A claimed job with no expiry record must not be stuck forever."""
-    corrupt(sample, "HDEL job:{claimed} lease_until; DEL ready:p:claimed; DEL running:claimed")
+    corrupt(sample, "HDEL job:{claimed} lease_until; DEL leases:p:claimed")
     assert repair(sample) == []
     assert sample.star.job_claim(kind="claimed").attempts == 2
 
 
-def test_job_stays_quarantined_until_its_payload_is_restored(sample: SampleProfile) -> None:
-    corrupt(sample, "SET payload:{queued} cut")
-    assert not sample.star.job_claim(kind="queued").claimed
-    assert codes(repair(sample)) == {"content_altered"}
-    corrupt(sample, "SET payload:{queued} 'über\n'")
-    assert repair(sample) == []
-    assert sample.star.job_claim(kind="queued").claimed
+@pytest.mark.parametrize(("name", "kind"), [("expired", "expired"), ("deferred", "fetch")])
+def test_job_stays_quarantined_until_its_payload_is_restored(sample: SampleProfile, name: str, kind: str) -> None:
+    job_id = sample.ids[name]
+    corrupt(sample, f"DEL payload:{job_id}")
+    assert not sample.star.job_claim(kind=kind).claimed
+    assert codes(repair(sample)) == {"record_invalid"}
+    corrupt(sample, f"SET payload:{job_id} ''")
+    findings = admin.doctor(sample.shampoo, repair=True)
+    assert codes(findings) == {"index_stale", "index_missing"}
+    assert sample.queue.problems() == []
+    assert sample.star.job_claim(kind=kind).job_id == job_id
 
 
-@pytest.mark.parametrize(
-    "damage", ["HSET profile checkpoint 1", "HDEL profile checkpoint", "HSET profile pruned 1000000", "DEL carried"]
-)
-def test_retention_bookkeeping_is_restored(sample: SampleProfile, damage: str) -> None:
-    sample.shampoo.ops.change_setting("keep_jobs", 1)
-    sample.shampoo.ops.change_setting("keep_history", 10)
-    sample.shampoo.execute(Maintenance(sample.queue.profile).once())
-    before = sample.command("HMGET", sample.key("profile"), "checkpoint", "pruned")
-    assert all(before)
-    corrupt(sample, damage)
+def test_repair_frees_the_group_slot_of_a_lost_job(sample: SampleProfile) -> None:
+    corrupt(sample, "DEL job:{has_slot}")
+    assert "record_lost" in codes(repair(sample))
+    assert sample.star.job_claim(kind="fetch").job_id == sample.ids["blocked"]
+
+
+def test_rebuilt_queue_keeps_its_order(sample: SampleProfile) -> None:
+    create_batch(sample, 150)
+    sample.boss.enqueue(kind="batch", project="p", priority=1)
+    read = ("ZRANGE", sample.key("ready", "p", "batch"), 0, -1)
+    before = sample.command(*read)
+    corrupt(sample, "DEL ready:p:batch")
     assert repair(sample) == []
-    assert sample.command("HMGET", sample.key("profile"), "checkpoint", "pruned") == before
+    assert sample.command(*read) == before
+
+
+def test_indexes_are_rebuilt_from_the_checkpoint(sample: SampleProfile) -> None:
+    prune(sample, keep_history=1)
+    corrupt(sample, "DEL carried; DEL principals")
+    assert repair(sample) == []
     assert sample.queue.problems() == []
 
 
-@pytest.mark.parametrize("damage", ["HDEL profile head", "HSET profile head x", "HINCRBY profile seq -2"])
-def test_head_and_seq_are_restored_after_a_batch(sample: SampleProfile, damage: str) -> None:
-    create_batch(sample)
-    corrupt(sample, damage)
-    assert repair(sample) == []
-    assert sample.queue.problems() == []
-
-
-def test_repair_does_not_hide_an_altered_batch(sample: SampleProfile) -> None:
-    create_batch(sample)
-    *events, last = read_events(sample)
-    write_events(sample, [*events, last | {"actor": "b0ss"}])
-    assert codes(repair(sample)) == {"event_altered"}
-
-
-def test_repair_does_not_adopt_an_appended_event(sample: SampleProfile) -> None:
-    events = read_events(sample)
-    write_events(sample, [*events, events[-1] | {"number": str(len(events) + 1), "entity_id": "x"}], relink=True)
-    sample.command("HSET", sample.key("profile"), "head", events[-1]["link"])
-    assert "event_altered" in codes(repair(sample))
-    assert sample.star.job_claim().claimed
-
-
-def test_large_index_is_repaired_in_batches(sample: SampleProfile) -> None:
-    corrupt(sample, "ZADD exhausted " + " ".join(f"5 x{n}" for n in range(700)))
+@pytest.mark.parametrize(("command", "entry"), [("ZADD exhausted:p:k", "5 x{}"), ("HSET counts:p", "completed:{} 1")])
+def test_large_key_is_repaired_in_batches(sample: SampleProfile, command: str, entry: str) -> None:
+    corrupt(sample, " ".join((command, *map(entry.format, range(700)))))
     assert len(admin.doctor(sample.shampoo, repair=True)) == 700
     assert sample.queue.problems() == []
 
 
 def test_invalid_utf8_is_reported(sample: SampleProfile) -> None:
-    sample.command("ZADD", sample.key("exhausted"), 5, b"\xff")
+    sample.command("ZADD", sample.key("damaged"), 5, b"\xff")
     sample.command("HSET", sample.key("job", sample.ids["completed"]), "kind", b"\xff")
-    assert codes(repair(sample)) == {"index_stale", "content_altered"}
+    assert codes(repair(sample)) >= {"index_stale", "index_missing"}
+
+
+def test_nothing_is_repaired_if_the_history_accepts_no_event(sample: SampleProfile) -> None:
+    corrupt(sample, "XADD history * a b; DEL timers")
+    assert codes(repair(sample)) >= {"event_malformed", "index_missing"}

@@ -26,8 +26,8 @@ def test_every_job_and_event_is_exported(sample: SampleProfile, pruned: bool) ->
     expected = {"payload": "über\n", "bytes": 6, "state": "claimed", "owner": "worker", "attempts": 1, "project": "p"}
     assert jobs[sample.ids["claimed"]].items() >= expected.items()
     assert jobs[sample.ids["claimed"]]["lease_until"].endswith("Z")
-    assert [(line["id"], line["link"]) for line in events] == [
-        (int(event["number"]), event["link"]) for event in read_events(sample)
+    assert [(line["id"], line.get("prev", "")) for line in events] == [
+        (int(event["number"]), event["prev"]) for event in read_events(sample)
     ]
 
 

@@ -2,39 +2,20 @@
 
 from __future__ import annotations
 
-import hashlib
-
 import pytest
 
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
-from shampoo_queue.operations import replay, settings
-from shampoo_queue.operations.replay import Fields, StoredEvent, compare, contradictions, family_of, fold, link_of
+from shampoo_queue.operations import replay
+from shampoo_queue.operations.replay import Fields, StoredEvent, compare, contradictions, family_of, fold
 from tests.admin.helpers import read_events
 from tests.support.sample_profile import SampleProfile
 
-# Fields that earlier events do not constrain. Only the hash chain protects them.
-UNCONSTRAINED = {
-    "job.created": {"project", "digest"},
-    "job.failed": {"reason"},
-    "lane.created": {"project", "digest"},
-    "lane.reviewed": {"to"},
-    "lane.merged": {"to"},
-    "principal.added": {"to"},
-    "principal.granted": {"project"},
-    "principal.revoked": {"project"},
-    "principal.conductor_set": {"to"},
-    "quorum.participant_added": {"reason"},
-    "quorum.participant_removed": {"reason"},
-    "token.issued": {"reason"},
-    "kind.limited": {"to"},
-    "project.limited": {"to", "reason"},
-    "profile.set": {"to", "reason"},
-}
+# Fields that earlier events constrain, wherever an event has them.
+CONSTRAINED = {"from", "attempts", "fence"}
 
 
-def test_replay_knows_every_family_and_setting() -> None:
+def test_replay_knows_every_family() -> None:
     assert set(replay.FAMILIES) == {name.partition(".")[0] for name in FIELDS_BY_EVENT}
-    assert all(replay.is_replayed_field("profile", name) for name in settings.SETTINGS)
 
 
 def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
@@ -46,19 +27,19 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
         before = entities.get(entity)
         entities[entity] = fold(before, event)
         assert contradictions(before, event) == []  # also shows that fold left its argument unchanged
-        for name in {"event", "prev", *FIELDS_BY_EVENT[event["event"]]} - UNCONSTRAINED.get(event["event"], set()):
+        for name in {"prev", *CONSTRAINED.intersection(FIELDS_BY_EVENT[event["event"]])}:
             assert contradictions(before, event | {name: "other"}), (event, name)
 
     contents = sample.queue.contents()
     for (family, entity_id), fields in entities.items():
         _, record = contents[sample.key("profile") if family == "profile" else sample.key(family, entity_id)]
         assert compare(family, fields, record) == []
-        for name in fields.keys() - {"first", "digest"} | ({"seq"} if family in ("job", "lane") else set()):
-            assert compare(family, fields, record | {name: "other"}) == [(name, "other", record.get(name, ""))]
+        for name in fields.keys() - {"first"}:
+            assert compare(family, fields, record | {name: "other"}) == [(name, "other", fields[name])]
 
 
 BASE = dict.fromkeys(EVENT_FIELDS, "") | {"entity_id": "j", "actor": "a", "at": "5", "project": "p"}
-CREATED = BASE | {"event": "job.created", "number": "1", "to": "queued", "digest": "d"}
+CREATED = BASE | {"event": "job.created", "number": "1", "to": "queued"}
 FIRST_ATTEMPT = BASE | {"attempts": "1", "fence": "7"}
 CLAIMED = FIRST_ATTEMPT | {"event": "job.claimed", "number": "2", "prev": "1", "from": "queued", "to": "claimed"}
 COMPLETED = FIRST_ATTEMPT | {"event": "job.completed", "number": "3", "prev": "2", "from": "claimed", "to": "completed"}
@@ -71,7 +52,7 @@ COMPLETED = FIRST_ATTEMPT | {"event": "job.completed", "number": "3", "prev": "2
         ([CREATED], CREATED, "already exists"),
         ([CREATED], CLAIMED | {"attempts": "2"}, "has attempts '2', expected '1'"),
         ([CREATED], CLAIMED | {"fence": "0"}, "not above '0'"),
-        ([CREATED], CLAIMED | {"actor": ""}, "no actor"),
+        ([CREATED, CLAIMED], COMPLETED | {"event": "job.deferred"}, "has attempts '1', expected '0'"),
         ([CREATED], COMPLETED, "a job that is queued"),
         ([CREATED, CLAIMED], CLAIMED, "not above '7'"),
         ([CREATED, CLAIMED], COMPLETED | {"fence": "8"}, "has fence '8'"),
@@ -83,8 +64,3 @@ def test_impossible_job_events(history: list[StoredEvent], event: StoredEvent, p
     for earlier in history:
         fields = fold(fields, earlier)
     assert problem in "; ".join(contradictions(fields, event))
-
-
-def test_link_format() -> None:
-    expected = hashlib.sha1(("head\n12\n" + "1:a," * 13 + "2:ü,").encode(), usedforsecurity=False).hexdigest()
-    assert link_of("head", 12, [b"a"] * 13 + ["ü".encode()]) == expected

@@ -181,7 +181,7 @@ def test_quarantined_job_is_a_warning(cli: Cli) -> None:
     cli.queue.command("HSET", key, "attempts", "many")
     result = cli.run("call", "job_claim", "--as", "w")
     cli.queue.command("HSET", key, "attempts", "0")
-    cli.done("expire")
+    cli.queue.shampoo.ops.cancel(job_id, "corrupt")
     assert (result.status, result.json) == (0, {"claimed": False})
     assert re.fullmatch(rf"warning: job {job_id} .*\n", result.err)
 

@@ -13,6 +13,7 @@ from shampoo_queue.operations.controls import BulkResult
 from shampoo_queue.operations.explain import CLAIM_REASONS
 from tests.cli.helpers import add_exhausted_job, add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
+from tests.support.queue import Clock
 
 
 def test_job_list_filters_and_pages(populated: Cli) -> None:
@@ -58,6 +59,17 @@ def test_job_show(cli: Cli) -> None:
     assert cli.done("job", "show", job_id, "--payload") == {**output, "payload": "päy\nload"}
 
 
+def test_show_and_explain_include_job_options(cli: Cli) -> None:
+    client = cli.queue.shampoo.client("c")
+    job_id = client.enqueue(kind="k", project="p", priority=-3, max_attempts=2).job_id
+    client.defer(client.job_claim(), group="g", group_limit=4)
+    expected = {"priority": -3, "max_attempts": 2, "group": "g", "group_limit": 4}
+    assert cli.done("job", "show", job_id).items() >= expected.items()
+    text = plain(on_terminal(cli, "explain", job_id))
+    for phrase in ("attempts 0 of 2", "priority -3", "group g, limited to 4 leases", "deferred"):
+        assert phrase in text
+
+
 def test_job_show_with_history(populated: Cli) -> None:
     job_id = populated.done("job", "list", "--status", "claimed", "--owner", "w")["jobs"][0]["job_id"]
     output = populated.done("job", "show", job_id, "--history")
@@ -83,7 +95,7 @@ def test_list_and_show_report_both_state_and_status(cli: Cli) -> None:
     "field, value",
     [
         ("attempts", b"many"),
-        ("seq", b"x"),
+        ("priority", b"-x"),
         ("state", b"lost"),
         ("lease_until", b"9" * 30),
         ("created_at", "²".encode()),
@@ -189,12 +201,11 @@ def test_bulk_rejections_are_counted_and_fail_the_command(cli: Cli) -> None:
     assert (result.status, result.json) == (1, {"cancelled": 1, "rejected": {"job_already_terminal": 1}})
 
 
-def test_expire_restores_missing_index_entries(cli: Cli) -> None:
+def test_expire_processes_due_timers(cli: Cli, clock: Clock) -> None:
     job_id = add_jobs(cli)[0]
-    for index in ("ready", "kinds", "projects", "projects_of"):
-        parts = {"ready": ("p", "k"), "kinds": ("p",), "projects": (), "projects_of": ("k",)}[index]
-        cli.queue.command("DEL", cli.queue.key(index, *parts))
-    assert cli.done("expire") == {"expired": 0, "exhausted": 0, "reindexed": 1, "damaged": []}
+    cli.queue.shampoo.client("w").job_claim(lease_seconds=1)
+    clock.advance(1)
+    assert cli.done("expire") == {"processed": 1}
     assert cli.done("call", "job_claim", "--as", "w")["job_id"] == job_id
 
 

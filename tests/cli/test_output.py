@@ -100,9 +100,9 @@ def test_long_values_are_truncated_with_a_hint(cli: Cli) -> None:
 def test_progress_goes_to_stderr(populated: Cli, monkeypatch: pytest.MonkeyPatch, tty: bool) -> None:
     monkeypatch.setattr("shampoo_queue.cli.output.PROGRESS_INTERVAL_SECONDS", 0)
     result = populated.run("job", "requeue", "--exhausted", tty=tty, env={"TERM": "xterm"})
-    assert "events scanned" in result.err
+    assert "jobs requeued" in result.err
     assert ("\x1b[" in result.err) == tty
-    assert b"events scanned" not in result.out
+    assert b"jobs requeued" not in result.out
 
 
 def test_value_formatting() -> None:

@@ -75,7 +75,6 @@ def test_archive_contains_everything_deleted(cli: Cli, tmp_path: Path) -> None:
         assert (line["state"], line["kind"], line["project"], line["attempts"]) == ("completed", "k", "p", 1)
     events = [line for line in data if "event" in line]
     assert [line["id"] for line in events] == list(range(1, report["events"] + 1))
-    assert {len(line["link"]) for line in events} == {40}
     assert stat.S_IMODE(archive.stat().st_mode) == 0o600
     finish_jobs(cli, 2)
     cli.run("prune", "--archive", str(archive))
@@ -115,7 +114,7 @@ def test_prune_respects_the_maintenance_lock(cli: Cli, monkeypatch: pytest.Monke
 def test_corrupt_history_is_reported_and_kept(cli: Cli) -> None:
     finish_jobs(cli, 3)
     cli.done("settings", "keep_history=2")
-    cli.queue.command("XDEL", cli.queue.key("history"), "5-0")
+    cli.queue.command("XDEL", cli.queue.key("history"), "0-5")
     result = cli.run("prune")
     assert result.status == 1
     assert re.fullmatch(r"cannot trim history: .*; run 'shampoo verify' for details\n", result.err)

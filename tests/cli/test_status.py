@@ -15,7 +15,8 @@ def test_status_json(populated: Cli) -> None:
     counted = {name: data["jobs"][name] for name in ("queued", "claimed", "exhausted", "delayed", "expired")}
     assert counted == {"queued": 12, "claimed": 1, "exhausted": 1, "delayed": 0, "expired": 0}
     assert [row["kind"] for row in data["kinds"]] == ["k", "l"]
-    assert data["projects"] == [{"project": "p", "jobs": 14, "bytes": 12, "drained": False}]
+    (project,) = data["projects"]
+    assert project.items() >= {"project": "p", "jobs": 14, "bytes": 12, "drained": False, **counted}.items()
     assert (data["partial"], data["profile"]) == (False, populated.queue.profile)
     assert data["engine"]["name"] == "valkey" and data["replication"]["role"] == "master"
 

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.support.proxy import Address
 from tests.support.queue import Queue
 
 MIB = 2**20
@@ -14,6 +15,16 @@ JOB = {"kind": "k", "project": "p"}
 TIMEOUT = 60  # Seconds. Only a failing test waits this long.
 
 each_topology = pytest.mark.parametrize("engine", ["memory", "embedded", "cluster", "sentinel"], indirect=True)
+
+
+def server_address(queue: Queue) -> Address:
+    options = queue.connection_options
+    return options.get("path") or (options["host"], options["port"])
+
+
+def flush_scripts(queue: Queue) -> None:
+    queue.command("SCRIPT", "FLUSH")
+    queue.command("FUNCTION", "FLUSH")
 
 
 def server_stat(queue: Queue, name: str) -> int:

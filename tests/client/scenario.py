@@ -44,9 +44,9 @@ class Normalizer:
 def serialize(result: Any) -> Any:
     """Convert a result or an error, including its metadata, to JSON-compatible data."""
     if isinstance(result, Result):
-        return [type(result).__name__, result.model_dump(), dataclasses.asdict(result.meta), bool(result)]
+        return [type(result).__name__, result.model_dump(), result.meta._asdict(), bool(result)]
     if isinstance(result, ToolResult):
-        return [dict(result), dataclasses.asdict(result.meta)]
+        return [dict(result), result.meta._asdict()]
     if isinstance(result, ShampooError):
         return [type(result).__name__, str(result), getattr(result, "request_id", None)]
     if isinstance(result, Event):

@@ -10,9 +10,9 @@ from uuid import uuid4
 
 import pytest
 
-from shampoo_queue import Client, JobOutcome, ToolError
+from shampoo_queue import Client, JobOutcome, ToolError, admin
 from shampoo_queue.contract import errors
-from tests.client.helpers import JOB, MIB, TIMEOUT, count_commands, each_topology
+from tests.client.helpers import JOB, MIB, TIMEOUT, count_commands, each_topology, flush_scripts
 from tests.support.client_modes import ClientMode
 from tests.support.queue import Queue
 
@@ -23,12 +23,15 @@ def summarize(results: list[Any]) -> list[str]:
 
 
 @each_topology
-def test_results_keep_their_order_across_script_calls(queue: Queue, client: Any, mode: ClientMode) -> None:
+def test_results_keep_their_order_across_script_calls(
+    queue: Queue, client: Any, mode: ClientMode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shampoo_queue.operations.batches.MAX_JOBS_PER_SCRIPT", 25)
     client = mode.open(queue).client("c")
     job_ids = [job.job_id for job in client.create_many(JOB | {"payload": str(n)} for n in range(30))]
     claims = client.claim_many(30, kind="k", lease_seconds=60)
     assert [(int(claim.payload), claim.job_id) for claim in claims] == list(enumerate(job_ids))
-    assert len({claim.request_id for claim in claims}) == 30
+    assert len({claim.request_id for claim in claims}) == 2
     assert summarize(client.renew_many(claims, lease_seconds=90)) == ["renewed"] * 30
     outcomes: Any = itertools.cycle(("completed", "failed", "released"))
     results = client.finish_many(JobOutcome(claim, next(outcomes), "ref", "why") for claim in claims)
@@ -99,7 +102,7 @@ def test_claim_many_stops_when_the_queue_is_empty(queue: Queue, client: Client) 
     for expected in (10, 0):
         with count_commands(queue) as commands:
             assert len(client.claim_many(100)) == expected
-        assert commands["evalsha"] == 1
+        assert commands["fcall"] + commands["evalsha"] == 1
 
 
 def test_large_payloads_are_split_over_script_calls(client: Client) -> None:
@@ -113,11 +116,11 @@ def test_large_payloads_are_split_over_script_calls(client: Client) -> None:
 @each_topology
 def test_batches_are_applied_once_after_a_script_flush(queue: Queue, client: Any, mode: ClientMode) -> None:
     client = mode.open(queue).client("c")
-    queue.command("SCRIPT", "FLUSH")
+    flush_scripts(queue)
     assert summarize(client.create_many([JOB] * 30)) == ["queued"] * 30
     claims = client.claim_many(99)
     assert summarize(client.renew_many(claims)) == ["renewed"] * 30
-    queue.command("SCRIPT", "FLUSH")
+    flush_scripts(queue)
     assert summarize(client.complete_many((claim, None) for claim in claims)) == ["completed"] * 30
     assert queue.events()[2:] == ["job.created"] * 30 + ["job.claimed"] * 30 + ["job.completed"] * 30
 
@@ -131,7 +134,7 @@ def test_batches_are_applied_once_during_script_flushes(
 
     def flush_repeatedly() -> None:
         for _ in range(200):
-            queue.command("SCRIPT", "FLUSH")
+            flush_scripts(queue)
             if stop.wait(0.001):
                 return
 
@@ -146,32 +149,33 @@ def test_batches_are_applied_once_during_script_flushes(
 def test_unwritable_index_leaves_jobs_consistent_with_the_history(queue: Queue, client: Client) -> None:
     client.create_many(JOB | {"kind": kind} for kind in "aabb")
     claims = client.claim_many(4)
-    queue.command("SET", queue.key("running", "a"), "wrong type")
+    queue.command("SET", queue.key("leases", "p", "a"), "wrong type")
     assert summarize(client.complete_many((claim, None) for claim in claims)) == ["internal"] * 4
-    queue.command("DEL", queue.key("running", "a"))
+    queue.command("DEL", queue.key("leases", "p", "a"))
     assert summarize(client.create_many([JOB | {"kind": "a"}])) == ["queued"]
     assert [client.job(claim.job_id).state for claim in claims] == ["completed"] * 4
     assert queue.events().count("job.completed") == 4
 
 
-def test_internal_error_of_one_job_does_not_stop_the_next(queue: Queue, client: Client) -> None:
+def test_batch_can_be_resumed_after_an_internal_error(queue: Queue, client: Client) -> None:
     lane_id = str(uuid4())
     queue.command("SET", queue.key("lane", lane_id), "wrong type")
-    assert summarize(client.create_many([JOB | {"lane_id": lane_id}, JOB])) == ["internal", "queued"]
+    *_, error = client.create_many([JOB, JOB | {"lane_id": lane_id}, JOB])
+    assert isinstance(error, errors.Internal) and error.outcome_unknown
     queue.command("DEL", queue.key("lane", lane_id))
+    assert summarize(client.resume(error)) == ["queued", "lane_not_found", "queued"]
+    assert len(client.claim_many(9)) == 2
 
 
 @pytest.mark.parametrize("size", ["inf", "nan", "-5", "1e300"])
-def test_corrupt_payload_size_does_not_corrupt_the_totals(queue: Queue, client: Client, size: str) -> None:
+def test_corrupt_payload_size_does_not_stop_a_batch(queue: Queue, client: Client, size: str) -> None:
     client.create_many([JOB | {"payload": "12345"}] * 3)
     claims = client.claim_many(3)
     queue.command("HSET", queue.key("job", claims[1].job_id), "bytes", size)
     assert summarize(client.complete_many((claim, None) for claim in claims)) == ["completed"] * 3
-    assert queue.command("HMGET", queue.key("profile"), "ended", "ended_bytes") in ([b"3", b"10"], [b"3", b"15"])
     # Undo the edit, so that the audit after the test can check everything else.
     queue.command("HSET", queue.key("job", claims[1].job_id), "bytes", 5)
-    queue.command("HSET", queue.key("profile"), "ended_bytes", 15)
-    queue.command("HSET", queue.key("backlog"), "bytes:p", 0)
+    admin.doctor(queue.shampoo, repair=True)
 
 
 def test_nothing_is_created_if_reading_the_input_raises(queue: Queue, client: Client) -> None:

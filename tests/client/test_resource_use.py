@@ -54,7 +54,7 @@ def test_claim_cost_is_independent_of_the_backlog_of_other_kinds(queue: Queue, c
             assert client.job_claim(kind="rare")
         costs.append(commands)
     assert costs[0] == costs[1]
-    assert costs[0]["evalsha"] == 1
+    assert costs[0]["fcall"] + costs[0]["evalsha"] == 1
 
 
 def test_retried_jobs_do_not_starve_the_jobs_behind_them(queue: Queue, client: Client, clock: Clock) -> None:

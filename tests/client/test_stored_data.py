@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client, Shampoo
+from shampoo_queue import Client, Shampoo, admin
 from shampoo_queue.contract import errors
 from tests.client.helpers import each_topology
 from tests.support.queue import Engine, Queue
@@ -66,7 +66,7 @@ def test_profiles_with_a_common_prefix_share_nothing(queue: Queue, client: Clien
             with pytest.raises(errors.JobNotFound):
                 other.client("c").job_release(job_id=job_id)
             assert not other.client("c").job_claim()
-            assert other.ops.expire().reindexed == 0
+            assert other.ops.expire() == 0
             assert [event.event for event in other.history()] == ["principal.added", "principal.granted"]
             queue.command("DEL", *queue.command("KEYS", f"shampoo:{{{other.profile}}}:*"))
     assert client.job_claim().job_id == job_id
@@ -101,16 +101,12 @@ def test_invalid_cancel_reason_changes_nothing(queue: Queue, client: Client) -> 
         "HDEL job state",
         "HSET job state half-way",
         "HSET job project elsewhere",
-        "HSET job kind other",
         "HSET job attempts many",
         "HSET job attempts -1",
-        "HDEL job seq",
-        "HSET job seq nan-sense",
+        "HDEL job last_event",
         "HSET job fence x",
         "DEL job",
         "DEL payload",
-        "SET payload cut",
-        "APPEND payload more",
     ],
     ids=lambda edit: edit.replace(" ", "-"),
 )
@@ -127,14 +123,8 @@ def test_corrupt_job_is_quarantined_until_restored(
     assert corrupt in caplog.text
     assert not client.job_claim()
     queue.command("RESTORE", key, 0, backup, "REPLACE")
-    assert queue.shampoo.ops.expire().reindexed == 1
+    admin.doctor(queue.shampoo, repair=True)
     assert client.job_claim().job_id == corrupt
-
-
-def test_missing_attempt_count_is_read_as_zero(queue: Queue, client: Client) -> None:
-    (job_id,) = queue.create(client, project="p")
-    queue.command("HDEL", queue.key("job", job_id), "attempts")
-    assert client.job_claim().attempts == 1
 
 
 def test_leases_survive_a_restart_of_the_embedded_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

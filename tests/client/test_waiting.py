@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from io import BufferedReader
 from pathlib import Path
 from typing import Any
@@ -19,9 +20,10 @@ from shampoo_queue import AsyncClient, AsyncShampoo, Client
 from shampoo_queue.contract import JobClaimResult, errors
 from shampoo_queue.operations import waiting
 from shampoo_queue.storage.commands import BlockingPop, Operation, Sleep, T
-from tests.client.helpers import JOB, TIMEOUT, count_commands, each_topology, server_stat
+from tests.client.helpers import JOB, TIMEOUT, count_commands, each_topology, flush_scripts, server_address, server_stat
+from tests.operations.waiters import TTL_MS
 from tests.support.client_modes import ClientMode
-from tests.support.proxy import Address, Kind, Proxy, read_frame
+from tests.support.proxy import Kind, Proxy, read_frame
 from tests.support.queue import Clock, Engine, Queue
 from tests.support.servers import Server, valkey, wait_until
 
@@ -34,11 +36,6 @@ def wait_until_registered(queue: Queue, kind: str = "", count: int = 1) -> None:
 
 def wait_until_blocked(queue: Queue) -> None:
     wait_until(lambda: server_stat(queue, "blocked_clients") > 0, "the waiter is blocked")
-
-
-def server_address(queue: Queue) -> Address:
-    options = queue.connection_options
-    return options.get("path") or (options["host"], options["port"])
 
 
 class FakeTime:
@@ -86,7 +83,7 @@ def test_available_job_is_claimed_without_registering(queue: Queue, client: Clie
     for kind in ("k", ["l", "k"], None):
         (job_id,) = queue.create(client, project="p")
         assert fake_time.client.claim_wait(kind).job_id == job_id
-    assert set(fake_time.scripts) == {"job_claim"}
+    assert set(fake_time.scripts) == {"finish_and_claim"}
 
 
 @pytest.mark.parametrize("timeout", [-1, 0, 0.3, 100])
@@ -117,7 +114,7 @@ def test_idle_waiter_costs_under_two_commands_per_second(queue: Queue, fake_time
 def test_unrelated_jobs_cause_no_busy_loop(queue: Queue, client: Client, fake_time: FakeTime) -> None:
     queue.create(client, kind="other", project="p")
     assert not fake_time.client.claim_wait(TOO_MANY_KINDS, timeout=5)
-    assert fake_time.scripts["job_wait"] < 20
+    assert fake_time.scripts["waiter_poll"] < 20
 
 
 @each_topology
@@ -147,7 +144,7 @@ def test_pipelined_claim_needs_no_further_round_trip(
 ) -> None:
     queue.create(client, project="p")  # Loads the scripts.
     client.complete(client.job_claim())
-    waiter = waiting.claiming_waiter(waiting.new_waiter(), [])
+    waiter = waiting.new_waiter()
     sent = threading.Event()
     future = threads.submit(mode.open(queue).client("c").wait_and_claim, waiter, [], TIMEOUT, None, sent.set)
     assert sent.wait(TIMEOUT)
@@ -156,9 +153,21 @@ def test_pipelined_claim_needs_no_further_round_trip(
         (job_id,) = queue.create(client, project="p")
         assert queue.command("HGET", queue.key("job", job_id), "state") == b"claimed"
         claim = future.result(TIMEOUT)
-    assert (claim.job_id, claim.replayed, commands["evalsha"]) == (job_id, False, 2)
-    recovered = queue.shampoo.client("c").recover_claim(waiter, None, claim.request_id)
-    assert (recovered.job_id, recovered.fence, recovered.replayed) == (job_id, claim.fence, True)
+    assert (claim.job_id, claim.replayed, commands["fcall"] + commands["evalsha"]) == (job_id, False, 2)
+
+
+def test_timer_notification_is_invisible(
+    queue: Queue, client: Client, clock: Clock, threads: ThreadPoolExecutor
+) -> None:
+    future = threads.submit(client.wait_for_work, waiting.new_waiter(), [], TIMEOUT)
+    wait_until_blocked(queue)
+    client.enqueue(kind="k", project="p", delay_seconds=0.01)
+    clock.advance(0.001)
+    expiry = partial(queue.command, "HGET", queue.key("profile"), "idle_until")
+    wait_until(lambda: int(expiry()) == clock.now + TTL_MS, "the waiter has polled again")
+    assert not future.done()
+    clock.advance(0.009)
+    assert future.result(TIMEOUT) is True
 
 
 def test_wait_for_work_does_not_claim(queue: Queue, client: Client, threads: ThreadPoolExecutor) -> None:
@@ -188,7 +197,7 @@ def test_waiter_is_not_notified_after_losing_its_grant(
     wait_until_registered(queue)
     queue.shampoo.registry.revoke("w", "p")
     queue.create(client, project="p")
-    assert queue.command("ZRANGE", queue.key("waiting", ""), 0, -1) == [waiter.encode()]
+    assert queue.command("ZRANGE", queue.key("waiting", ""), 0, -1) == [f"{waiter} w".encode()]
     worker.stop_waiting(waiter)
     future.result(TIMEOUT)
 
@@ -200,7 +209,7 @@ def test_principal_disabled_while_waiting_gets_an_error(
     wait_until_registered(queue)
     queue.shampoo.registry.disable_principal("w")
     (waiter,) = queue.command("ZRANGE", queue.key("waiting", ""), 0, 0)
-    client.stop_waiting(waiter.decode())  # Saves waiting for its next poll.
+    client.stop_waiting(waiter.decode().split()[0])  # Saves waiting for its next poll.
     with pytest.raises(errors.Unauthenticated):
         future.result(TIMEOUT)
 
@@ -239,7 +248,7 @@ def test_script_flush_while_waiting_loses_no_job(
 ) -> None:
     future = threads.submit(mode.open(queue).client("c").claim_wait, "k", timeout=TIMEOUT)
     wait_until_blocked(queue)
-    queue.command("SCRIPT", "FLUSH")
+    flush_scripts(queue)
     (job_id,) = queue.create(client, project="p")
     assert future.result(TIMEOUT).job_id == job_id
     assert queue.events(job_id) == ["job.created", "job.claimed"]
@@ -280,13 +289,13 @@ def test_waiter_survives_a_server_restart(tmp_path: Path, mode: ClientMode, thre
 @contextmanager
 def frozen_waiter(queue: Queue, kind: str, block_seconds: float = 0) -> Iterator[tuple[str, BufferedReader]]:
     """Register a waiter that sends its BLPOP and claim and then does nothing. Yield its ID and its reply stream."""
-    waiter = waiting.claiming_waiter(waiting.new_waiter(), [kind])
-    queue.run_script("job_wait", "c", "h", "", "", "", "", waiter, "60000", kind)
-    script = queue.script("job_claim")
+    waiter = waiting.new_waiter()
+    queue.run_script("waiter_poll", "c", "h", "", "", "", waiter, kind)
+    script = queue.script("finish_and_claim")
     queue.command("SCRIPT", "LOAD", script.text)
-    header = ("c", "h", "~frozenwaiter.0.1", "frozenwaiter.0", "digest", "")
+    header = ("c", "h", "~frozenwaiter.0.1", "frozenwaiter.0", "digest")
     pop: Any = ("BLPOP", queue.key("wake", waiter), block_seconds)
-    claim: Any = ("EVALSHA", script.sha, 1, queue.key("profile"), *header, "", "60000", waiter)
+    claim: Any = ("EVALSHA", script.sha, 1, queue.key("profile"), *header, 1, "", 60_000, "", waiter)
     address = server_address(queue)
     with socket.socket(socket.AF_UNIX if isinstance(address, str) else socket.AF_INET) as connection:
         connection.connect(address)
@@ -312,7 +321,7 @@ def test_pipelined_claim_takes_nothing_without_a_notification(queue: Queue, clie
         if not times_out:
             client.stop_waiting(waiter)
         assert (read_frame(replies) == b"*-1\r\n") is times_out
-        assert read_frame(replies) == b"*9\r\n" + 9 * b"$0\r\n\r\n"
+        assert b"unchanged" in read_frame(replies)
     assert queue.events(job_id) == ["job.created"]
 
 

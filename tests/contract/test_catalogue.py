@@ -254,7 +254,6 @@ def test_limits_match_the_contract() -> None:
         "attempts": 5,
         "grants": 1_000,
         "participants": 1_000,
-        "star_projects": 64,
         "history_page": 1_000,
         "replay_library": 60_000,
         "replay_caller": 600_000,
@@ -263,5 +262,9 @@ def test_limits_match_the_contract() -> None:
         "limited_kinds": 50,
         "waiter_kinds": 16,
         "wait_poll": 8_000,
-        "waiter_ttl": 60_000,
+        "priority": 100,
+        "group": 300,
+        "group_limit": 100_000,
+        "batch_jobs": 100,
+        "batch_bytes": 1_048_576,
     }.items()

@@ -43,6 +43,7 @@ def run_every_operation(queue: Queue, clock: Clock) -> dict[str, str]:
     worker.job_claim()
     worker.job_complete(job_id=first, outcome="failed", result_ref="r")
     ops.requeue(first)
+    worker.defer(worker.job_claim())
     worker.job_claim()
     worker.job_complete(job_id=first, outcome="completed")
     ops.cancel(untagged, "enough")
@@ -69,7 +70,7 @@ def run_every_operation(queue: Queue, clock: Clock) -> dict[str, str]:
 
 def summarize(event: Event) -> tuple[Any, ...]:
     """Return an event without the fields that other tests check."""
-    omitted = ("id", "at", "request_id", "digest", "event", "entity_id", "actor", "holder")
+    omitted = ("id", "at", "request_id", "event", "entity_id", "actor", "holder")
     rest = {name: value for name, value in event.items() if name not in omitted}
     return event.event, event.entity_id, event.actor, rest
 
@@ -81,6 +82,7 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
     p: dict[str, Any] = {"project": PROJECT}
     first, second = {"attempts": 1, "fence": start}, {"attempts": 2, "fence": start + 10_000}
     third, again = {"attempts": 3, "fence": start + 10_001}, {"attempts": 1, "fence": start + 10_002}
+    last = {"attempts": 1, "fence": start + 10_003}
     cancelled = {"attempts": 0, "reason": "enough"}
     claim, end = {"from": "queued", "to": "claimed"}, {"from": "claimed"}
     events = queue.shampoo.history(limit=1000)
@@ -114,7 +116,9 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
         ("job.failed", job, "w", p | end | {"to": "failed"} | third),
         ("job.requeued", job, "operator", p | {"from": "failed", "to": "queued"} | third | {"attempts": 0}),
         ("job.claimed", job, "w", p | claim | again),
-        ("job.completed", job, "w", p | end | {"to": "completed"} | again),
+        ("job.deferred", job, "w", p | end | {"to": "queued"} | again | {"attempts": 0}),
+        ("job.claimed", job, "w", p | claim | last),
+        ("job.completed", job, "w", p | end | {"to": "completed"} | last),
         ("job.failed", untagged, "operator", {"project": "", "from": "queued", "to": "failed"} | cancelled),
         ("kind.limited", "k", "operator", {"from": "", "to": "4"}),
         ("kind.limited", "k", "operator", {"from": "4", "to": ""}),
@@ -152,9 +156,8 @@ def test_events_have_only_their_declared_fields(queue: Queue, clock: Clock) -> N
     for number, event in enumerate(queue.shampoo.history(limit=1000), 1):
         assert event.id == number
         fields = {"event", "entity_id", "actor", "at", *FIELDS_BY_EVENT[event.event]}
-        assert fields <= event.keys() - {"id"} <= {*FIELDS, "reason", "digest"}
+        assert fields <= event.keys() - {"id"} <= {*FIELDS, "reason"}
         assert all(value != "" for name, value in event.items() if name not in fields)
-        assert ("digest" in event) == (event.event in ("job.created", "lane.created", "quorum.opened"))
         operators = event.event.startswith(("principal", "quorum", "task", "kind")) or event.actor == "operator"
         assert operators or event.holder == f"{event.actor}/1"
         assert event.at == ("2027-01-15T08:00:00.000Z" if number < 23 else "2027-01-15T08:00:10.000Z")

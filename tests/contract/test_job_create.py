@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.arguments import creation_digest
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
@@ -64,7 +63,6 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
         "actor": "c",
         "holder": "h",
         "to": "queued",
-        "digest": creation_digest(job_id, "delivery", "", '{"uri":"x"}'),
     }
     assert worker.job_claim(kind="delivery").job_id == job_id
 
@@ -153,7 +151,6 @@ def test_job_inherits_the_project_of_its_lane(queue: Queue, clock: Clock) -> Non
         job_id = conductor.job_create(kind="k", lane_id=of_lane, project=project, payload="x").job_id
         job = read_job(queue.shampoo, job_id)
         assert (job["project"], job["lane_id"]) == (PROJECT, of_lane)
-        assert last_event(queue, job_id)["digest"] == creation_digest(job_id, "k", of_lane, "x")
 
 
 def test_job_of_an_untagged_lane_is_untagged(queue: Queue) -> None:

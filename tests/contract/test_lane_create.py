@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.arguments import creation_digest
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
@@ -58,7 +57,6 @@ def test_new_lane_is_open_and_inherits_the_project(queue: Queue, clock: Clock) -
         "actor": "c",
         "holder": "h",
         "to": "open",
-        "digest": creation_digest(lane_id, quorum_id, "w", task_id, first, "r", "b", "main", "/w"),
     }
 
 

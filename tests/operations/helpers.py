@@ -24,7 +24,7 @@ def read_pages(read: Callable[..., Page[T]], **filters: Any) -> list[T]:
     cursor = None
     while cursor != "":
         page = read(cursor=cursor, **filters)
-        assert not cursor or int(page.cursor or 0) < int(cursor)
+        assert page.cursor != cursor
         entries += page.entries
         cursor = page.cursor
     return entries

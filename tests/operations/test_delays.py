@@ -42,7 +42,7 @@ def test_zero_delay_is_immediate(queue: Queue, clock: Clock, seconds: float) -> 
     assert conductor.job_claim().job_id == job_id
 
 
-@pytest.mark.parametrize("seconds", [-0.001, 31_536_000.001, float("inf"), float("nan"), "5", True, None], ids=str)
+@pytest.mark.parametrize("seconds", [-0.001, 31_536_000.001, float("inf"), float("nan"), "5", True], ids=str)
 def test_create_rejects_an_invalid_delay(queue: Queue, clock: Clock, seconds: Any) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     rejected(queue, "invalid_argument", conductor.job_create, kind="k", project=PROJECT, delay_seconds=seconds)
@@ -59,7 +59,7 @@ def test_delay_can_be_a_year(queue: Queue, clock: Clock) -> None:
 
 def test_jobs_are_ordered_by_due_time(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    delays = (3, 0, 1, 2, 1)
+    delays = (3, 0, 1, 2, 1.5)
     jobs = [conductor.job_create(kind="k", project=PROJECT, delay_seconds=delay).job_id for delay in delays]
     clock.advance(2)
     jobs += queue.create(conductor, project=PROJECT, kind="l")
@@ -187,7 +187,6 @@ def test_exhausted_job_stays_exhausted_after_its_delay(queue: Queue, clock: Cloc
         assert not conductor.job_claim()
         clock.advance(10)
     assert not conductor.job_claim()
-    assert queue.shampoo.ops.expire().exhausted == 1
     queue.shampoo.ops.requeue(job_id)
     assert read_job(queue.shampoo, job_id)["due_at"] == ""
     assert conductor.job_claim().attempts == 1

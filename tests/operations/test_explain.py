@@ -6,12 +6,11 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.contract import limit
+from shampoo_queue import admin
 from shampoo_queue.contract.errors import InvalidArgument, Unauthenticated, Unavailable
-from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.operations.explain import explain_claim, explain_job
 from shampoo_queue.storage.codec import format_timestamp
-from tests.operations.helpers import WILDCARD
 from tests.support.queue import Clock, Queue
 from tests.support.retention import (
     JobFactory,
@@ -33,7 +32,7 @@ class Scenario:
         self.job_id = self.create(payload="x")
 
     def create(self, kind: str = "k", project: str = "p", **options: Any) -> str:
-        return self.conductor.job_create(kind=kind, project=project, **options).job_id
+        return self.conductor.enqueue(kind=kind, project=project, **options).job_id
 
     def after(self, seconds: float | None) -> str:
         return "" if seconds is None else format_timestamp(self.clock.now + round(seconds * 1000))
@@ -74,9 +73,8 @@ class Scenario:
                 return claim.job_id
         return ""
 
-    def set_score(self, key: str, score: int) -> None:
-        (member,) = self.queue.command("ZRANGE", key, 0, -1)
-        self.queue.command("ZADD", key, score, member)
+    def repair(self) -> None:
+        admin.doctor(self.queue.shampoo, repair=True)
 
 
 @pytest.fixture
@@ -212,16 +210,57 @@ def test_no_principal_covers_the_project(scenario: Scenario, queue: Queue) -> No
     queue.command("ZREM", queue.key("principals"), *names)
 
 
-def test_wildcard_claims_serve_older_projects_first(scenario: Scenario, queue: Queue) -> None:
-    projects = [f"p{n}" for n in range(limit("star_projects"))]
-    conductor = queue.principal("many", *projects, conductor=True)
-    *_, job_id = (conductor.job_create(kind="k", project=project).job_id for project in projects)
-    assert queue.shampoo.execute(explain_job(WILDCARD, job_id)).reason == "behind_other_projects"
-    assert scenario.ops.explain(job_id).claimable_by == "many"
-    scenario.registry.disable_principal("many")
-    assert scenario.ops.explain(job_id).reason == "behind_other_projects"
-    scenario.ops.drain("project", "p")
-    assert scenario.ops.explain(job_id).claimable_by == "star"
+@pytest.mark.parametrize(("kind", "max_attempts"), [("k", 5), ("k", 1), ("other", 5)])
+def test_full_group_waits_until_a_lease_expires(scenario: Scenario, kind: str, max_attempts: int) -> None:
+    scenario.ops.cancel(scenario.job_id, "not needed")
+    scenario.create(kind, group="g", group_limit=1, max_attempts=max_attempts)
+    scenario.job_id = scenario.create(group="g", group_limit=1)
+    scenario.worker.job_claim(lease_seconds=10)
+    for _ in range(2):  # Before and after a claim has met the full group.
+        scenario.check_job("group_full", wait=10)
+        scenario.check_claim("group_full")
+    scenario.clock.advance(10)
+    scenario.check_job("claimable")
+    scenario.check_claim("claimable", kinds=["k"])
+
+
+def test_deferral_does_not_use_the_last_attempt(scenario: Scenario) -> None:
+    scenario.ops.cancel(scenario.job_id, "not needed")
+    scenario.job_id = scenario.create(max_attempts=1)
+    scenario.worker.defer(scenario.worker.job_claim(), delay_seconds=5, group="g", group_limit=2)
+    scenario.check_job("delayed", wait=5)
+    result = scenario.ops.explain(scenario.job_id)
+    assert (result.deferred, result.attempts, result.attempts_max, result.group, result.group_limit) == (
+        True,
+        0,
+        1,
+        "g",
+        2,
+    )
+    scenario.clock.advance(5)
+    scenario.check_claimable()
+    scenario.check_job("exhausted")
+    scenario.check_claim("all_exhausted")
+
+
+def test_jobs_ahead_follows_priority(scenario: Scenario) -> None:
+    grouped = [scenario.create(priority=-1, group="g", group_limit=2) for _ in range(2)]
+    urgent = scenario.create(priority=9)
+    expected = [urgent, scenario.job_id, *grouped]
+    assert [scenario.ops.explain(job_id).jobs_ahead for job_id in expected] == [0, 1, 2, 3]
+    unpromoted = scenario.create(priority=9, delay_seconds=1)
+    scenario.clock.advance(1)
+    assert scenario.ops.explain(unpromoted).jobs_ahead == 1
+    expected.insert(1, unpromoted)
+    assert [claim.job_id for claim in scenario.worker.claim_many(5)] == expected
+
+
+def test_claimable_job_is_found_on_a_later_page_of_queues(unaudited: Queue) -> None:
+    conductor = unaudited.principal("c", "p", conductor=True)
+    conductor.create_many({"kind": f"k{n}", "project": "p", "delay_seconds": 900} for n in range(260))
+    job_id = conductor.job_create(kind="last", project="p").job_id
+    result = unaudited.shampoo.ops.explain_claim("c")
+    assert (result.job_id, result.due, result.later) == (job_id, 1, 260)
 
 
 def test_job_details(scenario: Scenario) -> None:
@@ -259,7 +298,7 @@ def test_claim_details_for_each_project_and_kind(scenario: Scenario) -> None:
 @pytest.mark.parametrize("arguments", [("",), ("x" * 129,), ("a\nb",), (None,), ("w", ""), ("w", "k", "")])
 def test_explain_claim_rejects_invalid_names(arguments: tuple[Any, ...]) -> None:
     with pytest.raises(InvalidArgument):
-        next(explain_claim("default", *arguments))
+        next(explain_claim(Operator("operator"), *arguments))
 
 
 # Corrupt data
@@ -274,8 +313,7 @@ def test_payload_of_the_wrong_type_is_damaged(scenario: Scenario, queue: Queue) 
         scenario.check_claim("damaged")
     assert scenario.ops.payload(scenario.job_id) == ""
     queue.command("SET", key, "x")
-    scenario.check_job("unindexed")
-    scenario.ops.expire()
+    scenario.repair()
     scenario.check_claimable()
 
 
@@ -283,31 +321,24 @@ def test_over_100_damaged_jobs_hide_a_claimable_one_until_quarantined(unaudited:
     jobs, ops = JobFactory(unaudited), unaudited.shampoo.ops
     *damaged, intact = jobs.create(102)
     for job_id in damaged:
-        unaudited.command("HSET", unaudited.key("job", job_id), "seq", "x")
+        unaudited.command("HSET", unaudited.key("job", job_id), "attempts", "x")
     assert ops.explain_claim("w").reason == "damaged"
     jobs.worker.release(jobs.worker.job_claim())
     assert ops.explain_claim("w").job_id == intact
 
 
-@pytest.mark.parametrize("index", [("ready", "p", "k"), ("kinds", "p"), ("projects",), ("projects_of", "k")])
+@pytest.mark.parametrize("index", [("ready", "p", "k"), ("kinds", "p"), ("rotation", ""), ("rotation", "k")])
 def test_job_missing_from_an_index_is_unindexed(scenario: Scenario, queue: Queue, index: tuple[str, ...]) -> None:
     queue.command("DEL", queue.key(*index))
     scenario.check_job("unindexed")
-    assert scenario.ops.expire().reindexed
-    scenario.check_claimable()
-
-
-def test_claim_that_misses_counted_jobs_is_unindexed(scenario: Scenario, queue: Queue) -> None:
-    queue.command("DEL", queue.key("projects"), queue.key("kinds", "p"), queue.key("ready", "p", "k"))
-    scenario.check_claim("unindexed", kinds=[None])
-    scenario.ops.expire()
-    scenario.set_score(queue.key("kinds", "p"), scenario.clock.now + 9)
-    scenario.check_claim("unindexed", clients=["w"], kinds=[None])
-    scenario.ops.expire()
+    assert scenario.ops.explain_claim("w").reason == scenario.ops.explain_claim("star").reason == "unindexed"
+    scenario.repair()
     scenario.check_claimable()
 
 
 def test_live_lease_overrides_a_wrong_index_score(scenario: Scenario, queue: Queue) -> None:
     scenario.worker.job_claim(lease_seconds=10)
-    scenario.set_score(queue.key("ready", "p", "k"), scenario.clock.now - 1)
-    scenario.check_claim("all_leased", wait=10, clients=["w"], kinds=["k"])
+    queue.command("ZADD", queue.key("leases", "p", "k"), scenario.clock.now - 1, scenario.job_id)
+    scenario.check_job("leased", wait=10)
+    scenario.check_claim("unindexed")
+    scenario.repair()

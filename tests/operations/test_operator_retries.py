@@ -7,7 +7,7 @@ from typing import Any
 from shampoo_queue.operations.caller import CallHeader, Operator
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.registry import RegistryOperations
-from shampoo_queue.storage.commands import Operation, ScriptCall, run_step
+from shampoo_queue.storage.commands import Effect, Operation, ScriptCall, effect_of, run_step
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import PROJECT, rejected
 from tests.support.queue import Clock, Queue
@@ -23,7 +23,7 @@ def assert_applied_once(queue: Queue, operation: Operation[Any], undo: Callable[
     if undo:
         undo()
     before = queue.contents()
-    assert queue.shampoo.execute(run_step(call)), "the retry must report success too"
+    assert effect_of(queue.shampoo.execute(run_step(call))) is Effect.REPLAYED
     assert queue.contents() == before
 
     arguments = list(call.arguments)
@@ -51,7 +51,11 @@ def test_registry_changes(queue: Queue, clock: Clock) -> None:
         (retried.close_task("old"), None),
     ]
     tested = {assert_applied_once(queue, change, undo).script for change, undo in changes}
-    assert tested == {name for name in scripts.names() if name.startswith(("principal_", "quorum_", "task_"))}
+    assert tested == {
+        name
+        for name in scripts.names()
+        if name.startswith(("principal_", "quorum_", "task_", "member_", "registry_set"))
+    }
 
 
 def test_controls(queue: Queue, clock: Clock) -> None:
@@ -66,6 +70,6 @@ def test_controls(queue: Queue, clock: Clock) -> None:
 
 def test_quorum_is_not_reopened_after_the_idempotency_window(queue: Queue, clock: Clock) -> None:
     call = assert_applied_once(queue, RegistryOperations(Operator("other"), queue.profile).open_quorum(PROJECT), None)
-    clock.advance(3_600)
+    queue.command("DEL", *queue.command("KEYS", queue.key("replay", "*", "other")))
     queue.shampoo.execute(run_step(call))
     assert queue.events() == ["quorum.opened"]

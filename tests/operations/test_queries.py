@@ -11,6 +11,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.history import job_history, lane_history, list_events
+from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.operations.queries import (
     STATUSES,
     JobRecord,
@@ -56,6 +57,10 @@ def test_get_job_returns_every_field(queue: Queue, clock: Clock) -> None:
         "owner": "a",
         "holder": "h",
         "attempts": 1,
+        "max_attempts": 5,
+        "priority": 0,
+        "group": "",
+        "group_limit": 0,
         "fence": claim.fence,
         "lease_until": format_timestamp(clock.now + 60_000),
         "due_at": "",
@@ -67,6 +72,26 @@ def test_get_job_returns_every_field(queue: Queue, clock: Clock) -> None:
     }
     assert detail.now == format_timestamp(clock.now)
     assert queue.shampoo.ops.job(job_id) == detail.job
+
+
+def test_get_job_returns_its_options(queue: Queue) -> None:
+    options: dict[str, Any] = {"priority": -7, "max_attempts": 2, "group": "g", "group_limit": 3}
+    job_id = add_principals(queue)["boss"].enqueue(kind="k", project="a", **options).job_id
+    assert queue.shampoo.execute(get_job(PROJECT_A, job_id)).job.items() >= options.items()
+
+
+def test_promotion_changes_no_query_result(queue: Queue, clock: Clock) -> None:
+    create_sample_jobs(queue, clock)
+    clock.advance(3_600)
+
+    def read_everything() -> list[Any]:
+        listings = [list_jobs(WILDCARD, status=status) for status in (None, *STATUSES)]
+        operations: list[Operation[Any]] = [*listings, list_claims(WILDCARD), count_jobs(WILDCARD)]
+        return list(map(queue.shampoo.execute, operations))
+
+    before = read_everything()
+    assert queue.shampoo.ops.expire() == 24
+    assert read_everything() == before
 
 
 def test_ops_returns_nothing_for_a_missing_job_or_lane(queue: Queue) -> None:
@@ -81,10 +106,11 @@ def test_payload_is_truncated_between_characters(queue: Queue, size: int, payloa
     assert (detail.payload, detail.payload_bytes, detail.truncated) == (payload, 6, truncated)
 
 
-@pytest.mark.parametrize(("field", "value"), [("seq", "x"), ("attempts", "-"), ("fence", "1.5"), ("state", "odd")])
+@pytest.mark.parametrize(("field", "value"), [("attempts", "-"), ("fence", "1.5"), ("state", "odd")])
 def test_corrupt_job_has_status_damaged(unaudited: Queue, field: str, value: str) -> None:
     clients, shampoo = add_principals(unaudited), unaudited.shampoo
     (job_id,) = unaudited.create(clients["boss"], project="a")
+    clients["a"].release(clients["a"].job_claim())
     unaudited.command("HSET", unaudited.key("job", job_id), field, value)
     assert not clients["a"].job_claim()
     assert ids(shampoo.ops.jobs(status="damaged").entries) == [job_id]
@@ -112,7 +138,13 @@ def test_job_filters_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
     ]
     for filters in cases:
         jobs = read_pages(queue.shampoo.ops.jobs, limit=7, **filters)
-        assert ids(jobs) == [job_id for job_id in newest_first if filters.items() <= stored[job_id].items()], filters
+        expected = [job_id for job_id in newest_first if filters.items() <= stored[job_id].items()]
+        assert sorted(ids(jobs)) == sorted(expected), filters
+        if filters.get("status") in (None, "queued", "completed", "failed"):
+            assert ids(jobs) == expected, filters
+        else:
+            order = [(job["lease_until"] or job["due_at"] or job["changed_at"], job["job_id"]) for job in jobs]
+            assert order == sorted(order, reverse=filters["status"] != "delayed"), filters
         assert all(job["status"] == stored[job["job_id"]]["status"] for job in jobs)
 
 
@@ -158,6 +190,26 @@ def test_paging_has_no_gaps_or_duplicates_while_jobs_change(queue: Queue) -> Non
     listed = ids(read_pages(read_and_change))
     assert len(listed) == len(set(listed))
     assert set(unchanged) <= set(listed) <= {*unchanged, *changing}
+
+
+@pytest.mark.parametrize(("status", "kinds"), [("failed", 300), ("exhausted", 1), ("exhausted", 300), ("delayed", 2)])
+def test_cursor_survives_removing_the_listed_jobs(unaudited: Queue, status: str, kinds: int) -> None:
+    """The jobs of a batch have equal scores, and 300 kinds need two pages of queues."""
+    clients, ops = add_principals(unaudited), unaudited.shampoo.ops
+    options = {"project": "a", "max_attempts": 1, "delay_seconds": 900 if status == "delayed" else 0}
+    clients["boss"].create_many({"kind": f"k{n % kinds}", **options} for n in range(300))
+    claims = clients["a"].claim_many(300)
+    clients["a"].finish_many([JobOutcome(claim, "failed" if status == "failed" else "released") for claim in claims])
+    expected = ids(all_jobs(unaudited, PROJECT_A, status=status))
+    assert len(set(expected)) == 300
+    remove = partial(ops.cancel_many, reason="r") if status == "delayed" else ops.requeue_many
+
+    def read_and_remove(cursor: str | None) -> queries.Page[JobRecord]:
+        page = ops.jobs(status=status, limit=45, cursor=cursor)
+        assert not remove(ids(page.entries[-3:])).rejected
+        return page
+
+    assert ids(read_pages(read_and_remove)) == expected
 
 
 def test_last_page_has_no_cursor_and_limit_is_clamped(queue: Queue) -> None:
@@ -209,6 +261,7 @@ def test_malformed_cursor_is_rejected_before_any_request() -> None:
     )
     readers: list[Callable[..., Operation[Any]]] = [
         partial(list_jobs, WILDCARD),
+        partial(list_jobs, WILDCARD, status="failed"),
         partial(list_lanes, Operator("operator")),
         partial(list_events, WILDCARD),
         partial(job_history, WILDCARD, MISSING_ID),
@@ -238,7 +291,11 @@ def test_cursor_outside_the_history_is_not_an_error(queue: Queue, cursor: str, e
 def test_claims_are_ordered_by_lease_expiry(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     stored = stored_jobs(queue)
-    leases = sorted((int(job["lease_until"]), job_id) for job_id, job in stored.items() if job["state"] == "claimed")
+    leases = sorted(
+        (int(job.get("lease_until") or job["ready_at"]), job_id)
+        for job_id, job in stored.items()
+        if job["state"] == "claimed"
+    )
     expired = [job_id for until, job_id in leases if until <= clock.now]
     live = [job_id for until, job_id in leases if until > clock.now]
 
@@ -247,35 +304,19 @@ def test_claims_are_ordered_by_lease_expiry(queue: Queue, clock: Clock) -> None:
         return ids(result.claims), result.more
 
     assert listed() == (expired + live, False)
-    assert listed(status="claimed") == (live, False)
-    assert listed(status="expired") == (expired, False)
     assert listed(limit=3) == (expired[:3], True)
     assert listed(kind="l") == ([job_id for job_id in expired + live if stored[job_id]["kind"] == "l"], False)
 
 
 def test_own_claims_are_found_behind_hidden_claims_and_queued_jobs(unaudited: Queue) -> None:
     clients, run = add_principals(unaudited), unaudited.shampoo.execute
-    clients["boss"].create_many([{"kind": "k", "project": "b"}] * 1_050)
-    assert len(clients["star"].claim_many(1_050, lease_seconds=600)) == 1_050
-    clients["boss"].create_many([{"kind": "k", "project": "a"}] * 1_050)
+    clients["boss"].create_many([{"kind": "k", "project": "b"}] * 300)
+    assert len(clients["star"].claim_many(300, lease_seconds=600)) == 300
+    clients["boss"].create_many([{"kind": "k", "project": "a"}] * 300)
     claim = clients["a"].job_claim(lease_seconds=3_600)
-    for status, more in (("claimed", False), (None, True)):
-        result = run(list_claims(PROJECT_A, status=status))
-        assert (ids(result.claims), result.more) == ([claim.job_id], more)
-
-
-def test_claim_list_stops_where_its_order_becomes_uncertain(queue: Queue) -> None:
-    """With 100 kinds, ten claims of each are read, so later leases cannot be placed after the tenth."""
-    clients, run = add_principals(queue), queue.shampoo.execute
-    queue.create(clients["boss"], 20, project="a")
-    earliest = [clients["a"].job_claim(lease_seconds=600 + n).job_id for n in range(20)]
-    clients["boss"].create_many({"kind": f"k{n}", "project": "a"} for n in range(99))
-    clients["a"].claim_many(99, lease_seconds=3_600)
-    for scope in (WILDCARD, PROJECT_A):
-        result = run(list_claims(scope))
-        assert (ids(result.claims), result.more) == (earliest[:10], True)
-        assert ids(run(list_claims(scope, kind="k")).claims) == earliest
-    assert queue.shampoo.ops.holders().holders[0]["claimed"] == 119
+    result = run(list_claims(PROJECT_A))
+    assert (ids(result.claims), result.more) == ([claim.job_id], False)
+    assert ids(run(list_claims(WILDCARD, limit=None, owner="a")).claims) == [claim.job_id]
 
 
 def test_holders_summarize_claims_by_process(queue: Queue, clock: Clock) -> None:

@@ -1,5 +1,6 @@
 """The work one query script does on the server stays bounded as the queue grows."""
 
+import math
 import re
 from functools import partial
 from itertools import pairwise
@@ -19,9 +20,10 @@ from shampoo_queue.operations.rates import read_rates
 from shampoo_queue.operations.stats import count_jobs
 from shampoo_queue.storage.commands import Operation
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
-from tests.support.queue import Queue
+from tests.support.queue import Clock, Queue
 from tests.support.sample_jobs import (
     add_principals,
+    create_sample_jobs,
     exhaust_job,
 )
 
@@ -61,13 +63,13 @@ def test_deep_queue(unaudited: Queue) -> None:
     check(event_before(unaudited.shampoo.operator, "1s"), commands=20)
     for scope in (WILDCARD, PROJECT_A):
         check(count_jobs(scope), commands=100)
-        check(list_claims(scope), commands=200)
+        check(list_claims(scope), calls=3, commands=200)
         check(explain_job(scope, job_id), commands=20)
         check(get_job(scope, job_id), commands=10)
         check(job_history(scope, job_id), commands=10)
 
 
-@pytest.mark.parametrize("projects", [80, pytest.param(700, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("projects", [20, pytest.param(700, marks=pytest.mark.slow)])
 def test_wide_queue(unaudited: Queue, projects: int) -> None:
     names, ops, check = [f"p{n}" for n in range(projects)], unaudited.shampoo.ops, partial(assert_cost, unaudited)
     conductor = unaudited.principal("boss", *names, conductor=True)
@@ -75,17 +77,28 @@ def test_wide_queue(unaudited: Queue, projects: int) -> None:
         conductor.create_many({"kind": f"k{n}", "project": project} for n in range(30))
     claim, *_ = unaudited.principal("star", "*").claim_many(50)
 
-    check(count_jobs(WILDCARD, thorough=True), calls=20, commands=3_500)
-    check(list_holders(unaudited.shampoo.operator), calls=2, commands=500)
+    pages = math.ceil(projects * 30 / 250)
+    check(count_jobs(WILDCARD, thorough=True), calls=pages, commands=3_500)
+    check(list_holders(unaudited.shampoo.operator), calls=3 * pages, commands=1_000)
     check(explain_job(unaudited.shampoo.operator, claim.job_id), commands=20)
-    check(explain_claim(unaudited.profile, "star"), commands=9_000)
-    check(explain_claim(unaudited.profile, "star", "k1"), commands=9_000)
+    check(explain_claim(unaudited.shampoo.operator, "star"), calls=pages, commands=3_600)
+    check(explain_claim(unaudited.shampoo.operator, "star", "k1"), calls=pages, commands=3_600)
 
     status, jobs = ops.status(), projects * 30
-    assert status.partial is (jobs > 20_000)
-    assert status.partial or (status.jobs["queued"], status.jobs["claimed"]) == (jobs - 50, 50)
+    assert not status.partial
+    assert (status.jobs["queued"], status.jobs["claimed"]) == (jobs - 50, 50)
     assert sum(row["jobs"] for row in status.projects) == jobs
-    assert ops.status(thorough=False).partial
+    assert ops.status(thorough=False).partial is (jobs > 5_000)
+
+
+def test_counts_and_status_listings_do_not_read_the_history(queue: Queue, clock: Clock) -> None:
+    create_sample_jobs(queue, clock)
+    queue.command("RENAME", queue.key("history"), queue.key("history") + "-hidden")
+    for scope in (WILDCARD, PROJECT_A):
+        total = queue.shampoo.execute(count_jobs(scope)).total
+        for status in ("failed", "exhausted", "claimed", "expired", "delayed"):
+            assert len(queue.shampoo.execute(list_jobs(scope, status=status)).entries) == total[status] > 0
+    queue.command("RENAME", queue.key("history") + "-hidden", queue.key("history"))
 
 
 def test_job_with_a_long_history(queue: Queue) -> None:

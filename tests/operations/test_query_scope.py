@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import JobNotFound, Unauthenticated, UnknownLane
 from shampoo_queue.operations.caller import Caller, Operator
-from shampoo_queue.operations.explain import explain_job
+from shampoo_queue.operations.explain import explain_claim, explain_job
 from shampoo_queue.operations.history import events_after, job_history, lane_history, list_events
 from shampoo_queue.operations.queries import (
     get_job,
@@ -31,6 +31,7 @@ from tests.support.sample_jobs import (
 
 QUERIES: dict[str, Callable[..., Operation[Any]]] = {
     "list_jobs": list_jobs,
+    "list_claimed_jobs": partial(list_jobs, status="claimed"),
     "list_claims": list_claims,
     "count_jobs": count_jobs,
     "read_rates": read_rates,
@@ -73,15 +74,16 @@ def test_operator_with_a_token_is_limited_to_its_grants(queue: Queue, clock: Clo
     credential = tokens.read(queue.shampoo.registry.issue_token("a", scope="ops:write").token)
     assert credential
     run, operator = queue.shampoo.execute, Operator(credential)
-    for name in ("list_jobs", "list_claims", "count_jobs", "read_rates", "list_events"):
+    for name in ("list_jobs", "list_claimed_jobs", "list_claims", "count_jobs", "read_rates", "list_events"):
         query = QUERIES[name]
         assert run(query(operator)) == run(query(PROJECT_A)) != run(query(WILDCARD)) == run(query(Operator("root")))
     job_id = all_jobs(queue, PROJECT_A, status="queued")[0]["job_id"]
     assert run(explain_job(operator, job_id)).claimable_by == run(explain_job(PROJECT_A, job_id)).claimable_by == ""
     with pytest.raises(Unauthenticated):
         run(events_after(operator, "boss"))
+    assert run(list_lanes(operator)).entries == () != run(list_lanes(Operator("root"))).entries
     with pytest.raises(Unauthenticated):
-        run(list_lanes(operator))
+        run(explain_claim(operator, "star"))
 
 
 def test_principal_sees_exactly_its_projects(queue: Queue, clock: Clock) -> None:
@@ -101,13 +103,24 @@ def test_hidden_jobs_do_not_affect_results(queue: Queue, clock: Clock) -> None:
     clients["a"].job_claim()
 
     def read_everything() -> list[Any]:
-        names = ("list_jobs", "list_claims", "count_jobs", "read_rates", "list_events")
+        names = ("list_jobs", "list_claimed_jobs", "list_claims", "count_jobs", "read_rates", "list_events")
         return [queue.shampoo.execute(QUERIES[name](PROJECT_A)) for name in names]
 
     before = read_everything()
     clients["boss"].create_many([{"kind": "k", "project": "b"}] * 130)
     queue.principal("other", "b").claim_many(40)
     assert read_everything() == before
+
+
+def test_grant_does_not_cover_projects_with_similar_names(queue: Queue) -> None:
+    projects = ("", "a", "a:k", "a%3Ak", "a;", "a-", "ab", "ä😀")
+    conductor = queue.principal("boss", *projects, conductor=True)
+    conductor.create_many({"kind": "k:ü", "project": project, "delay_seconds": 900} for project in projects)
+    for n, project in enumerate(projects):
+        queue.principal(f"w{n}", project)
+        caller = Caller(f"w{n}")
+        assert [row["project"] for row in queue.shampoo.execute(count_jobs(caller)).projects] == [project]
+        assert [name for name in projects if all_jobs(queue, caller, status="delayed", project=name)] == [project]
 
 
 def test_cursor_points_at_a_visible_job(queue: Queue) -> None:

@@ -202,9 +202,9 @@ def test_last_attempt_can_be_renewed(queue: Queue, clock: Clock, conductor: Clie
     worker.renew(last)
     clock.advance(9.999)
     rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
-    assert queue.shampoo.ops.expire().exhausted == 0
+    assert queue.shampoo.ops.expire() == 0
     clock.advance(0.001)
-    assert queue.shampoo.ops.expire().exhausted == 1
+    assert queue.shampoo.ops.expire() == 1
     rejected(queue, "lease_expired", worker.renew, last)
     assert not conductor.job_claim()
     queue.shampoo.ops.requeue(job_id)

@@ -13,12 +13,12 @@ from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.rates import read_rates
 from shampoo_queue.operations.retention import EventBatch, Pruned, Retention
+from shampoo_queue.operations.stats import measure_history
 from tests.operations.helpers import after_each_step, all_jobs
 from tests.support.queue import Clock, Queue
 from tests.support.retention import (
     JobFactory,
     Pruner,
-    profile_fields,
     prune_jobs,
     set_retention,
     stored_job_ids,
@@ -35,26 +35,13 @@ DAY = 86_400
 def stream(queue: Queue) -> dict[int, dict[bytes, bytes]]:
     entries = queue.command("XRANGE", queue.key("history"), "-", "+")
     return {
-        int(entry_id.split(b"-")[0]): dict(zip(fields[::2], fields[1::2], strict=True)) for entry_id, fields in entries
+        int(entry_id.split(b"-")[1]): dict(zip(fields[::2], fields[1::2], strict=True)) for entry_id, fields in entries
     }
 
 
 def checkpoint(queue: Queue) -> dict[str, Any]:
     _, snapshots, _ = queue.snapshot()[queue.key("checkpoint")]
     return {entity: json.loads(snapshot) for entity, snapshot in snapshots.items()}
-
-
-def create_event_runs(queue: Queue) -> None:
-    """Mix single events with runs: the events of one batch call, where only the first has a link."""
-    jobs = JobFactory(queue)
-    for size in (7, 1, 12, 3):
-        jobs.conductor.create_many([{"kind": "k", "project": "p"}] * size)
-        jobs.worker.complete_many((claim, None) for claim in jobs.worker.claim_many(size, kind="k"))
-        jobs.create()
-
-
-def first_event_inside_a_run(queue: Queue) -> int:
-    return next(event_id for event_id, fields in stream(queue).items() if not fields[b"link"])
 
 
 # Jobs
@@ -79,8 +66,19 @@ def test_size_limits_prune_the_oldest_jobs(queue: Queue, setting: str, value: in
     assert [prune_jobs(queue), prune_jobs(queue)] == [3, 0]
     assert stored_job_ids(queue) == set(finished[3:])
     assert not queue.command("EXISTS", queue.key("payload", finished[0]))
-    usage = Pruner(queue.shampoo).usage()
-    assert (usage.finished_jobs, usage.finished_bytes) == (2, 2_000)
+    assert Pruner(queue.shampoo).count_finished() == (2, 2_000)
+
+
+def test_totals_span_projects_and_empty_queues_are_removed(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.operations.retention.BATCH_SIZE", 2)
+    projects = ("", "a", "a:b", "a;", "ab")
+    client = queue.principal("c", *projects, conductor=True)
+    client.create_many([{"kind": kind, "project": project, "payload": "xy"} for project in projects for kind in "klm"])
+    client.complete_many((claim, None) for claim in client.claim_many(15))
+    assert Pruner(queue.shampoo).count_finished() == (15, 30)
+    set_retention(queue, keep_jobs=0)
+    assert prune_jobs(queue) == 15
+    assert not {key.split(":")[2] for key in queue.contents()} & {"counts", "queues", "timers"}
 
 
 def test_unfinished_jobs_are_never_pruned(queue: Queue, clock: Clock) -> None:
@@ -113,8 +111,6 @@ def test_stale_batches_are_rejected(queue: Queue) -> None:
     jobs, events = pruner.jobs_to_prune(), pruner.events_to_trim()
     assert pruner.trim_history(events)
     assert not pruner.trim_history(events)
-    assert pruner.prune_jobs(jobs) is None
-    jobs = pruner.jobs_to_prune()
     assert pruner.prune_jobs(jobs) == Pruned(jobs=2, bytes=0)
     assert pruner.prune_jobs(jobs) is None
 
@@ -193,10 +189,10 @@ def test_keep_history_leaves_room_and_keeps_the_newest_event(queue: Queue) -> No
 
 def test_keep_history_bytes(queue: Queue) -> None:
     JobFactory(queue).finish(20)
-    max_bytes = int(profile_fields(queue)["history_bytes"]) // 2
+    max_bytes = queue.shampoo.execute(measure_history(queue.profile))["bytes"] // 2
     set_retention(queue, keep_history_bytes=max_bytes)
     trim_history(queue)
-    assert max_bytes - 1_500 < int(profile_fields(queue)["history_bytes"]) <= max_bytes - 1_000
+    assert max_bytes - 500 < queue.shampoo.execute(measure_history(queue.profile))["bytes"] <= max_bytes
 
 
 def test_queries_work_after_trimming(queue: Queue, clock: Clock) -> None:
@@ -231,30 +227,19 @@ def test_idle_profile_stops_pruning(queue: Queue, clock: Clock) -> None:
     assert run_pass() == 0
 
 
-def test_trimming_stops_at_the_start_of_a_run(queue: Queue) -> None:
-    create_event_runs(queue)
-    for max_count in range(70, 5, -7):
-        set_retention(queue, keep_history=max_count)
-        before = stream(queue)
-        first_kept = max(before) - max_count + 2
-        trim_history(queue)
-        assert min(stream(queue)) == max(n for n, fields in before.items() if fields[b"link"] and n <= first_kept)
-        assert not queue.problems()
-
-
-def test_many_runs_are_trimmed_in_batches_up_to_the_newest(queue: Queue) -> None:
+def test_many_events_are_trimmed_in_batches_up_to_the_newest(queue: Queue) -> None:
     set_retention(queue, keep_history=1)
     JobFactory(queue).conductor.create_many([{"kind": "k", "project": "p"}] * 505)
     assert trim_history(queue) > 500
-    assert len(stream(queue)) == 5
+    assert len(stream(queue)) == 1
 
 
-def test_script_rejects_a_batch_that_splits_a_run(queue: Queue) -> None:
-    create_event_runs(queue)
+def test_script_keeps_the_newest_event(queue: Queue) -> None:
+    JobFactory(queue).finish()
     set_retention(queue, keep_history=2)
     pruner = Pruner(queue.shampoo)
     batch = pruner.events_to_trim()
-    assert not pruner.trim_history(replace(batch, upto=first_event_inside_a_run(queue) - 1))
+    assert not pruner.trim_history(replace(batch, upto=max(stream(queue))))
     assert pruner.trim_history(batch)
 
 
@@ -285,39 +270,23 @@ def test_verify_and_doctor_pass_after_each_step(queue: Queue, clock: Clock, keep
     for settings in ({"keep_history": keep_history}, {"keep_jobs": 4}, {"keep_jobs": 0, "keep_history_seconds": 0}):
         set_retention(queue, **settings)
         Pruner(queue.shampoo).release_lock("test", prune_jobs(queue), trim_history(queue))
-        findings = admin.verify(queue.shampoo, payloads=True) + admin.doctor(queue.shampoo)
+        findings = admin.verify(queue.shampoo) + admin.doctor(queue.shampoo)
         assert [finding for finding in findings if finding.key != "test-clock"] == []
 
 
 # Corrupt data
 
 
-@pytest.mark.parametrize("inside_run", [False, True])
-@pytest.mark.parametrize("damage", ["edit actor", "edit link", "remove link", "remove event", "remove first event"])
-def test_tampered_history_is_not_trimmed(unaudited: Queue, inside_run: bool, damage: str) -> None:
-    create_event_runs(unaudited)
+@pytest.mark.parametrize("damage", ["XDEL 0-1", "XDEL 0-3", "XADD 0-* event unknown"])
+def test_damaged_history_is_not_trimmed(unaudited: Queue, damage: str) -> None:
+    JobFactory(unaudited).finish()
     set_retention(unaudited, keep_history=2)
+    command, *arguments = damage.split()
+    unaudited.command(command, unaudited.key("history"), *arguments)
     events = stream(unaudited)
-    target = first_event_inside_a_run(unaudited) if inside_run else 3
-    match damage:
-        case "edit actor":
-            events[target][b"actor"] = b"intruder"
-        case "edit link":
-            events[target][b"link"] = b"0" * 40 if inside_run else b""
-        case "remove link":
-            del events[target][b"link"]
-        case "remove event":
-            del events[target]
-        case "remove first event":
-            del events[target - 1 if inside_run else 1]
-    key = unaudited.key("history")
-    unaudited.command("DEL", key)
-    for event_id, fields in events.items():
-        unaudited.command("XADD", key, f"{event_id}-0", *(value.decode() for pair in fields.items() for value in pair))
-
     pruner = Pruner(unaudited.shampoo)
     batch = pruner.events_to_trim()
-    assert "altered or removed" in batch.error
+    assert "missing or malformed" in batch.error
     assert not pruner.trim_history(batch)
     assert stream(unaudited) == events
 
@@ -388,14 +357,13 @@ def test_job_is_kept_unless_its_snapshot_confirms_it_finished(
     else:
         snapshot = edit if isinstance(edit, str) else json.dumps(checkpoint(unaudited)[entity] | edit)
         unaudited.command("HSET", key, entity, snapshot)
-    assert pruner.prune_jobs(selected_earlier) is None
-    assert prune_jobs(unaudited) == 1
+    assert pruner.prune_jobs(selected_earlier) == Pruned(jobs=1, bytes=0)
     assert stored_job_ids(unaudited) == {job_id}
 
 
 @pytest.mark.parametrize(
     ("field", "value"),
-    [("pruned", ""), ("pruned", "07"), ("pruned", "9999"), ("checkpoint", "1e3"), ("checkpoint", "9999"), ("seq", "x")],
+    [("pruned", ""), ("pruned", "07"), ("pruned", "9999"), ("checkpoint", "1e3"), ("checkpoint", "9999")],
 )
 def test_corrupt_counter_stops_all_deletion(
     unaudited: Queue, field: str, value: str, caplog: pytest.LogCaptureFixture
@@ -405,5 +373,5 @@ def test_corrupt_counter_stops_all_deletion(
     unaudited.command("HSET", unaudited.key("profile"), field, value)
     events = stream(unaudited)
     unaudited.shampoo.execute(Maintenance(unaudited.profile).once())
-    assert re.search(f"{field}.*run shampoo doctor --repair", caplog.messages[-1])
+    assert re.search(f"{field}.*run shampoo doctor", caplog.messages[-1])
     assert (stored_job_ids(unaudited), stream(unaudited)) == (set(finished), events)

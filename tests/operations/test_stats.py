@@ -7,19 +7,14 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.contract import limit
-from shampoo_queue.operations.batches import JobOutcome
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.queries import (
-    list_claims,
-)
 from shampoo_queue.operations.stats import count_jobs
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD
 from tests.support.queue import Clock, Queue
 from tests.support.sample_jobs import (
+    COUNTED,
     PROJECTS,
-    UNFINISHED,
     add_principals,
     create_sample_jobs,
     exhaust_job,
@@ -30,7 +25,7 @@ from tests.support.sample_jobs import (
 
 
 def by_kind(rows: Iterable[Mapping[str, Any]]) -> dict[str, dict[str, int]]:
-    return {row["kind"]: {status: row[status] for status in UNFINISHED} for row in rows}
+    return {row["kind"]: {status: row[status] for status in COUNTED} for row in rows}
 
 
 def test_counts_match_the_stored_jobs_in_every_scope(queue: Queue, clock: Clock) -> None:
@@ -38,6 +33,9 @@ def test_counts_match_the_stored_jobs_in_every_scope(queue: Queue, clock: Clock)
     for client_id, projects in (("star", PROJECTS), ("all", PROJECTS), ("a", ("a",)), ("one-b", ("b",))):
         counts = queue.shampoo.execute(count_jobs(Caller(client_id)))
         assert by_kind(counts.kinds) == expected_counts(queue, clock.now, projects), client_id
+        assert {row["project"]: (row["failed"], row["exhausted"]) for row in counts.projects} == dict.fromkeys(
+            projects, (2, 4)
+        )
         assert not counts.partial
 
 
@@ -49,7 +47,10 @@ def test_counts_stay_correct_under_random_operations(queue: Queue, clock: Clock,
         match rng.randrange(6):
             case 0 | 1:
                 delay = rng.choice([0, 0, 20])
-                clients["boss"].job_create(kind=rng.choice("kl"), project=rng.choice(PROJECTS), delay_seconds=delay)
+                options: Any = rng.choice([{}, {"priority": -1}, {"max_attempts": 1}, {"group": "g", "group_limit": 1}])
+                clients["boss"].enqueue(
+                    kind=rng.choice("kl"), project=rng.choice(PROJECTS), delay_seconds=delay, **options
+                )
             case 2 | 3:
                 claim = clients["all"].job_claim(lease_seconds=rng.choice([1, 30]))
                 if claim and rng.random() < 0.6:
@@ -89,39 +90,44 @@ def test_kind_with_only_a_last_attempt_is_counted(queue: Queue, clock: Clock) ->
     assert [(row["claimed"], row["exhausted"]) for row in ops.status().kinds] == [(0, 1)]
 
 
-def test_deep_queue_is_partial_only_without_a_wildcard(unaudited: Queue) -> None:
-    clients = add_principals(unaudited)
-    clients["boss"].create_many([{"kind": "k", "project": "a"}] * 600)
-    clients["a"].claim_many(5)
-    for scope in (WILDCARD, PROJECT_A):
-        counts = unaudited.shampoo.execute(count_jobs(scope))
-        assert (counts.total["queued"], counts.total["claimed"], counts.partial) == (595, 5, scope is PROJECT_A)
+def test_quarantined_job_is_counted_only_as_damaged(queue: Queue, clock: Clock) -> None:
+    clients = add_principals(queue)
+    (job_id,) = queue.create(clients["boss"], project="a")
+    clients["a"].job_claim(lease_seconds=1)
+    clock.advance(1)
+    queue.command("DEL", queue.key("payload", job_id))
+    assert not clients["a"].job_claim()
+    assert +Counter(queue.shampoo.ops.status().jobs) == {"damaged": 1}
+    queue.command("SET", queue.key("payload", job_id), "")
+    queue.shampoo.ops.cancel(job_id, "corrupt")
 
 
-def test_over_500_exhausted_jobs_are_partial(unaudited: Queue) -> None:
-    clients, run = add_principals(unaudited), unaudited.shampoo.execute
-    clients["boss"].create_many([{"kind": "k", "project": "a"}] * 502)
-    for _ in range(limit("attempts")):
-        clients["a"].finish_many([JobOutcome(claim, "released") for claim in clients["a"].claim_many(502)])
-    for scope in (WILDCARD, PROJECT_A):
-        counts = run(count_jobs(scope))
-        assert (counts.total["exhausted"], counts.partial) == (500, True)
-        assert run(list_claims(scope)).more
+def test_oldest_job_is_found_behind_higher_priorities(queue: Queue, clock: Clock) -> None:
+    conductor = add_principals(queue)["boss"]
+    for priority in (3, -5, 100, 0, 3):
+        conductor.enqueue(kind="k", project="a", priority=priority)
+        clock.advance(1)
+    assert queue.shampoo.execute(count_jobs(PROJECT_A)).total["oldest_seconds"] == 5
 
 
 @pytest.mark.parametrize("field", ["project", "kind"])
-def test_over_1000_pairs_need_a_thorough_count(unaudited: Queue, field: str) -> None:
+def test_only_a_thorough_count_passes_the_page_limit(
+    unaudited: Queue, monkeypatch: pytest.MonkeyPatch, field: str
+) -> None:
+    monkeypatch.setattr("shampoo_queue.operations.stats.MAX_QUEUE_PAGES", 1)
+
     def count(client_id: str, thorough: bool = False) -> tuple[int, bool]:
         counts = unaudited.shampoo.execute(count_jobs(Caller(client_id), thorough=thorough))
         return counts.total["queued"], counts.partial
 
-    *jobs, last = ({"kind": "k", "project": "p", field: f"name{n}"} for n in range(1_001))
+    *jobs, last = ({"kind": "k", "project": "p", field: f"name{n}"} for n in range(251))
     unaudited.principal("star", "*")
     unaudited.principal("first", *{job["project"] for job in jobs}, conductor=True).create_many(jobs)
-    assert count("star") == count("first") == (1_000, False)
+    assert count("star") == count("first") == (250, False)
     unaudited.principal("second", last["project"], conductor=True).create_many([last])
-    assert count("star") == (1_000, True)
-    assert count("star", thorough=True) == (1_001, False)
+    assert count("star") == (250, True)
+    unaudited.shampoo.registry.grant("first", last["project"])
+    assert count("star", thorough=True) == count("first", thorough=True) == (251, False)
 
 
 @pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
@@ -132,7 +138,7 @@ def test_status_totals_match_the_stored_jobs(queue: Queue, clock: Clock) -> None
     status = queue.shampoo.ops.status()
     unfinished = [job for job in stored_jobs(queue).values() if job["state"] in ("queued", "claimed")]
     expected = Counter(expected_status(job, clock.now) for job in unfinished)
-    assert status.jobs == {**expected, "damaged": 0, "finished": 12}
+    assert status.jobs == {**expected, "damaged": 0, "completed": 6, "failed": 6, "finished": 12}
     assert {row["project"]: row["jobs"] for row in status.projects} == Counter(job["project"] for job in unfinished)
     assert (status.partial, status.now) == (False, format_timestamp(clock.now))
 
@@ -155,7 +161,8 @@ def test_status_lists_active_controls(queue: Queue) -> None:
         "drained": {"principals": ["all"], "holders": ["h/1"], "projects": ["", "a"]},
         "quotas": {"max_jobs": 9},
     }
-    assert status.projects == ({"project": "a", "jobs": 1, "bytes": 4, "drained": True},)
+    (project,) = status.projects
+    assert project.items() >= {"project": "a", "jobs": 1, "bytes": 4, "drained": True}.items()
     assert [(row["kind"], row["paused"]) for row in status.kinds] == [("k", True)]
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.operations.batches import JobOutcome
+from shampoo_queue.operations.jobs import JobOutcome
 from tests.contract.helpers import PROJECT, rejected
 from tests.operations.waiters import POLL_MS, TTL_MS, Waiters
 from tests.support.queue import Clock, Queue
@@ -46,7 +46,7 @@ def test_caller_does_not_wait_if_a_job_is_ready(queue: Queue, conductor: Client,
         assert waiters.wait("w", "one", *kinds) == "now"
         assert queue.contents() == before
     assert waiters.waits("w", "one", "l")
-    assert waiters.poll("w", "one", "k") == "now"
+    assert waiters.wait("w", "one", "k") == "now"
     assert not waiters.is_registered("one")
 
 
@@ -54,9 +54,10 @@ def test_waiting_changes_no_existing_data(queue: Queue, clock: Clock, conductor:
     conductor.job_create(kind="k", project=PROJECT, delay_seconds=3)
     before = queue.contents()
     assert waiters.wait("w", "one", "k", "l") == "3000"
-    waiters.poll("w", "one", "k", "l")
+    waiters.wait("w", "one", "k", "l")
     waiters.leave("w", "one")
     after = queue.contents()
+    del after[queue.key("profile")][1]["idle_until"]
     assert {key: after[key] for key in before} == before
 
 
@@ -70,10 +71,6 @@ def create(queue: Queue, clock: Clock, conductor: Client) -> None:
     queue.create(conductor, project=PROJECT)
 
 
-def create_for_soon(queue: Queue, clock: Clock, conductor: Client) -> None:
-    conductor.job_create(kind="k", project=PROJECT, delay_seconds=8)
-
-
 def release(queue: Queue, clock: Clock, conductor: Client) -> None:
     conductor.release(conductor.job_claim(kind="held"))
 
@@ -82,19 +79,10 @@ def release_in_a_batch(queue: Queue, clock: Clock, conductor: Client) -> None:
     conductor.finish_many([JobOutcome(conductor.job_claim(kind="held"), "released")])
 
 
-def release_for_soon(queue: Queue, clock: Clock, conductor: Client) -> None:
-    conductor.release(conductor.job_claim(kind="held"), delay_seconds=1)
-
-
 def requeue(queue: Queue, clock: Clock, conductor: Client) -> None:
     claim = conductor.job_claim(kind="held")
     conductor.fail(claim)
     queue.shampoo.ops.requeue(claim.job_id)
-
-
-def reindex(queue: Queue, clock: Clock, conductor: Client) -> None:
-    queue.command("DEL", queue.key("ready", PROJECT, "held"))
-    queue.shampoo.ops.expire()
 
 
 def resume_kind(queue: Queue, clock: Clock, conductor: Client) -> None:
@@ -107,8 +95,8 @@ def resume_project(queue: Queue, clock: Clock, conductor: Client) -> None:
     queue.shampoo.ops.resume("project", PROJECT)
 
 
-CREATED = [create, create_for_soon]
-HELD = [release, release_in_a_batch, release_for_soon, requeue, reindex, resume_kind, resume_project]
+CREATED = [create]
+HELD = [release, release_in_a_batch, requeue, resume_kind, resume_project]
 
 
 @pytest.mark.parametrize("action", [*CREATED, *HELD])
@@ -119,14 +107,15 @@ def test_claimable_job_wakes_one_eligible_waiter(
     queue.principal("o", "q")
     queue.principal("off", PROJECT)
     kind = "k" if action in CREATED else "held"
-    foreign = {"of another project": "o", "of another kind": "w", "disabled": "off", "revoked": "x"}
+    foreign = {"other-project": "o", "other-kind": "w", "disabled": "off", "revoked": "x"}
     queue.principal("x", PROJECT)
     for waiter, client_id in foreign.items():
-        assert waiters.waits(client_id, waiter, "z" if waiter == "of another kind" else "" if any_kind else kind)
+        assert waiters.waits(client_id, waiter, "z" if waiter == "other-kind" else "" if any_kind else kind)
     queue.shampoo.registry.disable_principal("off")
     queue.shampoo.registry.revoke("x", PROJECT)
-    assert waiters.waits("w", "first", *(() if any_kind else (kind, "z")))
     assert waiters.waits("w", "second", *(() if any_kind else (kind,)))
+    clock.advance(0.001)
+    assert waiters.waits("w", "first", *(() if any_kind else (kind, "z")))
     if kind == "held":
         queue.create(conductor, kind="held", project=PROJECT)
         # Creating the job woke the first waiter, so the action must wake the second.
@@ -143,28 +132,25 @@ def test_job_due_after_the_next_poll_wakes_no_waiter(queue: Queue, conductor: Cl
     conductor.job_create(kind="k", project=PROJECT, delay_seconds=8.001)
     queue.create(conductor, kind="held", project="q")
     conductor.release(conductor.job_claim(kind="held"), delay_seconds=9)
-    assert waiters.notifications("one") == 0
+    assert waiters.notifications("one") == waiters.notifications("one", b"timer") == 0
 
 
 @pytest.mark.parametrize("expired", [True, False])
-def test_claim_wakes_the_next_waiter_if_more_jobs_are_due(
+def test_claim_wakes_waiters_for_the_other_due_jobs(
     queue: Queue, clock: Clock, conductor: Client, waiters: Waiters, expired: bool
 ) -> None:
-    """No script runs when a delay or lease expires, so each claim passes the wake-up on."""
-    delay = 0 if expired else 20
+    """No script runs when a delay or lease expires, so the next one sends the wake-ups."""
+    delay = 0 if expired else 5
     for _ in range(3):
         conductor.job_create(kind="k", project=PROJECT, delay_seconds=delay)
     if expired:
-        assert all(conductor.job_claim(lease_seconds=20) for _ in range(3))
+        assert all(conductor.job_claim(lease_seconds=5) for _ in range(3))
     for n in range(3):
         assert waiters.waits("w", f"{n}")
         clock.advance(0.001)
-    clock.advance(20)
-    for n in range(2):
-        assert conductor.job_claim()
-        assert [waiters.notifications(f"{other}") for other in range(3)] == [1] * (n + 1) + [0] * (2 - n)
+    clock.advance(5)
     assert conductor.job_claim()
-    assert waiters.notifications("2") == 0
+    assert sum(waiters.notifications(f"{n}") for n in range(3)) == 2
 
 
 def test_claim_does_not_notify_twice_for_one_job(queue: Queue, conductor: Client, waiters: Waiters) -> None:
@@ -185,51 +171,56 @@ def test_next_poll_is_at_the_due_time_or_lease_expiry(
     conductor.job_create(kind="k", project=PROJECT, delay_seconds=8.001)
     assert waiters.wait("i", "one", *kinds) == str(POLL_MS)
     clock.advance(0.002)
-    assert waiters.poll("i", "one", *kinds) == "7999"
+    assert waiters.wait("i", "one", *kinds) == "7999"
     clock.advance(7.998)
     assert waiters.wait("i", "two", *kinds) == "1001"  # the backup polls a second after the watcher
     assert waiters.wait("i", "three", *kinds) == str(POLL_MS)
     clock.advance(0.001)
-    assert waiters.poll("i", "one", *kinds) == "now"
+    assert waiters.wait("i", "one", *kinds) == "now"
+    for waiter in ("two", "three"):
+        waiters.leave("i", waiter)
     assert conductor.job_claim(lease_seconds=5)
     assert waiters.wait("i", "one", *kinds) == "5000"
     clock.advance(5)
-    assert waiters.poll("i", "one", *kinds) == "now"
+    assert waiters.wait("i", "one", *kinds) == "now"
 
 
-def test_due_job_has_one_watcher_and_one_backup(
-    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+def test_new_timer_asks_two_waiters_to_poll_again(conductor: Client, waiters: Waiters) -> None:
+    assert all(waiters.waits("w", waiter) for waiter in "abcd")
+    conductor.enqueue(kind="k", project=PROJECT, delay_seconds=2)
+    asked = [waiter for waiter in "abcd" if waiters.notifications(waiter, b"timer")]
+    assert sorted(waiters.wait("w", waiter) for waiter in asked) == ["2000", "3000"]
+    assert not any(map(waiters.notifications, "abcd"))
+
+
+def test_leaving_waiter_hands_over_its_timer(conductor: Client, waiters: Waiters) -> None:
+    conductor.enqueue(kind="k", project=PROJECT, delay_seconds=2)
+    assert [waiters.wait("w", waiter) for waiter in "abc"] == ["2000", "3000", str(POLL_MS)]
+    waiters.leave("w", "a")
+    assert (waiters.notifications("c", b"timer"), waiters.wait("w", "c")) == (1, "2000")
+
+
+def test_leaving_waiter_hands_over_its_wakeup(conductor: Client, waiters: Waiters) -> None:
+    assert waiters.waits("w", "leaving", "k") and waiters.waits("w", "other")
+    conductor.enqueue(kind="k", project=PROJECT)
+    assert waiters.notifications("other") == 0
+    waiters.leave("w", "leaving")
+    assert waiters.notifications("other") == 1
+
+
+@pytest.mark.parametrize("group", ["g", None])
+@pytest.mark.parametrize("reclaimed", [0, 1, 2])
+def test_waiters_are_woken_for_the_slots_left_free(
+    queue: Queue, conductor: Client, waiters: Waiters, group: str | None, reclaimed: int
 ) -> None:
-    conductor.job_create(kind="k", project=PROJECT, delay_seconds=2)
-    conductor.job_create(kind="l", project=PROJECT, delay_seconds=4)
-    assert [waiters.wait("w", f"{n}") for n in range(4)] == ["2000", "3000", "4000", "5000"]
-    assert waiters.wait("w", "4") == str(POLL_MS)
-    clock.advance(2)
-    assert conductor.job_claim(lease_seconds=1)
-    # Each waiter keeps watching its job, even if the job's deadline changes.
-    clock.advance(0.5)
-    assert [waiters.poll("w", f"{n}") for n in range(5)] == ["500", "1500", "1500", "2500", str(POLL_MS)]
-
-
-def test_watcher_keeps_its_job_until_woken_or_gone(
-    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
-) -> None:
-    conductor.job_create(kind="k", project=PROJECT, delay_seconds=7)
-    assert waiters.wait("w", "one") == "7000"
-    clock.advance(0.001)
-    assert waiters.wait("w", "other") == "7999"
-    assert waiters.poll("w", "one") == "6999"
-    clock.advance(0.001)
-    assert waiters.wait("w", "one") == "6998"
-    conductor.job_create(kind="k", project=PROJECT, delay_seconds=8)  # wakes the one who has waited longest
-    assert (waiters.notifications("other"), waiters.notifications("one")) == (1, 0)
-    conductor.job_create(kind="k", project=PROJECT, delay_seconds=8)
-    assert (waiters.notifications("other"), waiters.notifications("one")) == (1, 1)
-    # A woken waiter stops watching, so another can take over.
-    assert waiters.wait("w", "other") == "6998"
-    assert waiters.wait("w", "one") == "7998"
-    waiters.leave("w", "other", notify=False)
-    assert waiters.poll("w", "one") == "6998"
+    if not group:
+        queue.shampoo.ops.limit_kind("k", 2)
+    conductor.create_many([{"kind": "k", "project": PROJECT, "group": group, "group_limit": group and 2}] * 9)
+    outcomes = [JobOutcome(claim, "completed") for claim in conductor.claim_many(9)]
+    assert all(waiters.waits("w", waiter) for waiter in "abcd")
+    conductor.finish_and_claim(outcomes, reclaimed)
+    # A group passes its wake-up on with each claim.
+    assert sum(map(waiters.notifications, "abcd")) == min(2 - reclaimed, 1 if group else 2)
 
 
 def test_dead_watcher_delays_a_job_by_one_second(
@@ -239,19 +230,19 @@ def test_dead_watcher_delays_a_job_by_one_second(
     assert waiters.wait("w", "dead") == "2000"
     assert waiters.wait("w", "alive") == "3000"
     clock.advance(3)
-    assert waiters.poll("w", "alive") == "now"
+    assert waiters.wait("w", "alive") == "now"
 
 
 def test_polling_recovers_from_a_dead_waiter(
     queue: Queue, clock: Clock, conductor: Client, worker: Client, waiters: Waiters
 ) -> None:
-    assert waiters.waits("w", "dead")
-    clock.advance(0.001)
     assert waiters.wait("w", "alive") == str(POLL_MS)
+    clock.advance(0.001)
+    assert waiters.waits("w", "dead")
     (job_id,) = queue.create(conductor, project=PROJECT)
     assert (waiters.notifications("dead"), waiters.notifications("alive")) == (1, 0)
     clock.advance(POLL_MS / 1000)
-    assert waiters.poll("w", "alive") == "now"
+    assert waiters.wait("w", "alive") == "now"
     assert worker.job_claim().job_id == job_id
 
 
@@ -272,11 +263,11 @@ def test_batch_wakes_one_waiter_per_job(queue: Queue, conductor: Client, waiters
     assert len(waiters.expiries("")) == 100
 
 
-def test_oldest_waiter_is_woken_first(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
+def test_newest_waiter_is_woken_first(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
     for waiter in ("a", "c", "b"):
         assert waiters.waits("w", waiter)
         clock.advance(1)
-    for woken in (["a"], ["a", "c"], ["a", "c", "b"]):
+    for woken in (["b"], ["c", "b"], ["a", "c", "b"]):
         queue.create(conductor, kind="k", project=PROJECT)
         assert [waiter for waiter in ("a", "c", "b") if waiters.notifications(waiter)] == woken
 
@@ -290,7 +281,7 @@ def test_waiter_for_the_kind_is_preferred(queue: Queue, conductor: Client, waite
 
 def test_registration_expires(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
     assert waiters.waits("w", "gone")
-    clock.advance(TTL_MS / 1000)
+    clock.advance((TTL_MS + 1) / 1000)
     waiters.expire("gone")
     assert waiters.waits("w", "one")
     assert list(waiters.expiries("")) == ["one"]
@@ -333,7 +324,7 @@ def test_waiter_gets_a_freed_concurrency_slot(
     assert waiters.waits("w", "two")
     if expire:
         clock.advance(6)
-        assert waiters.poll("w", "one", "k") == "now"
+        assert waiters.wait("w", "one", "k") == "now"
     else:
         conductor.complete(running)
         assert waiters.notifications("one") == 1
@@ -343,13 +334,10 @@ def test_waiter_gets_a_freed_concurrency_slot(
 def test_poll_finds_a_job_with_many_grants_and_kinds(
     queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
 ) -> None:
-    """The script cannot check every grant and kind, so a poll makes the caller try a claim."""
     queue.principal("many", PROJECT, *(f"g{n}" for n in range(999)))
     kinds = [f"k{n}" for n in range(16)]
     (job_id,) = queue.create(conductor, kind="k15", project=PROJECT)
-    assert waiters.waits("many", "one", *kinds)
-    clock.advance(POLL_MS / 1000)
-    assert waiters.poll("many", "one", *kinds) == "now"
+    assert waiters.wait("many", "one", *kinds) == "now"
     assert queue.shampoo.client("many").job_claim(kind="k15").job_id == job_id
 
 

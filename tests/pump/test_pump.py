@@ -11,7 +11,7 @@ import threading
 from datetime import datetime
 from functools import partial
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from standardwebhooks import Webhook
@@ -226,11 +226,10 @@ def test_pump_runs_only_job_scripts_and_leaves_lanes_alone(queue: Queue, produce
     for uri in (sink.on("/retry", 503, 200), sink.on("/reject", 400), "invalid"):
         producer.client.job_create(kind="delivery", lane_id=lane_id, payload=json.dumps({"uri": uri}))
     lane = queue.shampoo.ops.lane(lane_id)
-    queue.command("SCRIPT", "FLUSH")
-    with run_pump(queue) as pump:
+    with patch.object(scripts, "script", wraps=scripts.script) as lookup, run_pump(queue) as pump:
         wait_until(lambda: pump.worker.stats().ended == 4, "all attempts are finished")
-    loaded = {name for name in scripts.names() if queue.command("SCRIPT", "EXISTS", scripts.script(name).sha) == [1]}
-    assert loaded - {"job_claim", "job_wait", "job_get"} == {"jobs_turn", "job_renew"}
+    used = {call.args[0] for call in lookup.call_args_list}
+    assert used - {"waiter_poll", "waiter_leave", "job_get"} == {"finish_and_claim", "job_renew"}
     assert queue.shampoo.ops.lane(lane_id) == lane
 
 

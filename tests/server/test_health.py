@@ -57,7 +57,7 @@ def test_healthy_server_is_live_and_ready(server: RunningServer) -> None:
     [
         ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "memory", "out of memory"),
         ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE", "primary", "replica"),
-        ("ACL SETUSER default -evalsha -eval", "ACL SETUSER default +@all", "scripts", "permission"),
+        ("ACL SETUSER default -@scripting", "ACL SETUSER default +@all", "scripts", "permission"),
     ],
 )
 def test_readiness_names_the_failed_check_and_writes_nothing(

@@ -30,7 +30,8 @@ def test_job_counts_and_redis_statistics(server: RunningServer, queue: Queue, cl
     queue.create(boss)
     for _ in range(5):
         boss.release(boss.job_claim())
-    queue.create(boss, 14)
+    queue.create(boss, 15)
+    boss.complete(boss.job_claim())
     for _ in range(2):
         boss.release(boss.job_claim(), delay_seconds=600)
     for lease_seconds in (1, 1, 1, 600, 600, 600, 600):
@@ -39,6 +40,7 @@ def test_job_counts_and_redis_statistics(server: RunningServer, queue: Queue, cl
     text = scrape(server, queue)
     expected = {"exhausted": 1, "delayed": 2, "expired": 3, "claimed": 4, "queued": 5}
     assert read_metric(text, "shampoo_jobs", "status") == expected
+    assert read_metric(text, "shampoo_finished_jobs", "status") == {"completed": 1, "failed": 0}
     assert read_metric(text, "shampoo_oldest_queued_seconds", "kind") == {"k": 10}
     for name, value in {"up": 1, "damaged_jobs": 0, "counts_partial": 0, "redis_memory_max_bytes": 0}.items():
         assert read_metric(text, f"shampoo_{name}") == {"": value}

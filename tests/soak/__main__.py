@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import random
 import shlex
 import shutil
@@ -26,12 +27,15 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--seed", type=int, help="repeats the random choices of a run, but not its timing")
     parser.add_argument("--faults", nargs="*", choices=FAULTS, default=list(FAULTS), help="default: all")
     parser.add_argument("--server", help="server binary, such as redis-server (default: the embedded Valkey)")
+    parser.add_argument("--scripting", choices=("auto", "functions", "evalsha"), help="how scripts are loaded")
     args = parser.parse_args(argv)
     binary = shutil.which(args.server) if args.server else valkey()
     if binary is None:
         parser.error(f"{args.server} is not on PATH")
     if args.minutes <= 0:
         parser.error("--minutes must be positive")
+    if args.scripting:
+        os.environ["SHAMPOO_SCRIPTING"] = args.scripting  # the client processes inherit it
     if args.seed is None:
         args.seed = random.randrange(2**32)
         argv = [*argv, "--seed", str(args.seed)]

@@ -5,10 +5,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from itertools import zip_longest
+from itertools import chain, zip_longest
 
 from tests.soak.history import Entity, History
-from tests.soak.invariants import check_events_match_calls, check_job_lifecycle, find_missed_claims
+from tests.soak.invariants import (
+    check_concurrency_limits,
+    check_events_match_calls,
+    check_job_lifecycle,
+    check_priorities,
+    find_missed_claims,
+    trace_job,
+)
 from tests.soak.linearizability import Counterexample, find_counterexample
 from tests.soak.model import ACCEPTED, UNKNOWN, Call, apply_to_job, apply_to_lane
 
@@ -53,17 +60,27 @@ def check_history(history: History) -> CheckResult:
 
 
 def _find_violations(history: History) -> Iterator[Violation]:
+    traces = {job_id: trace_job(job, history.repeated) for job_id, job in history.jobs.items()}
     for label, entities, model in (("job", history.jobs, apply_to_job), ("lane", history.lanes, apply_to_lane)):
         for entity_id, entity in entities.items():
             messages = list(check_events_match_calls(entity))
             if label == "job":
-                messages += check_job_lifecycle(entity)
-            if counterexample := find_counterexample(entity.calls, model):
+                messages += check_job_lifecycle(traces[entity_id], history.repeated)
+            counterexample = None if _spans_clock_step(history, entity) else find_counterexample(entity.calls, model)
+            if counterexample:
                 messages.append("not linearizable")
             if messages:
                 yield Violation(f"{label} {entity_id}", messages, counterexample, len(entity.calls))
-    for claim in find_missed_claims(history):
+    timeline = sorted(chain.from_iterable(traces.values()), key=lambda phase: phase.event.number)
+    for job_id, message in chain(check_concurrency_limits(history, timeline), check_priorities(history, timeline)):
+        yield Violation(f"job {job_id}", [message])
+    for claim in find_missed_claims(history, traces):
         yield Violation("empty claim", [f"a job was claimable throughout {claim}"])
+
+
+def _spans_clock_step(history: History, entity: Entity) -> bool:
+    """The linearizability search needs a rising clock, so such a job or lane is checked only for invariants."""
+    return any(history.repeated.overlaps(call.earliest_ms, call.latest_ms) for call in entity.calls)
 
 
 def _count(history: History) -> Counter[str]:
@@ -71,6 +88,7 @@ def _count(history: History) -> Counter[str]:
     counts.update(calls=history.dropped_calls, lost_replies=history.dropped_calls)
     for entity in (*history.jobs.values(), *history.lanes.values()):
         counts["calls"] += len(entity.calls)
+        counts["spanning_a_clock_step"] += _spans_clock_step(history, entity)
         counts["events"] += len(entity.events)
         counts["concurrent_calls"] += _count_concurrent_calls(entity)
         counts["lost_replies"] += sum(call.result is UNKNOWN for call in entity.calls)

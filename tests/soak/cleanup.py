@@ -6,7 +6,6 @@ import time
 from pathlib import Path
 
 from shampoo_queue import JobOutcome, Shampoo, admin
-from shampoo_queue.operations.replay import MAX_RUN_EVENTS
 from shampoo_queue.operations.retention import Retention
 from tests.soak.journal import RecordingQueue
 from tests.soak.workload import BATCH_SIZE
@@ -44,7 +43,7 @@ def _cancel_exhausted(queue: Shampoo) -> None:
 
 
 def prune(queue: Shampoo) -> list[str]:
-    """Prune to the retention limits. Trimming also verifies the hash chain of the removed events."""
+    """Prune to the retention limits."""
     retention = Retention(queue.operator, queue.profile)
     more = True
     while more:
@@ -60,9 +59,10 @@ def prune(queue: Shampoo) -> list[str]:
         queue.execute(retention.trim_history(events))
         more = events.more
     usage = queue.execute(retention.usage())
+    finished_jobs, _ = queue.execute(retention.count_finished())
     retained_events = usage.seq - usage.checkpoint
-    if usage.finished_jobs > KEEP_JOBS or retained_events > KEEP_EVENTS + MAX_RUN_EVENTS:
-        return [f"{usage.finished_jobs} finished jobs and {retained_events} events remain after pruning"]
+    if finished_jobs > KEEP_JOBS or retained_events > KEEP_EVENTS:
+        return [f"{finished_jobs} finished jobs and {retained_events} events remain after pruning"]
     return []
 
 

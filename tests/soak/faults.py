@@ -8,15 +8,25 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 
+from tests.soak import clock
 from tests.soak.fleet import ClientProcess, Fleet
 from tests.soak.workload import MAX_STALL_SECONDS
 from tests.support.servers import Server
 
 # Name to relative frequency.
-FAULTS = {"kill-client": 4, "pause-client": 4, "kill-server": 1, "pause-server": 2, "disconnect": 5, "flush-scripts": 6}
+FAULTS = {
+    "kill-client": 4,
+    "pause-client": 4,
+    "kill-server": 1,
+    "pause-server": 2,
+    "disconnect": 5,
+    "flush-scripts": 6,
+    "step-clock": 1,
+}
 MEAN_INTERVAL_SECONDS = 1.0
 MAX_SERVER_PAUSE_SECONDS = 1.2
 MAX_SERVER_DOWN_SECONDS = 0.3
+MAX_CLOCK_STEP_MS = 500
 
 
 class FaultInjector:
@@ -27,6 +37,12 @@ class FaultInjector:
         self._rng = random.Random(seed)
         self._resume_at: dict[ClientProcess, float] = {}
         self.counts: Counter[str] = Counter()
+        self.repeated_times = clock.RepeatedTimes()
+
+    def reset_clock(self) -> None:
+        """Undo the clock steps between rounds, so that they do not add up."""
+        self._server.call("DEL", clock.OFFSET_KEY)
+        self.repeated_times = clock.RepeatedTimes()
 
     def run(self, seconds: float) -> None:
         """Inject faults for about `seconds`, and leave every process running."""
@@ -72,6 +88,9 @@ class FaultInjector:
                 self._server.call("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
             case "flush-scripts":
                 self._server.call("SCRIPT", "FLUSH")
+                self._server.call("FUNCTION", "FLUSH")
+            case "step-clock":
+                self.repeated_times.add(*clock.step_back(self._server, self._rng.randint(1, MAX_CLOCK_STEP_MS)))
             case _:
                 raise ValueError(f"unknown fault {name!r}")
         self.counts[name] += 1

@@ -48,21 +48,23 @@ class Timeline:
         """Replace fields of the last call."""
         return Timeline((*self.calls[:-1], self.calls[-1]._replace(**fields)))
 
-    def to_job(self) -> Entity:
+    def to_job(self, job_id: str = "job") -> Entity:
         """Return a job of kind ``k`` with these calls and matching events."""
         events = []
         for call in self.calls:
             if call.version:
                 attempts, fence, _ = call.result if call.action == "claim" else (0, 0, 0)
                 name = f"job.{EVENT_OF_ACTION[call.action]}"
-                events.append(Event(name, "job", call.client, call.earliest_ms, attempts, fence, "", call.version))
-        return Entity(list(self.calls), events, "k")
+                events.append(
+                    Event(name, job_id, call.client, call.earliest_ms, attempts, fence, "", call.start, call.version)
+                )
+        return Entity(list(self.calls), events, "k", "p")
 
 
 def build_job_history(**jobs: Timeline) -> History:
     """Return the history of a queue with only these jobs."""
     clock = ServerClock((call.start, call.end, call.earliest_ms) for job in jobs.values() for call in job.calls)
-    return History({job_id: job.to_job() for job_id, job in jobs.items()}, clock=clock)
+    return History({job_id: job.to_job(job_id) for job_id, job in jobs.items()}, clock=clock)
 
 
 QUEUED = Timeline().call(1_000, "c1", "create")

@@ -15,6 +15,7 @@ from math import inf
 from typing import NamedTuple
 
 from shampoo_queue import Shampoo
+from tests.soak.clock import RepeatedTimes
 from tests.soak.decoding import DECODERS, Event, Item, Record, find_empty_kind, merge_repeats
 from tests.soak.model import ACCEPTED, UNKNOWN, Call
 from tests.soak.workload import ROLES
@@ -56,6 +57,7 @@ class Entity:
     calls: list[Call] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     kind: str = ""
+    project: str = ""
 
 
 class EmptyClaim(NamedTuple):
@@ -74,6 +76,7 @@ class History:
     lanes: dict[str, Entity] = field(default_factory=lambda: defaultdict(Entity))
     empty_claims: list[EmptyClaim] = field(default_factory=list)
     clock: ServerClock = field(default_factory=lambda: ServerClock(()))
+    repeated: RepeatedTimes = field(default_factory=RepeatedTimes)
     dropped_calls: int = 0
 
 
@@ -90,44 +93,56 @@ def read_events(queue: Shampoo, after: int) -> Iterator[Event]:
                     at_ms=round(datetime.fromisoformat(event.at).timestamp() * 1000),
                     attempts=event.attempts or 0,
                     fence=event.fence or 0,
-                    request_id=event.request_id or event.entity_id,  # an operator's cancellation may have none
+                    request_id=event.request_id or "",
+                    number=int(event.id),
                 )
 
 
-def build_history(records: Iterable[Record], events: Iterable[Event]) -> History:
+def build_history(records: Iterable[Record], events: Iterable[Event], repeated: RepeatedTimes) -> History:
     """Group calls and events by job and lane."""
-    history = History()
-    by_request = {}
+    history = History(repeated=repeated)
+    by_request = defaultdict(list)
     for raw_event in events:
         entity = (history.jobs if raw_event.name.startswith("job") else history.lanes)[raw_event.entity_id]
         entity.events.append(raw_event._replace(version=len(entity.events) + 1))
-        by_request[raw_event.request_id] = entity.events[-1]
+        by_request[raw_event.request_id].append(entity.events[-1])
 
-    decoded = [(record, list(DECODERS[record.script](record, by_request))) for record in merge_repeats(records)]
+    decoded = [
+        (record, list(_match_events(record, by_request[record.request_id]))) for record in merge_repeats(records)
+    ]
     history.clock = ServerClock(
-        (record.start, record.end, by_request[items[0].request_id].at_ms)
+        (record.start, record.end, event.at_ms)
         for record, items in decoded
-        if items and items[0].request_id in by_request
+        for _, event in items[:1]
+        if event and not repeated.overlaps(event.at_ms, event.at_ms)
     )
     uncertain_leases = {
         (item.entity_id, item.fence)
         for record, items in decoded
-        for item in items
+        for item, _ in items
         if item.action == "renew" and _may_have_lost_reply(record)
     }
     for record, items in decoded:
-        for item in items:
-            event = by_request.get(item.request_id)
+        for item, event in items:
             if event is None and item.result is UNKNOWN:
                 history.dropped_calls += 1
                 continue
-            entity = (history.jobs if record.script.startswith("job") else history.lanes)[item.entity_id]
-            entity.kind = entity.kind or item.kind
+            entity = (history.lanes if record.script.startswith("lane") else history.jobs)[item.entity_id]
+            if item.kind:
+                entity.kind, entity.project = item.kind, item.project
             entity.calls.append(_build_call(record, item, event, history.clock, uncertain_leases))
         kind = find_empty_kind(record)
         if kind is not None and ROLES[record.client] != "outsider":
             history.empty_claims.append(EmptyClaim(record.start, record.end, kind))
     return history
+
+
+def _match_events(record: Record, events: list[Event]) -> Iterator[tuple[Item, Event | None]]:
+    """Pair a call's items with their events. One batch can name a job under two fences, and claim it again."""
+    by_entity = {(event.entity_id, event.name == "job.claimed"): event for event in events}
+    for item in DECODERS[record.script](record, events):
+        event = None if item.action in ("read", "renew") else by_entity.get((item.entity_id, item.action == "claim"))
+        yield item, event if event and item.fence in (0, event.fence) else None
 
 
 def _may_have_lost_reply(renewal: Record) -> bool:
@@ -154,4 +169,5 @@ def _build_call(
         latest_ms=latest_ms,
         version=event.version if event else 0,
         lease_uncertain=event is not None and (item.entity_id, event.fence) in uncertain_leases,
+        options=item.options,
     )

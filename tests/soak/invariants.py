@@ -5,16 +5,22 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator
-from itertools import accumulate, zip_longest
+from itertools import accumulate, pairwise, zip_longest
 from math import inf
+from typing import NamedTuple
 
+from tests.soak.clock import RepeatedTimes
+from tests.soak.decoding import Event
 from tests.soak.history import EmptyClaim, Entity, History, ServerClock
-from tests.soak.model import ACCEPTED, MAX_ATTEMPTS, Call
+from tests.soak.model import ACCEPTED, Call, Options
+from tests.soak.workload import KIND_LIMITS
 
 EVENT_OF_ACTION = {
     "create": "created",
     "claim": "claimed",
     "release": "released",
+    "defer": "deferred",
+    "requeue": "requeued",
     "completed": "completed",
     "failed": "failed",
     "cancel": "failed",
@@ -35,44 +41,111 @@ def check_events_match_calls(entity: Entity) -> Iterator[str]:
             yield f"{event.name} by {event.actor} does not match its call, {call.action} by {call.client}"
 
 
-def check_job_lifecycle(job: Entity) -> Iterator[str]:
-    """Yield a message for each broken rule: one live owner, rising fences, counted attempts, exactly one outcome."""
-    lease_ends = _find_lease_ends(job.calls)
-    attempts = fence = held_until = 0
-    outcome = ""
+class Phase(NamedTuple):
+    """The state of a job from one event to the next."""
+
+    event: Event
+    call: Call | None
+    options: Options
+    attempts: int
+    fence: int
+    state: str  # queued, claimed or finished
+    until: int  # the earliest possible end of its delay or lease; 0 if it has none
+
+
+def trace_job(job: Entity, repeated: RepeatedTimes) -> list[Phase]:
+    """Return a job's phases, in order."""
+    calls = {call.version: call for call in job.calls}
+    renewals = {call.fence: call for call in job.calls if call.action == "renew" and call.result == ACCEPTED}
+    phases, options, attempts, fence = [], Options(), 0, 0
     for event in job.events:
-        if outcome:
-            yield f"{event.name} after {outcome}"
-        if event.name == "job.claimed":
-            if event.fence <= fence:
-                yield f"fence {event.fence} is not above {fence}"
-            if event.attempts != attempts + 1 or attempts >= MAX_ATTEMPTS:
-                yield f"attempt {event.attempts} follows attempt {attempts}"
-            if event.at_ms < held_until:
-                yield f"two live owners: {event.actor} claimed {held_until - event.at_ms} ms before the lease expired"
-            attempts, fence, held_until = event.attempts, event.fence, lease_ends.get(event.fence, 0)
-        elif event.name == "job.released":
-            held_until = 0
-        elif event.name in ("job.completed", "job.failed"):
-            outcome = event.name
-    if job.events and not outcome:
+        call = calls.get(event.version)
+        state, until = "queued", call.due_at if call else 0
+        match event.name:
+            case "job.created" if call:
+                options = call.options
+            case "job.claimed":
+                state, attempts, fence = "claimed", attempts + 1, event.fence
+                if lease := renewals.get(fence, call):
+                    # A renewal after the clock has stepped back shortens the lease.
+                    until = repeated.lowest_after(lease.earliest_ms) + lease.argument
+            case "job.deferred":
+                attempts -= 1
+                if call and call.options.group:
+                    options = options._replace(group=call.options.group, group_limit=call.options.group_limit)
+            case "job.requeued":
+                attempts = 0
+            case "job.completed" | "job.failed":
+                state = "finished"
+        phases.append(Phase(event, call, options, attempts, fence, state, until))
+    return phases
+
+
+def check_job_lifecycle(phases: list[Phase], repeated: RepeatedTimes) -> Iterator[str]:
+    """Yield a message for each broken rule: one live owner, no early claim, fences, attempts, exactly one outcome."""
+    for before, after in pairwise(phases):
+        event = after.event
+        if before.state == "finished" and (before.event.name, event.name) != ("job.failed", "job.requeued"):
+            yield f"{event.name} after {before.event.name}"
+        if after.state != "claimed":
+            continue
+        if event.fence <= before.fence:
+            yield f"fence {event.fence} is not above {before.fence}"
+        if event.attempts != after.attempts:
+            yield f"attempt {event.attempts} follows attempt {before.attempts}"
+        if after.attempts > after.options.max_attempts:
+            yield f"attempt {after.attempts} exceeds max_attempts {after.options.max_attempts}"
+        early_ms = before.until - repeated.highest_before(event.at_ms)
+        if early_ms > 0 and before.state == "claimed":
+            yield f"two live owners: {event.actor} claimed {early_ms} ms before the lease expired"
+        elif early_ms > 0:
+            yield f"claimed {early_ms} ms before it was due"
+    if phases and phases[-1].state != "finished":
         yield "the job never finished"
 
 
-def _find_lease_ends(calls: list[Call]) -> dict[int, int]:
-    """Map each fence to the last lease expiry that the server acknowledged."""
-    ends = {call.result.fence: call.result.lease_until for call in calls if call.action == "claim" and call.result}
-    for call in calls:
-        if call.action == "renew" and call.result == ACCEPTED:
-            ends[call.fence] = call.earliest_ms + call.argument
-    return ends
+def check_concurrency_limits(history: History, timeline: list[Phase]) -> Iterator[tuple[str, str]]:
+    """Yield a job ID and a message for each claim beyond the limit of its group or kind."""
+    lease_ends: dict[str, dict[str, int]] = defaultdict(dict)  # by group or kind, then by job
+    held: dict[str, dict[str, int]] = {}  # the limits that each job's lease counts against
+    for phase in timeline:
+        job_id, options = phase.event.entity_id, phase.options
+        for name in held.pop(job_id, ()):
+            del lease_ends[name][job_id]
+        if phase.state != "claimed":
+            continue
+        job, now = history.jobs[job_id], history.repeated.highest_before(phase.event.at_ms)
+        held[job_id] = limits = {f"group {job.project}/{options.group}": options.group_limit} if options.group else {}
+        if job.kind in KIND_LIMITS:
+            limits[f"kind {job.kind}"] = KIND_LIMITS[job.kind]
+        for name, limit in limits.items():
+            if sum(now < end for end in lease_ends[name].values()) >= limit:
+                yield job_id, f"{name} exceeds its limit of {limit}"
+            lease_ends[name][job_id] = phase.until
 
 
-def find_missed_claims(history: History) -> Iterator[EmptyClaim]:
+def check_priorities(history: History, timeline: list[Phase]) -> Iterator[tuple[str, str]]:
+    """Yield a job ID and a message for each claim that passed over a higher priority in its project and kind."""
+    queues: dict[tuple[str, str], dict[int, set[str]]] = defaultdict(lambda: defaultdict(set))
+    for phase in timeline:
+        job_id, priority = phase.event.entity_id, phase.options.priority
+        queue = queues[history.jobs[job_id].project, history.jobs[job_id].kind]
+        queue[priority].discard(job_id)
+        if phase.state == "queued" and not phase.until and _waits_only_for_time(phase):
+            queue[priority].add(job_id)
+        elif phase.state == "claimed" and any(waiting for other, waiting in queue.items() if other > priority):
+            yield job_id, "claimed ahead of a job with a higher priority"
+
+
+def _waits_only_for_time(phase: Phase) -> bool:
+    return phase.state != "finished" and phase.attempts < phase.options.max_attempts and not phase.options.group
+
+
+def find_missed_claims(history: History, traces: dict[str, list[Phase]]) -> Iterator[EmptyClaim]:
     """Yield the claims that returned nothing although a matching job was claimable for the whole call."""
     by_kind = defaultdict(list)
-    for job in history.jobs.values():
-        for interval in _find_claimable_intervals(job.calls, history.clock):
+    for job_id, job in history.jobs.items():
+        for interval in _find_claimable_intervals(job, traces[job_id], history.clock):
             by_kind[job.kind].append(interval)
             by_kind[""].append(interval)
     for kind, intervals in by_kind.items():
@@ -83,19 +156,17 @@ def find_missed_claims(history: History) -> Iterator[EmptyClaim]:
                 yield claim
 
 
-def _find_claimable_intervals(calls: list[Call], clock: ServerClock) -> Iterator[tuple[float, float]]:
+def _find_claimable_intervals(job: Entity, phases: list[Phase], clock: ServerClock) -> Iterator[tuple[float, float]]:
     """Yield the intervals of monotonic time in which a job was certainly claimable."""
-    writes = sorted((call for call in calls if call.version), key=lambda call: call.version)
-    renewed = {call.fence for call in calls if call.action == "renew"}
-    attempts = 0
-    for call, following in zip_longest(writes, writes[1:]):
-        start = inf
-        if call.action == "claim":
-            attempts += 1
-            if call.result and not call.lease_uncertain and call.result.fence not in renewed:
-                start = clock.reached_by(call.result.lease_until)
-        elif call.action in ("create", "release"):
-            start = max(call.end, clock.reached_by(call.earliest_ms + call.argument))
-        end = following.start if following else inf
-        if attempts < MAX_ATTEMPTS and start < end:
+    renewed = {call.fence for call in job.calls if call.action == "renew"}
+    for phase, following in zip_longest(phases, phases[1:]):
+        call = phase.call
+        if not call or job.kind in KIND_LIMITS or not _waits_only_for_time(phase):
+            continue
+        if phase.state == "claimed" and (call.lease_uncertain or phase.fence in renewed):
+            continue
+        ready_at = call.earliest_ms + call.argument if phase.state == "claimed" else call.due_at
+        start = max(call.end, clock.reached_by(ready_at))
+        end = following.call.start if following and following.call else inf
+        if start < end:
             yield start, end

@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-from shampoo_queue import Shampoo, ShampooError, ToolError
+from shampoo_queue import Shampoo, ShampooError
+from shampoo_queue.contract.errors import CallError
 from shampoo_queue.storage.commands import Operation, ScriptCall, Step, Stream
 from tests.soak.decoding import DECODERS, Record
 from tests.soak.model import UNKNOWN
@@ -78,7 +79,7 @@ class Journal:
 
 
 def _encode_reply(reply: Any) -> Any:
-    if isinstance(reply, ToolError) and reply.code != "unavailable":
+    if isinstance(reply, CallError) and reply.code != "unavailable":
         return reply.code
     return UNKNOWN if isinstance(reply, BaseException) else list(reply)
 

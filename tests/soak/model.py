@@ -24,6 +24,16 @@ class Claim(NamedTuple):
     lease_until: int
 
 
+class Options(NamedTuple):
+    """The options of a new or deferred job, other than a relative delay."""
+
+    priority: int = 0
+    run_at_ms: int = 0
+    max_attempts: int = MAX_ATTEMPTS
+    group: str = ""
+    group_limit: int = 1
+
+
 class Call(NamedTuple):
     """One call on one job or lane.
 
@@ -52,6 +62,12 @@ class Call(NamedTuple):
     latest_ms: float
     version: int
     lease_uncertain: bool = False
+    options: Options = Options()
+
+    @property
+    def due_at(self) -> int:
+        """For a call that queued a job, the server time at which the delay ends; 0 without a delay."""
+        return self.earliest_ms + self.argument if self.argument else self.options.run_at_ms
 
 
 class Job(NamedTuple):
@@ -60,6 +76,7 @@ class Job(NamedTuple):
     state: str
     changed_at: int
     due_at: int
+    max_attempts: int
     owner: str = ""
     attempts: int = 0
     fence: int = 0
@@ -70,7 +87,9 @@ class Job(NamedTuple):
 def apply_to_job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
     """Return the expected result of a call and the job's new state."""
     if call.action == "create":
-        return ("already exists", job) if job else (ACCEPTED, Job("queued", now, now + call.argument))
+        return (
+            ("already exists", job) if job else (ACCEPTED, Job("queued", now, call.due_at, call.options.max_attempts))
+        )
     if job is None or call.role == "outsider":
         return "job_not_found", job
     if call.action == "read":
@@ -79,25 +98,28 @@ def apply_to_job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None
         return _claim(job, call, now)
     if call.action == "cancel":
         return ("job_already_terminal", job) if job.state in TERMINAL_STATES else _finish(job, "failed", now)
+    if call.action == "requeue":
+        exhausted = job.state != "completed" and job.attempts >= job.max_attempts and not _is_live(job, call, now)
+        return _enqueue(job, call, now, 0) if exhausted or job.state == "failed" else ("job_not_requeueable", job)
     return _use_claim(job, call, now)
 
 
 def _claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
     if job.state in TERMINAL_STATES:
         return "already finished", job
-    if job.attempts >= MAX_ATTEMPTS:
+    if job.attempts >= job.max_attempts:
         return "no attempts left", job
     if now < job.lease_until:
         return f"held by {job.owner}", job
     if now < job.due_at:
         return "not due", job
     claim = Claim(job.attempts + 1, max(job.fence + 1, now), now + call.argument)
-    return claim, Job("claimed", now, 0, call.client, *claim, call.lease_uncertain)
+    return claim, Job("claimed", now, 0, job.max_attempts, call.client, *claim, call.lease_uncertain)
 
 
 def _use_claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
-    """Apply a renewal, a release, or an outcome (``completed`` or ``failed``)."""
-    overrides = call.role == "conductor" and call.action != "renew"
+    """Apply a renewal, a release, a deferral, or an outcome (``completed`` or ``failed``)."""
+    overrides = call.role == "conductor" and call.action not in ("renew", "defer")
     authorized = job.owner == call.client or overrides
     fence_matches = call.fence in (0, job.fence)
     if job.state in TERMINAL_STATES and call.action != "release":
@@ -110,18 +132,28 @@ def _use_claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
     if not authorized:
         return "job_not_claimed", job
     if call.action == "release":
-        return ACCEPTED, Job("queued", now, now + call.argument, "", job.attempts, job.fence)
-    # After a renewal with a lost reply, only the result shows whether the lease was still live.
-    is_live = now < job.lease_until or (job.lease_uncertain and call.result != "lease_expired")
-    if not is_live and not overrides:
+        return _enqueue(job, call, now, job.attempts)
+    if not _is_live(job, call, now) and not overrides:
         return "lease_expired", job
+    if call.action == "defer":
+        return _enqueue(job, call, now, job.attempts - 1)
     if call.action == "renew":
         return ACCEPTED, job._replace(lease_until=now + call.argument)
     return _finish(job, call.action, now)
 
 
+def _is_live(job: Job, call: Call, now: int) -> bool:
+    # After a renewal with a lost reply, only the result shows whether the lease was still live.
+    looks_live = call.result == "job_not_requeueable" if call.action == "requeue" else call.result != "lease_expired"
+    return now < job.lease_until or (job.lease_uncertain and looks_live)
+
+
+def _enqueue(job: Job, call: Call, now: int, attempts: int) -> tuple[str, Job]:
+    return ACCEPTED, Job("queued", now, call.due_at, job.max_attempts, "", attempts, job.fence)
+
+
 def _finish(job: Job, state: str, now: int) -> tuple[str, Job]:
-    return ACCEPTED, Job(state, now, 0, job.owner, job.attempts, job.fence)
+    return ACCEPTED, Job(state, now, 0, job.max_attempts, job.owner, job.attempts, job.fence)
 
 
 class Lane(NamedTuple):

@@ -16,14 +16,14 @@ from pathlib import Path
 
 from shampoo_queue import Shampoo
 from shampoo_queue.operations.retention import Retention
-from tests.soak import cleanup
+from tests.soak import cleanup, clock
 from tests.soak.checker import CheckResult, Violation, check_history
 from tests.soak.faults import FaultInjector
 from tests.soak.fleet import Fleet
 from tests.soak.history import build_history, read_events
 from tests.soak.journal import read_journals
 from tests.soak.receiver import run_receiver
-from tests.soak.workload import RoundConfig, open_quorum, register_principals
+from tests.soak.workload import KIND_LIMITS, RoundConfig, open_quorum, register_principals
 from tests.support.servers import Server
 
 PROFILE = "soak"
@@ -48,6 +48,10 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
 
     After a violation, `directory` contains the round's journals, the logs and the server's data.
     """
+    lua = directory / "lua"
+    if "step-clock" in faults:
+        clock.copy_scripts(lua)
+    clock.use_scripts(PROFILE, lua)
     with (
         Server(binary, directory, *SERVER_OPTIONS) as server,
         run_receiver() as webhook_url,
@@ -57,6 +61,8 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
         register_principals(queue)
         queue.ops.change_setting("keep_jobs", cleanup.KEEP_JOBS)
         queue.ops.change_setting("keep_history", cleanup.KEEP_EVENTS)
+        for kind, limit in KIND_LIMITS.items():
+            queue.ops.limit_kind(kind, limit)
         injector = FaultInjector(fleet, server, faults, seed)
         report = Report(faults=injector.counts)
         journals = directory / "journals"
@@ -66,7 +72,9 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
             shutil.rmtree(journals, ignore_errors=True)
             journals.mkdir()
             round_seed = f"{seed}-{report.rounds}"
-            config = RoundConfig(server.url, PROFILE, str(journals), round_seed, open_quorum(queue), webhook_url)
+            config = RoundConfig(
+                server.url, PROFILE, str(journals), round_seed, open_quorum(queue), webhook_url, str(lua)
+            )
             result = _run_round(queue, config, fleet, injector, min(ROUND_SECONDS, remaining))
             report.counts.update(result.counts)
             report.violations = result.violations
@@ -78,12 +86,13 @@ def _run_round(
     queue: Shampoo, config: RoundConfig, fleet: Fleet, injector: FaultInjector, seconds: float
 ) -> CheckResult:
     last_event = queue.execute(Retention(queue.operator, queue.profile).usage()).seq
+    injector.reset_clock()
     fleet.start_round(config)
     injector.run(seconds)
     problems = fleet.stop_round() + cleanup.finish_remaining_jobs(config.url, config.profile, Path(config.directory))
     # A history is large and is freed all at once, so check it in a throwaway process without garbage collection.
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), gc.disable) as pool:
-        result = pool.submit(_check_round, config, last_event).result()
+        result = pool.submit(_check_round, config, last_event, injector.repeated_times).result()
     if not problems and not result.violations:  # pruning would destroy the evidence
         problems += cleanup.prune(queue)
     problems += cleanup.check_consistency(queue)
@@ -91,9 +100,10 @@ def _run_round(
     return result
 
 
-def _check_round(config: RoundConfig, after_event: int) -> CheckResult:
+def _check_round(config: RoundConfig, after_event: int, repeated: clock.RepeatedTimes) -> CheckResult:
     with Shampoo.connect(config.url, profile=config.profile) as queue:
-        return check_history(build_history(read_journals(Path(config.directory)), read_events(queue, after_event)))
+        records = read_journals(Path(config.directory))
+        return check_history(build_history(records, read_events(queue, after_event), repeated))
 
 
 def _sample_memory(report: Report, fleet: Fleet, server: Server) -> None:

@@ -12,12 +12,14 @@ import pytest
 from shampoo_queue import JobOutcome, Shampoo, ToolError
 from tests.soak.checker import CheckResult, check_history
 from tests.soak.cleanup import finish_remaining_jobs
-from tests.soak.decoding import Event, Record, merge_repeats
+from tests.soak.clock import RepeatedTimes
+from tests.soak.decoding import DECODERS, Event, Record, merge_repeats
 from tests.soak.history import build_history, read_events
 from tests.soak.journal import RecordingQueue, read_journals
 from tests.soak.workload import open_quorum, register_principals
 
-LEASE_UNTIL, ATTEMPTS, FENCE = 3, 4, 5  # positions in a job_claim reply
+CLAIMS = 2  # position in a finish_and_claim reply
+FENCE, ATTEMPTS, LEASE_UNTIL = 1, 2, 3  # positions in one claim
 
 
 @dataclass
@@ -30,13 +32,18 @@ class Recording:
     lane_id: str
 
     def check(self) -> CheckResult:
-        return check_history(build_history(self.records, self.events))
+        return check_history(build_history(self.records, self.events, RepeatedTimes()))
 
     def find_event(self, name: str) -> int:
         return [event.name for event in self.events].index(name)
 
-    def find_record(self, script: str, nth: int = 0) -> int:
-        return [index for index, record in enumerate(self.records) if record.script == script][nth]
+    def find_record(self, name: str, nth: int = 0) -> int:
+        """Find a call by its script or action."""
+        return [
+            index
+            for index, record in enumerate(self.records)
+            if name in (record.script, *(item.action for item in DECODERS[record.script](record, ())))
+        ][nth]
 
     def drop_event(self, name: str) -> None:
         del self.events[self.find_event(name)]
@@ -45,13 +52,15 @@ class Recording:
         index = self.find_event(name)
         self.events[index] = self.events[index]._replace(**fields)
 
-    def set_reply(self, script: str, reply: Any, nth: int = 0) -> None:
-        index = self.find_record(script, nth)
+    def set_reply(self, name: str, reply: Any, nth: int = 0) -> None:
+        index = self.find_record(name, nth)
         self.records[index] = self.records[index]._replace(reply=reply)
 
-    def increment_claim_field(self, position: int) -> None:
-        reply = self.records[self.find_record("job_claim")].reply
-        reply[position] = int(reply[position]) + 1
+    def increment_claim_field(self, position: int, nth: int = 0) -> None:
+        reply = self.records[self.find_record("claim", nth)].reply
+        fields = reply[CLAIMS].split()
+        fields[position] = b"%d" % (int(fields[position]) + 1)
+        reply[CLAIMS] = b" ".join(fields)
 
     def edit_read(self, old: bytes, new: bytes) -> None:
         _, row, *_ = self.records[self.find_record("job_get")].reply
@@ -70,9 +79,10 @@ class Recording:
         self.events.insert(
             index + 1, event._replace(actor="w3", attempts=2, fence=event.fence + 1, request_id="forged")
         )
-        claim = deepcopy(self.records[self.find_record("job_claim")])
-        claim.reply[ATTEMPTS], claim.reply[FENCE] = 2, event.fence + 1
+        claim = deepcopy(self.records[self.find_record("claim")])
         self.records.append(claim._replace(client="w3", request_id="forged"))
+        for position in (ATTEMPTS, FENCE):
+            self.increment_claim_field(position, nth=-1)
 
 
 def run_job(queue: Shampoo) -> str:
@@ -116,11 +126,11 @@ def leave_unfinished_jobs(queue: Shampoo) -> None:
 def original(tmp_path_factory: pytest.TempPathFactory) -> Recording:
     directory = tmp_path_factory.mktemp("soak")
     url = f"embedded://{directory}"
-    with RecordingQueue.open(url, "soak", directory / "calls.journal") as queue:
+    with RecordingQueue.open(url, "recording", directory / "calls.journal") as queue:
         register_principals(queue)
         job_id, lane_id = run_job(queue), run_lane(queue)
         leave_unfinished_jobs(queue)
-        assert finish_remaining_jobs(url, "soak", directory) == []
+        assert finish_remaining_jobs(url, "recording", directory) == []
         return Recording(read_journals(directory), list(read_events(queue, 0)), job_id, lane_id)
 
 
@@ -139,7 +149,7 @@ JOB_CORRUPTIONS: dict[str, Callable[[Recording], object]] = {
     "swapped events": Recording.swap_events,
     "double completion": Recording.complete_twice,
     "second owner": Recording.add_second_owner,
-    "event without a call": lambda r: r.records.pop(r.find_record("job_release")),
+    "event without a call": lambda r: r.records.pop(r.find_record("release")),
     "wrong actor in event": lambda r: r.edit_event("job.claimed", actor="w3"),
     "wrong outcome in event": lambda r: r.edit_event("job.completed", name="job.failed"),
     "wrong time in event": lambda r: r.edit_event("job.released", at_ms=1),
@@ -150,9 +160,9 @@ JOB_CORRUPTIONS: dict[str, Callable[[Recording], object]] = {
     "wrong lease in claim": lambda r: r.increment_claim_field(LEASE_UNTIL),
     "wrong state in read": lambda r: r.edit_read(b"claimed", b"completed"),
     "wrong attempts in read": lambda r: r.edit_read(b"1", b"2"),
-    "accepted stale completion": lambda r: r.set_reply("job_complete", [b"completed"]),
-    "rejected completion": lambda r: r.set_reply("job_complete", "lease_expired", nth=2),
-    "rejected release": lambda r: r.set_reply("job_release", "job_not_claimed"),
+    "accepted stale completion": lambda r: r.set_reply("completed", [b"written", b"ok"]),
+    "rejected completion": lambda r: r.set_reply("completed", "lease_expired", nth=2),
+    "rejected release": lambda r: r.set_reply("release", "job_not_claimed"),
     "rejected create": lambda r: r.set_reply("job_create", "quota_exceeded"),
     "rejected renewal": lambda r: r.set_reply("job_renew", "lease_expired"),
     "internal error": lambda r: r.set_reply("job_create", "internal"),
@@ -177,6 +187,6 @@ def test_corruption_is_detected(original: Recording, name: str) -> None:
 
 
 def test_repeats_of_a_request_are_one_call() -> None:
-    lost = Record("jobs_turn", "w1", "~a.0.3", 0, ("", "1000", "1"), start=1)
-    replayed = lost._replace(start=5, end=6, reply=[[], [], b"", b"", b"replay"])
+    lost = Record("finish_and_claim", "w1", "~a.0.3", ("1", "", "1000", "", ""), start=1)
+    replayed = lost._replace(start=5, end=6, reply=[b"replayed", b"", b"", [], 0, b"", b""])
     assert list(merge_repeats([lost, replayed])) == [replayed._replace(start=1)]

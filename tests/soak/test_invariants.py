@@ -2,31 +2,99 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from tests.soak.checker import check_history
 from tests.soak.helpers import CLAIMED, COMPLETED, NS_PER_MS, QUEUED, RELEASED, RENEWED, Timeline, build_job_history
-from tests.soak.history import EmptyClaim
-from tests.soak.invariants import check_events_match_calls, check_job_lifecycle
+from tests.soak.history import EmptyClaim, History
+from tests.soak.invariants import check_events_match_calls
+from tests.soak.model import Options
 
+
+def create(**options: Any) -> Timeline:
+    return QUEUED.amend(options=Options(**options))
+
+
+def find_messages(history: History) -> set[str]:
+    return {message for violation in check_history(history).violations for message in violation.messages}
+
+
+UNFINISHED = "the job never finished"
+LAST_ATTEMPT = create(max_attempts=1).claim(2_000, "w1", 1)
 VIOLATIONS = {
+    "claimed 1 ms before it was due": QUEUED.amend(argument=1_001).claim(2_000, "w1", 1),
+    "claimed 2 ms before it was due": create(run_at_ms=2_002).claim(2_000, "w1", 1),
+    "claimed 3 ms before it was due": CLAIMED.call(3_000, "w1", "defer", argument=1_003).claim(4_000, "w1", 1),
+    "attempt 2 exceeds max_attempts 1": LAST_ATTEMPT.claim(12_000, "w2", 2),
+    "attempt 2 follows attempt 0": CLAIMED.call(3_000, "w1", "defer").claim(4_000, "w1", 2),
+    "job.requeued after job.completed": COMPLETED.call(4_000, "operator", "requeue"),
     "two live owners: w2 claimed 7000 ms before the lease expired": CLAIMED.claim(5_000, "w2", 2),
     "two live owners: w2 claimed 1 ms before the lease expired": RENEWED.claim(20_999, "w2", 2),
     "fence 1999 is not above 2000": RELEASED.claim(4_000, "w2", 2, fence=1_999),
     "attempt 3 follows attempt 1": RELEASED.claim(4_000, "w2", 3),
     "job.claimed after job.completed": COMPLETED.claim(20_000, "w2", 2),
-    "the job never finished": RELEASED,
+    UNFINISHED: RELEASED,
 }
 
 
 @pytest.mark.parametrize("message", VIOLATIONS)
 def test_lifecycle_violation_is_reported(message: str) -> None:
-    assert next(check_job_lifecycle(VIOLATIONS[message].to_job())) == message
+    assert message in find_messages(build_job_history(job=VIOLATIONS[message]))
 
 
 def test_valid_lifecycle_passes() -> None:
     timeline = RENEWED.claim(21_000, "w2", 2).call(22_000, "w2", "release").claim(22_000, "w1", 3)
     assert check_history(build_job_history(job=timeline.call(23_000, "w1", "completed"))).violations == []
+
+
+def test_defer_and_requeue_return_attempts() -> None:
+    timeline = LAST_ATTEMPT.call(3_000, "w1", "defer").claim(4_000, "w1", 1).call(14_000, "operator", "requeue")
+    assert find_messages(build_job_history(job=timeline.claim(15_000, "w1", 1))) == {UNFINISHED}
+
+
+IN_GROUP = create(group="g").claim(2_000, "w1", 1)
+DEFERRED_TO_GROUP = CLAIMED.call(3_000, "w1", "defer").amend(options=Options(group="g"))
+
+
+@pytest.mark.parametrize(
+    "first, at, is_violation",
+    [
+        pytest.param(IN_GROUP, 11_999, True, id="live lease"),
+        pytest.param(IN_GROUP, 12_000, False, id="expired"),
+        pytest.param(IN_GROUP.call(3_000, "w1", "renew", argument=10_000, fence=2_000), 12_000, True, id="renewed"),
+        pytest.param(IN_GROUP.call(3_000, "operator", "cancel"), 5_000, False, id="cancelled"),
+        pytest.param(DEFERRED_TO_GROUP.claim(4_000, "w1", 1), 5_000, True, id="joined by defer"),
+        pytest.param(create(group="other").claim(2_000, "w1", 1), 5_000, False, id="other group"),
+    ],
+)
+def test_group_limit(first: Timeline, at: int, is_violation: bool) -> None:
+    history = build_job_history(first=first, second=create(group="g").claim(at, "w2", 1))
+    history.jobs["second"].kind = "other"
+    assert ("group p/g exceeds its limit of 1" in find_messages(history)) == is_violation
+
+
+def test_kind_limit() -> None:
+    history = build_job_history(**dict.fromkeys("abcd", CLAIMED))
+    for job in history.jobs.values():
+        assert find_messages(history) == {UNFINISHED}
+        job.kind = "limited"
+    assert "kind limited exceeds its limit of 3" in find_messages(history)
+
+
+@pytest.mark.parametrize("priority", [0, 1])
+def test_priority(priority: int) -> None:
+    messages = find_messages(build_job_history(waiting=create(priority=priority), claimed=CLAIMED))
+    assert ("claimed ahead of a job with a higher priority" in messages) == (priority > 0)
+
+
+@pytest.mark.parametrize("reached, messages", [(2_500, set()), (2_499, {"claimed 1 ms before it was due"})])
+def test_clock_step_excuses_a_claim_only_if_the_job_had_become_due(reached: int, messages: set[str]) -> None:
+    history = build_job_history(job=create(run_at_ms=2_500).claim(2_000, "w1", 1))
+    history.repeated.add(2_200, reached)
+    history.repeated.add(1_900, 2_300)
+    assert find_messages(history) - {UNFINISHED} == messages
 
 
 def test_every_event_needs_a_matching_call() -> None:

@@ -15,19 +15,22 @@ from tests.soak.runner import Report
 
 
 @pytest.fixture(autouse=True)
-def _use_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _isolate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setenv("SHAMPOO_SCRIPTING", "auto")  # restored afterwards
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    "options", [[], pytest.param(["--server", "redis-server"], marks=pytest.mark.slow)], ids=["valkey", "redis"]
+    "options",
+    [[], pytest.param(["--server", "redis-server", "--scripting", "evalsha"], marks=pytest.mark.slow)],
+    ids=["valkey", "redis"],
 )
 def test_short_soak_passes(options: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     status = main(["--minutes", "0.03", "--seed", "7", *options])
     output = capsys.readouterr().out
     assert status == 0, output
-    for counted in ("jobs", "lanes", "kill-client", "kill-server"):
+    for counted in ("jobs", "lanes", "kill-client", "kill-server", "step-clock"):
         assert re.search(rf"[1-9][\d,]* {counted}", output), output
     assert not list(tmp_path.glob("soak-*"))
 

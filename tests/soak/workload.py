@@ -20,16 +20,21 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 from shampoo_queue import Client, EngineError, JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract.errors import CallError
 from shampoo_queue.worker import Fail, Job, Release, Worker
+from tests.soak import clock
 from tests.soak.journal import RecordingQueue
 
 PROJECTS = ("p", "q")
 KINDS = ("batch", "single", "handler")
+KIND_LIMITS = {"limited": 3}  # only claims for any kind take these jobs
+GROUP_COUNT = 12
 CONDUCTORS = ("c1", "c2")
 WORKERS = ("w1", "w2", "w3", "cleanup")
 ASSIGNEE = "w1"
@@ -67,6 +72,7 @@ class RoundConfig:
     seed: str
     quorum_id: str
     webhook_url: str
+    lua_folder: str
 
 
 class Session:
@@ -76,6 +82,7 @@ class Session:
         self.config, self.principal = config, principal
         self.rng = random.Random(config.seed)
         self.stopped = threading.Event()
+        clock.use_scripts(config.profile, Path(config.lua_folder))
         self.queue = self._connect()
         self.client = self.queue.client(principal)
 
@@ -85,7 +92,9 @@ class Session:
         journal = Path(self.config.directory, f"{self.config.seed}.journal")
         while True:
             try:
-                return RecordingQueue.open(self.config.url, self.config.profile, journal, retry_seconds=retry_seconds)
+                return RecordingQueue.open(
+                    self.config.url, self.config.profile, journal, retry_seconds=retry_seconds, operator="operator"
+                )
             except EngineError:
                 time.sleep(0.1)
 
@@ -99,13 +108,13 @@ class Session:
         """Suppress tool errors, which the checker validates later. Back off if the server is unreachable."""
         try:
             yield
-        except ToolError as error:
+        except CallError as error:
             if error.code == "unavailable":
                 self.stopped.wait(0.05)
 
 
 def produce_jobs(session: Session) -> None:
-    """Create jobs, mostly in batches. Read some, and complete or release them behind their workers' backs."""
+    """Create jobs, mostly in batches. Read some, and change some behind their workers' backs."""
     client, rng = session.client, session.rng
     recent = [""]
     pending: deque[str] = deque()
@@ -128,19 +137,38 @@ def _generate_job(session: Session) -> dict[str, Any]:
     job: dict[str, Any] = {"kind": rng.choice(KINDS), "project": rng.choice(PROJECTS), "payload": "x" * 20}
     if rng.random() < 0.05:
         job["delay_seconds"] = round(rng.random(), 3)
+    elif rng.random() < 0.02:
+        job["run_at"] = datetime.now(UTC) + timedelta(seconds=rng.uniform(-1, 1))
+    if rng.random() < 0.1:
+        job["priority"] = rng.choice((-100, -1, 1, 100))
+    if rng.random() < 0.1:
+        job["max_attempts"] = rng.randint(1, 2)
+    if rng.random() < 0.15:
+        job |= _choose_group(rng)
+    if rng.random() < 0.02:
+        job["kind"] = rng.choice(list(KIND_LIMITS))
     if rng.random() < 0.01:
         job |= {"kind": "delivery", "payload": json.dumps({"uri": session.config.webhook_url})}
     return job
 
 
+def _choose_group(rng: random.Random) -> dict[str, Any]:
+    number = rng.randrange(GROUP_COUNT)
+    return {"group": f"g{number}", "group_limit": 1 + number % 3}
+
+
 def _interfere(session: Session, job_id: str) -> None:
     match session.rng.randrange(6):
         case 0:
-            session.client.job_create(**_generate_job(session))
+            session.client.enqueue(**_generate_job(session))
         case 1:
             session.client.job_complete(job_id=job_id, outcome=session.rng.choice(("completed", "failed")))
         case 2:
             session.client.job_release(job_id=job_id)
+        case 3:
+            # Never requeue a job that a worker failed: a retry of that call would be rejected despite its event.
+            session.queue.ops.cancel(job_id, "random cancellation")
+            session.queue.ops.requeue(job_id)
         case _:
             session.client.job(job_id)
 
@@ -198,6 +226,9 @@ def _choose_outcome(rng: random.Random, claim: JobClaimResult) -> JobOutcome:
         return JobOutcome(claim, "completed")
     if rng.random() < 0.3:
         return JobOutcome(claim, "failed", reason="random failure")
+    if rng.random() < 0.5:
+        group = rng.choice(({}, _choose_group(rng)))
+        return JobOutcome(claim, "deferred", delay_seconds=rng.choice((0, 0.1)), **group)
     return JobOutcome(claim, "released", delay_seconds=round(rng.uniform(0, 0.5), 3))
 
 
@@ -227,6 +258,8 @@ def _finish(client: Client, rng: random.Random, claim: JobClaimResult) -> None:
     fence = claim.fence if rng.random() < 0.8 else None
     if rng.random() < 0.1:
         client.job_release(job_id=claim.job_id, fence=fence)
+    elif rng.random() < 0.1:
+        client.defer(claim, **_choose_group(rng))
     else:
         client.job_complete(job_id=claim.job_id, outcome="completed", fence=fence)
 

@@ -11,13 +11,14 @@ from tests.support.queue import Queue
 
 @pytest.mark.parametrize(
     ("parts", "suffix"),
-    [(("a:b", "c"), "a%3Ab:c"), (("a", "b:c"), "a:b:c"), (("a%3Ab", "c"), "a%253Ab:c"), (("", ""), ":")],
+    [(("a:b", "c"), "a%3Ab:c"), (("a", "b:c"), "a:b:c"), (("a%3Ab", "c"), "a%253Ab:c"), (("", "c"), ":c")],
 )
 def test_python_and_lua_escape_parts_alike(queue: Queue, parts: tuple[str, str], suffix: str) -> None:
     expected = f"shampoo:{{p}}:ready:{suffix}"
-    body = "return key_ready(ARGV[1], ARGV[2])"
+    project, kind = parts
+    queue.principal("boss", project, conductor=True).job_create(project=project, kind=kind)
     assert keys.build_key("p", "ready", *parts) == expected
-    assert queue.command("EVAL", keys.lua_functions(body) + body, 1, "shampoo:{p}:profile", *parts).decode() == expected
+    assert queue.command("EXISTS", queue.key("ready", *parts))
 
 
 def test_braces_in_a_part_do_not_change_the_slot() -> None:

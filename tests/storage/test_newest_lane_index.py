@@ -11,29 +11,16 @@ from typing import Any
 import pytest
 from redis import Redis
 
-from shampoo_queue import Client, admin
+from shampoo_queue import Client
 from shampoo_queue.contract import LANE_STATES
 from tests.contract.helpers import PROJECT, create_lane, quorum_with
 from tests.support.queue import Queue
 
-MANY = 12  # enough quorums for lane_list to use the index
 STEPS = {state: ("in_progress", state) for state in ("done", "failed")} | {
     "open": (),
     "in_progress": ("in_progress",),
     "cancelled": ("cancelled",),
 }
-
-
-def read_index(queue: Queue) -> dict[str, float]:
-    """Return each quorum's newest lane number, and the total lane count under the empty string."""
-    kind, content, _ = queue.snapshot().get(queue.key("newest"), ("zset", [], -1))
-    assert kind == "zset"
-    return dict(content)
-
-
-def repair(queue: Queue) -> None:
-    """Rebuild the index, so that the final audit passes."""
-    admin.doctor(queue.shampoo, repair=True)
 
 
 def list_ids(client: Client, **filters: Any) -> list[str]:
@@ -96,80 +83,12 @@ class Model:
             assert list_ids(client, **filters) == self.expected(name, **filters), (name, filters)
 
 
-def _another_type(queue: Queue) -> None:
-    queue.command("DEL", queue.key("newest"))
-    queue.command("SET", queue.key("newest"), "x")
-
-
-CORRUPTIONS: dict[str, Callable[[Queue], object]] = {
-    "another type": _another_type,
-    "lost": lambda queue: queue.command("DEL", queue.key("newest")),
-    "more lanes than there are": lambda queue: queue.command("ZINCRBY", queue.key("newest"), 1, ""),
-    "fewer lanes than there are": lambda queue: queue.command("ZINCRBY", queue.key("newest"), -1, ""),
-    "no number of lanes": lambda queue: queue.command("ZREM", queue.key("newest"), ""),
-}
-
-
 @pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 4))])
-def test_listing_is_correct_even_if_the_index_is_corrupt(queue: Queue, seed: int) -> None:
+def test_listing_matches_the_model(queue: Queue, seed: int) -> None:
     model = Model(queue, seed)
     model.check()
     model.create(40)
     model.check()
-    right = read_index(queue)
-    assert right[""] == 40
-    for corrupt in CORRUPTIONS.values():
-        corrupt(queue)
-        model.check()
-        queue.command("DEL", queue.key("newest"))
-        queue.command(
-            "ZADD", queue.key("newest"), *(part for name, at in right.items() for part in (f"{at:.0f}", name))
-        )
-    model.check()
-    queue.command("DEL", queue.key("newest"))
-    model.create(20)
-    model.check()
-    repair(queue)
-    model.check()
-    model.create(5)
-    model.check()
-
-
-def test_index_tracks_every_new_lane(queue: Queue) -> None:
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    first, second = quorum_with(queue), quorum_with(queue)
-    assert read_index(queue) == {}
-    for count, quorum_id in enumerate((first, first, second, first), 1):
-        lane_id = create_lane(queue, conductor, quorum_id=quorum_id)
-        seq = float(queue.command("HGET", queue.key("lane", lane_id), "seq"))
-        has = read_index(queue)
-        assert (has[""], has[quorum_id]) == (count, seq)
-    assert set(read_index(queue)) == {"", first, second}
-
-
-def test_lost_entry_and_new_lane_do_not_cancel_out(queue: Queue) -> None:
-    conductor, worker, quorums = worker_in(queue, MANY)
-    created = [create_lane(queue, conductor, quorum_id=quorum_id) for quorum_id in quorums]
-    lost = queue.key("lanes", "open", "all", "")
-    seq = queue.command("ZSCORE", lost, created[4])
-    queue.command("ZREM", lost, created[4])
-    created += [
-        create_lane(queue, conductor, quorum_id=quorum_id) for quorum_id in (quorums[0], quorum_with(queue, "w"))
-    ]
-    assert list_ids(worker) == created[::-1]
-    queue.command("ZADD", lost, int(seq), created[4])
-    assert list_ids(worker) == created[::-1]
-    repair(queue)
-
-
-def test_index_of_the_wrong_type_does_not_block_creation(queue: Queue) -> None:
-    conductor, worker, quorums = worker_in(queue, MANY)
-    _another_type(queue)
-    created = [create_lane(queue, conductor, quorum_id=quorum_id) for quorum_id in quorums]
-    assert list_ids(worker) == created[::-1]
-    assert queue.command("GET", queue.key("newest")) == b"x"
-    repair(queue)
-    assert read_index(queue)[""] == MANY
 
 
 def count_commands(queue: Queue, call: Callable[[], object]) -> dict[str, int]:
@@ -196,15 +115,6 @@ def test_listing_cost_depends_on_the_limit_not_the_quorums(queue: Queue) -> None
         assert sum(in_state.values()) <= 3 * limit + 20
     # With no lane in this state, one index per quorum has to be read.
     assert sum(count_commands(queue, partial(worker.lane_list, state="failed")).values()) <= 1000 + 20
-    queue.command("ZINCRBY", queue.key("newest"), 1, "")
-    assert count_commands(queue, worker.lane_list)["zrange"] >= 5000
-    queue.command("ZINCRBY", queue.key("newest"), -1, "")
     created += [create_lane(queue, conductor, quorum_id=quorum_with(queue, "w")) for _ in range(3)]
     assert count_commands(queue, worker.lane_list)["zmscore"] == 2
     assert list_ids(worker) == created[:-101:-1]
-
-
-def test_index_is_not_read_for_few_quorums(queue: Queue) -> None:
-    conductor, worker, quorums = worker_in(queue, 8)
-    create_lane(queue, conductor, quorum_id=quorums[0])
-    assert count_commands(queue, worker.lane_list).keys().isdisjoint({"zscore", "zmscore", "zcard"})

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import PROJECT, create_lane, quorum_with
 from tests.operations.waiters import Waiters
@@ -18,7 +19,8 @@ from tests.support.queue import Engine, Queue
 SMALL, LARGE = 300, 1_500
 TOLERANCE = 1.25
 
-METERED_SCRIPT = """#!lua
+METERED_SCRIPT = """-- Flags: none
+return function(KEYS, ARGV)
 local server, commands, elements = redis, 0, 0
 local function size(reply)
   if type(reply) ~= 'table' then return 1 end
@@ -39,6 +41,7 @@ local reply = (function()
 end)()
 server.call('ZADD', '%(key)s', 'GT', commands, '%(name)s commands', elements, '%(name)s elements')
 return reply
+end
 """
 
 
@@ -48,6 +51,9 @@ def fill(queue: Queue, size: int) -> str:
     quorum_id = quorum_with(queue, "w")
     lane_ids = [create_lane(queue, conductor, quorum_id=quorum_id) for _ in range(size // 10)]
     job = {"kind": "k", "lane_id": lane_ids[0]}
+    conductor.create_many([{**job, "max_attempts": 1}] * 2 * size)
+    for outcome in ("failed", "released"):
+        worker.finish_many([JobOutcome(claim, outcome) for claim in worker.claim_many(size)])
     conductor.create_many([job] * 3 * size)
     for _ in range(size // 100):
         worker.complete_many([(claim, None) for claim in worker.claim_many(100)])
@@ -82,23 +88,25 @@ def run_workload(queue: Queue, quorum_id: str) -> None:
     ops.resume("project", PROJECT)
     ops.explain_claim("w")
     ops.status()
+    for status in ("failed", "exhausted", "claimed", "delayed"):
+        assert len(ops.jobs(status=status, cursor=ops.jobs(status=status).cursor).entries) == 100
     ops.expire()
     queue.shampoo.history(job_id)
     queue.shampoo.history(limit=10)
 
 
 def measure(engine: Engine, folder: Path, size: int, claim_prefix: str) -> Counter[str]:
-    """Return each script's highest cost per call, under keys such as "job_claim commands"."""
+    """Return each script's highest cost per call, under keys such as "finish_and_claim commands"."""
     with closing(Queue(engine)) as queue:
         quorum_id, key = fill(queue, size), queue.key("test-cost")
-        folder.mkdir()
+        (folder / "metered").mkdir(parents=True)
         for name in scripts.names():
-            # The script is already composed. Dropping its header keeps the modules from being added again.
-            lines = [line for line in scripts.script(name).text.splitlines() if not line.startswith(("#!", "--"))]
-            if name == "job_claim":
+            # The script is already linked. Renaming its `require` keeps the linker from looking for the modules again.
+            _shebang, *lines = scripts.script(name).text.replace("require(", "linked(").splitlines()
+            if name == "finish_and_claim":
                 lines.insert(0, claim_prefix.format(history=queue.key("history")))
             source = METERED_SCRIPT % {"body": "\n".join(lines), "key": key, "name": name}
-            (folder / f"{name}.lua").write_text(source, "utf-8")
+            (folder / "metered" / f"{name}.lua").write_text(source, "utf-8")
         queue.use_scripts(folder)
         run_workload(queue, quorum_id)
         names = [name.decode() for name in queue.command("ZRANGE", key, 0, -1)]
@@ -106,7 +114,7 @@ def measure(engine: Engine, folder: Path, size: int, claim_prefix: str) -> Count
 
 
 def growing_costs(engine: Engine, folder: Path, claim_prefix: str = "") -> dict[str, tuple[int, int]]:
-    """Return the costs that grow with the backlog. `claim_prefix` is Lua to run at the start of job_claim."""
+    """Return the costs that grow with the backlog. `claim_prefix` is Lua to run at the start of a claim."""
     small, large = (measure(engine, folder / str(size), size, claim_prefix) for size in (SMALL, LARGE))
     return {name: (small[name], cost) for name, cost in large.items() if cost > small[name] * TOLERANCE}
 
@@ -128,4 +136,4 @@ def test_cost_per_call_does_not_grow_with_the_backlog(engine: Engine, tmp_path: 
     ],
 )
 def test_unbounded_script_is_detected(engine: Engine, tmp_path: Path, lua: str, cost: str) -> None:
-    assert f"job_claim {cost}" in growing_costs(engine, tmp_path, lua)
+    assert f"finish_and_claim {cost}" in growing_costs(engine, tmp_path, lua)

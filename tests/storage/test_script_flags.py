@@ -80,14 +80,12 @@ def test_reads_work_while_the_server_rejects_writes(queue: Queue, server: Server
 
 def test_writing_scripts_are_rejected_before_they_start(server: Server) -> None:
     """Without a ``#!lua`` line, a script would start and could fail halfway through."""
+    server.call("FUNCTION", "LOAD", scripts.library().text)
     server.call("CONFIG", "SET", "min-replicas-to-write", 1)
     for script in map(scripts.script, scripts.names()):
         sha = server.call("SCRIPT", "LOAD", script.text)
         if script.writes:
             with pytest.raises(ResponseError, match=r"^NOREPLICAS"):
                 server.call("EVALSHA", sha, 0)
-
-
-def test_every_lua_module_is_used() -> None:
-    used = {file for name in scripts.names() for file, _ in scripts.script(name).origin}
-    assert {path.name for path in scripts.folder().glob("*.lua")} <= used
+            with pytest.raises(ResponseError, match=r"^NOREPLICAS"):
+                server.call("FCALL", script.function, 0)

@@ -5,17 +5,16 @@ It replays the events and recomputes every index itself, so that it is independe
 
 from __future__ import annotations
 
-import hashlib
 import json
+import math
 import re
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, LANE_STATES
+from shampoo_queue.contract import FIELDS_BY_EVENT, LANE_STATES
 from shampoo_queue.contract.tokens import SCOPES
-from shampoo_queue.operations.arguments import creation_digest
 from shampoo_queue.storage.keys import KEYS, SCHEMA, prefix
 
 # Maps each key to (type, content, TTL in milliseconds or -1).
@@ -24,20 +23,29 @@ Fields = dict[str, str]
 
 FAMILIES = {key.name: key for key in KEYS}
 MAX_ATTEMPTS = 5
-MAX_RUN_EVENTS = 200
+PRIORITY_STEP = 2**45
 # Key families that must have a TTL.
-TEMPORARY_FAMILIES = ("replay", "maintenance", "waiting", "waiter", "wake", "watched")
+TEMPORARY_FAMILIES = ("replay", "maintenance", "waiting", "waiter", "wake", "sleepers")
 QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
-# Record fields that cannot be derived from events. Digests and indexes cover most of them.
+JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit")
+# Record fields that cannot be derived from events. Indexes cover most of them.
 NOT_IN_HISTORY = {
-    "job": {"kind", "lane_id", "result_ref", "lease_until", "due_at", "bytes"},
+    "job": {"kind", "lane_id", "result_ref", "lease_until", "due_at", "ready_at", "bytes", *JOB_OPTIONS},
     "lane": {*LANE_LINKS, "result_commit"},
     "token": {"scope", "digest", "expires_at"},
 }
-
-
-UNPREDICTABLE_EVENT_FIELDS = ("actor", "holder", "at", "request_id", "link")
+STORED_EVENT_FIELDS = ("event", "entity", "project", "caller", "at", "prev", "claim")
+PREDICTABLE_EVENT_FIELDS = ("project", "from", "to", "attempts", "fence", "reason", "prev")
+# The `from` and `to` of events that do not store them.
+IMPLIED_STATES = {
+    "job.created": ("", "queued"),
+    "job.claimed": ("queued", "claimed"),
+    "job.completed": ("claimed", "completed"),
+    "job.failed": ("claimed", "failed"),
+    **dict.fromkeys(("job.released", "job.deferred", "job.requeued"), ("claimed", "queued")),
+}
+TIMER_INDEXES = ("delayed", "leases", "last_leases")
 
 
 class ProfileKeys:
@@ -69,8 +77,8 @@ class ProfileKeys:
         return self.families[family].get("", empty)
 
 
-def _sha1(text: str) -> str:
-    return hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
+def _number(text: str | None, default: float = 0) -> float:
+    return int(text) if text and re.fullmatch(r"-?[0-9]+", text) else default
 
 
 def problems(profile: str, snapshot: Snapshot) -> list[str]:
@@ -81,12 +89,15 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
         *keys.problems,
         *history.problems,
         *_check_profile(keys, history),
-        *_check_backlog(keys),
+        *_check_counts(keys),
         *_check_drained(history, keys),
         *_check_hashes(keys, history),
-        *_check_digests(keys, history),
+        *_check_payloads(keys),
         *_check_jobs(keys),
-        *_check_parent_indexes(keys),
+        *_check_order(keys),
+        *_check_rotations(keys),
+        *_check_timers(keys),
+        *_check_groups(keys),
         *_check_running(keys),
         *_check_limits(keys, history),
         *_check_other_indexes(keys, history),
@@ -100,6 +111,17 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
 # Records
 
 
+def _decode_event(fields: list[str]) -> Fields | None:
+    event = dict(zip(fields[::2], fields[1::2], strict=True))
+    names = tuple(name for name in event if name not in ("from", "to", "reason"))
+    if names != STORED_EVENT_FIELDS or event["event"] not in FIELDS_BY_EVENT or event["caller"].count("\t") != 2:
+        return None
+    event["actor"], _, event["holder"] = event["caller"].split("\t")
+    event["attempts"], _, event["fence"] = event["claim"].partition(" ")
+    before, after = IMPLIED_STATES.get(event["event"], ("", ""))
+    return {"entity_id": event["entity"], "from": before, "to": after, "reason": ""} | event
+
+
 class History:
     """Replays the history into expected records, collecting problems with the events themselves."""
 
@@ -108,12 +130,8 @@ class History:
         stored = keys.single("profile", {})
         self.name = keys.name
         self.checkpoint = int(stored.get("checkpoint", 0))
-        self.head, self.bytes = stored.get("checkpoint_link", ""), 0
-        self.run: list[str] = []  # the latest link, followed by the other events of its run
         self.has_quotas = False
         self.entities: dict[str, dict[str, Fields]] = defaultdict(dict)
-        self.digests: dict[tuple[str, str], str] = {}
-        self.turns: Fields = {}
         self.first: dict[tuple[str, str], str] = {}
         self.numbers: list[int] = []
         self.without_checkpoint: dict[str, tuple[str, str]] = {}
@@ -146,32 +164,25 @@ class History:
             if last != numbers.get(member) or last > self.checkpoint:
                 self.problems.append(f"the checkpoint of {member} is {text}, carried by {numbers.get(member)}")
             self.first[family, name] = fields.pop("first")
-            if digest := fields.pop("digest", ""):
-                self.digests[family, name] = digest
             self.entities[family][name] = fields
             if family == "profile":
                 self.has_quotas = bool(fields.keys() & set(QUOTAS))
 
     def _replay(self, entry_id: str, fields: list[str]) -> None:
-        number, _, rest = entry_id.partition("-")
+        zero, _, number = entry_id.partition("-")
         self.numbers.append(int(number))
-        event = dict(zip(fields[::2], fields[1::2], strict=True))
-        values = "".join(f"{len(event.get(name, '').encode())}:{event.get(name, '')}," for name in EVENT_FIELDS[:-1])
-        self.bytes += len(values.encode())
-        self._check_link(entry_id, event, f"{number}\n{values}")
-        family, _, action = event.get("event", "").partition(".")
-        if tuple(event) != EVENT_FIELDS or rest != "0" or event["event"] not in FIELDS_BY_EVENT:
-            self.problems.append(f"event {entry_id} is {event}")
+        event = _decode_event(fields)
+        if not event or zero != "0":
+            self.problems.append(f"event {entry_id} is {fields}")
             return
+        family, _, action = event["event"].partition(".")
         known = self.entities[family]
         if family == "job" and self._lacks_checkpoint(event):
             self.without_checkpoint[event["entity_id"]] = number, action
-            if action == "claimed":
-                self.turns[event["project"]] = number
             return
         entity = known.get(event["entity_id"], {})
         expected: Fields = getattr(self, f"_apply_{family}")(action, event, entity)
-        actual = {name: event[name] for name in EVENT_FIELDS[2:] if name not in UNPREDICTABLE_EVENT_FIELDS}
+        actual = {name: event[name] for name in PREDICTABLE_EVENT_FIELDS}
         expected = {**dict.fromkeys(actual, ""), **expected, "prev": entity.get("last_event", "")}
         if actual != expected:
             differing = {name: (actual[name], expected[name]) for name in actual if actual[name] != expected[name]}
@@ -183,21 +194,6 @@ class History:
         entity["last_event"] = number
         known[event["entity_id"]] = entity
         self.first.setdefault((family, event["entity_id"]), number)
-        if event["digest"]:
-            self.digests[family, event["entity_id"]] = event["digest"]
-
-    def _check_link(self, entry_id: str, event: Fields, actual: str) -> None:
-        """Check an event's link and advance the head."""
-        if event.get("link") == "":
-            self.run.append(actual)
-            if len(self.run) == 1 or len(self.run) > MAX_RUN_EVENTS:
-                self.problems.append(f"event {entry_id} has an empty link, with {len(self.run) - 1} before it")
-            self.head = _sha1("".join(f"{part}\n" for part in self.run))
-            return
-        link = _sha1(f"{self.head}\n{actual}")
-        if event.get("link") != link:
-            self.problems.append(f"event {entry_id} has the link {event.get('link')}, not {link}")
-        self.run, self.head = [link], link
 
     def _apply_job(self, action: str, event: Fields, job: Fields) -> Fields:
         """Apply an event to the job, and return the values that the event must have."""
@@ -205,22 +201,22 @@ class History:
         if action == "created":
             job |= {"project": event["project"], "state": "queued", "attempts": "0", "created_at": event["at"]}
             job["changed_at"] = event["at"]
-            return expected | {"to": "queued", "digest": event["digest"]}
+            return expected | {"to": "queued"}
         if action == "reclaimed":
             return expected | {"reason": job.get("owner", "")}
         expected |= {"from": job.get("state", ""), "fence": job.get("fence", ""), "reason": event["reason"]}
-        state = {"released": "queued", "requeued": "queued"}.get(action, action)
+        state = IMPLIED_STATES[event["event"]][1]
         if action == "claimed":
             last = job.get("fence", "")
             increased = event["fence"].isdigit() and int(event["fence"]) > (int(last) if last.isdigit() else 0)
             expected |= {"fence": event["fence"] if increased else "a higher one", "reason": ""}
             job |= {"owner": event["actor"], "holder": event["holder"], "fence": event["fence"]}
             job["attempts"] = str(int(job.get("attempts") or 0) + 1)
-            self.turns[event["project"]] = str(self.numbers[-1])
         elif state == "queued":
             job |= {"owner": "", "holder": "", "reason": ""}
-            job["attempts"] = "0" if action == "requeued" else job.get("attempts", "")
-        elif action == "failed":
+            attempts = int(job.get("attempts") or 0)
+            job["attempts"] = str({"requeued": 0, "deferred": attempts - 1}.get(action, attempts))
+        else:
             job["reason"] = event["reason"]
         job |= {"state": state, "changed_at": event["at"]}
         return expected | {"to": state, "attempts": job.get("attempts", "")}
@@ -275,7 +271,7 @@ class History:
         lane["changed_at"] = event["at"]
         if action == "created":
             lane |= {"project": event["project"], "state": "open", "created_at": event["at"]}
-            return expected | {"to": "open", "digest": event["digest"]}
+            return expected | {"to": "open"}
         axis = {"reviewed": "review_state", "merged": "merge_state"}.get(action, "state")
         expected |= {"from": lane.get(axis, ""), "to": event["to"]}
         lane[axis] = event["to"]
@@ -302,7 +298,7 @@ class History:
         expected = {"project": quorum.get("project", event["project"])}
         if action == "opened":
             quorum |= {"project": event["project"], "state": "open", "created_at": event["at"]}
-            return expected | {"to": "open", "digest": creation_digest(event["entity_id"], event["project"])}
+            return expected | {"to": "open"}
         if action == "closed":
             quorum["state"] = "closed"
             return expected | {"from": "open", "to": "closed"}
@@ -327,31 +323,17 @@ class History:
 
 
 def _check_profile(keys: ProfileKeys, history: History) -> Iterator[str]:
-    """The profile hash has the right counters, chain head and settings."""
+    """The profile hash has the right settings and control flags."""
     stored = keys.single("profile", {})
-    ended = [job_id for job_id, job in keys["job"].items() if job.get("state") in ("completed", "failed")]
-    newest = history.numbers[-1] if history.numbers else history.checkpoint
-    expected = dict(history.entities["profile"].get(keys.name, {})) if newest else {}
-    if newest:
-        expected |= {
-            "seq": str(newest),
-            "head": history.head,
-            "history_bytes": str(history.bytes),
-            "schema": str(SCHEMA),
-        }
-        expected |= {
-            "ended": str(len(ended)),
-            "ended_bytes": str(sum(len(keys["payload"].get(job_id, "").encode()) for job_id in ended)),
-        }
+    expected = dict(history.entities["profile"].get(keys.name, {}))
+    if history.numbers or history.checkpoint:
+        expected["schema"] = str(SCHEMA)
     if history.has_quotas or (history.checkpoint and "quotas" in stored):  # a trimmed event may have set it
         expected["quotas"] = "1"
-    if drained := len(keys.single("drained", {})):
-        expected["drained"] = str(drained)
-    for name in (
-        "pruned",
-        "checkpoint",
-        "checkpoint_link",
-    ):  # checked where they are used
+    expected |= {flag: "1" for flag, index in (("drained", "drained"), ("limited", "limits")) if keys[index]}
+    if expected.keys() & {"paused", "drained", "limited", "quotas"}:
+        expected["controls"] = "1"
+    for name in ("pruned", "checkpoint", "offset", "next_due", "idle_until"):  # checked where they are used
         if name in stored:
             expected[name] = stored[name]
     if stored != expected:
@@ -361,20 +343,29 @@ def _check_profile(keys: ProfileKeys, history: History) -> Iterator[str]:
         yield f"the history holds events {history.numbers[:3]}…{history.numbers[-3:]} after {history.checkpoint}"
 
 
-def _check_backlog(keys: ProfileKeys) -> Iterator[str]:
-    """Unfinished jobs and their payload bytes are counted per project."""
-    expected: dict[str, int] = defaultdict(int)
-    for job_id, job in keys["job"].items():
-        payload = len(keys["payload"].get(job_id, "").encode())
-        if job.get("bytes", "0") != str(payload):
-            yield f"job {job_id} records {job.get('bytes')} bytes, its payload has {payload}"
-        if job.get("state") in ("queued", "claimed"):
-            expected[f"jobs:{job.get('project', '')}"] += 1
-            expected[f"bytes:{job.get('project', '')}"] += payload
-    stored = {(field, value) for field, value in keys.single("backlog", {}).items() if value != "0"}
-    yield from _compare(
-        "backlog", {"": stored}, {"": {(field, str(value)) for field, value in expected.items() if value}}
-    )
+def _check_counts(keys: ProfileKeys) -> Iterator[str]:
+    counts: dict[str, Counter[str]] = defaultdict(Counter)
+    for job in keys["job"].values():
+        project, size = counts[job.get("project", "")], int(_number(job.get("bytes")))
+        project.update(jobs=1, bytes=size)
+        if job.get("state") in ("completed", "failed"):
+            project.update(finished=1, finished_bytes=size)
+            project[f"completed:{job.get('kind')}"] += job["state"] == "completed"
+    for rest, zset in keys["grouped"].items():
+        name, kind, _ = _split(rest, 3)
+        counts[name][f"grouped:{kind}"] += len(zset)
+    for rest, zset in keys["ready"].items():
+        name, kind = _split(rest)
+        counts[name][f"markers:{kind}"] += sum(member.startswith("@") for member, _ in zset)
+    yield from _compare_counters(keys, "counts", counts)
+
+
+def _compare_counters(keys: ProfileKeys, family: str, counts: dict[str, Counter[str]]) -> Iterator[str]:
+    stored = {rest: {item for item in fields.items() if item[1] != "0"} for rest, fields in keys[family].items()}
+    expected = {
+        rest: {(name, str(count)) for name, count in fields.items() if count} for rest, fields in counts.items()
+    }
+    yield from _compare(family, stored, expected)
 
 
 def _check_drained(history: History, keys: ProfileKeys) -> Iterator[str]:
@@ -402,7 +393,9 @@ def _check_hashes(keys: ProfileKeys, history: History) -> Iterator[str]:
                 continue
             stored = {field: value for field, value in keys[family].get(name, {}).items() if value}
             expected = {field: value for field, value in history.entities[family].get(name, {}).items() if value}
-            if family in ("job", "lane"):
+            if family == "job" and stored:
+                stored = {"attempts": "0", "changed_at": stored.get("created_at")} | stored
+            if family == "lane":
                 expected["seq"] = history.first.get((family, name), "")
             for field in NOT_IN_HISTORY.get(family, ()):
                 stored.pop(field, None)
@@ -417,16 +410,11 @@ def _is_pruned(job: Mapping[str, str], pruned: int) -> bool:
     return job.get("state") in ("completed", "failed") and int(job["last_event"]) <= pruned
 
 
-def _check_digests(keys: ProfileKeys, history: History) -> Iterator[str]:
+def _check_payloads(keys: ProfileKeys) -> Iterator[str]:
     for job_id, job in keys["job"].items():
-        fields = (job_id, job.get("kind", ""), job.get("lane_id", ""), keys["payload"].get(job_id, ""))
-        if history.digests.get(("job", job_id)) != creation_digest(*fields):
-            yield f"job {job_id} (kind, lane_id, payload) differs from the digest of its creation"
-    for lane_id, lane in keys["lane"].items():
-        if history.digests.get(("lane", lane_id)) != creation_digest(
-            lane_id, *(lane.get(name, "") for name in LANE_LINKS)
-        ):
-            yield f"lane {lane_id} (its links) differs from the digest of its creation"
+        payload = keys["payload"].get(job_id)
+        if payload is None or job.get("bytes") != str(len(payload.encode())):
+            yield f"job {job_id} records {job.get('bytes')} bytes, its payload is {payload!r:.50}"
     for job_id in keys["payload"].keys() - keys["job"].keys():
         yield f"payload {job_id} has no job"
 
@@ -434,38 +422,72 @@ def _check_digests(keys: ProfileKeys, history: History) -> Iterator[str]:
 # Indexes
 
 
-def entry(seq: str, name: str) -> str:
-    return f"{int(seq):012d}:{name}"
-
-
 def escape(text: str) -> str:
     return text.replace("%", "%25").replace(":", "%3A")
 
 
+def _join(*parts: str) -> str:
+    return ":".join((*map(escape, parts[:-1]), parts[-1]))
+
+
+def _split(rest: str, count: int = 2) -> list[str]:
+    *inner, last = [*rest.split(":", count - 1), "", ""][:count]
+    return [*(part.replace("%3A", ":").replace("%25", "%") for part in inner), last]
+
+
+def _members(keys: ProfileKeys, family: str) -> dict[str, set[str]]:
+    return {rest: set(dict(zset)) for rest, zset in keys[family].items()}
+
+
+def _index_entries(job_id: str, job: Fields) -> Iterator[tuple[str, str, object]]:
+    """Yield the family, key and entry of each index that must list a job. Queue positions are checked separately."""
+    project, kind, state = job.get("project", ""), job.get("kind", ""), job.get("state")
+    queue = _join(project, kind)
+    attempts_left = _number(job.get("attempts")) < _number(job.get("max_attempts"), MAX_ATTEMPTS)
+    yield "queues", "", (queue, 0)
+    if state == "completed":
+        return
+    if state == "failed":
+        yield "failed", queue, (job_id, _number(job.get("last_event")))
+    elif state == "claimed" and "lease_until" in job:
+        yield "leases" if attempts_left else "last_leases", queue, (job_id, _number(job["lease_until"]))
+        if "group" in job:
+            yield "group_leases", _join(project, job["group"]), job_id
+    elif not attempts_left:
+        yield "exhausted", queue, (job_id, _number(job.get("ready_at" if state == "claimed" else "changed_at")))
+    elif "due_at" in job:
+        yield "delayed", queue, (job_id, _number(job["due_at"]))
+    else:
+        yield ("grouped", _join(project, kind, job["group"]), job_id) if "group" in job else ("ready", queue, job_id)
+        if state == "claimed":
+            yield "expired", queue, (job_id, _number(job.get("ready_at")))
+
+
 def _check_jobs(keys: ProfileKeys) -> Iterator[str]:
-    """Every unfinished job is in exactly one index, scored by when it becomes claimable."""
-    ready: dict[str, set[tuple[str, float]]] = defaultdict(set)
-    exhausted: set[tuple[str, float]] = set()
-    for job_id in dict(keys.single("damaged", [])):
-        yield f"damaged: job {job_id} is quarantined"
+    """Every job is in exactly the indexes that its hash implies."""
+    expected: dict[str, dict[str, set[object]]] = defaultdict(lambda: defaultdict(set))
     for job_id, job in keys["job"].items():
-        state = job.get("state")
-        if state != "claimed" and job.get("lease_until"):
-            yield f"job {job_id} ({state}) has a lease until {job['lease_until']}"
-        if state != "queued" and job.get("due_at"):
-            yield f"job {job_id} ({state}) is due at {job['due_at']}"
-        if state not in ("queued", "claimed"):
-            continue
-        at = job.get("lease_until") if state == "claimed" else job.get("due_at") or job.get("changed_at")
-        if not at or not at.isdigit() or not job.get("seq", "").isdigit() or not job.get("attempts", "").isdigit():
-            yield f"job {job_id} cannot be indexed: {job}"
-        elif int(job["attempts"]) >= MAX_ATTEMPTS:
-            exhausted.add((job_id, float(at)))
-        else:
-            suffix = f"{escape(job.get('project', ''))}:{job.get('kind', '')}"
-            ready[suffix].add((entry(job["seq"], job_id), float(at)))
-    yield from _compare("ready", {rest: set(zset) for rest, zset in keys["ready"].items()}, ready)
-    yield from _compare("exhausted", {"": set(keys.single("exhausted", []))}, {"": exhausted})
+        if (misplaced := "lease_until" if job.get("state") == "queued" else "due_at") in job:
+            yield f"job {job_id} ({job.get('state')}) has {misplaced}"
+        for family, rest, entry in _index_entries(job_id, job):
+            expected[family][rest].add(entry)
+    for family in (*TIMER_INDEXES, "expired", "exhausted", "failed", "damaged", "group_leases", "queues"):
+        yield from _compare(family, {rest: set(entries) for rest, entries in keys[family].items()}, expected[family])
+    ready = {rest: {name for name, _ in zset if not name.startswith("@")} for rest, zset in keys["ready"].items()}
+    yield from _compare("ready", ready, expected["ready"])
+    yield from _compare("grouped", _members(keys, "grouped"), expected["grouped"])
+
+
+def _check_order(keys: ProfileKeys) -> Iterator[str]:
+    """Scores reflect priorities, and the next position is behind every one in use."""
+    newest_id, _ = (keys.single("history", []) or [("0-0", [])])[-1]
+    newest = _number(newest_id.partition("-")[2]) + _number(keys.single("profile", {}).get("offset"))
+    for family in ("ready", "grouped", "rotation"):
+        for rest, zset in keys[family].items():
+            for member, score in zset:
+                position = score + _number(keys["job"].get(member, {}).get("priority")) * PRIORITY_STEP
+                if not (0 < position <= newest or member.startswith("@")):
+                    yield f"{family} {rest} holds {member} at position {position} of {newest}"
 
 
 def _compare(name: str, stored: dict[str, Any], expected: dict[str, Any]) -> Iterator[str]:
@@ -475,35 +497,58 @@ def _compare(name: str, stored: dict[str, Any], expected: dict[str, Any]) -> Ite
             yield f"{name} {rest} holds {actual - required} and lacks {required - actual}"
 
 
-def _first(zset: list[tuple[str, float]]) -> tuple[float, str]:
-    return min((score, member) for member, score in zset)
+def _check_rotations(keys: ProfileKeys) -> Iterator[str]:
+    """`kinds` and the rotations lead to exactly the non-empty queues."""
+    kinds, rotations = defaultdict(set), defaultdict(set)
+    bounds = {(project, kind): bound for project, zset in keys["kinds"].items() for kind, bound in zset}
+    for rest, zset in keys["ready"].items():
+        project, kind = _split(rest)
+        kinds[project].add(kind)
+        rotations[kind].add(project)
+        rotations[""].add(project)
+        if bounds.get((project, kind), -math.inf) > min(score for _, score in zset):
+            yield f"kinds {project} has no lower bound for {kind}"
+    yield from _compare("kinds", _members(keys, "kinds"), kinds)
+    yield from _compare("rotation", _members(keys, "rotation"), rotations)
 
 
-def _check_parent_indexes(keys: ProfileKeys) -> Iterator[str]:
-    """The parent indexes of `ready` list its earliest entries."""
-    kinds: dict[str, set[tuple[str, float]]] = defaultdict(set)
-    projects_of: dict[str, set[tuple[str, float]]] = defaultdict(set)
-    for suffix, zset in keys["ready"].items():
-        project, _, kind = suffix.partition(":")
-        project = project.replace("%3A", ":").replace("%25", "%")
-        score, member = _first(zset)
-        kinds[project].add((member[:13] + kind, score))
-        projects_of[kind].add((member[:13] + project, score))
-    projects = set()
-    for project, heads in kinds.items():
-        score, member = _first(list(heads))
-        projects.add((member[:13] + project, score))
-    for name, expected in (("kinds", dict(kinds)), ("projects_of", dict(projects_of)), ("projects", {"": projects})):
-        yield from _compare(name, {rest: set(zset) for rest, zset in keys[name].items()}, expected)
+def _check_timers(keys: ProfileKeys) -> Iterator[str]:
+    """No timer is noticed late. For an overdue timer, any bound in the past will do."""
+    bounds = dict(keys.single("timers", []))
+    for family in TIMER_INDEXES:
+        for rest, zset in keys[family].items():
+            if bounds.get(rest, math.inf) > max(keys.now, min(score for _, score in zset)):
+                yield f"timers has no lower bound for {family} {rest}"
+    earliest = 0 if keys["unblocking"] else min(bounds.values(), default=math.inf)
+    if _number(keys.single("profile", {}).get("next_due"), math.inf) > max(keys.now, earliest):
+        yield f"the profile's next_due is after {earliest}"
+
+
+def _check_groups(keys: ProfileKeys) -> Iterator[str]:
+    """Each group queue either has a marker with its first score, or is blocked because the group is full."""
+    stored = {rest: {entry for entry in zset if entry[0].startswith("@")} for rest, zset in keys["ready"].items()}
+    stored_blocked = _members(keys, "group_blocked")
+    markers, blocked = defaultdict(set), defaultdict(set)
+    for rest, zset in keys["grouped"].items():
+        project, kind, group = _split(rest, 3)
+        name = _join(project, group)
+        job_id, score = min(zset, key=lambda entry: entry[1])
+        full = len(keys["group_leases"].get(name, ())) >= _number(keys["job"].get(job_id, {}).get("group_limit"), 1)
+        if kind in stored_blocked.get(name, ()) and (full or name in keys.single("unblocking", {})):
+            blocked[name].add((kind, 0))
+        else:  # a full group keeps a marker until a claim meets it
+            markers[_join(project, kind)].add((f"@{group}", score))
+    yield from _compare("ready", stored, markers)
+    yield from _compare("group_blocked", {rest: set(zset) for rest, zset in keys["group_blocked"].items()}, blocked)
 
 
 def _check_running(keys: ProfileKeys) -> Iterator[str]:
-    """Every claimed job is in `running`, scored by its lease deadline."""
-    running: dict[str, set[tuple[str, float]]] = defaultdict(set)
-    for job_id, job in keys["job"].items():
-        if job.get("state") == "claimed" and job.get("lease_until", "").isdigit():
-            running[job.get("kind", "")].add((job_id, float(job["lease_until"])))
-    yield from _compare("running", {rest: set(zset) for rest, zset in keys["running"].items()}, running)
+    """The leases of limited kinds are counted."""
+    running: dict[str, Counter[str]] = defaultdict(Counter)
+    for job in keys["job"].values():
+        if job.get("state") == "claimed" and "lease_until" in job and job.get("kind") in keys.single("limits", {}):
+            running[job["kind"]].update((job.get("project", ""), "*"))
+    yield from _compare_counters(keys, "running", running)
 
 
 def _check_limits(keys: ProfileKeys, history: History) -> Iterator[str]:
@@ -544,21 +589,15 @@ def _check_other_indexes(keys: ProfileKeys, history: History) -> Iterator[str]:
             if field.startswith("participant:"):
                 joined[field.removeprefix("participant:")].add((quorum_id, quorum.get("project", "")))
     yield from _compare("joined", {rest: set(fields.items()) for rest, fields in keys["joined"].items()}, joined)
-    turns = keys.single("turns", {})
-    if history.checkpoint:  # trimmed claims cannot be checked
-        turns = {project: n for project, n in turns.items() if not n.isdigit() or int(n) > history.checkpoint}
-    yield from _compare("turns", {"": set(turns.items())}, {"": set(history.turns.items())})
 
 
 def _check_newest(keys: ProfileKeys) -> Iterator[str]:
-    """`newest` has each quorum's newest lane and the total lane count."""
+    """`newest` has each quorum's newest lane."""
     expected: dict[str, float] = {}
     for lane in keys["lane"].values():
         if (seq := lane.get("seq", "")).isdigit():
             quorum_id = lane.get("quorum_id", "")
             expected[quorum_id] = max(expected.get(quorum_id, 0.0), float(seq))
-    if keys["lane"]:
-        expected[""] = float(len(keys["lane"]))
     yield from _compare("newest", {"": set(keys.single("newest", []))}, {"": set(expected.items())})
 
 
@@ -576,34 +615,27 @@ def _check_tokens(keys: ProfileKeys) -> Iterator[str]:
 
 def _check_replays(keys: ProfileKeys) -> Iterator[str]:
     for key, lines in keys["replay"].items():
-        if not re.fullmatch(r"([\x21-\x7e]+ \d+ \S+ \S*\n)+", lines):
+        if not re.fullmatch(r"([\x21-\x7e]+ \d+ \S+ .*\n)+" if key.startswith("ids-") else r"\d+ \S* .*", lines):
             yield f"replay {key} holds {lines!r}"
 
 
 def _check_waiters(keys: ProfileKeys) -> Iterator[str]:
     """Every waiter is a principal, and is indexed under exactly the kinds that it waits for."""
-    waiting = {rest: dict(zset) for rest, zset in keys["waiting"].items()}
-    seqs = {f"{int(job['seq']):012d}" for job in keys["job"].values() if job.get("seq", "").isdigit()}
+    registered = set()
     for waiter, fields in keys["waiter"].items():
-        kinds = {field.removeprefix("kind:") for field in fields if field.startswith("kind:")}
-        marks = {value for field, value in fields.items() if field.startswith("kind:")}
-        if fields.get("client_id") not in keys["principal"] or "holder" not in fields:
-            yield f"waiter {waiter} belongs to the unknown principal {fields.get('client_id')!r}"
-        more = fields.keys() - {"client_id", "holder", "watches"} - {f"kind:{kind}" for kind in kinds}
-        watches = fields.get("watches", "").removesuffix(" second")
-        if not kinds or marks != {"1"} or more or watches not in {*seqs, ""}:
+        if fields.keys() == {"client_id", "kinds"} and fields["client_id"] in keys["principal"]:
+            registered |= {(kind, f"{waiter} {fields['client_id']}") for kind in fields["kinds"].split("\t")}
+        elif fields.keys() != {"woken"}:
             yield f"waiter {waiter} is {fields}"
-        for kind in kinds:
-            if waiter not in waiting.get(kind, {}):
-                yield f"waiter {waiter} is missing from waiting {kind!r}"
-    for kind, members in waiting.items():
-        for waiter, expires_at in members.items():
-            if expires_at > keys.now and f"kind:{kind}" not in keys["waiter"].get(waiter, {}):
-                yield f"waiting {kind!r} holds {waiter}, who does not wait for it"
+    # TTLs run on real time and scores on the test's clock, so either side of a registration can outlive the other.
+    for kind, zset in keys["waiting"].items():
+        for member, expires_at in zset:
+            if expires_at > keys.now and member.split(" ")[0] in keys["waiter"] and (kind, member) not in registered:
+                yield f"waiting {kind!r} holds {member}, who does not wait for it"
+    sleeping = {waiter for waiter, poll_at in keys.single("sleepers", []) if poll_at > keys.now}
+    for kind, member in registered:
+        if member.split(" ")[0] in sleeping and member not in dict(keys["waiting"].get(kind, [])):
+            yield f"waiter {member} is missing from waiting {kind!r}"
     for waiter, notifications in keys["wake"].items():
-        kinds = {message for message in notifications if waiter.startswith("+") and message.startswith("kind:")}
-        if set(notifications) - kinds - {"1"}:
+        if set(notifications) - {"work", "timer"}:
             yield f"wake {waiter} holds {notifications}"
-    for number, _ in keys.single("watched", []):
-        if number.removesuffix(" second") not in seqs:
-            yield f"watched holds {number}, which is not a job's sequence number"

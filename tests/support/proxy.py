@@ -91,7 +91,7 @@ class Proxy:
         """The URL for clients."""
         return f"redis://{HOST}:{self.port}/0"
 
-    def plan(self, kind: Kind, *, nth: int = 1, command: str = "EVALSHA") -> Fault:
+    def plan(self, kind: Kind, *, nth: int = 1, command: str = "FCALL") -> Fault:
         """Plan a fault for the nth use of this command from now on, on any connection."""
         fault = Fault(kind, command.encode(), nth, self._connect)
         with self._lock:

@@ -25,7 +25,8 @@ _clock_folders: list[Path] = []
 def copy_scripts_with_clock(folder: Path) -> None:
     """Copy the scripts with a clock that reads the key ``test-clock`` of the profile instead of the server's time."""
     shutil.copytree(scripts.folder(), folder, dirs_exist_ok=True)
-    (folder / "_clock.lua").write_text("local now = tonumber(redis.call('GET', P .. 'test-clock'))\n")
+    clock = "return { now = function(prefix) return tonumber(redis.call('GET', prefix .. 'test-clock')) end }\n"
+    (folder / "lib" / "clock.lua").write_text(clock)
     _clock_folders.append(folder)
 
 
@@ -160,6 +161,7 @@ repeat
     if kind == 'hash' then content = redis.call('HGETALL', key)
     elseif kind == 'zset' then content = redis.call('ZRANGE', key, 0, -1, 'WITHSCORES')
     elseif kind == 'stream' then content = redis.call('XRANGE', key, '-', '+')
+    elseif kind == 'set' then content = redis.call('SMEMBERS', key)
     elseif kind == 'list' then content = redis.call('LRANGE', key, 0, -1)
     elseif kind == 'string' then content = redis.call('GET', key) end
     found[#found + 1] = { key, kind, redis.call('PTTL', key), content }
@@ -176,6 +178,8 @@ def _decode_value(kind: bytes, content: Any) -> Any:
     if kind == b"zset":
         flat = _decode_all(content)
         return [(member, float(score)) for member, score in zip(flat[::2], flat[1::2], strict=True)]
+    if kind == b"set":
+        return sorted(_decode_all(content))
     if kind == b"list":
         return _decode_all(content)
     if kind == b"stream":

@@ -17,6 +17,7 @@ class Pruner(Namespace[SyncExecute]):
         super().__init__(shampoo.operator, shampoo.profile, shampoo.execute)
 
     usage = bind_sync(Retention, Retention.usage)
+    count_finished = bind_sync(Retention, Retention.count_finished)
     jobs_to_prune = bind_sync(Retention, Retention.jobs_to_prune)
     prune_jobs = bind_sync(Retention, Retention.prune_jobs)
     events_to_trim = bind_sync(Retention, Retention.events_to_trim)

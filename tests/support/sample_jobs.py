@@ -7,6 +7,7 @@ from tests.support.queue import Clock, Queue
 PROJECTS = ("a", "b", "")
 KINDS = ("k", "l")
 UNFINISHED = ("queued", "delayed", "claimed", "expired", "exhausted")
+COUNTED = (*UNFINISHED, "completed", "failed")
 
 
 def add_principals(queue: Queue) -> dict[str, Client]:
@@ -65,9 +66,9 @@ def expected_status(job: dict[str, str], now_ms: int) -> str:
     state = job["state"]
     if state in ("completed", "failed"):
         return state
-    if state == "claimed" and int(job["lease_until"]) > now_ms:
+    if state == "claimed" and int(job.get("lease_until", 0)) > now_ms:
         return "claimed"
-    if int(job["attempts"]) >= limit("attempts"):
+    if int(job.get("attempts", 0)) >= int(job.get("max_attempts", limit("attempts"))):
         return "exhausted"
     if state == "claimed":
         return "expired"
@@ -75,10 +76,10 @@ def expected_status(job: dict[str, str], now_ms: int) -> str:
 
 
 def expected_counts(queue: Queue, now_ms: int, projects: tuple[str, ...] = PROJECTS) -> dict[str, dict[str, int]]:
-    """Count the unfinished jobs of some projects by kind and status."""
+    """Count the jobs of some projects by kind and status."""
     counts: dict[str, dict[str, int]] = {}
     for job in stored_jobs(queue).values():
         status = expected_status(job, now_ms)
-        if job["project"] in projects and status in UNFINISHED:
-            counts.setdefault(job["kind"], dict.fromkeys(UNFINISHED, 0))[status] += 1
+        if job["project"] in projects:
+            counts.setdefault(job["kind"], dict.fromkeys(COUNTED, 0))[status] += 1
     return counts

@@ -33,6 +33,7 @@ class SampleProfile:
         self._add_controls()
         self._add_lanes()
         self._add_jobs()
+        self._add_groups()
 
     def command(self, *arguments: Any) -> Any:
         return self.queue.command(*arguments)
@@ -97,7 +98,10 @@ class SampleProfile:
         clock = self.queue.stop_clock(int(time.time() - 5) * 1000)
         for name in ("queued", "claimed", "completed", "failed", "requeued", "cancelled", "reclaimed", "exhausted"):
             ids[name] = boss.job_create(kind=name, project="p", payload="über\n").job_id
-        worker.job_claim(kind="reclaimed", lease_seconds=1)
+        ids["expired"] = boss.enqueue(kind="expired", project="p", priority=-3).job_id
+        ids["one_attempt"] = boss.enqueue(kind="one_attempt", project="p", max_attempts=1).job_id
+        for name in ("reclaimed", "expired", "one_attempt"):
+            worker.job_claim(kind=name, lease_seconds=1)
         clock.advance(2)
         for _ in range(4):
             worker.release(worker.job_claim(kind="exhausted"))
@@ -113,6 +117,14 @@ class SampleProfile:
         boss.job_create(kind="build", project="p", delay_seconds=3600)
         boss.job_create(kind="odd:kind", project="q:r", payload="x")
         boss.job_create(kind="build", project="")
+
+    def _add_groups(self) -> None:
+        """Fill the group "full", and leave a deferred job waiting in the group "free"."""
+        self.shampoo.ops.limit_kind("fetch", 10)
+        for name, group in (("has_slot", "full"), ("blocked", "full"), ("deferred", "free")):
+            self.ids[name] = self.boss.enqueue(kind="fetch", project="p", group=group, group_limit=1).job_id
+        self.worker.job_claim(kind="fetch", lease_seconds=3600)
+        self.worker.defer(self.worker.job_claim(kind="fetch"))
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,6 @@ from unittest.mock import ANY
 
 from shampoo_queue import Shampoo
 from shampoo_queue.contract import JobClaimResult, ToolResult
-from shampoo_queue.transport import scripts
 from tests.support.load import full_history
 from tests.support.queue import Queue
 
@@ -73,11 +72,8 @@ class Scenario:
         return [event.event for event in self.queue.shampoo.history(after=event_id, limit=1000)]
 
     def load_scripts(self) -> None:
-        """Fill the server's script cache, so that a planned fault does not hit a NOSCRIPT reply."""
-        bundle = [self.queue.script(name) for name in scripts.names()]
-        if not all(self.queue.command("SCRIPT", "EXISTS", *(script.sha for script in bundle))):
-            for script in bundle:
-                self.queue.command("SCRIPT", "LOAD", script.text)
+        """Load the function library by using it, so that a planned fault does not hit a "not found" reply."""
+        self.queue.shampoo.registry.tasks()
 
 
 class Session:

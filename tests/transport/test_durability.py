@@ -108,6 +108,13 @@ def test_not_durable_includes_the_result_and_is_safe_to_retry(private_queue: Que
     assert claimed.value.result.meta.fence
 
 
+def test_repeating_an_unconfirmed_revocation_does_not_report_success(unreplicated: Shampoo) -> None:
+    for changed in (True, False):
+        with pytest.raises(NotDurable) as raised:
+            unreplicated.registry.revoke("c", "")
+        assert raised.value.result is changed
+
+
 def test_calls_that_change_nothing_do_not_wait(unreplicated: Shampoo, server: Server) -> None:
     client = unreplicated.client("c")
     before = count_commands(server, "wait")

@@ -15,11 +15,11 @@ from shampoo_queue.storage.commands import BlockingPop, Effect, ScriptCall, Slee
 from shampoo_queue.transport import executor, pipeline, retry, topology
 from shampoo_queue.transport.durability import DurabilityLevel
 
-OK = [b"ok"]
-SEQUENCE = [b"1"]
+OK = [b"written"]
+NEWEST_EVENT = [[b"0-1", []]]
 LOST = exceptions.ConnectionError("reset")
 BUSY = exceptions.ResponseError("BUSY running a script")
-NOSCRIPT = exceptions.NoScriptError("no such script")
+NOT_LOADED = exceptions.ResponseError("Function not found")
 
 
 class Simulator:
@@ -116,7 +116,7 @@ def test_retry_is_not_sent_if_connecting_outlasts_the_deadline(simulator: Simula
     simulator.connect_seconds = 6
     with pytest.raises(Unavailable):
         simulator.run(write(), LOST, OK)
-    assert simulator.names == ["EVALSHA"]
+    assert simulator.names == ["FCALL"]
 
 
 @pytest.mark.parametrize(
@@ -129,18 +129,18 @@ def test_final_errors_are_not_retried(simulator: Simulator, message: str, expect
 
 
 def test_missing_script_is_loaded_once_without_using_retry_time(simulator: Simulator) -> None:
-    assert simulator.run([write(), write()], NOSCRIPT, NOSCRIPT, b"sha", OK, retry_seconds=0) == [OK, OK]
-    assert simulator.names == ["EVALSHA", "EVALSHA", "SCRIPT", "EVALSHA", "EVALSHA"]
+    assert simulator.run([write(), write()], NOT_LOADED, NOT_LOADED, b"sha", OK, retry_seconds=0) == [OK, OK]
+    assert simulator.names == ["FCALL", "FCALL", "FUNCTION", "FCALL", "FCALL"]
 
 
 def test_script_is_not_uploaded_again_after_a_lost_reply(simulator: Simulator) -> None:
-    assert simulator.run(write(), NOSCRIPT, LOST, OK) == OK
-    assert simulator.names == ["EVALSHA", "SCRIPT", "EVALSHA", "EVALSHA"]
+    assert simulator.run(write(), NOT_LOADED, LOST, OK) == OK
+    assert simulator.names == ["FCALL", "FUNCTION", "FCALL", "FCALL"]
 
 
-def test_endless_noscript_times_out(simulator: Simulator) -> None:
-    with pytest.raises(Unavailable, match="flushed"):
-        simulator.run(write(), NOSCRIPT)
+def test_library_that_never_loads_times_out(simulator: Simulator) -> None:
+    with pytest.raises(Unavailable, match="could not be loaded"):
+        simulator.run(write(), NOT_LOADED)
 
 
 def test_pipeline_retries_only_calls_without_a_reply(simulator: Simulator) -> None:
@@ -176,23 +176,27 @@ def test_stream_skips_its_remaining_calls_after_a_timeout(simulator: Simulator) 
 
 @pytest.mark.parametrize(
     ("effect", "check"),
-    [(Effect.UNCHANGED, []), (Effect.WRITTEN, ["HMGET", "WAIT"]), (Effect.REPLAYED, ["HMGET", "HINCRBY", "WAIT"])],
+    [
+        (Effect.UNCHANGED, []),
+        (Effect.WRITTEN, ["XREVRANGE", "WAIT"]),
+        (Effect.REPLAYED, ["XREVRANGE", "HINCRBY", "WAIT"]),
+    ],
 )
 def test_effect_selects_the_durability_check(simulator: Simulator, effect: Effect, check: list[str]) -> None:
-    simulator.run(write(classify=lambda _: effect), OK, SEQUENCE, 1, durability="replicated:1")
-    assert simulator.names == ["EVALSHA", *check]
+    simulator.run(write(), [effect.value], NEWEST_EVENT, 1, durability="replicated:1")
+    assert simulator.names == ["FCALL", *check]
 
 
 def test_one_replica_does_not_count_as_two(simulator: Simulator) -> None:
     with pytest.raises(NotDurable, match="1 of 2 replicas"):
-        simulator.run(write(), OK, SEQUENCE, 1, durability="replicated:2")
+        simulator.run(write(), OK, NEWEST_EVENT, 1, durability="replicated:2")
 
 
 @pytest.mark.parametrize("failure", [LOST, exceptions.ResponseError("UNBLOCKED by a role change")])
 def test_interrupted_durability_check_retries_the_write(simulator: Simulator, failure: Exception) -> None:
-    reply = simulator.run(write(), OK, SEQUENCE, failure, OK, SEQUENCE, 0, 1, durability="replicated:1")
+    reply = simulator.run(write(), OK, NEWEST_EVENT, failure, OK, NEWEST_EVENT, 0, 1, durability="replicated:1")
     assert reply.durability == "replicated:1"
-    assert simulator.names[3:] == ["EVALSHA", "HMGET", "HINCRBY", "WAIT"]
+    assert simulator.names[3:] == ["FCALL", "XREVRANGE", "HINCRBY", "WAIT"]
 
 
 def test_integers_never_reach_hiredis(monkeypatch: pytest.MonkeyPatch) -> None:

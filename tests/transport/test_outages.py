@@ -71,7 +71,7 @@ def test_timed_out_call_can_be_recovered_by_request_id(private_queue: Queue, pro
     [
         ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "OOM"),
         ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE", "READONLY"),
-        ("ACL SETUSER default -evalsha", "ACL SETUSER default +evalsha", "NOPERM"),
+        ("ACL SETUSER default -@scripting", "ACL SETUSER default +@scripting", "NOPERM"),
     ],
 )
 def test_rejected_write_reports_the_cause(

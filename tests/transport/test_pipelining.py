@@ -64,6 +64,7 @@ def test_disrupted_pipeline_runs_each_call_once(
                 if fault == "drop connections":
                     drop_connections(server)
                 elif fault == "flush scripts":
+                    server.call("FUNCTION", "FLUSH")
                     server.call("SCRIPT", "FLUSH")
                 else:
                     for task in asyncio.all_tasks() - {asyncio.current_task(), *calls}:

@@ -141,7 +141,7 @@ def test_lagging_replica_is_not_a_rollback(private_queue: Queue, server: Server)
 
 def test_trimmed_history_is_not_a_rollback(server: Server) -> None:
     with Shampoo.connect(server.url, profile="p") as shampoo:
-        for length in (2, 1, 0, 0):
+        for length in (2, 1, 1):  # retention always keeps the newest event
             run_one_job(shampoo)
             assert server.call("XTRIM", "shampoo:{p}:history", "MAXLEN", length)
             drop_connections(server)

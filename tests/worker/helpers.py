@@ -144,7 +144,8 @@ class Harness:
 
     def script_calls(self) -> int:
         """Return how many scripts the server has run."""
-        return int(re.findall(rb"cmdstat_evalsha:calls=(\d+)", self.queue.command("INFO", "commandstats"))[0])
+        stats = self.queue.command("INFO", "commandstats")
+        return sum(map(int, re.findall(rb"cmdstat_(?:evalsha|fcall):calls=(\d+)", stats)))
 
     def await_idle(self, *, prefetching: bool = True) -> None:
         """Wait until a worker is blocked in a long poll of the given type."""

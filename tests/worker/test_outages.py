@@ -9,10 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from shampoo_queue import Client, Shampoo
+from shampoo_queue import Shampoo
 from shampoo_queue.contract import JobReleaseResult
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.operations import waiting
+from shampoo_queue.operations.jobs import CLAIM, ClaimReply
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.results import ResultSender
@@ -92,22 +92,17 @@ def test_prefetch_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy)
 def test_prefetch_is_recovered_after_the_client_stops_retrying(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    claim_spy = Mock(wraps=waiting.claim_if_notified)
-    wait_and_claim = Client.wait_and_claim
+    failures = [Unavailable("timed out", outcome_unknown=True)]
 
-    def lose_claim(*args: Any) -> bool:
-        result = wait_and_claim(*args)
-        if isinstance(result, bool):
-            return result
-        error = Unavailable("timed out", outcome_unknown=True)
-        error.request_id = claim_spy.call_args.args[-1]
-        raise error
+    def lose_first_claim(arguments: Any, reply: Any) -> None:
+        if ClaimReply._make(reply).claims and failures:
+            raise failures.pop()
 
-    monkeypatch.setattr(waiting, "claim_if_notified", claim_spy)
-    monkeypatch.setattr(Client, "wait_and_claim", lose_claim)
+    monkeypatch.setattr(CLAIM, "continuation", lose_first_claim)
     with harness.run(make_worker()):
         harness.await_idle()
         assert harness.wait(harness.create()).attempts == 1
+    assert not failures
 
 
 def test_combined_result_and_claim_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy, gate: Gate) -> None:

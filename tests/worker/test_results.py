@@ -97,3 +97,10 @@ def test_invalid_json_payload_raises_fail() -> None:
 def test_release_rejects_an_invalid_delay(delay: Any) -> None:
     with pytest.raises(ValueError, match="delay must be"):
         Release(delay)
+
+
+@pytest.mark.parametrize("action", ['["raise", "empty"]', '["release", 0, "later"]'])
+def test_job_fails_on_the_last_of_its_own_attempts(harness: Harness, action: str) -> None:
+    harness.conductor.enqueue(kind="k", project="p", payload=action, max_attempts=1)
+    stats = harness.burst(make_worker())
+    assert (stats.failed, stats.released) == (1, 0)

@@ -7,7 +7,6 @@ import json
 import random
 import re
 import ssl
-from dataclasses import replace
 from typing import Any, Self
 from urllib.parse import urlsplit
 
@@ -101,7 +100,7 @@ class RemoteService:
             raise
         if generated:
             generated.release()
-        result.meta = replace(result.meta, request_id=request_id)
+        result.meta = result.meta._replace(request_id=request_id)
         return result
 
     async def _post(self, tool: str, arguments: dict[str, Any], headers: dict[str, bytes]) -> ToolResult:

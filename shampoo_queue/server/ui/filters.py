@@ -23,6 +23,7 @@ _EVENT_TONES = {
     "job.completed": "completed",
     "job.failed": "failed",
     "job.released": "queued",
+    "job.deferred": "queued",
     "job.requeued": "delayed",
     "lane.created": "open",
     "token.issued": "live",

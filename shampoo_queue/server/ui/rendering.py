@@ -16,7 +16,6 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
 
-from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
 from shampoo_queue.server.ui.filters import FILTERS
@@ -54,7 +53,6 @@ def _load_templates() -> Environment:
         auto_reload=False,
     )
     environment.filters.update(FILTERS)
-    environment.globals |= {"max_attempts": limit("attempts")}
     environment.globals |= {"macros": environment.get_template("_macros.html").module}
     return environment
 

@@ -23,11 +23,6 @@ def test_check_reports_a_stale_file_without_rewriting_it(tmp_path: Path, monkeyp
     assert generate.main(["--check"]) == 0
 
 
-def test_assembled_scripts_are_written_for_luacheck(tmp_path: Path) -> None:
-    assert generate.main(["--lua", str(tmp_path)]) == 0
-    assert (tmp_path / "job_claim.lua").read_text("utf-8").startswith("--#!lua")
-
-
 @pytest.mark.slow
 def test_site_contains_the_generated_reference(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]

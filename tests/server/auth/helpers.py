@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -12,16 +11,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.registry import IssuedToken
-from shampoo_queue.transport import scripts
 from tests.support.queue import Clock, Queue
-
-# The scripts that include the token check.
-TOKEN_SCRIPTS = [
-    name
-    for name in scripts.names()
-    if re.search(r"-- Pieces:(.*,\n--)*.*\btoken\b", (scripts.folder() / f"{name}.lua").read_text())
-]
-assert {"job_claim", "job_requeue", "token_check"} <= set(TOKEN_SCRIPTS)
 
 
 def parse_token(token: str | IssuedToken) -> TokenCredential:
@@ -38,7 +28,7 @@ def connect_with(queue: Queue, token: str | IssuedToken | TokenCredential, holde
 
 def run_as(queue: Queue, script: str, caller: str, *arguments: str) -> Any:
     """Run a script as ``caller``, padding missing arguments with empty strings."""
-    return queue.run_script(script, caller, "h", "", "", "", "", *arguments, *[""] * (12 - len(arguments)))
+    return queue.run_script(script, caller, "h", "", "", "", *arguments, *[""] * (12 - len(arguments)))
 
 
 @contextmanager

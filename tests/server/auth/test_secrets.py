@@ -65,7 +65,7 @@ def test_secret_never_reaches_redis(queue: Queue, clock: Clock, redis: Any) -> N
     captured = "\n".join(
         [*lines, repr(redis.slowlog_get(10_000)), dump_keys(redis), repr(queue.shampoo.history(limit=1000))]
     )
-    assert any("evalsha" in line.lower() for line in lines)
+    assert any("fcall" in line.lower() for line in lines)
     for token in tokens:
         assert token.token_id in captured
         assert parse_token(token).digest in captured  # proves that the capture includes the calls

@@ -25,7 +25,6 @@ from tests.contract.helpers import MISSING, PROJECT, quorum_with, rejected
 from tests.server.auth.helpers import (
     PRINCIPAL_FAULTS,
     TOKEN_FAULTS,
-    TOKEN_SCRIPTS,
     connect_with,
     forge_credentials,
     parse_token,
@@ -62,7 +61,7 @@ def assert_unauthenticated(queue: Queue, client: Client, caller: str = "") -> No
         with pytest.raises(Unauthenticated) as error:
             call()
         assert (error.value.code, error.value.message) == ("unauthenticated", Unauthenticated.base_message)
-    for script in TOKEN_SCRIPTS if caller else ():
+    for script in scripts.names() if caller else ():
         with pytest.raises(Unauthenticated):
             run_as(queue, script, caller)
     assert queue.contents() == before
@@ -104,7 +103,7 @@ def test_client_id_cannot_impersonate_a_credential(queue: Queue, clock: Clock) -
             with pytest.raises(Unauthenticated):
                 call()
     for caller in ("\0", "\0 ", "\0w", "\0\n", "\0" * 9, f"\0{token.token_id}", f"{parse_token(token)} "):
-        for script in TOKEN_SCRIPTS:
+        for script in scripts.names():
             with pytest.raises(Unauthenticated):
                 run_as(queue, script, caller)
 
@@ -215,14 +214,12 @@ def test_revoked_token_cannot_wait(queue: Queue, clock: Clock) -> None:
 def test_token_check_needs_no_extra_round_trip(queue: Queue, clock: Clock) -> None:
     queue.principal("c", PROJECT, conductor=True)
     client = connect_with(queue, queue.shampoo.registry.issue_token("c"))
-    for script in scripts.names():
-        queue.command("SCRIPT", "LOAD", scripts.script(script, queue.lua_folder).text)
     for call in list_calls(client)[:9]:
         queue.command("CONFIG", "RESETSTAT")
         with suppress(*_AUTHENTICATED_ERRORS):
             call()
         commands = queue.command("INFO", "commandstats")
-        assert b"cmdstat_evalsha:calls=1," in commands
+        assert b"cmdstat_fcall:calls=1," in commands
         assert b"cmdstat_eval:" not in commands and b"cmdstat_script" not in commands
 
 
@@ -314,11 +311,11 @@ def test_overlap_never_extends_a_token(queue: Queue, clock: Clock) -> None:
 
 def test_retried_issue_creates_one_token(queue: Queue, clock: Clock) -> None:
     queue.principal("w", PROJECT)
-    prefix = ("op", "h", "~abcdefghijkl.0.1", "abcdefghijkl.0", "d", "")
+    prefix = ("op", "h", "~abcdefghijkl.0.1", "abcdefghijkl.0", "d")
     arguments = (*prefix, "0" * 12, "w", "tools", "a" * 64, "5000", "", "0")
-    first = queue.run_script("token_issue", *arguments)
+    _effect, expires_at = queue.run_script("token_issue", *arguments)
     before = queue.contents()
-    assert queue.run_script("token_issue", *arguments) == [*first, b"replay"]
+    assert queue.run_script("token_issue", *arguments) == [b"replayed", expires_at]
     assert queue.contents() == before
 
 

@@ -68,8 +68,8 @@ class Explorer:
         harness.compare_state()
         contents, before = harness.queue.contents(), self._observe()
         for step in list(self._steps(harness)):
-            step()
-            if self._observe() == before:
+            may_update_indexes = step() == {"claimed": False} or step == harness.expire
+            if self._observe() == before and not may_update_indexes:
                 harness.assert_equal(harness.queue.contents(), contents)  # rejections and no-ops write nothing
                 del harness.trace[len(checkpoint.trace) :]
                 continue

@@ -11,9 +11,12 @@ from shampoo_queue.contract import JobClaimResult, Meta, Result
 from shampoo_queue.contract.errors import CallError
 from tests.support.queue import Queue
 from tests.system.model.model import Model, Response
+from tests.system.model.order import Job
 from tests.system.model.registry import Fields, Rejected, format_time
 
 JOB_FIELDS = ("kind", "project", "state", "owner", "holder", "attempts", "fence", "result_ref", "reason", "payload")
+OPTION_FIELDS = ("priority", "max_attempts", "group", "group_limit")
+OPERATIONS = {"completed": "job_complete", "failed": "job_complete", "released": "job_release", "deferred": "job_defer"}
 
 
 class Harness:
@@ -26,10 +29,12 @@ class Harness:
         self.diverged = False
 
     def advance(self, ms: int) -> None:
-        """Advance both clocks."""
+        """Move both clocks."""
+        if ms < 0:
+            self.expire()  # the queue can only remember that a timer was due if a script ran at that time
         self.trace.append(f"{ms:+} ms")
         self.clock.set(self.clock.now + ms)
-        self.model.now = self.clock.now
+        self.model.set_time(self.clock.now)
 
     def call(self, client_id: str, tool: str, arguments: Fields, **options: Any) -> Any:
         """Call a tool. The options are `request_id`, `fence` and `holder`."""
@@ -41,7 +46,7 @@ class Harness:
         return response.result if isinstance(response, Response) else response
 
     def call_method(self, client_id: str, operation: str, fields: Fields, fence: int | None = None) -> Any:
-        """Call the client method for an operation. A ``delay`` field is in milliseconds."""
+        """Call the client method for an operation. ``delay`` and ``run_at`` are in milliseconds."""
         return self._check(
             f"{client_id} {operation} (client method) {fields} fence={fence}",
             lambda: _dump(_call_method(self._client(client_id), operation, fields, fence)),
@@ -57,7 +62,7 @@ class Harness:
 
         return self._check(
             f"{client_id} create_many {jobs}",
-            lambda: [_dump(result) for result in self._client(client_id).create_many(map(_build_job, jobs))],
+            lambda: [_dump(result) for result in self._client(client_id).create_many(map(_to_arguments, jobs))],
             predict,
         )
 
@@ -71,17 +76,19 @@ class Harness:
             finished, claims = self._client(client_id).finish_and_claim(map(_build_outcome, outcomes), count, **request)
             return [_dump(result) for result in (*finished, *claims)]
 
-        def predict(_: Any) -> Any:
-            results = []
-            for fields in outcomes:
-                operation = "job_release" if fields["outcome"] == "released" else "job_complete"
-                results.append(self._predict(client_id, operation, fields, fields["fence"]))
+        def predict(actual: Any) -> Any:
+            results = [self._predict(client_id, OPERATIONS[item["outcome"]], item, item["fence"]) for item in outcomes]
+            chosen = map(find_new_id, actual[len(outcomes) :])
+            batch: list[Job] = []
             for _ in range(count):
-                claim = self._predict(client_id, "job_claim", request)
+                fields = request | {"batch": batch, "batch_size": count}
+                claim = self._predict(client_id, "job_claim", fields, new_id=next(chosen, ""))
                 if isinstance(claim, str):
                     return results or claim
-                if claim["claimed"]:
-                    results.append(claim)
+                if not claim["claimed"]:
+                    break
+                results.append(claim)
+                batch.append(self.model.jobs[claim["job_id"]])
             return results
 
         return self._check(f"{client_id} finish_and_claim {outcomes} {count} {request}", run, predict)
@@ -108,21 +115,16 @@ class Harness:
         )
 
     def expire(self) -> None:
-        """Sweep expired leases. The counts must match, and nothing may need repair."""
-
-        def run() -> Any:
-            sweep = self.queue.shampoo.ops.expire()
-            assert not sweep.reindexed and not sweep.damaged
-            return sweep.expired, sweep.exhausted
-
-        self._check("operator expire", run, lambda _: self.model.expire())
+        """Promote due timers. The model has no counterpart, because this must change nothing that callers see."""
+        self.trace.append("operator expire")
+        self.queue.shampoo.ops.expire()
 
     def compare_state(self) -> None:
         """Compare jobs, lanes, events and the registry with the model, then audit the raw keys."""
         shampoo, model = self.queue.shampoo, self.model
         for job_id, job in model.jobs.items():
-            expected = {name: getattr(job, name) for name in JOB_FIELDS}
-            expected |= _format_times(vars(job), "lease_until", "due_at")
+            expected = {name: getattr(job, name) for name in JOB_FIELDS + OPTION_FIELDS}
+            expected |= _format_times(vars(job) | {"due_at": job.due_at}, "lease_until", "due_at")
             self._compare_fields({**(shampoo.ops.job(job_id) or {}), "payload": shampoo.ops.payload(job_id)}, expected)
         for lane_id, lane in model.lanes.items():
             expected = lane | _format_times(lane, "created_at", "changed_at")
@@ -161,7 +163,8 @@ class Harness:
         return capture(lambda: self.model.call_method(client_id, operation, fields, fence=fence, new_id=new_id))
 
     def _check(self, description: str, run: Callable[[], Any], predict: Callable[[Any], Any]) -> Any:
-        """`predict` receives the actual result only to learn generated IDs."""
+        """`predict` receives the actual result only to learn generated IDs and chosen jobs."""
+        self.model.tick += 1
         actual = capture(run)
         self.trace.append(f"{description} -> {actual}")
         self.assert_equal(actual, capture(lambda: predict(actual)))
@@ -222,17 +225,21 @@ def _operate(shampoo: Shampoo, action: str, args: Sequence[Any]) -> Any:
 
 def _call_method(client: Client, operation: str, fields: Fields, fence: int | None) -> Result:
     if operation == "job_create":
-        return client.job_create(**_build_job(fields))
-    claim, reason = _build_claim(fields["job_id"], fence), fields.get("reason", "")
-    if operation == "job_renew":
-        return client.renew(claim, lease_seconds=fields["lease_seconds"])
-    if operation == "job_release":
-        return client.release(claim, delay_seconds=fields["delay"] / 1000, reason=reason)
-    return client.complete(claim) if fields["outcome"] == "completed" else client.fail(claim, reason=reason)
+        return client.enqueue(**_to_arguments(fields))
+    arguments = _to_arguments(fields)
+    claim = _build_claim(arguments.pop("job_id"), fence)
+    method = "fail" if arguments.pop("outcome", "") == "failed" else operation.removeprefix("job_")
+    result: Result = getattr(client, method)(claim, **arguments)
+    return result
 
 
-def _build_job(fields: Fields) -> Fields:
-    return {"kind": fields["kind"], "project": fields["project"], "delay_seconds": fields["delay"] / 1000}
+def _to_arguments(fields: Fields) -> Fields:
+    arguments = dict(fields)
+    if "delay" in fields:
+        arguments["delay_seconds"] = arguments.pop("delay") / 1000
+    if "run_at" in fields:
+        arguments["run_at"] = datetime.fromisoformat(format_time(fields["run_at"]))
+    return arguments
 
 
 def _build_claim(job_id: str, fence: int | None) -> JobClaimResult:
@@ -240,8 +247,8 @@ def _build_claim(job_id: str, fence: int | None) -> JobClaimResult:
 
 
 def _build_outcome(fields: Fields) -> JobOutcome:
-    claim, delay_seconds = _build_claim(fields["job_id"], fields["fence"]), fields.get("delay", 0) / 1000
-    return JobOutcome(claim, fields["outcome"], reason=fields.get("reason", ""), delay_seconds=delay_seconds)
+    arguments = _to_arguments(fields)
+    return JobOutcome(_build_claim(arguments.pop("job_id"), arguments.pop("fence")), **arguments)
 
 
 def _dump(result: Result | ToolError) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from typing import Any
 
 from hypothesis import strategies as st
@@ -9,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 
 from tests.support.queue import Engine, Queue
 from tests.system.model.arguments import INVALID_CALLS, UNKNOWN_ID
-from tests.system.model.harness import Harness
+from tests.system.model.harness import OPERATIONS, Harness
 
 PRINCIPALS = {  # client_id: (conductor, grants); hal exists only after a rule adds it
     "ann": (True, ("", "p")),
@@ -35,6 +36,15 @@ leases = st.sampled_from((None, 1, 1, 2, 60, 300, 3600))
 ticks = st.sampled_from((1, 999, 1000, 1000, 2000, 61_000, 300_000, 600_000, -1, -1500))
 outcomes = st.sampled_from(("completed", "failed"))
 delays = st.sampled_from((1, 999, 1000, 5000, 61_000))
+groups = st.sampled_from(({}, {"group": "g"}, {"group": "g"}, {"group": "g", "group_limit": 2}, {"group": "k:@%"}))
+new_jobs = st.builds(
+    operator.or_,
+    groups,
+    st.fixed_dictionaries(
+        {"kind": kinds, "project": projects},
+        optional={"delay": delays, "priority": st.sampled_from((-100, 1, 100)), "max_attempts": st.integers(1, 2)},
+    ),
+)
 states = st.sampled_from(("open", "in_progress", "in_progress", "done", "done", "failed", "cancelled", "", "Open"))
 
 
@@ -174,11 +184,20 @@ class QueueMachine(RuleBasedStateMachine):
         options = {"fence": self.pick_fence(job_id, fence), "request_id": request_id}
         self.call(self.pick_owner(job_id), "job_release", {"job_id": job_id}, **options)
 
-    # Client methods: delays, renewals and reasons
+    # Client methods: job options, deferrals, renewals and reasons
 
-    @rule(client_id=conductors, kind=kinds, project=projects, delay=delays)
-    def create_delayed_job(self, client_id: str, kind: str, project: str, delay: int) -> None:
-        self.harness.call_method(client_id, "job_create", {"kind": kind, "project": project, "delay": delay})
+    @rule(client_id=conductors, job=new_jobs)
+    def enqueue(self, client_id: str, job: dict[str, Any]) -> None:
+        self.harness.call_method(client_id, "job_create", job)
+
+    @rule(
+        client_id=st.one_of(st.none(), principals), index=recent, fence=fences, delay=st.just(0) | delays, group=groups
+    )
+    def defer(self, client_id: str | None, index: int, fence: str, delay: int, group: dict[str, Any]) -> None:
+        job_id = self.pick_claimed(index)
+        token = self.pick_fence(job_id, fence) or self.pick_fence(job_id, "current")
+        fields = {"job_id": job_id, "delay": delay, **group}
+        self.harness.call_method(client_id or self.pick_owner(job_id), "job_defer", fields, token)
 
     @precondition(lambda self: any(job.due_at for job in self.model.jobs.values()))
     @rule(index=recent, before=st.sampled_from((0, 0, 1)), client_id=principals, kind=st.one_of(st.none(), kinds))
@@ -216,17 +235,14 @@ class QueueMachine(RuleBasedStateMachine):
 
     # Jobs in batches
 
-    @rule(client_id=conductors, jobs=st.lists(st.tuples(kinds, projects, st.sampled_from((0, 0, 0, 999))), max_size=6))
-    def create_many(self, client_id: str, jobs: list[tuple[str, str, int]]) -> None:
-        fields = [{"kind": kind, "project": project, "delay": delay} for kind, project, delay in jobs]
-        self.harness.create_many(client_id, fields)
+    @rule(client_id=conductors, jobs=st.lists(new_jobs, max_size=6))
+    def create_many(self, client_id: str, jobs: list[dict[str, Any]]) -> None:
+        self.harness.create_many(client_id, jobs)
 
     @rule(
         client_id=st.one_of(st.none(), principals),
         choices=st.lists(
-            st.tuples(
-                recent, st.sampled_from(("completed", "failed", "released")), st.sampled_from((True, True, False))
-            ),
+            st.tuples(recent, st.sampled_from(list(OPERATIONS)), st.sampled_from((True, True, False))),
             max_size=6,
         ),
         count=st.integers(0, 5),
@@ -242,6 +258,7 @@ class QueueMachine(RuleBasedStateMachine):
             fence = self.pick_fence(job_id, "current" if current else "stale")
             extra: dict[str, dict[str, Any]] = {
                 "completed": {},
+                "deferred": {"group": "g"},
                 "failed": {"reason": "why"},
                 "released": {"reason": "later", "delay": 999 * (index % 2)},
             }
@@ -255,7 +272,9 @@ class QueueMachine(RuleBasedStateMachine):
 
     @rule(index=recent)
     def requeue(self, index: int) -> None:
-        ready = [job.job_id for job in self.model.jobs.values() if job.state == "failed" or job.attempts == 5]
+        ready = [
+            job.job_id for job in self.model.jobs.values() if job.state == "failed" or job.attempts == job.max_attempts
+        ]
         self.harness.operate("requeue", pick(ready, index))
 
     @rule(index=recent)

@@ -1,6 +1,6 @@
 """A reference model of the queue in plain Python, written from the contract.
 
-The model receives the same calls as a real queue, along with the IDs that the queue generated.
+The model receives the same calls as a real queue, along with the IDs that the queue generated or chose.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Model(Jobs):
         holder: str = "h",
         new_id: str = "",
     ) -> Response:
-        """Return a tool's response, or raise `Rejected`. `new_id` is the ID for a job or lane that it creates."""
+        """Return a tool's response, or raise `Rejected`. `new_id` is the job or lane in the queue's result."""
         fields = normalize_arguments(tool, arguments)
         if fields is None:
             raise Rejected("invalid_argument")
@@ -76,7 +76,7 @@ class Model(Jobs):
         result, fence, _ = original
         if "claimed" in result:
             job = self.jobs[result["job_id"]]
-            current = job.state == "claimed" and self.now < job.lease_until and job.fence == fence
+            current = job.is_running() and job.fence == fence
             if not (current and self.principal.covers(job.project)):
                 return Response({"claimed": False}, None, True)
         return Response(result, fence, True)

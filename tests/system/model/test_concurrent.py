@@ -46,7 +46,9 @@ class Call:
         return isinstance(response, Response) and response.result.get("claimed", True) and not response.replayed
 
     def apply(self, model: Model, now: int) -> Any:
-        model.now, new_id = now, find_new_id(self.response)
+        model.set_time(now)
+        model.tick += 1
+        new_id = find_new_id(self.response)
         return capture(lambda: model.call(self.client_id, self.tool, self.arguments, new_id=new_id, **self.options))
 
 

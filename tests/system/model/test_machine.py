@@ -11,8 +11,7 @@ from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from shampoo_queue.contract import TOOLS
-from tests.support.queue import Engine, Queue
-from tests.system.model.harness import Harness
+from tests.support.queue import Engine
 from tests.system.model.machine import QueueMachine
 
 
@@ -43,15 +42,3 @@ def test_random_operations_match_the_model(engine: Engine, examples: int, steps:
     )
     assert {tool for tool, _ in coverage} == {tool.name for tool in TOOLS}
     assert len(coverage) >= 25, "the rules reach too few distinct results and errors"
-
-
-def test_released_job_stays_exhausted_when_the_clock_steps_back(queue: Queue) -> None:
-    harness = Harness(queue)
-    harness.operate("add_principal", "ann", True, ("p",))
-    job_id = harness.call("ann", "job_create", {"kind": "k", "project": "p"})["job_id"]
-    for _ in range(5):
-        harness.call("ann", "job_claim", {})
-        harness.call("ann", "job_release", {"job_id": job_id})
-    harness.expire()
-    harness.advance(-1)
-    harness.expire()

@@ -1,0 +1,27 @@
+-- Runs reads and checks (see engine.checks) on one snapshot, for doctor and verify. Operators only.
+-- Flags:     no-writes
+-- Arguments: per request, a JSON array: a check and its arguments, or a read, a key without the prefix and arguments
+-- Reply:     per request: the findings or the value, or -1 if a key has the wrong type
+-- Errors:    DENIED
+-- Cost:      O(log N) per read, O(fields) for a hash
+-- Retry:     reads again
+local Checks = require('engine.checks')
+local Findings = require('engine.findings')
+local Script = require('lib.script')
+local READS = {
+  EXISTS = 1, GET = 1, HGET = 1, HGETALL = 1, HMGET = 1, XRANGE = 1, XREVRANGE = 1, ZCARD = 1, ZSCORE = 1,
+}
+
+local function run(ctx, name, key, ...)
+  if READS[name] then return redis.call(name, ctx.prefix .. key, ...) end
+  ctx.findings = {}
+  Checks[name](ctx, key, ...)
+  return ctx.findings
+end
+
+return Script.query(function(ctx, ...)
+  if not ctx.operator then return nil, 'DENIED' end
+  local values = {}
+  for n, request in ipairs({ ... }) do values[n] = Findings.try(run, ctx, unpack(cjson.decode(request))) or false end
+  return values
+end)

@@ -1,0 +1,28 @@
+-- Runs checks (see engine.checks) and applies their fixes in the same step. Records one event if anything was fixed.
+-- Flags:     allow-oom
+-- Arguments: the event's reason; per check, a JSON array of its name and arguments
+-- Reply:     effect; the event's number (0 if none), a space, and a digit per check: 1 if it fixed something
+-- Cost:      O(log N) per index entry
+-- Retry:     returns the first result
+local Checks = require('engine.checks')
+local Events = require('lib.events')
+local Findings = require('engine.findings')
+local Idempotency = require('lib.idempotency')
+local Index = require('engine.index')
+local Script = require('lib.script')
+
+local function run(ctx, name, ...)
+  ctx.repair, ctx.findings, ctx.fixed = true, {}, false
+  Findings.try(Checks[name], ctx, ...)
+  return ctx.fixed and '1' or '0'
+end
+
+return Script.operator(Index.buffered(function(ctx, reason, ...)
+  if ctx.replay then return { 'replayed', ctx.replay } end
+  local digits = ''
+  for _, request in ipairs({ ... }) do digits = digits .. run(ctx, unpack(cjson.decode(request))) end
+  if not digits:find('1') then return { 'unchanged', '0 ' .. digits } end
+  local result = Events.record_for_profile(ctx, 'profile.repaired', { reason = reason }) .. ' ' .. digits
+  Idempotency.store(ctx, result)
+  return { 'written', result }
+end))

@@ -1,0 +1,87 @@
+-- What keeps a job from being claimed. Functions return a reason code of operations/explain.py, or nothing, and then
+-- the time at which it ends at the latest, if that is known.
+local Auth = require('lib.auth')
+local Controls = require('engine.controls')
+local Groups = require('engine.groups')
+local Queues = require('engine.queues')
+local Views = require('engine.views')
+local call = redis.call
+local MAX_SAMPLED = 100
+local STATUS_REASONS = {
+  completed = 'terminal', failed = 'terminal', damaged = 'damaged', exhausted = 'exhausted', claimed = 'leased',
+  delayed = 'delayed',
+}
+local Blockers = {}
+
+-- Given leases that exceed a limit by `excess`, returns the one whose end frees a slot.
+local function freeing_lease(leases, excess)
+  table.sort(leases, function(a, b) return a.ends_at < b.ends_at end)
+  return leases[excess + 1]
+end
+
+-- `running` still includes the expired leases that have not been promoted.
+function Blockers.kind_full(ctx, kind)
+  local excess, leases = -Controls.capacity(ctx, kind), {}
+  if excess < 0 then return end
+  for _, project in ipairs(call('HRANDFIELD', ctx.prefix .. 'running:' .. kind, MAX_SAMPLED) or {}) do
+    for _, index in ipairs({ 'leases', 'last_leases' }) do
+      local key = Queues.key(ctx, index, Queues.get(ctx, project, kind))
+      local expired = call('ZCOUNT', key, '-inf', ctx.now_text)
+      excess = excess - expired
+      if excess < 0 then return end
+      local live = call('ZRANGE', key, expired, expired + math.min(excess, MAX_SAMPLED), 'WITHSCORES')
+      for n = 2, #live, 2 do leases[#leases + 1] = { ends_at = tonumber(live[n]), project = project } end
+    end
+  end
+  local lease = freeing_lease(leases, excess)
+  return 'kind_full', lease and Auth.covers(ctx, lease.project) and lease.ends_at
+end
+
+-- A job also waits while the first job of its group does, which may have a lower limit.
+local function group_full(ctx, queue, job)
+  local key, leases = Groups.key(ctx, 'group_leases', job.project, job.group), {}
+  local head = Views.job(ctx, Groups.head(ctx, queue, job.group) or job.id) or job
+  local excess = call('SCARD', key) - math.min(tonumber(job.group_limit) or 1, tonumber(head.group_limit) or 1)
+  if excess < 0 then return end
+  for n, job_id in ipairs(call('SRANDMEMBER', key, MAX_SAMPLED)) do
+    leases[n] = { ends_at = tonumber(redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'lease_until')) or 0 }
+  end
+  local lease = freeing_lease(leases, excess)
+  if not lease or lease.ends_at > ctx.now then return 'group_full', lease and lease.ends_at end
+end
+
+local function has(ctx, key, member) return call('ZSCORE', ctx.prefix .. key, member) end
+
+-- Whether a claim would find a due job, either by promoting its timer or in the ready queue.
+local function is_indexed(ctx, queue, job)
+  if has(ctx, (job.state == 'claimed' and 'leases:' or 'delayed:') .. queue.name, job.id) then
+    return has(ctx, 'timers', queue.name)
+  end
+  if job.group then return call('ZSCORE', Groups.queue_key(ctx, queue, job.group), job.id) end
+  return has(ctx, 'ready:' .. queue.name, job.id) and has(ctx, 'kinds:' .. job.project, job.kind)
+    and has(ctx, 'rotation:' .. job.kind, job.project) and has(ctx, 'rotation:', job.project)
+end
+
+-- Checks the job itself and its group, but no operator controls.
+function Blockers.job(ctx, job)
+  local reason = STATUS_REASONS[job.status]
+  if reason then return reason, (reason == 'leased' or reason == 'delayed') and tonumber(job.ready_at) end
+  if call('TYPE', ctx.prefix .. 'payload:' .. job.id).ok ~= 'string' then return 'damaged' end
+  local queue = Queues.get(ctx, job.project, job.kind)
+  if not is_indexed(ctx, queue, job) then return 'unindexed' end
+  if job.group then return group_full(ctx, queue, job) end
+end
+
+-- Returns a list of the pauses and drains that apply to the caller and, if given, to a queue; the broadest first.
+function Blockers.controls(ctx, queue)
+  local reasons = {}
+  local function add(reason, applies) reasons[#reasons + 1] = applies and reason or nil end
+  add('profile_paused', ctx.controls and ctx.controls.paused)
+  add('principal_drained', not ctx.operator and Controls.is_drained(ctx, 'principal', ctx.actor))
+  add('holder_drained', not ctx.operator and Controls.is_drained(ctx, 'holder', ctx.holder))
+  add('project_drained', queue and Controls.is_drained(ctx, 'project', queue.project))
+  add('kind_paused', queue and Controls.limit(ctx, queue.kind) == 0)
+  return reasons
+end
+
+return Blockers

@@ -1,0 +1,165 @@
+-- The index checks of `shampoo doctor`. Each is atomic, so it is right on a live queue, and so is its fix.
+-- Arguments are text, and key names come without the profile's prefix.
+local Codec = require('lib.codec')
+local Controls = require('engine.controls')
+local Expected = require('engine.expected')
+local Findings = require('engine.findings')
+local Groups = require('engine.groups')
+local History = require('lib.history')
+local Index = require('engine.index')
+local Limits = require('limits')
+local Queues = require('engine.queues')
+local call, expect, report, HASH, ZSET = redis.call, Findings.expect, Findings.report, Findings.HASH, Findings.ZSET
+local REPAIR_TTL_MS = '600000'
+local Checks = {}
+
+local function exists(key) return call('EXISTS', key) == 1 end
+
+local function first_score(key) return tonumber(call('ZRANGE', key, '0', '0', 'WITHSCORES')[2]) end
+
+local function read_hash(key)
+  local fields, hash = call('HGETALL', key), {}
+  for n = 1, #fields, 2 do hash[fields[n]] = fields[n + 1] end
+  return hash
+end
+
+-- Passes a record's index entries to `add`. Returns the record, if it exists, and the reason if it is unusable.
+local function list_entries(ctx, family, id, add)
+  local key = ctx.prefix .. family .. ':' .. id
+  local record = read_hash(key)
+  if not next(record) then return nil end
+  record.id, record.key = id, key
+  return record, Expected[family](ctx, record, add)
+end
+
+-- `lifetime` is 'temporary' or 'permanent'.
+function Checks.key(ctx, name, expected_type, lifetime)
+  local key = ctx.prefix .. name
+  local actual, ttl = call('TYPE', key).ok, call('PTTL', key)
+  if actual ~= expected_type and actual ~= 'none' then
+    report(ctx, 'wrong_type', key, 'is a ' .. actual .. ', not a ' .. expected_type, 'UNLINK')
+  elseif lifetime == 'temporary' and ttl == -1 then
+    report(ctx, 'wrong_ttl', key, 'is temporary but has no TTL', 'PEXPIRE', REPAIR_TTL_MS)
+  elseif lifetime == 'permanent' and ttl >= 0 then
+    report(ctx, 'wrong_ttl', key, 'is permanent but has a TTL', 'PERSIST')
+  end
+end
+
+-- The flags and bounds that let other scripts skip commands.
+function Checks.profile(ctx)
+  local key, profile = ctx.profile_key, read_hash(ctx.profile_key)
+  local drained, limited = exists(ctx.prefix .. 'drained'), exists(ctx.prefix .. 'limits')
+  local quotas = profile.quotas or profile.payload_max or profile.max_jobs or profile.max_bytes
+  expect(ctx, HASH, key, 'drained', drained and '1')
+  expect(ctx, HASH, key, 'limited', limited and '1')
+  expect(ctx, HASH, key, 'quotas', quotas and '1')
+  expect(ctx, HASH, key, 'controls', (profile.paused or drained or limited or quotas) and '1')
+  if exists(ctx.history_key) and not profile.schema then expect(ctx, HASH, key, 'schema', Limits.schema) end
+  local due = exists(ctx.prefix .. 'unblocking') and 0 or first_score(ctx.prefix .. 'timers')
+  if due then Findings.expect_bound(ctx, HASH, key, 'next_due', math.max(due, ctx.now)) end
+end
+
+local function check_rotation(ctx, kind, project, has_work)
+  local key = ctx.prefix .. 'rotation:' .. kind
+  local position = has_work and (tonumber(call('ZSCORE', key, project)) or 1)
+  expect(ctx, ZSET, key, project, position)
+  if position then Findings.expect_position(ctx, position) end
+end
+
+-- The indexes that lead claims, timers and limits to a queue.
+function Checks.queue(ctx, project, kind)
+  local queue, kinds = Queues.get(ctx, project, kind), ctx.prefix .. 'kinds:' .. project
+  local head, due, leases = first_score(Queues.key(ctx, 'ready', queue)), math.huge, 0
+  Findings.expect_bound(ctx, ZSET, kinds, kind, head)
+  if kind ~= '' then check_rotation(ctx, kind, project, head) end
+  check_rotation(ctx, '', project, head or exists(kinds))
+  for _, index in ipairs({ 'leases', 'last_leases', 'delayed' }) do
+    due = math.min(due, first_score(Queues.key(ctx, index, queue)) or due)
+    if index ~= 'delayed' then leases = leases + call('ZCARD', Queues.key(ctx, index, queue)) end
+  end
+  due = math.max(due, ctx.now) -- for an overdue timer, any bound in the past will do
+  if due < math.huge then Findings.expect_bound(ctx, ZSET, ctx.prefix .. 'timers', queue.name, due) end
+  expect(ctx, HASH, ctx.prefix .. 'running:' .. kind, project, Controls.limit(ctx, kind) and leases > 0 and leases)
+end
+
+-- A queue that is listed in `queues` has jobs. They may all be in quarantine.
+function Checks.listed_queue(ctx, name)
+  local empty = Index.is_empty(ctx, Queues.get(ctx, Codec.split(name))) and not exists(ctx.prefix .. 'damaged')
+  if empty then expect(ctx, ZSET, ctx.prefix .. 'queues', name, false) end
+end
+
+function Checks.running_total(ctx, kind)
+  local key, total = ctx.prefix .. 'running:' .. kind, 0
+  for project, leases in pairs(read_hash(key)) do total = total + (project ~= '*' and tonumber(leases) or 0) end
+  if exists(key) then expect(ctx, HASH, key, '*', total) end
+end
+
+-- A group's queue has a marker, unless it is listed as blocked and has a reason to be.
+function Checks.group(ctx, project, kind, group)
+  local queue, key = Queues.get(ctx, project, kind), Groups.key(ctx, 'group_blocked', project, group)
+  local job_id, score, has_slot = Groups.head(ctx, queue, group)
+  local unblocking = call('HGET', ctx.prefix .. 'unblocking', Codec.escape(project) .. ':' .. group)
+  local blocked = job_id and (unblocking or not has_slot) and call('ZSCORE', key, kind)
+  expect(ctx, ZSET, key, kind, blocked and tonumber(score))
+  expect(ctx, ZSET, Queues.key(ctx, 'ready', queue), Groups.MARKER .. group, job_id and not blocked and tonumber(score))
+  if ctx.fixed then Checks.queue(ctx, project, kind) end
+end
+
+-- Returns a job that is usable again to its group. Quarantine took it out of the group's counters too.
+local function end_quarantine(ctx, job_id)
+  local job, problem = list_entries(ctx, 'job', job_id, function() end)
+  if problem then return end
+  expect(ctx, ZSET, ctx.prefix .. 'damaged', job_id, false)
+  if ctx.repair and job and job.group and job.position then
+    Groups.push(ctx, Queues.get(ctx, job.project, job.kind), job.group, job_id, tonumber(job.priority or 0))
+  end
+end
+
+-- Every index entry that a record implies exists.
+function Checks.record(ctx, family, id)
+  if family == 'job' and call('ZSCORE', ctx.prefix .. 'damaged', id) then end_quarantine(ctx, id) end
+  local record, problem = list_entries(ctx, family, id, function(...) expect(ctx, ...) end)
+  if problem then return report(ctx, 'record_invalid', record.key, problem) end
+  if family ~= 'job' or not record then return end
+  if record.position then Findings.expect_position(ctx, record.position) end
+  if not ctx.fixed then return end
+  if record.group then return Checks.group(ctx, record.project, record.kind, record.group) end
+  Checks.queue(ctx, record.project, record.kind)
+end
+
+-- An index entry is implied by its record. An unusable record keeps its entries, but in quarantine not its group slot.
+function Checks.entry(ctx, family, id, name, index_type, member)
+  if name == 'damaged' then return Checks.record(ctx, family, id) end
+  local key, implied = ctx.prefix .. name, false
+  local _, problem = list_entries(ctx, family, id, function(_, entry_key) implied = implied or entry_key == key end)
+  if problem then implied = not (name:find('^group_leases:') and call('ZSCORE', ctx.prefix .. 'damaged', id)) end
+  if not implied then expect(ctx, Findings[index_type:upper()], key, member, false) end
+end
+
+function Checks.payload(ctx, job_id)
+  local key = ctx.prefix .. 'payload:' .. job_id
+  if exists(ctx.prefix .. 'job:' .. job_id) or not exists(key) then return end
+  report(ctx, 'orphan_payload', key, 'has no job', 'UNLINK')
+end
+
+-- `carried` lists each snapshot in the checkpoint by its last event.
+function Checks.snapshot(ctx, entity)
+  local checkpoint, carried = ctx.prefix .. 'checkpoint', ctx.prefix .. 'carried'
+  local last_event = tonumber(History.snapshot(ctx, entity).last_event or '')
+  if last_event then
+    expect(ctx, ZSET, carried, entity, last_event)
+  elseif call('HGET', checkpoint, entity) or call('ZSCORE', carried, entity) then
+    report(ctx, 'checkpoint_invalid', checkpoint, "entry '" .. entity .. "' is missing or unreadable")
+  end
+end
+
+-- Corrects a counter by the difference that a recount found, unless a prune or another repair has outdated that.
+function Checks.counter(ctx, name, field, difference, pruned, last_event)
+  local key, profile = ctx.prefix .. name, read_hash(ctx.profile_key)
+  if (profile.pruned or '') ~= pruned or (profile.last_event or '') ~= last_event then return end
+  local stored = call('HGET', key, field) or '0'
+  local value = Codec.int((#stored < 16 and stored:match('^-?%d+$') or 0) + difference)
+  report(ctx, 'counter_mismatch', key, field .. ' is ' .. stored .. ', expected ' .. value, 'HSET', field, value)
+end
+
+return Checks

@@ -1,0 +1,120 @@
+-- Chooses the jobs to claim: round-robin between projects, and within a project by priority, then first in, first out.
+local Auth = require('lib.auth')
+local Controls = require('engine.controls')
+local Leases = require('engine.leases')
+local Limits = require('limits')
+local Queues = require('engine.queues')
+local Timers = require('engine.timers')
+local int = require('lib.codec').int
+local call = redis.call
+local MAX_STEPS = 3 * Limits.batch_jobs -- jobs, queues and projects that one call looks at
+local Claims = {}
+
+-- Costs O(grants), however many other projects have work.
+local function granted_projects(ctx, rotation, after)
+  local granted, projects, positions = Auth.projects(ctx), {}, {}
+  for n, score in ipairs(granted[1] and call('ZMSCORE', rotation, unpack(granted)) or {}) do
+    if score and tonumber(score) > (tonumber(after) or -math.huge) then
+      projects[#projects + 1], positions[granted[n]] = granted[n], tonumber(score)
+    end
+  end
+  table.sort(projects, function(a, b) return positions[a] < positions[b] end)
+  return projects
+end
+
+-- Returns the caller's next projects after a position in the rotation, more than `count` unless these are all.
+-- Also returns whether the rotation may have more than one member.
+local function next_projects(ctx, rotation, after, count)
+  local projects = after and call('ZRANGE', rotation, '(' .. after, '+inf', 'BYSCORE', 'LIMIT', '0', int(count + 1))
+    or call('ZRANGE', rotation, '0', int(count))
+  for n = 1, #projects do
+    if not Auth.covers(ctx, projects[n]) then return granted_projects(ctx, rotation, after), true end
+  end
+  return projects, after or projects[2]
+end
+
+-- Returns the kind that a project should be served from, or nil if controls block all its work.
+-- Without a filter this is the kind with the lowest bound, and the second result is the bound of the runner-up.
+local function next_kind(ctx, project, filter)
+  if ctx.controls and Controls.is_drained(ctx, 'project', project) then return nil end
+  if filter ~= '' then return (not ctx.controls or Controls.capacity(ctx, filter) > 0) and filter or nil end
+  local last = ctx.controls and ctx.controls.limited and int(Limits.limited_kinds + 1) or '1'
+  local kinds, first = call('ZRANGE', ctx.prefix .. 'kinds:' .. project, '0', last, 'WITHSCORES'), nil
+  for n = 1, #kinds, 2 do
+    if Controls.capacity(ctx, kinds[n]) > 0 then
+      if first then return first, kinds[n + 1] end
+      first = kinds[n]
+    end
+  end
+  return first
+end
+
+local function is_blocked(ctx, filter)
+  return ctx.controls and (Controls.caller_is_drained(ctx) or Controls.capacity(ctx, filter) <= 0)
+end
+
+local function has_budget(batch) return batch.steps > 0 and batch.bytes < Limits.batch_bytes end
+
+-- Leases up to `share` jobs of a project. Returns whether it has no more to offer.
+local function serve(ctx, batch, project, filter, share)
+  local target = #batch.claims + share
+  repeat
+    batch.steps = batch.steps - 1
+    local kind, max_score = next_kind(ctx, project, filter)
+    if not kind then return true end
+    local count = target - #batch.claims
+    if ctx.controls then count = math.min(count, Controls.capacity(ctx, kind)) end
+    if Leases.take(ctx, batch, Queues.get(ctx, project, kind), count, max_score) then return true end
+  until #batch.claims == target or not has_budget(batch)
+  return false
+end
+
+-- Gives each of the next projects an equal share of what the batch still needs. Returns whether there may be more.
+local function serve_round(ctx, batch, filter, count)
+  local rotation, claims = ctx.prefix .. 'rotation:' .. filter, batch.claims
+  local projects, shared = next_projects(ctx, rotation, batch.cursor, count - #claims)
+  if not projects[1] then return false end
+  local share = projects[2] and math.max(1, math.floor((count - #claims) / #projects)) or count - #claims
+  for n = 1, #projects do
+    local size_before = #claims
+    local depleted = serve(ctx, batch, projects[n], filter, share)
+    if #claims > size_before then
+      if shared then call('ZADD', rotation, 'XX', int(Queues.next_score(ctx)), projects[n]) end
+    elseif depleted then
+      batch.cursor = call('ZSCORE', rotation, projects[n]) or batch.cursor -- a blocked project keeps its place
+    end
+    if depleted and not projects[2] then return false end
+    if #claims == count or not has_budget(batch) then break end
+  end
+  return true
+end
+
+-- Claims up to `count` jobs of a kind ('' for any), skipping the projects up to `cursor`. Returns the batch:
+--   claims     per job: `<job ID> <fence> <attempts> <lease_until>`, then its own `max_attempts` if it has one
+--   contents   per job: its kind and its payload
+--   more       whether other jobs may be claimable; if the batch is empty, the client must call again with `cursor`
+function Claims.take(ctx, filter, lease_ms, count, cursor)
+  Timers.promote(ctx)
+  local batch = {
+    claims = {}, contents = {}, more = true, cursor = cursor, bytes = 0, steps = MAX_STEPS,
+    lease_until = ctx.now + lease_ms, lease_until_text = int(ctx.now + lease_ms),
+  }
+  while batch.more and #batch.claims < count and has_budget(batch) do
+    batch.more = not is_blocked(ctx, filter) and serve_round(ctx, batch, filter, count)
+  end
+  -- A promotion can give work to a project that was skipped, so the next call starts from the front.
+  if not batch.more and (Timers.pending(ctx) or cursor and ctx.promoted) then batch.more, batch.cursor = true, nil end
+  return batch
+end
+
+-- Whether a claim for this kind ('' for any) is worth trying. Writes nothing and ignores pending timers.
+function Claims.available(ctx, filter)
+  if is_blocked(ctx, filter) then return false end
+  local projects = next_projects(ctx, ctx.prefix .. 'rotation:' .. filter, nil, ctx.controls and MAX_STEPS or 0)
+  for n, project in ipairs(projects) do
+    if n > MAX_STEPS or next_kind(ctx, project, filter) then return true end
+  end
+  return false
+end
+
+return Claims

@@ -1,0 +1,85 @@
+-- Operator controls: concurrency limits per kind, drains and quotas. None costs a command until it is set.
+--
+--   limits           kind to its concurrency limit; 0 while the kind is paused
+--   running:<kind>   for a kind in `limits`: project to its number of leases, and `*` to their sum
+--   drained          `principal:<client ID>`, `holder:<holder>` and `project:<project>`
+local Counters = require('engine.counters')
+local Queues = require('engine.queues')
+local int = require('lib.codec').int
+local call = redis.call
+local Controls = {}
+
+-- Reads a field of `limits` or `drained`. Both have a size limit, and are read at most once per call.
+local function lookup(ctx, name, field)
+  local cache = ctx.controls[name .. '_cache']
+  if not cache then
+    cache = {}
+    local fields = call('HGETALL', ctx.prefix .. name)
+    for n = 1, #fields, 2 do cache[fields[n]] = fields[n + 1] end
+    ctx.controls[name .. '_cache'] = cache
+  end
+  return cache[field]
+end
+
+-- `target` is 'principal', 'holder' or 'project'.
+function Controls.is_drained(ctx, target, name)
+  return ctx.controls and ctx.controls.drained and lookup(ctx, 'drained', target .. ':' .. name)
+end
+
+function Controls.caller_is_drained(ctx)
+  return Controls.is_drained(ctx, 'principal', ctx.actor) or Controls.is_drained(ctx, 'holder', ctx.holder)
+end
+
+-- Returns a kind's concurrency limit, if it has one.
+function Controls.limit(ctx, kind)
+  return ctx.controls and ctx.controls.limited and tonumber((lookup(ctx, 'limits', kind) or ''):match('^%d+$'))
+end
+
+-- Returns how many more jobs of a kind may be claimed.
+function Controls.capacity(ctx, kind)
+  local limit = Controls.limit(ctx, kind)
+  if not limit then return math.huge end
+  local running = ctx.controls.running or {}
+  running[kind] = running[kind] or tonumber(call('HGET', ctx.prefix .. 'running:' .. kind, '*')) or 0
+  ctx.controls.running = running
+  return limit - running[kind]
+end
+
+-- Brings `running` up to date with a queue's leases. It is idempotent, so it also backfills a new limit.
+function Controls.recount(ctx, queue)
+  if not Controls.limit(ctx, queue.kind) then return end
+  local key = ctx.prefix .. 'running:' .. queue.kind
+  local leases = call('ZCARD', Queues.key(ctx, 'leases', queue)) + call('ZCARD', Queues.key(ctx, 'last_leases', queue))
+  local counted, total = unpack(call('HMGET', key, queue.project, '*'))
+  local change = leases - (tonumber(counted) or 0)
+  if change == 0 then return end
+  call('HSET', key, queue.project, int(leases), '*', int((tonumber(total) or 0) + change))
+  if leases == 0 then call('HDEL', key, queue.project) end
+  ctx.controls.running, queue.freed_slots = nil, (queue.freed_slots or 0) - change
+end
+
+-- A project's own quota overrides the profile's.
+local function remaining_quota(ctx, project)
+  local payload_max, max_jobs, max_bytes = unpack(call('HMGET', ctx.profile_key, 'payload_max', 'max_jobs', 'max_bytes'))
+  local own_jobs, own_bytes = unpack(call('HMGET', ctx.prefix .. 'project:' .. project, 'max_jobs', 'max_bytes'))
+  local jobs, bytes = Counters.backlog(ctx, project)
+  return {
+    payload = tonumber(payload_max) or math.huge,
+    jobs = (tonumber(own_jobs or max_jobs) or math.huge) - jobs,
+    bytes = (tonumber(own_bytes or max_bytes) or math.huge) - bytes,
+  }
+end
+
+-- Charges a new job to its project's quota, or returns the error if it does not fit.
+function Controls.charge_quota(ctx, project, bytes)
+  if not (ctx.controls and ctx.controls.quotas) then return end
+  local quotas = ctx.controls.remaining or {}
+  local quota = quotas[project] or remaining_quota(ctx, project)
+  ctx.controls.remaining, quotas[project] = quotas, quota
+  if bytes > quota.payload then return 'QUOTA_EXCEEDED payload' end
+  if quota.jobs < 1 then return 'QUOTA_EXCEEDED jobs' end
+  if bytes > quota.bytes then return 'QUOTA_EXCEEDED bytes' end
+  quota.jobs, quota.bytes = quota.jobs - 1, quota.bytes - bytes
+end
+
+return Controls

@@ -1,0 +1,145 @@
+-- The index entries that each family of records implies, for engine.checks.
+--
+-- Each function gets a record's fields, with its `id` and `key`, and calls add(collection, key, member, value) per
+-- entry (see engine.findings). If the record is unusable, it returns the reason instead.
+local Findings = require('engine.findings')
+local Groups = require('engine.groups')
+local History = require('lib.history')
+local Index = require('engine.index')
+local Lanes = require('lib.lanes')
+local Queues = require('engine.queues')
+local Records = require('engine.records')
+local call, HASH, SET, ZSET = redis.call, Findings.HASH, Findings.SET, Findings.ZSET
+local MAX_EVENTS_FOLLOWED = 100
+local REQUIRED_FIELDS = { 'state', 'project', 'kind', 'last_event', 'bytes', 'created_at' }
+local NUMBER_FIELDS = {
+  'last_event', 'bytes', 'created_at', 'changed_at', 'attempts', 'max_attempts', 'fence', 'priority', 'group_limit',
+  'due_at', 'ready_at',
+}
+local Expected = {}
+
+local function first_event(ctx, record)
+  local event = History.get(ctx, tonumber(record.last_event or ''))
+  for _ = 1, MAX_EVENTS_FOLLOWED do
+    if event and not event.prev then return event.number end
+    event = event and History.get(ctx, event.prev)
+  end
+  return History.snapshot(ctx, record.key:sub(#ctx.prefix + 1)).first
+end
+
+-- Listings are ordered by creation event. If that is out of reach, another of the record's events will do.
+local function add_to_listing(ctx, record, add, name)
+  local key = ctx.prefix .. name
+  local score = first_event(ctx, record) or call('ZSCORE', key, record.id) or record.last_event
+  add(ZSET, key, record.id, tonumber(score or 0))
+end
+
+local function validate_job(ctx, job)
+  for _, field in ipairs(REQUIRED_FIELDS) do
+    if not job[field] then return field .. ' is missing' end
+  end
+  for _, field in ipairs(NUMBER_FIELDS) do
+    local value, pattern = job[field] or '0', field == 'priority' and '^-?%d+$' or '^%d+$'
+    if #value > 15 or not value:find(pattern) then return field .. ' is not a valid number' end
+  end
+  if not (job.state == 'queued' or job.state == 'claimed' or Records.is_finished(job)) then return 'invalid state' end
+  local payload = ctx.prefix .. 'payload:' .. job.id
+  if call('EXISTS', payload) == 0 then return 'its payload is missing' end
+  if call('STRLEN', payload) ~= tonumber(job.bytes) then return 'its payload does not have the recorded size' end
+end
+
+-- If the hash and the index disagree about a live lease, the later end wins, so a repair never makes a second owner.
+local function lease_end(ctx, job, index)
+  local stored, indexed = tonumber(job.lease_until), tonumber(call('ZSCORE', index, job.id)) or 0
+  return indexed > math.max(ctx.now, stored or 0) and indexed or stored
+end
+
+-- A job that has lost its place gets its last event's number as its position, which keeps such jobs in order.
+local function add_waiting(ctx, job, add, queue)
+  local key = job.group and Groups.queue_key(ctx, queue, job.group) or Queues.key(ctx, 'ready', queue)
+  local shift = (job.priority or 0) * Queues.PRIORITY_STEP
+  local position = (tonumber(call('ZSCORE', key, job.id)) or math.huge) + shift
+  if position <= 0 or position >= Queues.PRIORITY_STEP then position = tonumber(job.last_event) end
+  job.position = position
+  add(ZSET, key, job.id, position - shift)
+end
+
+local function add_unfinished(ctx, job, add, queue)
+  local claimed = job.state == 'claimed'
+  local leases = Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue)
+  local lease_until = claimed and lease_end(ctx, job, leases)
+  add(HASH, job.key, 'lease_until', lease_until)
+  if lease_until then
+    if job.group then add(SET, Groups.key(ctx, 'group_leases', job.project, job.group), job.id, 1) end
+    return add(ZSET, leases, job.id, lease_until)
+  end
+  local since = tonumber(job.ready_at or job.changed_at or job.created_at)
+  if claimed then add(HASH, job.key, 'ready_at', since) end
+  if not Index.has_attempts_left(job.attempts, job.max_attempts) then
+    add(ZSET, Queues.key(ctx, 'exhausted', queue), job.id, since)
+  elseif job.due_at and not claimed then
+    add(ZSET, Queues.key(ctx, 'delayed', queue), job.id, tonumber(job.due_at))
+  else
+    if claimed then add(ZSET, Queues.key(ctx, 'expired', queue), job.id, since) end
+    add_waiting(ctx, job, add, queue)
+  end
+end
+
+-- Also sets `job.position` if the job waits in a queue.
+function Expected.job(ctx, job, add)
+  local problem = validate_job(ctx, job)
+  if problem then return problem end
+  local queue = Queues.get(ctx, job.project, job.kind)
+  add(ZSET, ctx.prefix .. 'queues', queue.name, 0)
+  if job.lane_id then add_to_listing(ctx, job, add, 'jobs_of:' .. job.lane_id) end
+  if job.state ~= 'queued' and job.due_at then add(HASH, job.key, 'due_at', false) end
+  if job.state == 'failed' then add(ZSET, Queues.key(ctx, 'failed', queue), job.id, tonumber(job.last_event)) end
+  if not Records.is_finished(job) then add_unfinished(ctx, job, add, queue) end
+end
+
+function Expected.lane(ctx, lane, add)
+  if not (lane.state and lane.quorum_id and tonumber(lane.seq or '')) then return 'invalid state, quorum_id or seq' end
+  for _, scope in ipairs({ 'all:', 'project:' .. (lane.project or ''), 'quorum:' .. lane.quorum_id }) do
+    add(ZSET, ctx.prefix .. 'lanes:' .. lane.state .. ':' .. scope, lane.id, tonumber(lane.seq))
+  end
+end
+
+function Expected.quorum(ctx, quorum, add)
+  add_to_listing(ctx, quorum, add, 'quorums')
+  local newest = 0
+  for _, state in ipairs(Lanes.STATES) do
+    local last = call('ZRANGE', ctx.prefix .. 'lanes:' .. state .. ':quorum:' .. quorum.id, '-1', '-1', 'WITHSCORES')
+    newest = math.max(newest, tonumber(last[2] or 0))
+  end
+  if newest > 0 then add(ZSET, ctx.prefix .. 'newest', quorum.id, newest) end
+  for field in pairs(quorum) do
+    local client_id = field:match('^participant:(.*)')
+    if client_id then add(HASH, ctx.prefix .. 'joined:' .. client_id, quorum.id, quorum.project or '') end
+  end
+end
+
+local function add_drain(ctx, record, add)
+  if record.drained then add(HASH, ctx.prefix .. 'drained', record.key:sub(#ctx.prefix + 1), '1') end
+end
+
+Expected.holder = add_drain
+
+function Expected.principal(ctx, principal, add)
+  add_to_listing(ctx, principal, add, 'principals')
+  add_drain(ctx, principal, add)
+end
+
+function Expected.project(ctx, project, add)
+  if project.max_jobs or project.max_bytes then add(HASH, ctx.profile_key, 'quotas', '1') end
+  add_drain(ctx, project, add)
+end
+
+function Expected.kind(ctx, kind, add)
+  add(HASH, ctx.prefix .. 'limits', kind.id, kind.paused and '0' or kind.limit ~= '' and kind.limit)
+end
+
+function Expected.task(ctx, task, add) add_to_listing(ctx, task, add, 'tasks') end
+
+function Expected.token(ctx, token, add) add_to_listing(ctx, token, add, 'tokens') end
+
+return Expected

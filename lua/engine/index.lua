@@ -1,0 +1,139 @@
+-- Which index holds a job. Each job that is not completed is in exactly one of these, per project and kind:
+--
+--   delayed       queued and not yet promoted, by `due_at`
+--   ready         claimable (see engine.queues), or `grouped` if it has a group (see engine.groups)
+--   leases        claimed and not yet promoted, by `lease_until`
+--   last_leases   the same on its last attempt, so that a query can count exhausted jobs without reading them
+--   exhausted     no attempts and no lease left, by the time that happened
+--   failed        by the number of its last event
+--
+-- In addition, `expired` lists the ready and grouped jobs whose state is still 'claimed'. Corrupt jobs go to `damaged`.
+local Controls = require('engine.controls')
+local Counters = require('engine.counters')
+local Groups = require('engine.groups')
+local Limits = require('limits')
+local Queues = require('engine.queues')
+local Waiters = require('engine.waiters')
+local int = require('lib.codec').int
+local call = redis.call
+local Index = {}
+
+function Index.has_attempts_left(attempts, max_attempts)
+  if not max_attempts and (attempts == '1' or not attempts) then return true end -- the usual case, without parsing
+  return (tonumber(attempts) or 0) < (tonumber(max_attempts) or Limits.attempts)
+end
+
+-- Returns the name of the index for a job's lease.
+function Index.for_lease(attempts, max_attempts)
+  return Index.has_attempts_left(attempts, max_attempts) and 'leases' or 'last_leases'
+end
+
+function Index.set_next_due(ctx, at)
+  ctx.next_due, ctx.check_timer_polls = at, true
+  if at == math.huge then return call('HDEL', ctx.profile_key, 'next_due') end
+  call('HSET', ctx.profile_key, 'next_due', int(at))
+end
+
+-- Makes sure that engine.timers checks the queue at this time.
+function Index.set_timer(ctx, queue, at, at_text)
+  call('ZADD', ctx.prefix .. 'timers', 'LT', at_text, queue.name)
+  if at < ctx.next_due then Index.set_next_due(ctx, at) end
+end
+
+local function read_priority(job) return job.priority or tonumber(call('HGET', job.key, 'priority')) end
+
+-- Indexes an unfinished job that has no live lease. It is not claimable before `due_at`, if that is given.
+function Index.add(ctx, queue, job, due_at)
+  if not Index.has_attempts_left(job.attempts, job.max_attempts) then
+    call('ZADD', Queues.key(ctx, 'exhausted', queue), job.lease_until or ctx.now_text, job.id)
+  elseif due_at and due_at > ctx.now then
+    local due_text = int(due_at)
+    call('HSET', job.key, 'due_at', due_text)
+    call('ZADD', Queues.key(ctx, 'delayed', queue), due_text, job.id)
+    Index.set_timer(ctx, queue, due_at, due_text)
+    Queues.register(ctx, queue)
+  elseif job.group then
+    Groups.push(ctx, queue, job.group, job.id, read_priority(job))
+  else
+    Queues.push(queue, job.id, Queues.next_score(ctx, read_priority(job)))
+  end
+end
+
+-- Removes a job from its lease index, buffered until `flush`, and frees its group slot.
+local function remove_lease(ctx, queue, job)
+  local index = Index.for_lease(job.attempts, job.max_attempts)
+  local ended = queue[index]
+  if ended then ended[#ended + 1] = job.id else queue[index] = { job.id } end
+  if job.group and Groups.free_slot(ctx, queue.project, job.group, job.id) then Index.set_next_due(ctx, 0) end
+end
+
+-- Removes an unfinished job from its indexes.
+function Index.remove(ctx, queue, job)
+  if job.state == 'claimed' and job.lease_until then return remove_lease(ctx, queue, job) end
+  if job.group then Groups.remove(ctx, queue, job.group, job.id) else Queues.remove(ctx, queue, job.id) end
+  for _, index in ipairs({ 'delayed', 'expired', 'exhausted' }) do call('ZREM', Queues.key(ctx, index, queue), job.id) end
+  call('ZREM', ctx.prefix .. 'damaged', job.id)
+  call('HDEL', job.key, 'due_at')
+end
+
+-- Whether a queue has no jobs in any state.
+function Index.is_empty(ctx, queue)
+  for _, index in ipairs({ 'ready', 'delayed', 'leases', 'last_leases', 'exhausted', 'failed' }) do
+    if call('EXISTS', Queues.key(ctx, index, queue)) == 1 then return false end
+  end
+  local counts = ctx.prefix .. 'counts:' .. queue.project
+  local completed, grouped = unpack(call('HMGET', counts, 'completed:' .. queue.kind, 'grouped:' .. queue.kind))
+  return (completed or '0') == '0' and (grouped or '0') == '0'
+end
+
+-- Sets a corrupt job aside for `shampoo doctor`, so that it blocks no other job.
+function Index.quarantine(ctx, job_id)
+  call('ZADD', ctx.prefix .. 'damaged', ctx.now_text, job_id)
+  ctx.quarantined = ctx.quarantined and ctx.quarantined .. ' ' .. job_id or job_id
+end
+
+local function flush_ended_leases(ctx, queue, index)
+  local job_ids = queue[index]
+  queue[index] = nil
+  call('ZREM', Queues.key(ctx, index, queue), unpack(job_ids))
+  if ctx.controls then Controls.recount(ctx, queue) end
+end
+
+local function flush_queue(ctx, queue)
+  Counters.flush(ctx, queue)
+  Queues.flush(ctx, queue)
+  if queue.leases then flush_ended_leases(ctx, queue, 'leases') end
+  if queue.last_leases then flush_ended_leases(ctx, queue, 'last_leases') end
+end
+
+-- Writes the buffered changes, with one command per index.
+function Index.flush(ctx)
+  for n = 1, ctx.queues and #ctx.queues or 0 do flush_queue(ctx, ctx.queues[n]) end
+end
+
+local function wake_waiters(ctx)
+  for _, queue in ipairs(ctx.queues or {}) do
+    local woken = Waiters.wake(ctx, queue.project, queue.kind, queue.wakeups)
+    local unused_slots = queue.freed_slots and queue.freed_slots - woken or 0
+    if unused_slots > 0 then Waiters.wake_for_kind(ctx, queue.kind, unused_slots) end
+  end
+  if ctx.check_timer_polls then Waiters.assign_timer_polls(ctx) end
+end
+
+-- Wraps the function of a script that changes jobs: afterwards, writes the buffered changes and wakes waiters.
+-- If a command fails, for example on a key of the wrong type, the jobs written so far are still indexed.
+function Index.buffered(body)
+  return function(ctx, ...)
+    local ok, reply, problem = pcall(body, ctx, ...)
+    for n = 1, ctx.queues and #ctx.queues or 0 do
+      local flushed, failure = pcall(flush_queue, ctx, ctx.queues[n])
+      if ok and not flushed then ok, reply = false, failure end
+    end
+    if ctx.offset_changed then call('HSET', ctx.profile_key, 'offset', int(ctx.offset)) end
+    if not ok then return nil, type(reply) == 'table' and reply.err or tostring(reply) end
+    if ctx.has_waiters then wake_waiters(ctx) end
+    return reply, problem
+  end
+end
+
+return Index

@@ -1,0 +1,135 @@
+-- Leases jobs from the front of one queue. engine.claims chooses the queue and describes `batch`.
+local Auth = require('lib.auth')
+local Controls = require('engine.controls')
+local Events = require('lib.events')
+local Groups = require('engine.groups')
+local Index = require('engine.index')
+local Limits = require('limits')
+local Queues = require('engine.queues')
+local Records = require('engine.records')
+local int = require('lib.codec').int
+local byte, call = string.byte, redis.call
+local MARKER_BYTE = byte(Groups.MARKER)
+local Leases = {}
+
+local function is_count(text) return not text or #text < 16 and text:find('^%d+$') end
+
+-- A key of the wrong type is a corrupt job. Any other error, such as an ACL denial, fails the call.
+local function read(...)
+  local reply = redis.pcall(...)
+  if reply and reply.err and not reply.err:find('WRONGTYPE', 1, true) then error(reply) end
+  return reply
+end
+
+local function add_to_batch(batch, job_id, fence, attempts, lease_until, max_attempts, kind, payload)
+  local size = #batch.claims + 1
+  batch.claims[size] = job_id .. ' ' .. fence .. ' ' .. attempts .. ' ' .. lease_until
+  if max_attempts and is_count(max_attempts) then batch.claims[size] = batch.claims[size] .. ' ' .. max_attempts end
+  batch.contents[2 * size - 1], batch.contents[2 * size] = kind, payload
+  batch.bytes = batch.bytes + #payload
+end
+
+-- Records the takeover of an expired lease, and returns the number of the claim's event.
+local function record_takeover(ctx, queue, job, claim)
+  local project = queue.project
+  local prev = Events.record(ctx, 'job.reclaimed', job.id, { project = project, prev = job.last_event, reason = job.owner })
+  call('ZREM', Queues.key(ctx, 'expired', queue), job.id)
+  return Events.append(ctx, 'job.claimed', job.id, project, prev, claim, 'from', 'claimed')
+end
+
+-- Claims one job. Returns the index for its lease, or nil if the job is corrupt or should not have been in the queue.
+local function lease(ctx, batch, queue, job_id)
+  local key = ctx.prefix .. 'job:' .. job_id
+  local state, prev, attempts, max_attempts = unpack(read('HMGET', key, 'state', 'last_event', 'attempts', 'max_attempts'))
+  local fence = attempts and call('HGET', key, 'fence')
+  local payload = read('GET', ctx.prefix .. 'payload:' .. job_id)
+  local expired = state == 'claimed' and Records.read(ctx, job_id)
+  if expired and Records.has_live_lease(ctx, expired) or state == 'completed' or state == 'failed' then return nil end
+  local valid = (state == 'queued' or expired) and prev and type(payload) == 'string'
+  if not valid or attempts and not (is_count(attempts) and is_count(fence)
+    and Index.has_attempts_left(attempts, max_attempts)) then
+    call('ZREM', Queues.key(ctx, 'expired', queue), job_id)
+    return Index.quarantine(ctx, job_id)
+  end
+
+  attempts = attempts and int(attempts + 1) or '1'
+  -- At least the time, so that the fence keeps rising after a failover that lost recent writes.
+  fence = fence and int(math.max(fence + 1, ctx.now)) or ctx.now_text
+  local claim = attempts .. ' ' .. fence
+  local event = expired and record_takeover(ctx, queue, expired, claim)
+    or Events.append(ctx, 'job.claimed', job_id, queue.project, prev, claim)
+  call('HSET', key, 'state', 'claimed', 'last_event', event, 'owner', ctx.actor, 'fence', fence,
+    'lease_until', batch.lease_until_text, 'attempts', attempts, 'holder', ctx.holder, 'changed_at', ctx.now_text)
+  add_to_batch(batch, job_id, fence, attempts, batch.lease_until_text, max_attempts, queue.kind, payload)
+  if queue.wakeups > 0 then queue.wakeups = queue.wakeups - 1 end
+  return Index.for_lease(attempts, max_attempts)
+end
+
+local function lease_from_group(ctx, batch, queue, group)
+  local job_id, _, has_slot = Groups.head(ctx, queue, group)
+  if not has_slot then return Groups.update_marker(ctx, queue, group) end
+  local index = lease(ctx, batch, queue, job_id)
+  if index then
+    Groups.take_slot(ctx, queue.project, group, job_id)
+    call('ZADD', Queues.key(ctx, index, queue), batch.lease_until_text, job_id)
+  end
+  Groups.remove(ctx, queue, group, job_id)
+end
+
+-- Leases entries up to the first group marker, and returns how many it used.
+local function lease_entries(ctx, batch, queue, entries, count)
+  local by_index, used = {}, 0
+  while used < count and byte(entries[used + 1]) ~= MARKER_BYTE and batch.bytes < Limits.batch_bytes do
+    used = used + 1
+    local job_id = entries[used]
+    local index = lease(ctx, batch, queue, job_id)
+    local added = by_index[index]
+    if added then
+      local size = #added
+      added[size + 1], added[size + 2] = batch.lease_until_text, job_id
+    elseif index then
+      by_index[index] = { batch.lease_until_text, job_id }
+    end
+  end
+  for index, added in pairs(by_index) do call('ZADD', Queues.key(ctx, index, queue), unpack(added)) end
+  return used
+end
+
+-- Leases up to `count` jobs, and with `max_score` only those that are not behind it.
+-- Returns whether the queue is known to be empty afterwards.
+function Leases.take(ctx, batch, queue, count, max_score)
+  local key, size_before, empty = Queues.key(ctx, 'ready', queue), #batch.claims, false
+  -- Reading one entry too many shows whether the queue becomes empty.
+  local entries = max_score and call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', '0', int(count))
+    or call('ZRANGE', key, '0', int(count))
+  if entries[1] and byte(entries[1]) == MARKER_BYTE then
+    lease_from_group(ctx, batch, queue, entries[1]:sub(2))
+  else
+    local used = lease_entries(ctx, batch, queue, entries, math.min(count, #entries))
+    if used > 0 then call('ZREMRANGEBYRANK', key, '0', int(used - 1)) end
+    batch.steps, empty = batch.steps - used, not max_score and used == #entries
+  end
+  if max_score then Queues.tighten_bound(ctx, queue) elseif empty then Queues.deactivate(ctx, queue) end
+  if #batch.claims > size_before then
+    Index.set_timer(ctx, queue, batch.lease_until, batch.lease_until_text)
+    if ctx.controls then Controls.recount(ctx, queue) end
+  end
+  return empty
+end
+
+-- Returns a batch with those of the stored claims that are still live, current and within the caller's grants.
+function Leases.replay(ctx, stored_claims)
+  local batch = { claims = {}, contents = {}, bytes = 0 }
+  for job_id, fence in stored_claims:gmatch('([^ ,]+) (%d+) %d+ %d+') do
+    local job = Records.read(ctx, job_id)
+    if job and job.fence == fence and Records.has_live_lease(ctx, job) and Auth.covers(ctx, job.project) then
+      local payload = call('GET', ctx.prefix .. 'payload:' .. job_id)
+      if payload then
+        add_to_batch(batch, job_id, fence, job.attempts, job.lease_until, job.max_attempts, job.kind, payload)
+      end
+    end
+  end
+  return batch
+end
+
+return Leases

@@ -1,0 +1,99 @@
+-- Queues of claimable jobs, one per project and kind, and the indexes that lead a claim to them.
+--
+--   ready:<project>:<kind>   job IDs and group markers (see engine.groups), by priority and then arrival
+--   kinds:<project>          kinds with a non-empty queue, by a lower bound of its first score, so a pop can leave it
+--   rotation:<kind>          projects with a non-empty queue of the kind ('' for any kind), in round-robin order
+--   queues                   the name, `<project>:<kind>`, of every queue that has jobs in any state
+--
+-- Order does not come from the clock, which can step back. A position is the number of the newest event plus the
+-- profile's `offset`, and one of the two rises for each new position.
+local Codec = require('lib.codec')
+local Events = require('lib.events')
+local call, int = redis.call, Codec.int
+local PRIORITY_STEP = 2 ^ 45 -- 201 priorities of 2^45 positions each fit a double exactly
+local Queues = { PRIORITY_STEP = PRIORITY_STEP }
+
+-- Returns the call's handle for a queue. It collects the changes that engine.index writes once per batch.
+function Queues.get(ctx, project, kind)
+  local queue = ctx.last_queue
+  if queue and queue.project == project and queue.kind == kind then return queue end
+  local name = Codec.escape(project) .. ':' .. kind
+  local handle = { name = name, project = project, kind = kind, wakeups = 0, pushed = false }
+  if not queue then
+    ctx.queues = { handle, [name] = handle }
+  elseif not ctx.queues[name] then
+    ctx.queues[#ctx.queues + 1], ctx.queues[name] = handle, handle
+  end
+  ctx.last_queue = ctx.queues[name]
+  return ctx.last_queue
+end
+
+-- Returns the key of one of a queue's indexes.
+function Queues.key(ctx, index, queue) return ctx.prefix .. index .. ':' .. queue.name end
+
+-- Returns a score that sorts after all earlier ones of the same priority.
+function Queues.next_score(ctx, priority)
+  ctx.offset, ctx.offset_changed = ctx.offset + 1, true
+  return Events.newest(ctx) + ctx.offset - (priority or 0) * PRIORITY_STEP
+end
+
+-- The same for priority 0, right after a new event. This saves a write of `offset`.
+function Queues.event_score(ctx, event) return event + ctx.offset end
+
+function Queues.register(ctx, queue) call('ZADD', ctx.prefix .. 'queues', '0', queue.name) end
+
+-- Makes a queue visible to claims after an entry with this score was added.
+function Queues.activate(ctx, queue, score)
+  if call('ZADD', ctx.prefix .. 'kinds:' .. queue.project, 'LT', score, queue.kind) == 0 then return end
+  local back = int(Queues.next_score(ctx))
+  call('ZADD', ctx.prefix .. 'rotation:' .. queue.kind, 'NX', back, queue.project)
+  call('ZADD', ctx.prefix .. 'rotation:', 'NX', back, queue.project)
+  Queues.register(ctx, queue)
+end
+
+-- Hides an empty queue from claims.
+function Queues.deactivate(ctx, queue)
+  local kinds = ctx.prefix .. 'kinds:' .. queue.project
+  call('ZREM', kinds, queue.kind)
+  call('ZREM', ctx.prefix .. 'rotation:' .. queue.kind, queue.project)
+  if call('EXISTS', kinds) == 0 then call('ZREM', ctx.prefix .. 'rotation:', queue.project) end
+end
+
+-- Replaces the queue's lower bound in `kinds` with its actual first score.
+function Queues.tighten_bound(ctx, queue)
+  local score = call('ZRANGE', Queues.key(ctx, 'ready', queue), '0', '0', 'WITHSCORES')[2]
+  if not score then return Queues.deactivate(ctx, queue) end
+  call('ZADD', ctx.prefix .. 'kinds:' .. queue.project, score, queue.kind)
+end
+
+-- Adds a job. The write is buffered until `flush`.
+function Queues.push(queue, job_id, score)
+  local text, pushed = int(score), queue.pushed
+  queue.wakeups = queue.wakeups + 1
+  if not pushed then
+    queue.pushed = { text, job_id, lowest = score, lowest_text = text }
+    return
+  end
+  local size = #pushed
+  pushed[size + 1], pushed[size + 2] = text, job_id
+  if score < pushed.lowest then pushed.lowest, pushed.lowest_text = score, text end
+end
+
+function Queues.flush(ctx, queue)
+  local pushed = queue.pushed
+  if not pushed then return end
+  queue.pushed = false
+  call('ZADD', Queues.key(ctx, 'ready', queue), unpack(pushed))
+  Queues.activate(ctx, queue, pushed.lowest_text)
+end
+
+-- Removes an entry, and returns whether it was there.
+function Queues.remove(ctx, queue, entry)
+  Queues.flush(ctx, queue)
+  local key = Queues.key(ctx, 'ready', queue)
+  if call('ZREM', key, entry) == 0 then return false end
+  if call('EXISTS', key) == 0 then Queues.deactivate(ctx, queue) end
+  return true
+end
+
+return Queues

@@ -1,0 +1,40 @@
+-- Reads the hash `job:<job ID>`. A field is stored only once it has a value.
+local Auth = require('lib.auth')
+local Records = {}
+
+-- Returns the fields that a state change needs; unset ones are false. Returns nil for a missing or unreadable job.
+function Records.read(ctx, job_id)
+  local key = ctx.prefix .. 'job:' .. job_id
+  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, max_attempts, group =
+    unpack(redis.pcall('HMGET', key, 'state', 'project', 'kind', 'last_event', 'bytes', 'owner', 'fence', 'lease_until',
+      'attempts', 'max_attempts', 'group'))
+  if not (state and project and kind) then return nil end
+  return {
+    id = job_id, key = key, state = state, project = project, kind = kind, last_event = last_event or '',
+    bytes = tonumber(bytes) or 0, owner = owner, fence = fence, lease_until = lease_until, attempts = attempts,
+    max_attempts = max_attempts, group = group,
+  }
+end
+
+-- Like `read`, but also returns nil for a job outside the caller's grants.
+function Records.read_visible(ctx, job_id)
+  local job = Records.read(ctx, job_id)
+  -- Dummy read, so that the response time does not reveal whether the job exists.
+  if not job then redis.call('HMGET', ctx.profile_key, 'schema', 'offset') end
+  return Auth.covers(ctx, job and job.project or '') and job or nil
+end
+
+function Records.has_live_lease(ctx, job) return job.state == 'claimed' and (tonumber(job.lease_until) or 0) > ctx.now end
+
+function Records.is_finished(job) return job.state == 'completed' or job.state == 'failed' end
+
+-- Returns an error unless the caller holds the job's live lease under this fence.
+function Records.check_lease(ctx, job, fence)
+  if Records.is_finished(job) then return 'JOB_ALREADY_TERMINAL' end
+  if job.state ~= 'claimed' then return 'JOB_NOT_CLAIMED' end
+  if fence ~= job.fence then return 'LEASE_EXPIRED' end
+  if job.owner ~= ctx.actor then return 'JOB_NOT_CLAIMED' end
+  if not Records.has_live_lease(ctx, job) then return 'LEASE_EXPIRED' end
+end
+
+return Records

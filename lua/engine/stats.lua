@@ -1,0 +1,89 @@
+-- Counts jobs from the indexes. A due timer counts as promoted, whether or not a write has promoted it yet.
+local Auth = require('lib.auth')
+local Codec = require('lib.codec')
+local Counters = require('engine.counters')
+local Groups = require('engine.groups')
+local Queues = require('engine.queues')
+local Views = require('engine.views')
+local call = redis.call
+local PAGE_SIZE, MAX_PRIORITIES = 250, 10
+local Stats = {}
+
+-- Returns the sorted prefixes of the names of the caller's queues.
+local function name_prefixes(ctx, project)
+  if project then return Auth.covers(ctx, project) and { Codec.escape(project) .. ':' } or {} end
+  if ctx.star then return { '' } end
+  local prefixes = {}
+  for n, granted in ipairs(Auth.projects(ctx)) do prefixes[n] = Codec.escape(granted) .. ':' end
+  table.sort(prefixes)
+  return prefixes
+end
+
+-- Returns a page of the caller's queues, optionally of one project or kind, and the next cursor ('' at the end).
+function Stats.queues(ctx, cursor, project, kind)
+  local names, queues = {}, {}
+  for _, prefix in ipairs(name_prefixes(ctx, project)) do
+    local from = cursor:sub(1, #prefix) == prefix and cursor or prefix > cursor:match('^[^:]*:?') and prefix
+    if from and #names <= PAGE_SIZE then
+      local to = prefix == '' and '+' or '(' .. prefix:sub(1, -2) .. ';' -- the character after ':'
+      local page = call('ZRANGE', ctx.prefix .. 'queues', '(' .. from, to, 'BYLEX', 'LIMIT', 0, PAGE_SIZE + 1 - #names)
+      for _, name in ipairs(page) do names[#names + 1] = name end
+    end
+  end
+  for n = 1, math.min(#names, PAGE_SIZE) do
+    local queue = Queues.get(ctx, Codec.split(names[n]))
+    if not kind or queue.kind == kind then queues[#queues + 1] = queue end
+  end
+  return queues, #names > PAGE_SIZE and names[PAGE_SIZE] or ''
+end
+
+-- Returns the job that an entry of the ready queue stands for, if any.
+function Stats.resolve(ctx, queue, entry)
+  if entry:sub(1, 1) ~= Groups.MARKER then return entry end
+  return (Groups.head(ctx, queue, entry:sub(2)))
+end
+
+-- Returns the number of due and of future timers in an index, and the time of the first.
+local function count_timers(ctx, index, queue)
+  local key = Queues.key(ctx, index, queue)
+  local first = tonumber(call('ZRANGE', key, 0, 0, 'WITHSCORES')[2])
+  if not first then return 0, 0, math.huge end
+  local due = call('ZCOUNT', key, '-inf', ctx.now_text)
+  return due, call('ZCARD', key) - due, first
+end
+
+-- The oldest job is the first of some priority. Starts with the lowest priorities, whose jobs wait longest.
+local function oldest_ready(ctx, queue)
+  local key, oldest, below = Queues.key(ctx, 'ready', queue), math.huge, '+inf'
+  for _ = 1, MAX_PRIORITIES do
+    local last = tonumber(call('ZRANGE', key, below, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2])
+    if not last then break end
+    local start = Codec.int(last - last % Queues.PRIORITY_STEP)
+    local entry = call('ZRANGE', key, start, '+inf', 'BYSCORE', 'LIMIT', 0, 1)[1]
+    local job = Views.job(ctx, entry and Stats.resolve(ctx, queue, entry) or '')
+    oldest, below = math.min(oldest, job and tonumber(job.ready_at) or math.huge), '(' .. start
+  end
+  return oldest
+end
+
+-- Returns the fields of QueueCounts in operations/stats.py, then the number of due jobs and of grouped ones.
+function Stats.count(ctx, queue)
+  local function size(index) return call('ZCARD', Queues.key(ctx, index, queue)) end
+  local key, kind = ctx.prefix .. 'counts:' .. queue.project, queue.kind
+  local counters = call('HMGET', key, 'completed:' .. kind, 'grouped:' .. kind, 'markers:' .. kind)
+  for n = 1, #counters do counters[n] = tonumber(counters[n]) or 0 end
+  local completed, grouped, markers = unpack(counters)
+  local due_delays, delayed, first_delay = count_timers(ctx, 'delayed', queue)
+  local due_leases, leases, first_lease = count_timers(ctx, 'leases', queue)
+  local due_last_leases, last_leases = count_timers(ctx, 'last_leases', queue)
+  local due, expired = size('ready') - markers + grouped + due_delays + due_leases, size('expired') + due_leases
+  local ready_at = math.min(first_delay, first_lease, due > 0 and oldest_ready(ctx, queue) or math.huge)
+  local project_jobs, project_bytes = Counters.backlog(ctx, queue.project)
+  return {
+    queue.project, kind, math.max(0, due - expired), delayed, leases + last_leases, expired,
+    size('exhausted') + due_last_leases, completed, size('failed'), ready_at < math.huge and ready_at or 0,
+    project_jobs, project_bytes,
+  }, due, grouped
+end
+
+return Stats

@@ -1,0 +1,88 @@
+-- Promotion of delayed jobs and expired leases. It runs before every enqueue and claim, so no daemon is needed.
+--
+-- `timers` scores each queue by a lower bound of its earliest timer, and the profile's `next_due` is a lower bound of
+-- those, so the check normally costs no command. Promotion renames the job's `due_at` or `lease_until` to `ready_at`,
+-- which makes it final even if the clock steps back. An expired job keeps its state and owner until it is taken over.
+local Codec = require('lib.codec')
+local Controls = require('engine.controls')
+local Groups = require('engine.groups')
+local Index = require('engine.index')
+local Queues = require('engine.queues')
+local Records = require('engine.records')
+local call, int = redis.call, Codec.int
+local MAX_PROMOTED = 100
+local TIMER_INDEXES = { 'leases', 'last_leases', 'delayed' }
+local Timers = {}
+
+local function first_score(key) return tonumber(call('ZRANGE', key, '0', '0', 'WITHSCORES')[2]) or math.huge end
+
+-- Returns up to MAX_PROMOTED due timers, earliest first, and the queues that were checked.
+local function find_due(ctx)
+  local due, queues = {}, {}
+  for _, name in ipairs(call('ZRANGE', ctx.prefix .. 'timers', '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, MAX_PROMOTED)) do
+    local queue = Queues.get(ctx, Codec.split(name))
+    if queue.name ~= name then call('ZREM', ctx.prefix .. 'timers', name) end -- malformed; it would stay due forever
+    queues[#queues + 1] = queue
+    for _, index in ipairs(TIMER_INDEXES) do
+      local key, count = Queues.key(ctx, index, queue), MAX_PROMOTED - #due
+      local entries = call('ZRANGE', key, '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, count, 'WITHSCORES')
+      for n = 1, #entries, 2 do
+        due[#due + 1] = { job_id = entries[n], at = tonumber(entries[n + 1]), index = index, queue = queue }
+      end
+    end
+    if #due == MAX_PROMOTED then break end
+  end
+  table.sort(due, function(a, b) return a.at < b.at or a.at == b.at and a.job_id < b.job_id end)
+  return due, queues
+end
+
+local function promote(ctx, timer)
+  local queue, job = timer.queue, Records.read(ctx, timer.job_id)
+  local key, is_lease = Queues.key(ctx, timer.index, queue), timer.index ~= 'delayed'
+  call('ZREM', key, timer.job_id)
+  if not job then return Index.quarantine(ctx, timer.job_id) end
+  -- The job's hash is the authority: a wrong index entry must never end a live lease.
+  if job.state ~= (is_lease and 'claimed' or 'queued') then return end
+  if Records.has_live_lease(ctx, job) then return call('ZADD', key, job.lease_until, job.id) end
+
+  call('HSET', job.key, 'ready_at', int(timer.at))
+  call('HDEL', job.key, 'due_at', 'lease_until')
+  job.lease_until = int(timer.at)
+  if is_lease then Index.remove(ctx, queue, job) end
+  if timer.index == 'leases' then call('ZADD', Queues.key(ctx, 'expired', queue), job.lease_until, job.id) end
+  Index.add(ctx, queue, job)
+end
+
+-- A queue that still has due timers goes behind the other due queues, so that a burst delays only its own queue.
+local function reschedule(ctx, queue)
+  local at = math.huge
+  for _, index in ipairs(TIMER_INDEXES) do at = math.min(at, first_score(Queues.key(ctx, index, queue))) end
+  if at == math.huge then return call('ZREM', ctx.prefix .. 'timers', queue.name) end
+  call('ZADD', ctx.prefix .. 'timers', math.max(at, ctx.now), queue.name)
+end
+
+-- Whether timers may be due that have not been promoted.
+function Timers.pending(ctx) return ctx.next_due <= ctx.now end
+
+-- Promotes one bounded batch, at most once per call. Returns its size, or nil if nothing was checked.
+function Timers.promote(ctx)
+  if ctx.next_due > ctx.now or ctx.promoted then return end
+  ctx.promoted = true
+  Index.flush(ctx)
+  local due, queues = find_due(ctx)
+  for _, timer in ipairs(due) do
+    promote(ctx, timer)
+    -- Projects join the rotation in the order in which they get work.
+    if queues[2] then Queues.flush(ctx, timer.queue) end
+  end
+  local unblocking = Groups.continue_unblocking(ctx)
+  Index.flush(ctx)
+  for _, queue in ipairs(queues) do
+    reschedule(ctx, queue)
+    Controls.recount(ctx, queue)
+  end
+  Index.set_next_due(ctx, unblocking and 0 or first_score(ctx.prefix .. 'timers'))
+  return #due
+end
+
+return Timers

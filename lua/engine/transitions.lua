@@ -1,0 +1,98 @@
+-- State changes of a job, other than a claim. Each writes the event, the hash and the indexes; callers validate first.
+local Counters = require('engine.counters')
+local Events = require('lib.events')
+local Index = require('engine.index')
+local Options = require('engine.options')
+local Queues = require('engine.queues')
+local Timers = require('engine.timers')
+local int = require('lib.codec').int
+local call = redis.call
+local FINISH_EVENTS = { completed = 'job.completed', failed = 'job.failed' }
+local Transitions = {}
+
+-- These events normally start from 'claimed', so `from` is stored only if it differs.
+local function record(ctx, name, job, attempts, reason)
+  local claim = (attempts or '0') .. ' ' .. (job.fence or '')
+  local from = job.state ~= 'claimed' and job.state
+  if not (from or reason) then return Events.append(ctx, name, job.id, job.project, job.last_event, claim) end
+  return Events.record(ctx, name, job.id,
+    { project = job.project, prev = job.last_event, claim = claim, from = from, reason = reason })
+end
+
+local function set_group(job, options)
+  call('HSET', job.key, 'group', options.group, 'group_limit', int(options.group_limit or 1))
+  job.group = options.group
+end
+
+local function index_with_options(ctx, queue, job, event, options)
+  if job.priority ~= 0 then call('HSET', job.key, 'priority', int(job.priority)) end
+  if options.max_attempts then call('HSET', job.key, 'max_attempts', int(options.max_attempts)) end
+  if options.group then set_group(job, options) end
+  Index.add(ctx, queue, job, options.due_at)
+  if options.lane_id then
+    call('HSET', job.key, 'lane_id', options.lane_id)
+    call('ZADD', ctx.prefix .. 'jobs_of:' .. options.lane_id, event, job.id)
+  end
+end
+
+-- Returns false, and writes nothing, if the job exists.
+function Transitions.create(ctx, job_id, project, kind, payload, options)
+  local key = ctx.prefix .. 'job:' .. job_id
+  if call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload) == 0 and call('EXISTS', key) == 1 then return false end
+  Timers.promote(ctx)
+  local queue = Queues.get(ctx, project, kind)
+  local event = Events.append(ctx, 'job.created', job_id, project, '', '')
+  call('HSET', key, 'state', 'queued', 'project', project, 'kind', kind, 'last_event', event, 'bytes', int(#payload),
+    'created_at', ctx.now_text)
+  Counters.stored(queue, 1, #payload)
+  if options == Options.NONE then
+    Queues.push(queue, job_id, Queues.event_score(ctx, event))
+  else
+    index_with_options(ctx, queue, { id = job_id, key = key, priority = options.priority or 0 }, event, options)
+  end
+  return true
+end
+
+-- Moves an unfinished job to 'completed' or 'failed'. It keeps the fields of its last claim.
+function Transitions.finish(ctx, job, state, result_ref, reason)
+  local queue = Queues.get(ctx, job.project, job.kind)
+  local event = record(ctx, FINISH_EVENTS[state], job, job.attempts, reason)
+  call('HSET', job.key, 'state', state, 'last_event', event, 'changed_at', ctx.now_text)
+  if result_ref ~= '' then call('HSET', job.key, 'result_ref', result_ref) end
+  if reason then call('HSET', job.key, 'reason', reason) end
+  Counters.finished(queue, 1, job.bytes, state)
+  Index.remove(ctx, queue, job)
+  if state == 'failed' then call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id) end
+end
+
+local function return_to_queue(ctx, job, event_name, attempts, options)
+  local queue = Queues.get(ctx, job.project, job.kind)
+  local event = record(ctx, event_name, job, attempts, options.reason)
+  Index.remove(ctx, queue, job)
+  Timers.promote(ctx) -- jobs that are already due go ahead of this one
+  call('HSET', job.key, 'state', 'queued', 'last_event', event, 'changed_at', ctx.now_text, 'attempts', attempts)
+  call('HDEL', job.key, 'owner', 'holder', 'lease_until', 'ready_at')
+  job.attempts, job.lease_until = attempts, false
+  if options.group then set_group(job, options) end
+  Index.add(ctx, queue, job, options.due_at)
+end
+
+-- Returns a claimed job to the queue. The attempt stays used.
+function Transitions.release(ctx, job, options) return_to_queue(ctx, job, 'job.released', job.attempts or '0', options) end
+
+-- Returns a claimed job to the queue and refunds the attempt.
+function Transitions.defer(ctx, job, options)
+  return_to_queue(ctx, job, 'job.deferred', int(math.max(0, (tonumber(job.attempts) or 0) - 1)), options)
+end
+
+-- Queues a failed or exhausted job again, with all its attempts.
+function Transitions.requeue(ctx, job)
+  return_to_queue(ctx, job, 'job.requeued', '0', Options.NONE)
+  if job.state ~= 'failed' then return end
+  local queue = Queues.get(ctx, job.project, job.kind)
+  call('HDEL', job.key, 'result_ref', 'reason')
+  call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
+  Counters.finished(queue, -1, job.bytes, 'failed')
+end
+
+return Transitions

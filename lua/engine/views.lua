@@ -1,0 +1,54 @@
+-- Jobs as queries show them. A view is the same before and after engine.timers promotes the job.
+local Auth = require('lib.auth')
+local Index = require('engine.index')
+local Limits = require('limits')
+local Records = require('engine.records')
+-- A row has the job's ID, its status and these fields, in the order of JobRecord in operations/queries.py.
+local FIELDS = {
+  'kind', 'project', 'lane_id', 'state', 'owner', 'holder', 'attempts', 'max_attempts', 'priority', 'group',
+  'group_limit', 'fence', 'lease_until', 'due_at', 'created_at', 'changed_at', 'result_ref', 'reason', 'last_event',
+}
+local Views = {}
+
+local function derive_status(ctx, job)
+  if Records.is_finished(job) then return job.state end
+  local valid = (job.state == 'queued' or job.state == 'claimed') and job.kind and job.project and job.last_event
+    and (not job.attempts or job.attempts:find('^%d+$') and (job.fence or '0'):find('^%d+$'))
+  if not valid then return 'damaged' end
+  if Records.has_live_lease(ctx, job) then return 'claimed' end
+  if ctx.has_damaged == nil then ctx.has_damaged = redis.call('EXISTS', ctx.prefix .. 'damaged') == 1 end
+  if ctx.has_damaged and redis.call('ZSCORE', ctx.prefix .. 'damaged', job.id) then return 'damaged' end
+  if not Index.has_attempts_left(job.attempts, job.max_attempts) then return 'exhausted' end
+  if job.state == 'claimed' then return 'expired' end
+  return (tonumber(job.due_at) or 0) > ctx.now and 'delayed' or 'queued'
+end
+
+-- Returns a job, or nil if it is missing or outside the caller's grants; both cases run the same commands. Besides
+-- FIELDS, which are false if unset, it has `status` and `ready_at`, the time from which it is or was claimable.
+function Views.job(ctx, job_id)
+  local values = redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'ready_at', unpack(FIELDS))
+  local job = { id = job_id, ready_at = values[1] }
+  for n, field in ipairs(FIELDS) do job[field] = values[n + 1] end
+  if not (Auth.covers(ctx, job.project or '') and job.state) then return nil end
+  job.status = derive_status(ctx, job)
+  job.changed_at, job.max_attempts = job.changed_at or job.created_at, job.max_attempts or tostring(Limits.attempts)
+  job.ready_at = job.lease_until or job.due_at or job.ready_at or job.changed_at
+  job.lease_until, job.due_at = job.state == 'claimed' and job.ready_at, job.status == 'delayed' and job.due_at
+  return job
+end
+
+function Views.row(job)
+  local row = { job.id, job.status }
+  for n, field in ipairs(FIELDS) do row[n + 2] = job[field] or '' end
+  return row
+end
+
+-- Whether a job has all the given field values.
+function Views.matches(job, filters)
+  for field, value in pairs(filters) do
+    if job[field] ~= value then return false end
+  end
+  return true
+end
+
+return Views

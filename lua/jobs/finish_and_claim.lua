@@ -1,0 +1,120 @@
+-- Records outcomes, then claims jobs. The tools job_claim, job_complete and job_release are batches of one.
+-- Flags:     allow-oom
+-- Arguments: number of jobs to claim; unless it is 0: kind ('' for any), lease in ms, cursor, waiter;
+--            then per outcome: job ID, 'completed', 'failed', 'released' or 'deferred', fence, result_ref, options.
+--            With a waiter, the claim is for the kind that it was woken for, and is skipped if it was not woken.
+-- Reply:     effect; per outcome, separated by commas: 'ok', 'idempotent', or '!' and its error; if claiming: claims
+--            (separated by commas), contents, more (1 or 0) and cursor as in engine.claims, and quarantined job IDs.
+--            The error of a single outcome without claims is the call's.
+-- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
+-- Cost:      O(log N) per job, for at most Limits.batch_jobs outcomes and as many claims
+-- Retry:     returns the first results, and those of the claims that are still live
+local Claims = require('engine.claims')
+local Idempotency = require('lib.idempotency')
+local Index = require('engine.index')
+local Leases = require('engine.leases')
+local Limits = require('limits')
+local Options = require('engine.options')
+local Records = require('engine.records')
+local Script = require('lib.script')
+local Transitions = require('engine.transitions')
+local Waiters = require('engine.waiters')
+local concat, in_range = table.concat, Options.in_range
+local CLAIM_ARGUMENTS, ARGUMENTS_PER_OUTCOME = 4, 5
+
+-- The three handlers return 'ok' or 'idempotent', or nil and an error. The contract fixes the order of the checks.
+
+local function complete(ctx, job, fence, options, outcome, result_ref)
+  local allowed, same_fence = job.owner == ctx.actor or ctx.conductor, fence == '' or fence == job.fence
+  if job.state ~= 'claimed' then
+    if job.state == outcome and allowed and same_fence then return 'idempotent' end
+    return nil, Records.is_finished(job) and 'JOB_ALREADY_TERMINAL' or 'JOB_NOT_CLAIMED'
+  end
+  if not same_fence then return nil, 'LEASE_EXPIRED' end
+  if not allowed then return nil, 'JOB_NOT_CLAIMED' end
+  if not (ctx.conductor or Records.has_live_lease(ctx, job)) then return nil, 'LEASE_EXPIRED' end
+  Transitions.finish(ctx, job, outcome, result_ref, options.reason)
+  return 'ok'
+end
+
+local function release(ctx, job, fence, options)
+  if job.state ~= 'claimed' then return nil, 'JOB_NOT_CLAIMED' end
+  if fence ~= '' and fence ~= job.fence then return nil, 'LEASE_EXPIRED' end
+  if job.owner ~= ctx.actor and not ctx.conductor then return nil, 'JOB_NOT_CLAIMED' end
+  Transitions.release(ctx, job, options)
+  return 'ok'
+end
+
+local function defer(ctx, job, fence, options)
+  local problem = Records.check_lease(ctx, job, fence)
+  if problem then return nil, problem end
+  Transitions.defer(ctx, job, options)
+  return 'ok'
+end
+
+local HANDLERS = { completed = complete, failed = complete, released = release, deferred = defer }
+
+local function finish(ctx, job_id, outcome, fence, result_ref, encoded_options)
+  local options, problem = Options.decode(ctx, encoded_options)
+  if not options then return nil, problem end
+  if not HANDLERS[outcome] or #result_ref > Limits.result_ref then return nil, 'INVALID_ARGUMENT outcome' end
+  local job = Records.read_visible(ctx, job_id)
+  if not job then return nil, 'JOB_NOT_FOUND' end
+  return HANDLERS[outcome](ctx, job, fence, options, outcome, result_ref)
+end
+
+-- Returns the effect, the results, and whether a retry needs them stored: only completing is idempotent by itself.
+local function finish_all(ctx, args, first)
+  local effect, results, needs_record = 'unchanged', {}, false
+  for n = first, #args, ARGUMENTS_PER_OUTCOME do
+    local result, problem = finish(ctx, unpack(args, n, n + ARGUMENTS_PER_OUTCOME - 1))
+    if result == 'ok' then
+      effect, needs_record = 'written', needs_record or HANDLERS[args[n + 1]] ~= complete
+    elseif result and effect == 'unchanged' then
+      effect = 'replayed'
+    end
+    results[#results + 1] = result or '!' .. problem
+  end
+  return effect, results[2] and concat(results, ',') or results[1] or '', needs_record
+end
+
+local function replay(ctx, claiming)
+  local results, claims = ctx.replay:match('^([^;]*);?(.*)')
+  if not claiming then return { 'replayed', results } end
+  local batch = Leases.replay(ctx, claims)
+  return { 'replayed', results, concat(batch.claims, ','), batch.contents, batch.claims[1] and 1 or 0, '', '' }
+end
+
+local function finish_only(ctx, args, first)
+  local effect, results, needs_record = finish_all(ctx, args, first)
+  if effect == 'unchanged' and #args - first + 1 == ARGUMENTS_PER_OUTCOME then return nil, results:sub(2) end
+  if needs_record then Idempotency.store(ctx, results) end
+  return { effect, results }
+end
+
+local function finish_and_claim(ctx, args, first, count, kind, lease_ms, cursor, waiter)
+  count, lease_ms = tonumber(count), tonumber(lease_ms)
+  if not in_range(count, 1, Limits.batch_jobs) or not in_range(lease_ms, 1, Limits.lease_max * 1000)
+    or cursor ~= '' and not tonumber(cursor) then
+    return nil, 'INVALID_ARGUMENT batch'
+  end
+  local effect, results, needs_record = finish_all(ctx, args, first)
+  Index.flush(ctx)
+  if waiter ~= '' then kind = Waiters.take_wakeup(ctx, waiter) end
+  local batch = kind and Claims.take(ctx, kind, lease_ms, count, cursor ~= '' and cursor) or { claims = {}, contents = {} }
+  local claims = concat(batch.claims, ',')
+  if claims ~= '' then effect, needs_record = 'written', true end
+  if needs_record then Idempotency.store(ctx, results .. ';' .. claims) end
+  return { effect, results, claims, batch.contents, batch.more and 1 or 0, batch.cursor or '', ctx.quarantined or '' }
+end
+
+return Script.tool(Index.buffered(function(ctx, args, first)
+  local claiming = args[first] ~= '0'
+  if ctx.replay then return replay(ctx, claiming) end
+  local first_outcome = first + 1 + (claiming and CLAIM_ARGUMENTS or 0)
+  if not in_range((#args - first_outcome + 1) / ARGUMENTS_PER_OUTCOME, 0, Limits.batch_jobs) then
+    return nil, 'INVALID_ARGUMENT batch'
+  end
+  if not claiming then return finish_only(ctx, args, first_outcome) end
+  return finish_and_claim(ctx, args, first_outcome, unpack(args, first, first + CLAIM_ARGUMENTS))
+end), { batch = true })

@@ -1,0 +1,65 @@
+-- Creates jobs. The tool job_create is a batch of one.
+-- Flags:     none
+-- Arguments: per job: job ID, project, kind, payload, options (see engine.options)
+-- Reply:     effect; per job, separated by commas, its ID or '!' and its error. A single job's error is the call's.
+-- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, QUOTA_EXCEEDED
+-- Cost:      O(log N) per job, for at most Limits.batch_jobs jobs and Limits.batch_bytes of payloads
+-- Retry:     returns the first result. The client chooses the IDs, so even a very late copy creates nothing twice.
+local Auth = require('lib.auth')
+local Controls = require('engine.controls')
+local Idempotency = require('lib.idempotency')
+local Index = require('engine.index')
+local Limits = require('limits')
+local Options = require('engine.options')
+local Script = require('lib.script')
+local Transitions = require('engine.transitions')
+local call = redis.call
+local ARGUMENTS_PER_JOB, PAYLOAD_OFFSET = 5, 3
+
+local function is_within_limits(args, first)
+  if not Options.in_range((#args - first + 1) / ARGUMENTS_PER_JOB, 1, Limits.batch_jobs) then return false end
+  local bytes = 0
+  for n = first + PAYLOAD_OFFSET, #args, ARGUMENTS_PER_JOB do bytes = bytes + #args[n] end
+  return bytes <= Limits.batch_bytes
+end
+
+-- Returns the job's project, or nil and an error.
+local function authorize(ctx, project, lane_id, bytes)
+  if not ctx.conductor then return nil, 'DENIED' end
+  if lane_id then
+    local lane_project = call('HGET', ctx.prefix .. 'lane:' .. lane_id, 'project')
+    if not lane_project then return nil, 'LANE_NOT_FOUND' end
+    if project ~= '' and project ~= lane_project then return nil, 'PROJECT_MISMATCH' end
+    project = lane_project
+  end
+  if not Auth.granted(ctx, project) then return nil, 'DENIED' end
+  local problem = ctx.controls and Controls.charge_quota(ctx, project, bytes)
+  return not problem and project, problem
+end
+
+-- Returns the effect, or nil and an error.
+local function create(ctx, job_id, project, kind, payload, encoded_options)
+  local options, problem = Options.decode(ctx, encoded_options)
+  if not options then return nil, problem end
+  if kind == '' or project == '*' then return nil, 'INVALID_ARGUMENT job' end
+  project, problem = authorize(ctx, project, options.lane_id, #payload)
+  if project then return Transitions.create(ctx, job_id, project, kind, payload, options) and 'written' or 'replayed' end
+  -- A late retry must not report an error for a job that the first attempt created.
+  if call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1 then return 'replayed' end
+  return nil, problem
+end
+
+return Script.tool(Index.buffered(function(ctx, args, first)
+  if ctx.replay then return { 'replayed', ctx.replay } end
+  if not is_within_limits(args, first) then return nil, 'INVALID_ARGUMENT batch' end
+  local effect, results = 'unchanged', {}
+  for n = first, #args, ARGUMENTS_PER_JOB do
+    local job_effect, problem = create(ctx, unpack(args, n, n + ARGUMENTS_PER_JOB - 1))
+    if problem and #args - first < ARGUMENTS_PER_JOB then return nil, problem end
+    if effect ~= 'written' then effect = job_effect or effect end
+    results[#results + 1] = problem and '!' .. problem or args[n]
+  end
+  local result = results[2] and table.concat(results, ',') or results[1]
+  if effect == 'written' then Idempotency.store(ctx, result) end
+  return { effect, result }
+end), { batch = true, project_argument = 2 })

@@ -1,0 +1,25 @@
+-- Submits a lane for review, or records the verdict.
+-- Flags:     none
+-- Arguments: lane ID, decision (submit, approve or request-changes)
+-- Reply:     effect, review state
+-- Errors:    DENIED, UNKNOWN_LANE, REVIEW_CLOSED, NOTHING_UNDER_REVIEW
+-- Cost:      O(1)
+-- Retry:     returns the first result
+local Lanes = require('lib.lanes')
+local Script = require('lib.script')
+local STATE_AFTER = { submit = 'pending', approve = 'approved', ['request-changes'] = 'changes_requested' }
+
+return Script.tool(function(ctx, lane_id, decision)
+  if ctx.replay then return { 'replayed', ctx.replay } end
+  if decision ~= 'submit' and not ctx.conductor then return nil, 'DENIED' end
+  local lane = Lanes.read_visible(ctx, lane_id)
+  if not lane then return nil, 'UNKNOWN_LANE' end
+  if decision == 'submit' then
+    if not ctx.conductor and lane.assignee ~= ctx.actor then return nil, 'DENIED' end
+    if lane.review_state ~= '' and lane.review_state ~= 'changes_requested' then return nil, 'REVIEW_CLOSED' end
+  elseif lane.review_state ~= 'pending' then
+    return nil, 'NOTHING_UNDER_REVIEW'
+  end
+
+  return Lanes.change(ctx, lane, 'lane.reviewed', 'review_state', STATE_AFTER[decision])
+end)

@@ -1,0 +1,28 @@
+-- Changes a lane's execution state.
+-- Flags:     none
+-- Arguments: lane ID, state
+-- Reply:     effect, state
+-- Errors:    DENIED, UNKNOWN_LANE, ILLEGAL_LANE_TRANSITION
+-- Cost:      O(log N)
+-- Retry:     returns the first result
+local Lanes = require('lib.lanes')
+local Script = require('lib.script')
+local ALLOWED_FROM = {
+  open = {},
+  in_progress = { open = true },
+  done = { in_progress = true },
+  failed = { in_progress = true },
+  cancelled = { open = true, in_progress = true },
+}
+
+return Script.tool(function(ctx, lane_id, state)
+  if ctx.replay then return { 'replayed', ctx.replay } end
+  if not ctx.conductor then return nil, 'DENIED' end
+  local lane = Lanes.read(ctx, lane_id)
+  if not (lane and ALLOWED_FROM[state]) then return nil, 'UNKNOWN_LANE' end
+  if not ALLOWED_FROM[state][lane.state] then return nil, 'ILLEGAL_LANE_TRANSITION' end
+
+  local reply = Lanes.change(ctx, lane, 'lane.state_changed', 'state', state)
+  Lanes.index(ctx, lane, state)
+  return reply
+end)

@@ -1,0 +1,65 @@
+-- Authentication and grants. They are checked in the script that acts, so a revocation applies to the very next call.
+local call = redis.call
+local Auth = {}
+
+-- Whether the identity is a token: a NUL byte, the token's ID, a space and its digest.
+function Auth.has_token(ctx) return ctx.actor:byte() == 0 end
+
+-- Both digests are hashes of the secret, so the time it takes to compare them reveals nothing about it.
+local function token_owner(ctx)
+  local id, digest = ctx.actor:match('^%z(%w+) (%x+)$')
+  local state, stored_digest, expires_at, client_id =
+    unpack(redis.pcall('HMGET', ctx.prefix .. 'token:' .. (id or ''), 'state', 'digest', 'expires_at', 'client_id'))
+  local unexpired = expires_at == '' or (tonumber(expires_at) or 0) > ctx.now
+  return state == 'live' and stored_digest == digest and unexpired and client_id
+end
+
+-- Returns whether the caller is a live principal, and sets ctx.actor, ctx.conductor and ctx.star.
+-- The grant for `likely_project` is read by the same command.
+function Auth.principal(ctx, likely_project)
+  if Auth.has_token(ctx) then ctx.actor = token_owner(ctx) end
+  if not ctx.actor then return false end
+  local key, fields = ctx.prefix .. 'principal:' .. ctx.actor
+  if likely_project then
+    fields = call('HMGET', key, 'state', 'conductor', 'grant:*', 'grant:' .. likely_project)
+    ctx.grants = { [likely_project] = fields[4] }
+  else
+    fields, ctx.grants = call('HMGET', key, 'state', 'conductor', 'grant:*'), {}
+  end
+  ctx.principal_key, ctx.conductor, ctx.star = key, fields[2] == '1', fields[3]
+  return fields[1] == 'live'
+end
+
+-- Gives full rights to a caller with direct access to Redis. Returns false for a token.
+-- Reading `guard_key` first lets an ACL that denies this key stop the script before any write.
+function Auth.operator(ctx, guard_key)
+  if Auth.has_token(ctx) then return false end
+  if guard_key then call('EXISTS', ctx.prefix .. guard_key) end
+  ctx.operator, ctx.conductor, ctx.star = true, true, true
+  return true
+end
+
+-- Whether the principal has an explicit grant for the project. Star scope does not count.
+function Auth.granted(ctx, project)
+  local granted = ctx.grants[project]
+  if granted == nil then
+    granted = call('HEXISTS', ctx.principal_key, 'grant:' .. project) == 1
+    ctx.grants[project] = granted
+  end
+  return granted
+end
+
+-- Whether the caller may see the project's jobs.
+function Auth.covers(ctx, project) return ctx.star or Auth.granted(ctx, project) end
+
+-- Returns the projects that the principal has grants for. There are at most Limits.grants.
+function Auth.projects(ctx)
+  if not ctx.projects then
+    local projects = {}
+    for _, field in ipairs(call('HKEYS', ctx.principal_key)) do projects[#projects + 1] = field:match('^grant:(.*)') end
+    ctx.projects = projects
+  end
+  return ctx.projects
+end
+
+return Auth

@@ -1,0 +1,25 @@
+-- Encoding of numbers, key parts and error replies.
+local find, format = string.find, string.format
+local Codec = {}
+
+-- Formats a whole number. Redis would format a Lua number itself, but several times more slowly.
+function Codec.int(number) return format('%d', number) end
+
+-- Escapes a key part that is followed by another, so that ('a:b', 'c') and ('a', 'b:c') get different keys.
+function Codec.escape(part)
+  if not (find(part, ':', 1, true) or find(part, '%', 1, true)) then return part end
+  return (part:gsub('[%%:]', { ['%'] = '%25', [':'] = '%3A' }))
+end
+
+-- Splits `<escaped first>:<second>` into its two parts.
+function Codec.split(name)
+  local first, second = name:match('^([^:]*):?(.*)$')
+  return first:gsub('%%..', { ['%25'] = '%', ['%3A'] = ':' }), second
+end
+
+-- Returns the error reply for 'CODE' or 'CODE detail'. INFO errorstats counts a code only if a second word follows.
+function Codec.reject(problem)
+  return redis.error_reply(find(problem, ' ', 1, true) and problem or problem .. ' rejected')
+end
+
+return Codec

@@ -1,0 +1,47 @@
+-- The state of one call. Modules keep no state of their own, because a function library outlives the call.
+--
+-- Every script takes the profile's key, and five arguments before its own:
+--   identity    a client ID, an operator's name, or a token (see lib.auth)
+--   holder      the calling process, for the history
+--   request_id, slot, digest    see lib.idempotency; empty for a call that is safe to repeat
+local Clock = require('lib.clock')
+local int = require('lib.codec').int
+local call = redis.call
+local Context = { FIRST_ARGUMENT = 6 }
+
+-- `controls` marks a profile that has a pause, drain, limit or quota. Other profiles never pay for reading them.
+local function read_controls(profile_key)
+  local paused, drained, limited, quotas = unpack(call('HMGET', profile_key, 'paused', 'drained', 'limited', 'quotas'))
+  return { paused = paused, drained = drained, limited = limited, quotas = quotas }
+end
+
+function Context.open(keys, args)
+  local profile_key = keys[1]
+  local prefix = profile_key:sub(1, -#'profile' - 1)
+  local now = Clock.now(prefix)
+  local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls')
+  -- Some fields that other modules fill in are declared here: growing a table costs as much as a command.
+  return {
+    prefix = prefix, profile_key = profile_key, history_key = prefix .. 'history',
+    now = now, now_text = int(now),
+    actor = args[1], holder = args[2], request_id = args[3], slot = args[4], digest = args[5],
+    offset = tonumber(profile[1]) or 0, -- see engine.queues
+    next_due = profile[2] and tonumber(profile[2]) or math.huge, -- see engine.timers
+    has_waiters = profile[3] and (tonumber(profile[3]) or 0) > now, -- see engine.waiters
+    controls = profile[4] and read_controls(profile_key),
+    conductor = false, star = false, grants = false, principal_key = false, -- see lib.auth
+    queues = false, last_queue = false, -- see engine.queues
+  }
+end
+
+function Context.profile_name(ctx) return ctx.prefix:match('{(.*)}') end
+
+-- Sets one of the profile's control fields, or clears it if `value` is false, and keeps the `controls` marker in step.
+function Context.set_control(ctx, field, value)
+  if value then call('HSET', ctx.profile_key, field, value) else call('HDEL', ctx.profile_key, field) end
+  local controls = read_controls(ctx.profile_key)
+  ctx.controls = (controls.paused or controls.drained or controls.limited or controls.quotas) and controls
+  if ctx.controls then call('HSET', ctx.profile_key, 'controls', '1') else call('HDEL', ctx.profile_key, 'controls') end
+end
+
+return Context

@@ -1,0 +1,49 @@
+-- The history: one stream per profile, with one event per state change.
+--
+-- The stream numbers its entries 0-1, 0-2 and so on. An entity stores the number of its last event, and each event
+-- that of the entity's previous one. Every event starts with the same seven fields, so the stream stores their names
+-- once. `caller` is actor, request ID and holder, separated by tabs. `claim` is a job's attempts and fence.
+-- `from`, `to` and `reason` follow only if they are not empty and not implied by the event's name.
+local Context = require('lib.context')
+local Limits = require('limits')
+local call, sub = redis.call, string.sub
+local Events = {}
+
+-- Appends an event and returns its number as text. Further arguments are field names and values.
+function Events.append(ctx, name, entity_id, project, prev, claim, ...)
+  ctx.caller = ctx.caller or ctx.actor .. '\t' .. ctx.request_id .. '\t' .. ctx.holder
+  ctx.newest_event = sub(call('XADD', ctx.history_key, '0-*', 'event', name, 'entity', entity_id, 'project', project,
+    'caller', ctx.caller, 'at', ctx.now_text, 'prev', prev, 'claim', claim, ...), 3)
+  return ctx.newest_event
+end
+
+-- Returns the number of the newest event as text; '0' if there is none.
+function Events.newest(ctx)
+  if not ctx.newest_event then
+    local entry = call('XREVRANGE', ctx.history_key, '+', '-', 'COUNT', '1')[1]
+    ctx.newest_event = entry and entry[1]:match('%d+$') or '0'
+  end
+  return ctx.newest_event
+end
+
+-- Like `append`, with a table of optional fields: project, prev, claim, from, to and reason.
+function Events.record(ctx, name, entity_id, fields)
+  local extra = {}
+  for _, field in ipairs({ 'from', 'to', 'reason' }) do
+    if (fields[field] or '') ~= '' then extra[#extra + 1], extra[#extra + 2] = field, fields[field] end
+  end
+  local number =
+    Events.append(ctx, name, entity_id, fields.project or '', fields.prev or '', fields.claim or '', unpack(extra))
+  if number == '1' then call('HSET', ctx.profile_key, 'schema', Limits.schema) end
+  return number
+end
+
+-- Like `record`, for an event of the profile itself.
+function Events.record_for_profile(ctx, name, fields)
+  fields.prev = call('HGET', ctx.profile_key, 'last_event')
+  local number = Events.record(ctx, name, Context.profile_name(ctx), fields)
+  call('HSET', ctx.profile_key, 'last_event', number)
+  return number
+end
+
+return Events

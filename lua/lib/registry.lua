@@ -1,0 +1,74 @@
+-- Principals, quorums, tasks and tokens. Each is a hash `<family>:<ID>`, listed in `<family>s` in order of creation.
+--
+-- A principal's members are its grants, and a quorum's are its participants. Each member is a field of the hash.
+-- `joined:<client ID>` maps a principal's quorums to their projects.
+local Events = require('lib.events')
+local Idempotency = require('lib.idempotency')
+local Script = require('lib.script')
+local call = redis.call
+local MEMBER_PREFIX = { principal = 'grant:', quorum = 'participant:' }
+local OWN_FIELDS = 4 -- state, created_at, last_event, and conductor or project
+local Registry = {}
+
+-- Builds an operator's script from a function that returns an effect, or nil and an error.
+function Registry.script(body, options)
+  return Script.operator(function(ctx, ...)
+    if ctx.replay then return { 'replayed', 1 } end
+    local effect, problem = body(ctx, ...)
+    -- The earlier call that made this change may not be durable yet. 'replayed' makes the client wait for it.
+    if effect == 'unchanged' then return { 'replayed', 0 } end
+    if effect == 'written' then Idempotency.store(ctx, '') end
+    return effect and { effect, 1 }, problem
+  end, options)
+end
+
+-- Returns a record with its state, project, last event and any further fields named; or nil and an error.
+function Registry.read(ctx, family, id, ...)
+  local record = { family = family, id = id, key = ctx.prefix .. family .. ':' .. id }
+  local fields = { 'state', 'project', 'last_event', ... }
+  for n, value in ipairs(call('HMGET', record.key, unpack(fields))) do record[fields[n]] = value end
+  if not record.state then return nil, 'UNKNOWN_' .. family:upper() end
+  return record
+end
+
+-- Records the event `<family>.<verb>`. Further arguments are fields and values to set.
+function Registry.update(ctx, record, verb, event, ...)
+  event.project, event.prev = event.project or record.project, record.last_event
+  record.last_event = Events.record(ctx, record.family .. '.' .. verb, record.id, event)
+  call('HSET', record.key, 'last_event', record.last_event, ...)
+end
+
+-- Like `update`, for a new record, which it returns.
+function Registry.create(ctx, family, id, verb, event, ...)
+  local record = { family = family, id = id, key = ctx.prefix .. family .. ':' .. id, project = event.project }
+  Registry.update(ctx, record, verb, event, 'created_at', ctx.now_text, ...)
+  call('ZADD', ctx.prefix .. family .. 's', record.last_event, id)
+  return record
+end
+
+local function member_field(record, member) return MEMBER_PREFIX[record.family] .. member end
+
+function Registry.has_member(record, member) return call('HEXISTS', record.key, member_field(record, member)) == 1 end
+
+function Registry.count_members(record) return call('HLEN', record.key) - OWN_FIELDS end
+
+function Registry.add_member(ctx, record, member)
+  if record.family == 'principal' then
+    Registry.update(ctx, record, 'granted', { project = member }, member_field(record, member), '1')
+  else
+    Registry.update(ctx, record, 'participant_added', { reason = member }, member_field(record, member), '1')
+    call('HSET', ctx.prefix .. 'joined:' .. member, record.id, record.project)
+  end
+end
+
+function Registry.remove_member(ctx, record, member)
+  if record.family == 'principal' then
+    Registry.update(ctx, record, 'revoked', { project = member })
+  else
+    Registry.update(ctx, record, 'participant_removed', { reason = member })
+    call('HDEL', ctx.prefix .. 'joined:' .. member, record.id)
+  end
+  call('HDEL', record.key, member_field(record, member))
+end
+
+return Registry

@@ -1,0 +1,58 @@
+-- The steps that every script starts with. A script is `return Script.tool(function(ctx, <its arguments>) ... end)`.
+--
+-- The function returns its reply, or nil and an error: 'CODE' or 'CODE detail'. Redis does not roll back, so it must
+-- validate everything before its first write. On a retry, ctx.replay is the result that the first call stored.
+-- The reply of a script that writes starts with its effect: 'written', 'replayed' or 'unchanged'.
+local Auth = require('lib.auth')
+local Context = require('lib.context')
+local Idempotency = require('lib.idempotency')
+local reject = require('lib.codec').reject
+local FIRST = Context.FIRST_ARGUMENT
+local Script = {}
+
+local function respond(reply, problem) return reply or reject(problem) end
+
+local function writer(authenticate, body, options)
+  return function(keys, args)
+    local ctx = Context.open(keys, args)
+    if ctx.controls and ctx.controls.paused and not options.while_paused then return reject('PAUSED') end
+    if not authenticate(ctx, args) then return reject('UNAUTHENTICATED') end
+    local replay, reused = Idempotency.lookup(ctx)
+    if reused then return reject('REQUEST_ID_REUSED') end
+    if replay then ctx.replay = replay end
+    if options.batch then return respond(body(ctx, args, FIRST)) end
+    return respond(body(ctx, unpack(args, FIRST)))
+  end
+end
+
+-- A write by a principal. Options:
+--   batch              the function gets the argument list and the index of its first argument
+--   project_argument   the position of an argument that names the project whose grant will be needed
+function Script.tool(body, options)
+  options = options or {}
+  local position = options.project_argument and FIRST + options.project_argument - 1
+  return writer(function(ctx, args) return Auth.principal(ctx, position and args[position]) end, body, options)
+end
+
+-- A write by an operator. Options, besides `batch`:
+--   guard_key      the key through which an ACL allows the script; `operators` by default
+--   tokens         also accept a token; the function must then check the principal's role and grants
+--   while_paused   also run on a paused profile
+function Script.operator(body, options)
+  options = options or {}
+  return writer(function(ctx)
+    return Auth.operator(ctx, options.guard_key or 'operators') or options.tokens and Auth.principal(ctx)
+  end, body, options)
+end
+
+-- A read. Its first argument, which the function does not get, is 'operator', or '' for a principal.
+function Script.query(body)
+  return function(keys, args)
+    local ctx = Context.open(keys, args)
+    local authenticated = args[FIRST] == 'operator' and Auth.operator(ctx) or Auth.principal(ctx)
+    if not authenticated then return reject('UNAUTHENTICATED') end
+    return respond(body(ctx, unpack(args, FIRST + 1)))
+  end
+end
+
+return Script

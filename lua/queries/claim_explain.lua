@@ -1,0 +1,107 @@
+-- Explains what a principal's claim would find in one page of its queues. For operators only.
+-- Flags:     no-writes
+-- Arguments: client ID, holder, kind ('' for any), cursor
+-- Reply:     the fields of _ClaimReply in operations/explain.py
+-- Cost:      O(grants), O(log N) per queue, and the checks of engine.blockers for at most MAX_CHECKED jobs
+local Auth = require('lib.auth')
+local Blockers = require('engine.blockers')
+local Codec = require('lib.codec')
+local Groups = require('engine.groups')
+local Queues = require('engine.queues')
+local Script = require('lib.script')
+local Stats = require('engine.stats')
+local Views = require('engine.views')
+local call = redis.call
+local MAX_CHECKED = 100
+
+-- Continues the call as the principal. Returns the reason if it cannot claim at all.
+local function impersonate(ctx, client_id, holder)
+  ctx.operator, ctx.actor, ctx.holder = false, client_id, holder
+  local live, control = Auth.principal(ctx), Blockers.controls(ctx)[1]
+  if control == 'profile_paused' then return control end
+  if not live then return call('HEXISTS', ctx.principal_key, 'state') == 1 and 'disabled' or 'unknown_principal' end
+  return control or not Auth.projects(ctx)[1] and 'no_grants'
+end
+
+local function first_members(key, max_score, count)
+  return ipairs(call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', 0, count))
+end
+
+-- Returns jobs whose leases the next claim will expire, which may unblock their groups.
+local function find_expiring(ctx)
+  local jobs = {}
+  for _, name in first_members(ctx.prefix .. 'timers', ctx.now_text, MAX_CHECKED) do
+    for _, index in ipairs(Auth.covers(ctx, (Codec.split(name))) and { 'leases:', 'last_leases:' } or {}) do
+      for _, job_id in first_members(ctx.prefix .. index .. name, ctx.now_text, MAX_CHECKED - #jobs) do
+        jobs[#jobs + 1] = Views.job(ctx, job_id) or {}
+      end
+    end
+  end
+  return jobs
+end
+
+-- Returns job IDs and group markers that are in the ready queue, or will be after the next promotion.
+local function find_candidates(ctx, search, queue, grouped)
+  local entries = {}
+  for _, index in ipairs({ 'ready', 'leases', 'delayed' }) do
+    local max_score = index == 'ready' and '+inf' or ctx.now_text
+    for _, entry in first_members(Queues.key(ctx, index, queue), max_score, search.budget) do
+      entries[#entries + 1] = entry
+    end
+  end
+  search.expiring = search.expiring or grouped > 0 and find_expiring(ctx)
+  for _, job in ipairs(grouped > 0 and search.expiring or {}) do
+    if job.group and job.project == queue.project then entries[#entries + 1] = Groups.MARKER .. job.group end
+  end
+  return entries
+end
+
+-- Returns the reason for a queue that has due jobs, and when it ends. Sets `search.job_id` if a job is claimable.
+local function explain_queue(ctx, search, queue, grouped)
+  local control = Blockers.controls(ctx, queue)[1]
+  if control then return control end
+  search.kinds[queue.kind] = search.kinds[queue.kind] or { Blockers.kind_full(ctx, queue.kind) }
+  local reason, ends_at = unpack(search.kinds[queue.kind])
+  if reason or search.job_id then return reason, ends_at end
+  for _, entry in ipairs(find_candidates(ctx, search, queue, grouped)) do
+    if search.budget == 0 then break end
+    search.budget = search.budget - 1
+    local job_id = Stats.resolve(ctx, queue, entry)
+    local job = job_id and Views.job(ctx, job_id)
+    if job then reason = Blockers.job(ctx, job) or 'claimable' elseif job_id then reason = 'damaged' end
+    if reason == 'claimable' then
+      search.job_id = job_id
+      break
+    end
+  end
+  return reason or grouped > 0 and 'group_full' or 'unindexed'
+end
+
+local function count_damaged(ctx, kind)
+  local count = 0
+  for _, job_id in first_members(ctx.prefix .. 'damaged', '+inf', MAX_CHECKED) do
+    local job = Views.job(ctx, job_id)
+    if job and (kind == '' or job.kind == kind) then count = count + 1 end
+  end
+  return count
+end
+
+return Script.query(function(ctx, client_id, holder, kind, cursor)
+  if not ctx.operator then return nil, 'UNAUTHENTICATED' end
+  local rejection = impersonate(ctx, client_id, holder)
+  if rejection then return { ctx.now_text, rejection } end
+  local queues, next_cursor = Stats.queues(ctx, cursor, nil, kind ~= '' and kind)
+  local search, rows = { budget = MAX_CHECKED, kinds = {} }, {}
+  for n, queue in ipairs(queues) do
+    local counts, due, grouped = Stats.count(ctx, queue)
+    local reason, ends_at
+    if due > 0 then reason, ends_at = explain_queue(ctx, search, queue, grouped) end
+    rows[n] = { counts, reason or '', ends_at or '' }
+    if search.budget == 0 then
+      next_cursor = queue.name
+      break
+    end
+  end
+  local work_elsewhere = ctx.star and 0 or call('EXISTS', ctx.prefix .. 'rotation:' .. kind)
+  return { ctx.now_text, '', next_cursor, rows, search.job_id or '', count_damaged(ctx, kind), work_elsewhere }
+end)

@@ -1,0 +1,33 @@
+-- Lists the events that the caller may see. Those of the registry and of operator controls need star scope.
+-- Flags:     no-writes
+-- Arguments: 'back' or ''; cursor; count; filters as JSON: event (the start of its name), project, actor
+-- Reply:     time, next cursor, whether there may be more (1 or 0), stream entries
+-- Cost:      O(log N + MAX_SCANNED)
+local Auth = require('lib.auth')
+local History = require('lib.history')
+local Lanes = require('lib.lanes')
+local Script = require('lib.script')
+local int = require('lib.codec').int
+local MAX_EVENTS, MAX_SCANNED = 200, 1000
+
+local function is_visible(ctx, event)
+  return ctx.star or event.name:find('^job%.') and Auth.covers(ctx, event.project)
+    or event.name:find('^lane%.') and Lanes.sees(ctx, event.project, event.entity_id)
+end
+
+local function matches(event, filters)
+  return (not filters.event or filters.event == event.name:sub(1, #filters.event))
+    and (not filters.project or filters.project == event.project)
+    and (not filters.actor or filters.actor == event.caller:match('^[^\t]*'))
+end
+
+return Script.query(function(ctx, direction, cursor, count, filters)
+  count, filters = math.min(MAX_EVENTS, tonumber(count)), cjson.decode(filters)
+  local entries, scanned = {}, 0
+  for event in History.scan(ctx, cursor, direction == 'back') do
+    cursor, scanned = int(event.number), scanned + 1
+    if matches(event, filters) and is_visible(ctx, event) then entries[#entries + 1] = event.entry end
+    if #entries == count or scanned == MAX_SCANNED then return { ctx.now_text, cursor, 1, entries } end
+  end
+  return { ctx.now_text, cursor, 0, entries }
+end)

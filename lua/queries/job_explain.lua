@@ -1,0 +1,60 @@
+-- Explains whether the caller, or for an operator any principal, could claim a job now.
+-- Flags:     no-writes
+-- Arguments: job ID
+-- Reply:     the fields of _JobReply in operations/explain.py
+-- Errors:    JOB_NOT_FOUND
+-- Cost:      O(log N), a sample of the leases of a full kind or group, and for an operator O(MAX_PRINCIPALS)
+local Blockers = require('engine.blockers')
+local Controls = require('engine.controls')
+local Groups = require('engine.groups')
+local History = require('lib.history')
+local Queues = require('engine.queues')
+local Script = require('lib.script')
+local Views = require('engine.views')
+local int = require('lib.codec').int
+local call = redis.call
+local MAX_PRINCIPALS = 1000
+
+-- Returns a principal that may claim from the project; or nil, the reason, and whether some were not checked.
+local function find_claimer(ctx, project)
+  local principals, reason = call('ZRANGE', ctx.prefix .. 'principals', 0, MAX_PRINCIPALS), 'no_principal_covers'
+  for n = 1, math.min(#principals, MAX_PRINCIPALS) do
+    local state, star, grant =
+      unpack(call('HMGET', ctx.prefix .. 'principal:' .. principals[n], 'state', 'grant:*', 'grant:' .. project))
+    if state == 'live' and (star or grant) then
+      if not Controls.is_drained(ctx, 'principal', principals[n]) then return principals[n] end
+      reason = 'principal_drained'
+    end
+  end
+  return nil, reason, #principals > MAX_PRINCIPALS
+end
+
+-- A job that awaits promotion will join the back of its priority. Each other group counts as one job.
+local function count_ahead(ctx, queue, job)
+  local ready, grouped = Queues.key(ctx, 'ready', queue), job.group and Groups.queue_key(ctx, queue, job.group)
+  local score = call('ZSCORE', grouped or ready, job.id) or int(Queues.next_score(ctx, tonumber(job.priority)))
+  local ahead = call('ZCOUNT', ready, '-inf', '(' .. score)
+  local in_group = grouped and call('ZCOUNT', grouped, '-inf', '(' .. score) or 0
+  if in_group > 0 and call('ZSCORE', ready, Groups.MARKER .. job.group) then ahead = ahead - 1 end
+  return ahead + in_group
+end
+
+return Script.query(function(ctx, job_id)
+  local job = Views.job(ctx, job_id)
+  if not job then return nil, 'JOB_NOT_FOUND' end
+  local queue, others, claimer, partial = Queues.get(ctx, job.project or '', job.kind or ''), {}, nil, nil
+  local reason, ends_at = Blockers.job(ctx, job)
+  local is_due = not reason or reason == 'group_full'
+  if reason ~= 'terminal' and reason ~= 'damaged' then
+    others = Blockers.controls(ctx, queue)
+    if ctx.operator then claimer, others[#others + 1], partial = find_claimer(ctx, job.project) end
+  end
+  if not reason and others[1] then reason = table.remove(others, 1) end
+  if not reason then reason, ends_at = Blockers.kind_full(ctx, job.kind) end
+  local event = History.get(ctx, tonumber(job.last_event))
+  return {
+    ctx.now_text, Views.row(job), reason or 'claimable', ends_at or '', others, is_due and job.ready_at or '',
+    is_due and count_ahead(ctx, queue, job) or 0, Controls.limit(ctx, queue.kind) or -1, event and event.name or '',
+    claimer or '', partial and 1 or 0,
+  }
+end)

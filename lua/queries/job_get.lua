@@ -1,0 +1,17 @@
+-- Returns a job and the start of its payload.
+-- Flags:     no-writes
+-- Arguments: job ID, number of payload bytes
+-- Reply:     time, the job's row (see engine.views), the start of its payload, the payload's size
+-- Errors:    JOB_NOT_FOUND
+-- Cost:      O(bytes returned)
+local Script = require('lib.script')
+local Views = require('engine.views')
+
+return Script.query(function(ctx, job_id, bytes)
+  local job = Views.job(ctx, job_id)
+  if not job then return nil, 'JOB_NOT_FOUND' end
+  local key = ctx.prefix .. 'payload:' .. job_id
+  local size = tonumber(redis.pcall('STRLEN', key)) or 0
+  local payload = size > 0 and bytes ~= '0' and redis.call('GETRANGE', key, 0, bytes - 1) or ''
+  return { ctx.now_text, Views.row(job), payload, size }
+end)

@@ -1,0 +1,81 @@
+-- Lists the jobs of one status in one page of the caller's queues, by merging their indexes (see engine.index).
+-- A cursor is `<score>:<job ID>`. Promotion keeps a job's score, and a cursor stays valid after its job has left.
+-- Flags:     no-writes
+-- Arguments: direction (1 or -1), cursor, count, filters as in job_list, with a status; cursor of the page of queues
+-- Reply:     time, next cursor ('' at the end); per job: its cursor and its row; cursor of the next page of queues
+-- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ
+local Queues = require('engine.queues')
+local Script = require('lib.script')
+local Stats = require('engine.stats')
+local Views = require('engine.views')
+local int = require('lib.codec').int
+local call = redis.call
+local MAX_READ = 250
+local INDEXES = {
+  delayed = { delayed = 'future' },
+  claimed = { leases = 'future', last_leases = 'future' },
+  expired = { leases = 'due', expired = 'all' },
+  exhausted = { last_leases = 'due', exhausted = 'all' },
+  failed = { failed = 'all' },
+}
+
+-- Returns the first number in [low, high) that fails the test, or `high`.
+local function bisect(low, high, test)
+  while low < high do
+    local middle = math.floor((low + high) / 2)
+    if test(middle) then low = middle + 1 else high = middle end
+  end
+  return low
+end
+
+-- Returns the range of ranks, [low, high), that is left to list in a part of an index.
+local function open_range(ctx, merge, key, part)
+  local low, high = 0, call('ZCOUNT', key, '-inf', part == 'due' and ctx.now_text or '+inf')
+  if high > 0 and part == 'future' then low = call('ZCOUNT', key, '-inf', ctx.now_text) end
+  local score, job_id = merge.cursor:match('^(%d+):(.*)')
+  if score and low < high then
+    local rank = bisect(call('ZCOUNT', key, '-inf', '(' .. score), call('ZCOUNT', key, '-inf', score), function(n)
+      local member = call('ZRANGE', key, n, n)[1]
+      return member < job_id or merge.ascending and member == job_id
+    end)
+    if merge.ascending then low = math.max(low, rank) else high = math.min(high, rank) end
+  end
+  return { key = key, low = low, high = high }
+end
+
+-- Reads a range's next entry, and inserts the range into `merge.ranges`, which has the next one to list at its end.
+local function advance(merge, range)
+  if range.low >= range.high then return end
+  local ranges, rank = merge.ranges, merge.ascending and range.low or range.high - 1
+  if merge.ascending then range.low = rank + 1 else range.high = rank end
+  local job_id, score = unpack(call('ZRANGE', range.key, rank, rank, 'WITHSCORES'))
+  range.job_id, range.score = job_id, tonumber(score)
+  table.insert(ranges, bisect(1, #ranges + 1, function(n)
+    local other = ranges[n]
+    return (range.score < other.score or range.score == other.score and job_id < other.job_id) == merge.ascending
+  end), range)
+end
+
+return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor)
+  filters = cjson.decode(filters)
+  local merge, queues, rows = { ascending = direction == '1', cursor = cursor, ranges = {} }, {}, {}
+  if filters.status == 'damaged' then
+    advance(merge, open_range(ctx, merge, ctx.prefix .. 'damaged', 'all'))
+  else
+    queues, queue_cursor = Stats.queues(ctx, queue_cursor, filters.project, filters.kind)
+  end
+  for _, queue in ipairs(queues) do
+    for index, part in pairs(INDEXES[filters.status]) do
+      advance(merge, open_range(ctx, merge, Queues.key(ctx, index, queue), part))
+    end
+  end
+  for _ = 1, MAX_READ do
+    if not merge.ranges[1] or #rows == tonumber(count) then break end
+    local range = table.remove(merge.ranges)
+    local job = Views.job(ctx, range.job_id)
+    cursor = int(range.score) .. ':' .. range.job_id
+    if job and Views.matches(job, filters) then rows[#rows + 1] = { cursor, Views.row(job) } end
+    advance(merge, range)
+  end
+  return { ctx.now_text, merge.ranges[1] and cursor or '', rows, queue_cursor }
+end)

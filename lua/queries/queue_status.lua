@@ -1,0 +1,22 @@
+-- Counts the jobs in one page of the caller's queues.
+-- Flags:     no-writes
+-- Arguments: cursor
+-- Reply:     time, next cursor ('' at the end), number of damaged jobs (-1 without star scope); per queue: its counts
+--            (see engine.stats), its kind's concurrency limit (0 for none), whether the kind is paused (1 or 0)
+-- Cost:      O(grants), and O(log N) per queue
+local Controls = require('engine.controls')
+local Script = require('lib.script')
+local Stats = require('engine.stats')
+local call = redis.call
+
+return Script.query(function(ctx, cursor)
+  local queues, next_cursor = Stats.queues(ctx, cursor)
+  local rows = {}
+  for n, queue in ipairs(queues) do
+    local limit = Controls.limit(ctx, queue.kind)
+    local paused = limit == 0
+    if paused then limit = tonumber(call('HGET', ctx.prefix .. 'kind:' .. queue.kind, 'limit')) end
+    rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0 }
+  end
+  return { ctx.now_text, next_cursor, ctx.star and call('ZCARD', ctx.prefix .. 'damaged') or -1, rows }
+end)

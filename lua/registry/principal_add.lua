@@ -1,0 +1,27 @@
+-- Registers a principal. Adding an identical one again changes nothing.
+-- Flags:     none
+-- Arguments: client ID, conductor ('1' or '0'), its distinct grants
+-- Reply:     effect; 1 if the call made a change, else 0
+-- Errors:    PRINCIPAL_EXISTS
+-- Cost:      O(grants)
+-- Retry:     returns the first result
+local Registry = require('lib.registry')
+
+local function is_identical(principal, conductor, grants)
+  for _, project in ipairs(grants) do
+    if not Registry.has_member(principal, project) then return false end
+  end
+  return principal.state == 'live' and principal.conductor == conductor and Registry.count_members(principal) == #grants
+end
+
+return Registry.script(function(ctx, client_id, conductor, ...)
+  local grants, existing = { ... }, Registry.read(ctx, 'principal', client_id, 'conductor')
+  if existing and is_identical(existing, conductor, grants) then return 'unchanged' end
+  if existing then return nil, 'PRINCIPAL_EXISTS' end
+
+  local event = { to = conductor == '1' and 'conductor' or 'live' }
+  local principal =
+    Registry.create(ctx, 'principal', client_id, 'added', event, 'state', 'live', 'conductor', conductor)
+  for _, project in ipairs(grants) do Registry.add_member(ctx, principal, project) end
+  return 'written'
+end)

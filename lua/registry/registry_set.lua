@@ -1,0 +1,21 @@
+-- Sets the state of a principal, quorum or task, or a principal's conductor role.
+-- Flags:     allow-oom
+-- Arguments: family, ID, field, value
+-- Reply:     effect; 1 if the call made a change, else 0
+-- Errors:    UNKNOWN_PRINCIPAL, UNKNOWN_QUORUM, UNKNOWN_TASK
+-- Cost:      O(1)
+-- Retry:     returns the first result
+local Registry = require('lib.registry')
+local EVENT_VERBS = {
+  state = { live = 'enabled', disabled = 'disabled', closed = 'closed' },
+  conductor = { ['0'] = 'conductor_set', ['1'] = 'conductor_set' },
+}
+
+return Registry.script(function(ctx, family, id, field, value)
+  local record, problem = Registry.read(ctx, family, id, field)
+  if not record then return nil, problem end
+  if record[field] == value then return 'unchanged' end
+
+  Registry.update(ctx, record, EVENT_VERBS[field][value], { from = record[field], to = value }, field, value)
+  return 'written'
+end)

@@ -1,0 +1,17 @@
+-- Registers a task. A closed task cannot be added again.
+-- Flags:     none
+-- Arguments: task ID
+-- Reply:     effect; 1 if the call made a change, else 0
+-- Errors:    UNKNOWN_TASK
+-- Cost:      O(log N)
+-- Retry:     returns the first result
+local Registry = require('lib.registry')
+
+return Registry.script(function(ctx, task_id)
+  local task = Registry.read(ctx, 'task', task_id)
+  if task and task.state == 'live' then return 'unchanged' end
+  if task then return nil, 'UNKNOWN_TASK' end
+
+  Registry.create(ctx, 'task', task_id, 'added', { to = 'live' }, 'state', 'live')
+  return 'written'
+end)

@@ -1,0 +1,7 @@
+-- Authenticates the caller and returns its role.
+-- Flags:     no-writes
+-- Reply:     client ID, conductor ('1' or ''), star scope ('1' or '')
+-- Cost:      O(1)
+local Script = require('lib.script')
+
+return Script.query(function(ctx) return { ctx.actor, ctx.conductor and '1' or '', ctx.star and '1' or '' } end)

@@ -1,0 +1,19 @@
+-- Revokes a token. A principal may revoke its own tokens, and a conductor with star scope any.
+-- Flags:     allow-oom
+-- Arguments: token ID
+-- Reply:     effect; 1 if the call made a change, else 0
+-- Errors:    UNKNOWN_TOKEN
+-- Cost:      O(1)
+-- Retry:     returns the first result
+local Registry = require('lib.registry')
+
+return Registry.script(function(ctx, token_id)
+  local token = Registry.read(ctx, 'token', token_id, 'client_id')
+  local allowed = token and (token.client_id == ctx.actor or ctx.conductor and ctx.star)
+  if not allowed then return nil, 'UNKNOWN_TOKEN' end
+  if token.state ~= 'live' then return 'unchanged' end
+
+  Registry.update(ctx, token, 'revoked', { from = 'live', to = 'revoked', reason = token.client_id },
+    'state', 'revoked')
+  return 'written'
+end, { tokens = true })

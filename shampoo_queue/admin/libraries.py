@@ -1,0 +1,40 @@
+"""Manage the function libraries on the server that stores a profile. All its profiles and databases share them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from shampoo_queue.client.synchronous import Shampoo
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Command, run_step
+from shampoo_queue.transport import scripts
+
+
+def list_libraries(queue: Shampoo) -> dict[str, bool]:
+    """Return the names of this package's libraries on the server, and for each whether this version uses it."""
+    names = []
+    for row in _run(queue, "LIST"):
+        fields = row if isinstance(row, dict) else dict(zip(row[::2], row[1::2], strict=True))
+        names.append(decode_text(fields[b"library_name"]))
+    return {name: name == scripts.library().name for name in sorted(names) if scripts.LIBRARY_NAME.fullmatch(name)}
+
+
+def load_library(queue: Shampoo) -> str:
+    """Load this version's library and return its name. Clients do this on demand, if their Redis user may."""
+    return decode_text(_run(queue, "LOAD", "REPLACE", scripts.library().text))
+
+
+def prune_libraries(queue: Shampoo, keep: Collection[str] = ()) -> list[str]:
+    """Delete the libraries of other versions, except those named in ``keep``, and return their names.
+
+    A client that still needs one loads it again, or falls back to EVALSHA.
+    """
+    names = [name for name, current in list_libraries(queue).items() if not current and name not in keep]
+    for name in names:
+        _run(queue, "DELETE", name)
+    return names
+
+
+def _run(queue: Shampoo, *arguments: str) -> Any:
+    return queue.execute(run_step(Command(("FUNCTION", *arguments))))

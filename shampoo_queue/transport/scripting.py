@@ -1,0 +1,51 @@
+"""Choose between FCALL and EVALSHA, according to the environment variable ``SHAMPOO_SCRIPTING``.
+
+``auto``, the default, uses Functions, which cost the server less. It falls back to EVALSHA if the server lacks them,
+the Redis user may not call them, or the library cannot be loaded: a replica and a full server reject FUNCTION LOAD, but
+accept SCRIPT LOAD. ``functions`` and ``evalsha`` force one mode.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.transport.retry import Call, error_code
+
+log = logging.getLogger("shampoo_queue")
+
+MODES = ("auto", "functions", "evalsha")
+FALLBACK_SECONDS = 60.0
+
+
+class Scripting:
+    """A client's scripting mode. Safe to share between threads."""
+
+    def __init__(self, in_memory: bool) -> None:
+        mode = os.environ.get("SHAMPOO_SCRIPTING") or "auto"
+        if mode not in MODES:
+            raise ConfigurationError(f"SHAMPOO_SCRIPTING must be one of {', '.join(MODES)}")
+        self._mode = "functions" if in_memory else mode  # fakeredis rejects standalone scripts that have flags
+        self._evalsha_until = math.inf if self._mode == "evalsha" else -math.inf
+
+    @property
+    def uses_functions(self) -> bool:
+        """Whether new calls are sent with FCALL."""
+        return now() >= self._evalsha_until
+
+    def fall_back(self, call: Call) -> bool:
+        """Switch to EVALSHA if a failed call shows that Functions are unusable. Return whether to resend the call."""
+        if self._mode != "auto" or not call.as_function:
+            return False
+        code = error_code(call.reply)
+        if code != "NOFCALL" and not (code == "NOFUNCTION" and call.load_script):
+            return False
+        if self.uses_functions:
+            reason = "FCALL is unknown or denied" if code == "NOFCALL" else "the function library could not be loaded"
+            log.info("using EVALSHA, because %s", reason)
+        # A failed load is worth another try: memory may be freed, or a user with more rights may load the library.
+        self._evalsha_until = math.inf if code == "NOFCALL" else now() + FALLBACK_SECONDS
+        return True

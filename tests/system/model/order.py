@@ -1,0 +1,121 @@
+"""The model of claim order: which jobs a claim may return. Where the contract promises no order, there are several."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from math import ceil, inf
+
+from tests.system.model.lanes import Lanes
+
+
+@dataclass
+class Job:
+    job_id: str
+    kind: str
+    project: str
+    payload: str = ""
+    priority: int = 0
+    max_attempts: int = 5
+    group: str = ""
+    group_limit: int = 0
+    state: str = "queued"
+    owner: str = ""
+    holder: str = ""
+    attempts: int = 0
+    fence: int = 0
+    lease_until: int = 0
+    result_ref: str = ""
+    reason: str = ""
+    timer: int = 0  # when its delay or lease ends; 0 once that has happened, whatever the clock does later
+    ready_tick: int = 0
+    ready_order: int = 0  # among the jobs of one batch
+
+    @property
+    def rank(self) -> tuple[int, int, int]:
+        """Within a project, lower ranks go first."""
+        return -self.priority, self.ready_tick, self.ready_order
+
+    @property
+    def due_at(self) -> int:
+        return self.timer if self.state == "queued" else 0
+
+    def is_terminal(self) -> bool:
+        return self.state in ("completed", "failed")
+
+    def is_running(self) -> bool:
+        return self.state == "claimed" and self.timer > 0
+
+    def is_ready(self) -> bool:
+        """Whether it is claimable, apart from concurrency limits."""
+        return not self.is_terminal() and not self.timer and self.attempts < self.max_attempts
+
+    def is_exhausted(self) -> bool:
+        return not self.is_terminal() and not self.timer and self.attempts >= self.max_attempts
+
+
+class ClaimOrder(Lanes):
+    """Order is measured in ticks: one per call, and one per millisecond in which timers are due."""
+
+    def __init__(self, now: int) -> None:
+        super().__init__(now)
+        self.jobs: dict[str, Job] = {}
+        self.limits: dict[str, int] = {}
+        self.tick = 0
+        self.rotation: dict[tuple[str, str], int] = {}  # when a (kind filter, project) last got work or was served
+        self.last_change: dict[str, int] = {}  # by project
+
+    def set_time(self, now: int) -> None:
+        """Set the clock, and end the delays and leases that are over."""
+        self.now, previous = now, 0
+        for job in sorted((job for job in self.jobs.values() if 0 < job.timer <= now), key=lambda job: job.timer):
+            if job.timer != previous:
+                self.tick, previous = self.tick + 1, job.timer
+            self.make_ready(job)
+
+    def make_ready(self, job: Job) -> None:
+        """Put a job at the back of its priority, and its project at the back of each rotation that it is not in."""
+        job.timer, job.ready_tick, job.ready_order = 0, self.tick, len(self.events)
+        self.last_change[job.project] = self.tick
+        for kind in ("", job.kind):
+            if [other for other in self._find_ready(kind) if other.project == job.project] == [job]:
+                self.rotation[kind, job.project] = self.tick
+
+    def find_legal_claims(self, kind: str, batch: list[Job], batch_size: int) -> list[Job | None]:
+        """Return what the caller may get next, after the jobs already in its `batch`. None is an empty claim."""
+        ready = [job for job in self._find_ready(kind) if self.principal.covers(job.project)]
+        allowed, required = self._apply_limits(ready)
+        first_rank = {job.project: job.rank for job in sorted(required, key=lambda job: job.rank, reverse=True)}
+        front = min((self._latest_position(kind, project, ready) for project in first_rank), default=inf)
+        projects = {job.project for job in allowed if self.rotation[kind, job.project] <= front}
+        if batch:  # a project's share may come in one piece
+            share, last = ceil(batch_size / max(1, len(first_rank))), batch[-1].project
+            if sum(job.project == last for job in batch[-share:]) < share:
+                projects.add(last)
+        legal = [
+            job for job in allowed if job.project in projects and job.rank <= first_rank.get(job.project, job.rank)
+        ]
+        return [*legal] if required else [None, *legal]
+
+    def _find_ready(self, kind: str) -> list[Job]:
+        return [job for job in self.jobs.values() if kind in ("", job.kind) and job.is_ready()]
+
+    def _apply_limits(self, ready: list[Job]) -> tuple[list[Job], list[Job]]:
+        """Return the jobs that may be claimed, and those of them that must not be passed over.
+
+        They differ because a group stays in order: a job may have to wait behind one with a lower `group_limit`.
+        """
+        running = [job for job in self.jobs.values() if job.is_running()]
+        by_kind, by_group = Counter(job.kind for job in running), Counter((job.project, job.group) for job in running)
+        blocked = [job for job in ready if job.group and by_group[job.project, job.group] >= job.group_limit]
+        allowed = [job for job in ready if job not in blocked and by_kind[job.kind] < self.limits.get(job.kind, inf)]
+
+        def is_behind(job: Job, other: Job) -> bool:
+            return (job.project, job.group) == (other.project, other.group) and other.rank <= job.rank
+
+        return allowed, [job for job in allowed if not any(is_behind(job, other) for other in blocked)]
+
+    def _latest_position(self, kind: str, project: str, ready: list[Job]) -> int:
+        """A project whose jobs all wait for groups may leave the rotation, and rejoin when one of its jobs changes."""
+        ungrouped = [job.ready_tick for job in ready if job.project == project and not job.group]
+        return max(self.rotation[kind, project], min(ungrouped, default=self.last_change[project]))
