@@ -117,8 +117,9 @@ def test_check_and_repair_on_every_backend(queue: Queue) -> None:
 @pytest.mark.parametrize(("code", "damage"), cases(REPAIRABLE))
 def test_repairable_damage(sample: SampleProfile, code: str, damage: str) -> None:
     corrupt(sample, damage)
-    assert code in codes(admin.doctor(sample.shampoo)) <= admin.CODES.keys()
-    assert repair(sample) == []
+    findings = admin.doctor(sample.shampoo, repair=True)
+    assert code in codes(findings) <= admin.CODES.keys()
+    assert all(finding.repaired for finding in findings)
     assert read_events(sample)[-1]["event"] == "profile.repaired"
     assert sample.queue.problems() == []
 

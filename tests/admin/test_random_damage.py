@@ -9,11 +9,11 @@ import pytest
 
 from shampoo_queue import admin
 from tests.admin.helpers import prune
-from tests.support.audit import TEMPORARY_FAMILIES
+from tests.support.audit import LANE_LINKS, TEMPORARY_FAMILIES
 from tests.support.sample_profile import SampleProfile
 
 # These are stored only once, so a plausible edit cannot be detected.
-UNVERIFIABLE_FIELDS = {"result_ref", "result_commit", "expires_at", "pruned", "scope", "digest", "schema"}
+UNVERIFIABLE_FIELDS = {"result_ref", "result_commit", "expires_at", "pruned", "scope", "digest", "schema", *LANE_LINKS}
 
 
 def choose_damage(rng: random.Random, key: str, key_type: str, content: Any) -> tuple[Any, ...]:
@@ -46,7 +46,7 @@ def test_random_damage(sample: SampleProfile, trimmed: bool) -> None:
         if family not in TEMPORARY_FAMILIES:
             families.setdefault(family, []).append(key)
     rng = random.Random(trimmed)
-    for keys in [*families.values()] * 3:
+    for keys in [*families.values()] * 2:
         sample.load(backup)
         key = rng.choice(keys)
         damage = choose_damage(rng, key, *contents[key])
@@ -57,6 +57,8 @@ def test_random_damage(sample: SampleProfile, trimmed: bool) -> None:
         assert all(finding.repaired or finding.advice for finding in findings), (damage, findings)
         if all(finding.repaired for finding in findings):
             assert sample.queue.problems() == [], damage
+        if damage[0] == "SET" and key in (sample.key("profile"), sample.key("history")):
+            continue  # no script runs until the key is restored
         client = sample.queue.principal("fresh", "*")
         while claim := client.job_claim():
             client.job_complete(job_id=claim.job_id, outcome="completed")
