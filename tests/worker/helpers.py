@@ -147,13 +147,11 @@ class Harness:
         stats = self.queue.command("INFO", "commandstats")
         return sum(map(int, re.findall(rb"cmdstat_(?:evalsha|fcall):calls=(\d+)", stats)))
 
-    def await_idle(self, *, prefetching: bool = True) -> None:
-        """Wait until a worker is blocked in a long poll of the given type."""
-        prefix = self.queue.key("waiter", "")
+    def await_idle(self) -> None:
+        """Wait until a worker is blocked in a long poll."""
 
         def is_polling() -> bool:
-            waiters = [key.removeprefix(prefix) for key in self.queue.contents() if key.startswith(prefix)]
-            blocked = re.search(rb" flags=\S*b", self.queue.command("CLIENT", "LIST"))
-            return bool(blocked) and any(waiter.startswith("+") is prefetching for waiter in waiters)
+            registered = self.queue.command("EXISTS", self.queue.key("sleepers"))
+            return bool(registered) and b"\nblocked_clients:0" not in self.queue.command("INFO", "clients")
 
         wait_until(is_polling, "the worker is idle")

@@ -7,9 +7,11 @@ import random
 import threading
 import time
 from collections import Counter
+from unittest.mock import patch
 
 import pytest
 
+from shampoo_queue import Client
 from shampoo_queue.worker import Job, Worker
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate, handle
@@ -125,9 +127,10 @@ def test_idle_worker_prefetches_a_job_as_it_is_created(harness: Harness) -> None
 
 
 def test_short_leases_are_not_prefetched(harness: Harness) -> None:
-    with harness.run(make_worker(lease_seconds=29)):
-        harness.await_idle(prefetching=False)
+    with patch.object(Client, "wait_and_claim") as prefetch, harness.run(make_worker(lease_seconds=29)):
+        harness.await_idle()
         assert harness.wait(harness.create()).attempts == 1
+    prefetch.assert_not_called()
 
 
 @pytest.mark.parametrize("concurrency", [1, None])
