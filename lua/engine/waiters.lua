@@ -53,22 +53,32 @@ local function unassigned_poll(ctx)
   if call('ZCOUNT', key, ctx.now_text, int(due + BACKUP_DELAY_MS)) < 2 then return due + BACKUP_DELAY_MS end
 end
 
--- Also drops a few entries of waiters that have died.
-local function add_entry(ctx, key, at, member)
-  local dead = call('ZRANGE', key, '-inf', '(' .. ctx.now_text, 'BYSCORE', 'LIMIT', '0', PAGE_SIZE)
-  if dead[1] then call('ZREM', key, unpack(dead)) end
+-- A new waiter also drops a few entries of waiters that have died.
+local function add_entry(ctx, key, at, member, is_new)
+  local dead = is_new and call('ZRANGE', key, '-inf', '(' .. ctx.now_text, 'BYSCORE', 'LIMIT', '0', PAGE_SIZE)
+  if dead and dead[1] then call('ZREM', key, unpack(dead)) end
   call('ZADD', key, int(at), member)
   call('PEXPIRE', key, TTL_MS)
 end
 
--- Registers the caller as a waiter. Returns the milliseconds until its next poll.
+-- Registers the caller as a waiter, or extends its registration. Returns the milliseconds until its next poll.
 function Waiters.register(ctx, waiter, kinds)
-  local key, expires_at = ctx.prefix .. 'waiter:' .. waiter, ctx.now + TTL_MS
+  local key, expires_at, kind_list = ctx.prefix .. 'waiter:' .. waiter, ctx.now + TTL_MS, table.concat(kinds, '\t')
+  local client_id, stored_kinds = unpack(call('HMGET', key, 'client_id', 'kinds'))
+  local is_new = client_id ~= ctx.actor or stored_kinds ~= kind_list
+  if is_new then
+    Waiters.remove(ctx, waiter)
+    call('HSET', key, 'client_id', ctx.actor, 'kinds', kind_list)
+  else
+    call('ZREM', ctx.prefix .. 'sleepers', waiter)
+    ctx.check_timer_polls = true
+  end
   local poll_at = math.min(unassigned_poll(ctx) or math.huge, ctx.now + Limits.wait_poll)
-  call('HSET', key, 'client_id', ctx.actor, 'kinds', table.concat(kinds, '\t'))
   call('PEXPIRE', key, TTL_MS)
-  for _, kind in ipairs(kinds) do add_entry(ctx, ctx.prefix .. 'waiting:' .. kind, expires_at, waiter .. ' ' .. ctx.actor) end
-  add_entry(ctx, ctx.prefix .. 'sleepers', poll_at, waiter)
+  for _, kind in ipairs(kinds) do
+    add_entry(ctx, ctx.prefix .. 'waiting:' .. kind, expires_at, waiter .. ' ' .. ctx.actor, is_new)
+  end
+  add_entry(ctx, ctx.prefix .. 'sleepers', poll_at, waiter, is_new)
   call('HSET', ctx.profile_key, 'idle_until', int(expires_at))
   return poll_at - ctx.now
 end

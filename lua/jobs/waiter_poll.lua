@@ -14,14 +14,17 @@ local Timers = require('engine.timers')
 local Waiters = require('engine.waiters')
 local DRAINED_POLL_MS = 1000 -- a drained caller is not registered, so nothing wakes it when it is resumed
 
+local function has_work(ctx, kinds)
+  Timers.promote(ctx)
+  for _, kind in ipairs(kinds) do
+    if Claims.available(ctx, kind) then return true end
+  end
+end
+
 return Script.tool(Index.buffered(function(ctx, waiter, ...)
   local kinds = { ... }
   if #kinds == 0 or #kinds > Limits.waiter_kinds or waiter:find('%s') then return nil, 'INVALID_ARGUMENT waiter' end
-  Waiters.remove(ctx, waiter)
-  if Controls.caller_is_drained(ctx) then return { 'unchanged', DRAINED_POLL_MS } end
-  Timers.promote(ctx)
-  for _, kind in ipairs(kinds) do
-    if Claims.available(ctx, kind) then return { 'unchanged', -1 } end
-  end
-  return { 'unchanged', Waiters.register(ctx, waiter, kinds) }
+  local poll_ms = Controls.caller_is_drained(ctx) and DRAINED_POLL_MS or has_work(ctx, kinds) and -1
+  if poll_ms then Waiters.remove(ctx, waiter) end
+  return { 'unchanged', poll_ms or Waiters.register(ctx, waiter, kinds) }
 end))

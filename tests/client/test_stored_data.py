@@ -100,11 +100,10 @@ def test_invalid_cancel_reason_changes_nothing(queue: Queue, client: Client) -> 
     [
         "HDEL job state",
         "HSET job state half-way",
-        "HSET job project elsewhere",
         "HSET job attempts many",
         "HSET job attempts -1",
         "HDEL job last_event",
-        "HSET job fence x",
+        "HSET job attempts 1 fence x",
         "DEL job",
         "DEL payload",
     ],

@@ -107,8 +107,9 @@ def test_delayed_and_expired_jobs_are_claimed_on_time(client: Client, fake_time:
 
 def test_idle_waiter_costs_under_two_commands_per_second(queue: Queue, fake_time: FakeTime) -> None:
     with count_commands(queue) as commands:
-        assert not fake_time.client.wait_for_work(waiting.new_waiter(), [], 120)
-    assert commands.total() < 2 * 120
+        assert not fake_time.client.wait_for_work(waiting.new_waiter(), [], 600)
+    del commands["set"]  # Advances the fake clock.
+    assert commands.total() < 2 * 600
 
 
 def test_unrelated_jobs_cause_no_busy_loop(queue: Queue, client: Client, fake_time: FakeTime) -> None:

@@ -535,7 +535,7 @@ def _check_groups(keys: ProfileKeys) -> Iterator[str]:
         job_id, score = min(zset, key=lambda entry: entry[1])
         full = len(keys["group_leases"].get(name, ())) >= _number(keys["job"].get(job_id, {}).get("group_limit"), 1)
         if kind in stored_blocked.get(name, ()) and (full or name in keys.single("unblocking", {})):
-            blocked[name].add((kind, 0))
+            blocked[name].add((kind, score))
         else:  # a full group keeps a marker until a claim meets it
             markers[_join(project, kind)].add((f"@{group}", score))
     yield from _compare("ready", stored, markers)
