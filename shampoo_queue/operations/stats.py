@@ -211,7 +211,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     counts = yield from count_jobs(operator, thorough=thorough)
     total: Mapping[str, Any] = counts.total
     stored = decode_hash((yield Command(("HGETALL", build_key(profile, "profile")))))
-    history = yield from _measure_history(profile)
+    history = yield from measure_history(profile)
     controls = yield from _read_controls(Controls(operator, profile), stored)
     drained_projects = controls["drained"]["projects"]
     rates = yield from read_rates(operator)
@@ -246,7 +246,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     )
 
 
-def _measure_history(profile: str) -> Operation[dict[str, int]]:
+def measure_history(profile: str) -> Operation[dict[str, int]]:
     """Return the number of ``events``, the ID of the ``newest``, and their ``bytes`` as estimated from a sample."""
     key = build_key(profile, "history")
     events = yield Command(("XLEN", key))
