@@ -147,6 +147,9 @@ def _process_jobs(record: Callable[..., Any], shampoo: Any, clock: Clock) -> Non
     for _ in range(6):
         record(c.job_claim, lease_seconds=1)
         clock.advance(1)
+    record(c.enqueue, kind="options", project="p", priority=5, max_attempts=1, group="g")
+    record(c.defer, record(c.job_claim, kind="options"), group="h", group_limit=2)
+    record(c.complete, record(c.job_claim, kind="options"))
     record(shampoo.client("nobody").job_claim)
 
 

@@ -2,7 +2,10 @@
 
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import count
 from typing import Any
+from unittest.mock import patch
+from uuid import UUID
 
 import pytest
 
@@ -22,7 +25,8 @@ class Transcript:
 
 def record(queue: Queue, mode_name: str) -> Transcript:
     normalizer = Normalizer(queue.profile)
-    with closing(ClientMode(mode_name)) as mode:
+    job_ids = (str(UUID(int=n)) for n in count(1))  # Timers that are due together are ordered by job ID.
+    with closing(ClientMode(mode_name)) as mode, patch("shampoo_queue.operations.jobs.new_id", side_effect=job_ids):
         results = normalizer.normalize(run_scenario(mode.open(queue, operator="op"), queue.stop_clock()))
     return Transcript(results, read_keys(queue, normalizer), set(queue.events()))
 
