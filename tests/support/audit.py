@@ -78,7 +78,8 @@ class ProfileKeys:
 
 
 def _number(text: str | None, default: float = 0) -> float:
-    return int(text) if text and re.fullmatch(r"-?[0-9]+", text) else default
+    """Parse a number as leniently as Lua does."""
+    return float(text) if text and re.fullmatch(r"-?[0-9]+(e[0-9])?\s*", text) else default
 
 
 def problems(profile: str, snapshot: Snapshot) -> list[str]:
