@@ -1,12 +1,12 @@
 -- Chooses the jobs to claim: round-robin between projects, and within a project by priority, then first in, first out.
 local Auth = require('lib.auth')
+local Codec = require('lib.codec')
 local Controls = require('engine.controls')
 local Leases = require('engine.leases')
 local Limits = require('limits')
 local Queues = require('engine.queues')
 local Timers = require('engine.timers')
-local int = require('lib.codec').int
-local call = redis.call
+local call, int, TEXT = redis.call, Codec.int, Codec.TEXT
 local MAX_STEPS = 3 * Limits.batch_jobs -- jobs, queues and projects that one call looks at
 local Claims = {}
 
@@ -26,7 +26,7 @@ end
 -- Also returns whether the rotation may have more than one member.
 local function next_projects(ctx, rotation, after, count)
   local projects = after and call('ZRANGE', rotation, '(' .. after, '+inf', 'BYSCORE', 'LIMIT', '0', int(count + 1))
-    or call('ZRANGE', rotation, '0', int(count))
+    or call('ZRANGE', rotation, '0', TEXT[count])
   for n = 1, #projects do
     if not Auth.covers(ctx, projects[n]) then return granted_projects(ctx, rotation, after), true end
   end
@@ -96,12 +96,13 @@ end
 function Claims.take(ctx, filter, lease_ms, count, cursor)
   Timers.promote(ctx)
   local batch = {
-    claims = {}, contents = {}, more = true, cursor = cursor, bytes = 0, steps = MAX_STEPS,
+    claims = { nil }, contents = { nil, nil }, -- sized for one job
+    more = true, cursor = cursor, bytes = 0, steps = MAX_STEPS,
     lease_until = ctx.now + lease_ms, lease_until_text = int(ctx.now + lease_ms),
   }
-  while batch.more and #batch.claims < count and has_budget(batch) do
+  repeat
     batch.more = not is_blocked(ctx, filter) and serve_round(ctx, batch, filter, count)
-  end
+  until not batch.more or #batch.claims == count or not has_budget(batch)
   -- A promotion can give work to a project that was skipped, so the next call starts from the front.
   if not batch.more and (Timers.pending(ctx) or cursor and ctx.promoted) then batch.more, batch.cursor = true, nil end
   return batch

@@ -5,12 +5,13 @@
 --   completed:<kind>            completed jobs
 --   grouped:<kind>              jobs that wait in a group's queue
 --   markers:<kind>              group markers in the ready queue
-local int = require('lib.codec').int
+local TEXT = require('lib.codec').TEXT
+local try_call = redis.pcall
 local Counters = {}
 
 -- A corrupt counter must not interrupt a state change, hence pcall. `shampoo doctor` repairs it.
 local function increment(key, field, amount)
-  if amount ~= 0 then redis.pcall('HINCRBY', key, field, amount == 1 and '1' or int(amount)) end
+  if amount ~= 0 then try_call('HINCRBY', key, field, TEXT[amount]) end
 end
 
 -- Changes one of the per-kind counters at once.
@@ -25,25 +26,23 @@ end
 
 -- Counts a job as entering (1) or leaving (-1) a terminal state. Buffered until `flush`.
 function Counters.finished(queue, sign, bytes, state)
-  local finished = queue.finished or { jobs = 0, bytes = 0, completed = 0 }
-  queue.finished, finished.jobs, finished.bytes = finished, finished.jobs + sign, finished.bytes + sign * bytes
-  if state == 'completed' then finished.completed = finished.completed + sign end
+  queue.finished, queue.finished_bytes = (queue.finished or 0) + sign, (queue.finished_bytes or 0) + sign * bytes
+  if state == 'failed' then queue.failed = (queue.failed or 0) + sign end
 end
 
 function Counters.flush(ctx, queue)
-  local finished = queue.finished
-  if not (queue.jobs or finished) then return end
   local key = ctx.prefix .. 'counts:' .. queue.project
   if queue.jobs then
     increment(key, 'jobs', queue.jobs)
     increment(key, 'bytes', queue.bytes)
     queue.jobs, queue.bytes = nil, nil
   end
-  if finished then
-    increment(key, 'finished', finished.jobs)
-    increment(key, 'finished_bytes', finished.bytes)
-    increment(key, 'completed:' .. queue.kind, finished.completed)
-    queue.finished = nil
+  if queue.finished then
+    increment(key, 'finished', queue.finished)
+    increment(key, 'finished_bytes', queue.finished_bytes)
+    increment(key, 'completed:' .. queue.kind, queue.finished - (queue.failed or 0))
+    queue.finished, queue.finished_bytes = nil, nil
+    if queue.failed then queue.failed = nil end -- assigning nil to an absent field would grow the table
   end
 end
 

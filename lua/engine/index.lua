@@ -8,19 +8,19 @@
 --   failed        by the number of its last event
 --
 -- In addition, `expired` lists the ready and grouped jobs whose state is still 'claimed'. Corrupt jobs go to `damaged`.
+local Codec = require('lib.codec')
 local Controls = require('engine.controls')
 local Counters = require('engine.counters')
 local Groups = require('engine.groups')
 local Limits = require('limits')
 local Queues = require('engine.queues')
 local Waiters = require('engine.waiters')
-local int = require('lib.codec').int
-local call = redis.call
+local int, NUMBER = Codec.int, Codec.NUMBER
+local call, pcall, unpack = redis.call, pcall, unpack
 local Index = {}
 
 function Index.has_attempts_left(attempts, max_attempts)
-  if not max_attempts and (attempts == '1' or not attempts) then return true end -- the usual case, without parsing
-  return (tonumber(attempts) or 0) < (tonumber(max_attempts) or Limits.attempts)
+  return (attempts and NUMBER[attempts] or 0) < (max_attempts and NUMBER[max_attempts] or Limits.attempts)
 end
 
 -- Returns the name of the index for a job's lease.
@@ -100,8 +100,8 @@ local function flush_ended_leases(ctx, queue, index)
 end
 
 local function flush_queue(ctx, queue)
-  Counters.flush(ctx, queue)
-  Queues.flush(ctx, queue)
+  if queue.jobs or queue.finished then Counters.flush(ctx, queue) end
+  if queue.pushed then Queues.flush(ctx, queue) end
   if queue.leases then flush_ended_leases(ctx, queue, 'leases') end
   if queue.last_leases then flush_ended_leases(ctx, queue, 'last_leases') end
 end

@@ -1,5 +1,6 @@
 -- Leases jobs from the front of one queue. engine.claims chooses the queue and describes `batch`.
 local Auth = require('lib.auth')
+local Codec = require('lib.codec')
 local Controls = require('engine.controls')
 local Events = require('lib.events')
 local Groups = require('engine.groups')
@@ -7,16 +8,15 @@ local Index = require('engine.index')
 local Limits = require('limits')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
-local int = require('lib.codec').int
-local byte, call = string.byte, redis.call
+local int, TEXT = Codec.int, Codec.TEXT
+local byte, call, try_call, type, unpack = string.byte, redis.call, redis.pcall, type, unpack
 local MARKER_BYTE = byte(Groups.MARKER)
 local Leases = {}
 
 local function is_count(text) return not text or #text < 16 and text:find('^%d+$') end
 
 -- A key of the wrong type is a corrupt job. Any other error, such as an ACL denial, fails the call.
-local function read(...)
-  local reply = redis.pcall(...)
+local function checked(reply)
   if reply and reply.err and not reply.err:find('WRONGTYPE', 1, true) then error(reply) end
   return reply
 end
@@ -40,9 +40,10 @@ end
 -- Claims one job. Returns the index for its lease, or nil if the job is corrupt or should not have been in the queue.
 local function lease(ctx, batch, queue, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
-  local state, prev, attempts, max_attempts = unpack(read('HMGET', key, 'state', 'last_event', 'attempts', 'max_attempts'))
+  local state, prev, attempts, max_attempts =
+    unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'max_attempts')))
   local fence = attempts and call('HGET', key, 'fence')
-  local payload = read('GET', ctx.prefix .. 'payload:' .. job_id)
+  local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
   local expired = state == 'claimed' and Records.read(ctx, job_id)
   if expired and Records.has_live_lease(ctx, expired) or state == 'completed' or state == 'failed' then return nil end
   local valid = (state == 'queued' or expired) and prev and type(payload) == 'string'
@@ -78,20 +79,20 @@ end
 
 -- Leases entries up to the first group marker, and returns how many it used.
 local function lease_entries(ctx, batch, queue, entries, count)
-  local by_index, used = {}, 0
-  while used < count and byte(entries[used + 1]) ~= MARKER_BYTE and batch.bytes < Limits.batch_bytes do
-    used = used + 1
-    local job_id = entries[used]
+  local leases, used = { nil, nil }, 0 -- sized for one job
+  for n = 1, count do
+    local job_id = entries[n]
+    if not job_id or byte(job_id) == MARKER_BYTE or batch.bytes >= Limits.batch_bytes then break end
     local index = lease(ctx, batch, queue, job_id)
-    local added = by_index[index]
-    if added then
-      local size = #added
-      added[size + 1], added[size + 2] = batch.lease_until_text, job_id
+    if index == 'leases' then
+      local size = #leases
+      leases[size + 1], leases[size + 2] = batch.lease_until_text, job_id
     elseif index then
-      by_index[index] = { batch.lease_until_text, job_id }
+      call('ZADD', Queues.key(ctx, index, queue), batch.lease_until_text, job_id)
     end
+    used = n
   end
-  for index, added in pairs(by_index) do call('ZADD', Queues.key(ctx, index, queue), unpack(added)) end
+  if leases[1] then call('ZADD', Queues.key(ctx, 'leases', queue), unpack(leases)) end
   return used
 end
 
@@ -100,13 +101,13 @@ end
 function Leases.take(ctx, batch, queue, count, max_score)
   local key, size_before, empty = Queues.key(ctx, 'ready', queue), #batch.claims, false
   -- Reading one entry too many shows whether the queue becomes empty.
-  local entries = max_score and call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', '0', int(count))
-    or call('ZRANGE', key, '0', int(count))
-  if entries[1] and byte(entries[1]) == MARKER_BYTE then
+  local entries = max_score and call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', '0', TEXT[count])
+    or call('ZRANGE', key, '0', TEXT[count])
+  local used = lease_entries(ctx, batch, queue, entries, count)
+  if used == 0 and entries[1] and byte(entries[1]) == MARKER_BYTE then
     lease_from_group(ctx, batch, queue, entries[1]:sub(2))
   else
-    local used = lease_entries(ctx, batch, queue, entries, math.min(count, #entries))
-    if used > 0 then call('ZREMRANGEBYRANK', key, '0', int(used - 1)) end
+    if used > 0 then call('ZREMRANGEBYRANK', key, '0', TEXT[used - 1]) end
     batch.steps, empty = batch.steps - used, not max_score and used == #entries
   end
   if max_score then Queues.tighten_bound(ctx, queue) elseif empty then Queues.deactivate(ctx, queue) end

@@ -12,13 +12,13 @@ local RANGES = {
 local LENGTHS = { lane_id = Limits.link, group = Limits.group, reason = Limits.reason }
 local Options = { NONE = {} }
 
--- Whether a value is a whole number in a range.
+-- Whether a number is whole and in a range. Accepts false for a number that could not be parsed.
 function Options.in_range(value, minimum, maximum)
-  return type(value) == 'number' and value >= minimum and value <= maximum and value % 1 == 0
+  return value and value >= minimum and value <= maximum and value % 1 == 0
 end
 
 local function is_valid(name, value)
-  if RANGES[name] then return Options.in_range(value, unpack(RANGES[name])) end
+  if RANGES[name] then return type(value) == 'number' and Options.in_range(value, unpack(RANGES[name])) end
   return LENGTHS[name] and type(value) == 'string' and #value > 0 and #value <= LENGTHS[name] * BYTES_PER_CHARACTER
 end
 

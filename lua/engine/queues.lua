@@ -9,23 +9,25 @@
 -- profile's `offset`, and one of the two rises for each new position.
 local Codec = require('lib.codec')
 local Events = require('lib.events')
-local call, int = redis.call, Codec.int
+local Memo = require('lib.memo')
+local call, int, unpack = redis.call, Codec.int, unpack
+local ESCAPED = Memo.new(Codec.escape)
 local PRIORITY_STEP = 2 ^ 45 -- 201 priorities of 2^45 positions each fit a double exactly
 local Queues = { PRIORITY_STEP = PRIORITY_STEP }
 
 -- Returns the call's handle for a queue. It collects the changes that engine.index writes once per batch.
 function Queues.get(ctx, project, kind)
-  local queue = ctx.last_queue
-  if queue and queue.project == project and queue.kind == kind then return queue end
-  local name = Codec.escape(project) .. ':' .. kind
-  local handle = { name = name, project = project, kind = kind, wakeups = 0, pushed = false }
+  local last, queues = ctx.last_queue, ctx.queues
+  if last and last.project == project and last.kind == kind then return last end
+  local name = ESCAPED[project] .. ':' .. kind
+  local queue = queues and queues[name]
   if not queue then
-    ctx.queues = { handle, [name] = handle }
-  elseif not ctx.queues[name] then
-    ctx.queues[#ctx.queues + 1], ctx.queues[name] = handle, handle
+    queue = { name = name, project = project, kind = kind, wakeups = 0, pushed = false }
+    if queues then queues[#queues + 1] = queue else ctx.queues = { queue } end
   end
-  ctx.last_queue = ctx.queues[name]
-  return ctx.last_queue
+  if last then queues[last.name] = last end -- most calls use one queue, and never need it by name
+  ctx.last_queue = queue
+  return queue
 end
 
 -- Returns the key of one of a queue's indexes.
@@ -71,20 +73,20 @@ function Queues.push(queue, job_id, score)
   local text, pushed = int(score), queue.pushed
   queue.wakeups = queue.wakeups + 1
   if not pushed then
-    queue.pushed = { text, job_id, lowest = score, lowest_text = text }
+    queue.pushed, queue.lowest_score = { text, job_id }, score
     return
   end
   local size = #pushed
   pushed[size + 1], pushed[size + 2] = text, job_id
-  if score < pushed.lowest then pushed.lowest, pushed.lowest_text = score, text end
+  if score < queue.lowest_score then queue.lowest_score = score end
 end
 
 function Queues.flush(ctx, queue)
   local pushed = queue.pushed
   if not pushed then return end
   queue.pushed = false
-  call('ZADD', Queues.key(ctx, 'ready', queue), unpack(pushed))
-  Queues.activate(ctx, queue, pushed.lowest_text)
+  call('ZADD', ctx.prefix .. 'ready:' .. queue.name, unpack(pushed))
+  Queues.activate(ctx, queue, #pushed == 2 and pushed[1] or int(queue.lowest_score))
 end
 
 -- Removes an entry, and returns whether it was there.

@@ -1,17 +1,19 @@
 -- Reads the hash `job:<job ID>`. A field is stored only once it has a value.
 local Auth = require('lib.auth')
+local NUMBER = require('lib.codec').NUMBER
+local tonumber, try_call, unpack = tonumber, redis.pcall, unpack
 local Records = {}
 
 -- Returns the fields that a state change needs; unset ones are false. Returns nil for a missing or unreadable job.
 function Records.read(ctx, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
   local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, max_attempts, group =
-    unpack(redis.pcall('HMGET', key, 'state', 'project', 'kind', 'last_event', 'bytes', 'owner', 'fence', 'lease_until',
+    unpack(try_call('HMGET', key, 'state', 'project', 'kind', 'last_event', 'bytes', 'owner', 'fence', 'lease_until',
       'attempts', 'max_attempts', 'group'))
   if not (state and project and kind) then return nil end
   return {
     id = job_id, key = key, state = state, project = project, kind = kind, last_event = last_event or '',
-    bytes = tonumber(bytes) or 0, owner = owner, fence = fence, lease_until = lease_until, attempts = attempts,
+    bytes = NUMBER[bytes] or 0, owner = owner, fence = fence, lease_until = lease_until, attempts = attempts,
     max_attempts = max_attempts, group = group,
   }
 end

@@ -1,12 +1,12 @@
 -- State changes of a job, other than a claim. Each writes the event, the hash and the indexes; callers validate first.
+local Codec = require('lib.codec')
 local Counters = require('engine.counters')
 local Events = require('lib.events')
 local Index = require('engine.index')
 local Options = require('engine.options')
 local Queues = require('engine.queues')
 local Timers = require('engine.timers')
-local int = require('lib.codec').int
-local call = redis.call
+local call, int, TEXT = redis.call, Codec.int, Codec.TEXT
 local FINISH_EVENTS = { completed = 'job.completed', failed = 'job.failed' }
 local Transitions = {}
 
@@ -42,7 +42,7 @@ function Transitions.create(ctx, job_id, project, kind, payload, options)
   Timers.promote(ctx)
   local queue = Queues.get(ctx, project, kind)
   local event = Events.append(ctx, 'job.created', job_id, project, '', '')
-  call('HSET', key, 'state', 'queued', 'project', project, 'kind', kind, 'last_event', event, 'bytes', int(#payload),
+  call('HSET', key, 'state', 'queued', 'project', project, 'kind', kind, 'last_event', event, 'bytes', TEXT[#payload],
     'created_at', ctx.now_text)
   Counters.stored(queue, 1, #payload)
   if options == Options.NONE then

@@ -5,6 +5,7 @@
 --   sleepers          waiters by the time of their next poll
 --   wake:<waiter>     notifications: 'work', or 'timer', which only asks the client to poll again
 --
+-- The profile's `idle_until` is when the last registration expires. Without it, no script looks for waiters.
 -- No script runs when a timer becomes due, so one waiter polls at that time, and a second a little later in case the
 -- first has died. Any waiter will do, because its poll wakes the right ones. A missed wake-up lasts until the next poll.
 local Controls = require('engine.controls')
@@ -31,6 +32,7 @@ function Waiters.remove(ctx, waiter)
       call('ZREM', ctx.prefix .. 'waiting:' .. kind, waiter .. ' ' .. client_id)
     end
     call('ZREM', ctx.prefix .. 'sleepers', waiter)
+    if call('EXISTS', ctx.prefix .. 'sleepers') == 0 then call('HDEL', ctx.profile_key, 'idle_until') end
     ctx.check_timer_polls = true
   end
   call('DEL', key)
@@ -71,6 +73,7 @@ function Waiters.register(ctx, waiter, kinds)
     call('HSET', key, 'client_id', ctx.actor, 'kinds', kind_list)
   else
     call('ZREM', ctx.prefix .. 'sleepers', waiter)
+    if call('EXISTS', ctx.prefix .. 'sleepers') == 0 then call('HDEL', ctx.profile_key, 'idle_until') end
     ctx.check_timer_polls = true
   end
   local poll_at = math.min(unassigned_poll(ctx) or math.huge, ctx.now + Limits.wait_poll)

@@ -19,8 +19,11 @@ local Records = require('engine.records')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 local Waiters = require('engine.waiters')
-local concat, in_range = table.concat, Options.in_range
+local NUMBER = require('lib.codec').NUMBER
+local concat, in_range, unpack = table.concat, Options.in_range, unpack
 local CLAIM_ARGUMENTS, ARGUMENTS_PER_OUTCOME = 4, 5
+
+local function join(list) return list[2] and concat(list, ',') or list[1] or '' end
 
 -- The three handlers return 'ok' or 'idempotent', or nil and an error. The contract fixes the order of the checks.
 
@@ -65,7 +68,8 @@ end
 
 -- Returns the effect, the results, and whether a retry needs them stored: only completing is idempotent by itself.
 local function finish_all(ctx, args, first)
-  local effect, results, needs_record = 'unchanged', {}, false
+  if not args[first] then return 'unchanged', '', false end
+  local effect, results, needs_record = 'unchanged', { nil }, false -- sized for one outcome
   for n = first, #args, ARGUMENTS_PER_OUTCOME do
     local result, problem = finish(ctx, unpack(args, n, n + ARGUMENTS_PER_OUTCOME - 1))
     if result == 'ok' then
@@ -75,14 +79,14 @@ local function finish_all(ctx, args, first)
     end
     results[#results + 1] = result or '!' .. problem
   end
-  return effect, results[2] and concat(results, ',') or results[1] or '', needs_record
+  return effect, join(results), needs_record
 end
 
 local function replay(ctx, claiming)
   local results, claims = ctx.replay:match('^([^;]*);?(.*)')
   if not claiming then return { 'replayed', results } end
   local batch = Leases.replay(ctx, claims)
-  return { 'replayed', results, concat(batch.claims, ','), batch.contents, batch.claims[1] and 1 or 0, '', '' }
+  return { 'replayed', results, join(batch.claims), batch.contents, batch.claims[1] and 1 or 0, '', '' }
 end
 
 local function finish_only(ctx, args, first)
@@ -93,7 +97,7 @@ local function finish_only(ctx, args, first)
 end
 
 local function finish_and_claim(ctx, args, first, count, kind, lease_ms, cursor, waiter)
-  count, lease_ms = tonumber(count), tonumber(lease_ms)
+  count, lease_ms = NUMBER[count], NUMBER[lease_ms]
   if not in_range(count, 1, Limits.batch_jobs) or not in_range(lease_ms, 1, Limits.lease_max * 1000)
     or cursor ~= '' and not tonumber(cursor) then
     return nil, 'INVALID_ARGUMENT batch'
@@ -102,7 +106,7 @@ local function finish_and_claim(ctx, args, first, count, kind, lease_ms, cursor,
   Index.flush(ctx)
   if waiter ~= '' then kind = Waiters.take_wakeup(ctx, waiter) end
   local batch = kind and Claims.take(ctx, kind, lease_ms, count, cursor ~= '' and cursor) or { claims = {}, contents = {} }
-  local claims = concat(batch.claims, ',')
+  local claims = join(batch.claims)
   if claims ~= '' then effect, needs_record = 'written', true end
   if needs_record then Idempotency.store(ctx, results .. ';' .. claims) end
   return { effect, results, claims, batch.contents, batch.more and 1 or 0, batch.cursor or '', ctx.quarantined or '' }

@@ -13,7 +13,7 @@ local Limits = require('limits')
 local Options = require('engine.options')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
-local call = redis.call
+local call, unpack = redis.call, unpack
 local ARGUMENTS_PER_JOB, PAYLOAD_OFFSET = 5, 3
 
 local function is_within_limits(args, first)
@@ -37,29 +37,39 @@ local function authorize(ctx, project, lane_id, bytes)
   return not problem and project, problem
 end
 
--- Returns the effect, or nil and an error.
+-- Returns the effect and the job's ID, or nil and an error.
 local function create(ctx, job_id, project, kind, payload, encoded_options)
   local options, problem = Options.decode(ctx, encoded_options)
   if not options then return nil, problem end
   if kind == '' or project == '*' then return nil, 'INVALID_ARGUMENT job' end
   project, problem = authorize(ctx, project, options.lane_id, #payload)
-  if project then return Transitions.create(ctx, job_id, project, kind, payload, options) and 'written' or 'replayed' end
+  if project and Transitions.create(ctx, job_id, project, kind, payload, options) then return 'written', job_id end
   -- A late retry must not report an error for a job that the first attempt created.
-  if call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1 then return 'replayed' end
+  if project or call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1 then return 'replayed', job_id end
   return nil, problem
+end
+
+-- Returns the effect and the results.
+local function create_all(ctx, args, first)
+  local effect, results = 'unchanged', {}
+  for n = first, #args, ARGUMENTS_PER_JOB do
+    local job_effect, result = create(ctx, unpack(args, n, n + ARGUMENTS_PER_JOB - 1))
+    if effect ~= 'written' then effect = job_effect or effect end
+    results[#results + 1] = job_effect and result or '!' .. result
+  end
+  return effect, table.concat(results, ',')
 end
 
 return Script.tool(Index.buffered(function(ctx, args, first)
   if ctx.replay then return { 'replayed', ctx.replay } end
   if not is_within_limits(args, first) then return nil, 'INVALID_ARGUMENT batch' end
-  local effect, results = 'unchanged', {}
-  for n = first, #args, ARGUMENTS_PER_JOB do
-    local job_effect, problem = create(ctx, unpack(args, n, n + ARGUMENTS_PER_JOB - 1))
-    if problem and #args - first < ARGUMENTS_PER_JOB then return nil, problem end
-    if effect ~= 'written' then effect = job_effect or effect end
-    results[#results + 1] = problem and '!' .. problem or args[n]
+  local effect, result
+  if args[first + ARGUMENTS_PER_JOB] then
+    effect, result = create_all(ctx, args, first)
+  else
+    effect, result = create(ctx, unpack(args, first))
   end
-  local result = results[2] and table.concat(results, ',') or results[1]
+  if not effect then return nil, result end
   if effect == 'written' then Idempotency.store(ctx, result) end
   return { effect, result }
 end), { batch = true, project_argument = 2 })

@@ -1,9 +1,9 @@
 -- Authentication and grants. They are checked in the script that acts, so a revocation applies to the very next call.
-local call = redis.call
+local byte, call = string.byte, redis.call
 local Auth = {}
 
 -- Whether the identity is a token: a NUL byte, the token's ID, a space and its digest.
-function Auth.has_token(ctx) return ctx.actor:byte() == 0 end
+function Auth.has_token(ctx) return byte(ctx.actor) == 0 end
 
 -- Both digests are hashes of the secret, so the time it takes to compare them reveals nothing about it.
 local function token_owner(ctx)
@@ -24,7 +24,7 @@ function Auth.principal(ctx, likely_project)
     fields = call('HMGET', key, 'state', 'conductor', 'grant:*', 'grant:' .. likely_project)
     ctx.grants = { [likely_project] = fields[4] }
   else
-    fields, ctx.grants = call('HMGET', key, 'state', 'conductor', 'grant:*'), {}
+    fields, ctx.grants = call('HMGET', key, 'state', 'conductor', 'grant:*'), false
   end
   ctx.principal_key, ctx.conductor, ctx.star = key, fields[2] == '1', fields[3]
   return fields[1] == 'live'
@@ -41,11 +41,10 @@ end
 
 -- Whether the principal has an explicit grant for the project. Star scope does not count.
 function Auth.granted(ctx, project)
-  local granted = ctx.grants[project]
-  if granted == nil then
-    granted = call('HEXISTS', ctx.principal_key, 'grant:' .. project) == 1
-    ctx.grants[project] = granted
-  end
+  local grants = ctx.grants
+  if grants and grants[project] ~= nil then return grants[project] end
+  local granted = call('HEXISTS', ctx.principal_key, 'grant:' .. project) == 1
+  if grants then grants[project] = granted else ctx.grants = { [project] = granted } end
   return granted
 end
 

@@ -1,10 +1,13 @@
 -- The server's clock. Tests replace this module when they load the scripts, and use `_prefix` to find their own clock.
+local NUMBER = require('lib.codec').NUMBER
+local call = redis.call
 local Clock = {}
 
 -- Returns the time in whole milliseconds since the epoch.
 function Clock.now(_prefix)
-  local time = redis.call('TIME')
-  return time[1] * 1000 + math.floor(time[2] / 1000)
+  local time = call('TIME')
+  local milliseconds = time[2] / 1000
+  return NUMBER[time[1]] * 1000 + (milliseconds - milliseconds % 1)
 end
 
 return Clock

@@ -1,9 +1,14 @@
 -- Encoding of numbers, key parts and error replies.
+local Memo = require('lib.memo')
 local find, format = string.find, string.format
 local Codec = {}
 
 -- Formats a whole number. Redis would format a Lua number itself, but several times more slowly.
 function Codec.int(number) return format('%d', number) end
+
+-- Cached conversions, for values that recur, such as counts and settings. NUMBER is false for malformed text.
+Codec.TEXT = Memo.new(Codec.int)
+Codec.NUMBER = Memo.new(function(text) return tonumber(text) or false end)
 
 -- Escapes a key part that is followed by another, so that ('a:b', 'c') and ('a', 'b:c') get different keys.
 function Codec.escape(part)

@@ -5,8 +5,10 @@
 --   holder      the calling process, for the history
 --   request_id, slot, digest    see lib.idempotency; empty for a call that is safe to repeat
 local Clock = require('lib.clock')
-local int = require('lib.codec').int
-local call = redis.call
+local Codec = require('lib.codec')
+local Memo = require('lib.memo')
+local call, format, NUMBER, NEVER = redis.call, string.format, Codec.NUMBER, math.huge
+local PREFIX = Memo.new(function(profile_key) return profile_key:sub(1, -#'profile' - 1) end)
 local Context = { FIRST_ARGUMENT = 6 }
 
 -- `controls` marks a profile that has a pause, drain, limit or quota. Other profiles never pay for reading them.
@@ -17,20 +19,19 @@ end
 
 function Context.open(keys, args)
   local profile_key = keys[1]
-  local prefix = profile_key:sub(1, -#'profile' - 1)
+  local prefix = PREFIX[profile_key]
   local now = Clock.now(prefix)
   local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls')
   -- Some fields that other modules fill in are declared here: growing a table costs as much as a command.
   return {
     prefix = prefix, profile_key = profile_key, history_key = prefix .. 'history',
-    now = now, now_text = int(now),
+    now = now, now_text = format('%d', now),
     actor = args[1], holder = args[2], request_id = args[3], slot = args[4], digest = args[5],
-    offset = tonumber(profile[1]) or 0, -- see engine.queues
-    next_due = profile[2] and tonumber(profile[2]) or math.huge, -- see engine.timers
-    has_waiters = profile[3] and (tonumber(profile[3]) or 0) > now, -- see engine.waiters
+    offset = NUMBER[profile[1]] or 0, -- see engine.queues
+    next_due = NUMBER[profile[2]] or NEVER, -- see engine.timers
+    has_waiters = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see engine.waiters
     controls = profile[4] and read_controls(profile_key),
-    conductor = false, star = false, grants = false, principal_key = false, -- see lib.auth
-    queues = false, last_queue = false, -- see engine.queues
+    conductor = false, star = false, grants = false, -- see lib.auth
   }
 end
 

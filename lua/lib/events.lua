@@ -11,7 +11,7 @@ local Events = {}
 
 -- Appends an event and returns its number as text. Further arguments are field names and values.
 function Events.append(ctx, name, entity_id, project, prev, claim, ...)
-  ctx.caller = ctx.caller or ctx.actor .. '\t' .. ctx.request_id .. '\t' .. ctx.holder
+  if not ctx.caller then ctx.caller = ctx.actor .. '\t' .. ctx.request_id .. '\t' .. ctx.holder end
   ctx.newest_event = sub(call('XADD', ctx.history_key, '0-*', 'event', name, 'entity', entity_id, 'project', project,
     'caller', ctx.caller, 'at', ctx.now_text, 'prev', prev, 'claim', claim, ...), 3)
   return ctx.newest_event

@@ -5,16 +5,16 @@
 -- a bounded number of lines: `<request ID> <expiry> <digest> <result>`.
 local Limits = require('limits')
 local int = require('lib.codec').int
-local call = redis.call
+local call, match, sub = redis.call, string.match, string.sub
 local SLOT_TTL_MS = int(Limits.replay_library)
 local MAX_WINDOW_MS = 86400000
 local Idempotency = {}
 
-local function find_in_slot(ctx, record)
-  local number = record:match('^%d+')
-  if number ~= ctx.request_number then
+local function find_in_slot(ctx, record, number)
+  local latest = match(record, '^%d*')
+  if latest ~= number then
     -- If the slot has moved on, this is a delayed copy of a call that is over.
-    return nil, (number or 0) - ctx.request_number > 0
+    return nil, #latest > #number or #latest == #number and latest > number
   end
   local digest, result = record:match('^%d+ (%S*) (.*)')
   return result, digest ~= ctx.digest
@@ -30,18 +30,20 @@ end
 function Idempotency.lookup(ctx)
   local slot = ctx.slot
   if slot == '' then return nil end
-  ctx.record_key = ctx.prefix .. 'replay:' .. slot .. ':' .. ctx.actor
-  ctx.request_number = #slot > #'ids-000' and ctx.request_id:sub(#slot + 3)
-  ctx.record = call('GET', ctx.record_key)
-  if not ctx.record then return nil end
-  return (ctx.request_number and find_in_slot or find_in_bucket)(ctx, ctx.record)
+  local key = ctx.prefix .. 'replay:' .. slot .. ':' .. ctx.actor
+  local record, number = call('GET', key), #slot > #'ids-000' and sub(ctx.request_id, #slot + 3)
+  ctx.record_key, ctx.request_number = key, number
+  if not record then return nil end
+  if number then return find_in_slot(ctx, record, number) end
+  ctx.bucket = record
+  return find_in_bucket(ctx, record)
 end
 
 local function store_in_bucket(ctx, result)
   local window = (tonumber(call('HGET', ctx.profile_key, 'replay_seconds')) or 0) * 1000
   if not (window >= 1 and window <= MAX_WINDOW_MS) then window = Limits.replay_caller end
   local lines, ttl = {}, window
-  for line, expires_at in (ctx.record or ''):gmatch('(%S+ (%d+) [^\n]*\n)') do
+  for line, expires_at in (ctx.bucket or ''):gmatch('(%S+ (%d+) [^\n]*\n)') do
     local remaining = expires_at - ctx.now
     -- An older line can outlive the new one if `replay_seconds` was lowered.
     if remaining > 0 then lines[#lines + 1], ttl = line, math.max(ttl, remaining) end

@@ -13,10 +13,11 @@ local Script = {}
 local function respond(reply, problem) return reply or reject(problem) end
 
 local function writer(authenticate, body, options)
+  local project_position = options.project_argument and FIRST + options.project_argument - 1
   return function(keys, args)
     local ctx = Context.open(keys, args)
     if ctx.controls and ctx.controls.paused and not options.while_paused then return reject('PAUSED') end
-    if not authenticate(ctx, args) then return reject('UNAUTHENTICATED') end
+    if not authenticate(ctx, project_position and args[project_position]) then return reject('UNAUTHENTICATED') end
     local replay, reused = Idempotency.lookup(ctx)
     if reused then return reject('REQUEST_ID_REUSED') end
     if replay then ctx.replay = replay end
@@ -28,11 +29,7 @@ end
 -- A write by a principal. Options:
 --   batch              the function gets the argument list and the index of its first argument
 --   project_argument   the position of an argument that names the project whose grant will be needed
-function Script.tool(body, options)
-  options = options or {}
-  local position = options.project_argument and FIRST + options.project_argument - 1
-  return writer(function(ctx, args) return Auth.principal(ctx, position and args[position]) end, body, options)
-end
+function Script.tool(body, options) return writer(Auth.principal, body, options or {}) end
 
 -- A write by an operator. Options, besides `batch`:
 --   guard_key      the key through which an ACL allows the script; `operators` by default

@@ -1,0 +1,20 @@
+-- Caches of pure functions. Parsing or formatting a number costs a third of a command, and calls repeat the same few.
+local MAX_ENTRIES = 256
+local Memo = {}
+
+-- Returns a table in which `[key]` is `compute(key)`. It outlives the call, so `compute` must depend on the key alone.
+function Memo.new(compute)
+  local size = 0
+  local function fill(cache, key)
+    if size == MAX_ENTRIES then
+      for cached in pairs(cache) do cache[cached] = nil end
+      size = 0
+    end
+    local value = compute(key)
+    cache[key], size = value, size + 1
+    return value
+  end
+  return setmetatable({}, { __index = fill })
+end
+
+return Memo
