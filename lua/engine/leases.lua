@@ -11,6 +11,7 @@ local Records = require('engine.records')
 local int, TEXT = Codec.int, Codec.TEXT
 local byte, call, try_call, type, unpack = string.byte, redis.call, redis.pcall, type, unpack
 local MARKER_BYTE = byte(Groups.MARKER)
+local LARGE_BATCH, LONG_MEMBER = 24, string.rep('-', 65) -- over the default of zset-max-listpack-value
 local Leases = {}
 
 local function is_count(text) return not text or #text < 16 and text:find('^%d+$') end
@@ -77,6 +78,14 @@ local function lease_from_group(ctx, batch, queue, group)
   Groups.remove(ctx, queue, group, job_id)
 end
 
+-- Redis stores a small sorted set as a list, which a large batch takes quadratic time to fill and to empty.
+-- Adding a long member for a moment makes it switch to a skip list.
+local function index_leases(key, scores_and_ids)
+  if #scores_and_ids < 2 * LARGE_BATCH then return call('ZADD', key, unpack(scores_and_ids)) end
+  call('ZADD', key, '0', LONG_MEMBER, unpack(scores_and_ids))
+  call('ZREM', key, LONG_MEMBER)
+end
+
 -- Leases entries up to the first group marker, and returns how many it used.
 local function lease_entries(ctx, batch, queue, entries, count)
   local leases, used = { nil, nil }, 0 -- sized for one job
@@ -92,7 +101,7 @@ local function lease_entries(ctx, batch, queue, entries, count)
     end
     used = n
   end
-  if leases[1] then call('ZADD', Queues.key(ctx, 'leases', queue), unpack(leases)) end
+  if leases[1] then index_leases(Queues.key(ctx, 'leases', queue), leases) end
   return used
 end
 

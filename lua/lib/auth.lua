@@ -1,9 +1,10 @@
 -- Authentication and grants. They are checked in the script that acts, so a revocation applies to the very next call.
 local byte, call = string.byte, redis.call
+local TOKEN_BYTE = 0
 local Auth = {}
 
 -- Whether the identity is a token: a NUL byte, the token's ID, a space and its digest.
-function Auth.has_token(ctx) return byte(ctx.actor) == 0 end
+function Auth.has_token(ctx) return byte(ctx.actor) == TOKEN_BYTE end
 
 -- Both digests are hashes of the secret, so the time it takes to compare them reveals nothing about it.
 local function token_owner(ctx)
@@ -15,18 +16,14 @@ local function token_owner(ctx)
 end
 
 -- Returns whether the caller is a live principal, and sets ctx.actor, ctx.conductor and ctx.star.
--- The grant for `likely_project` is read by the same command.
+-- A script that accepts only explicit grants passes `likely_project`, whose grant is then read in place of star scope.
 function Auth.principal(ctx, likely_project)
-  if Auth.has_token(ctx) then ctx.actor = token_owner(ctx) end
+  if byte(ctx.actor) == TOKEN_BYTE then ctx.actor = token_owner(ctx) end
   if not ctx.actor then return false end
-  local key, fields = ctx.prefix .. 'principal:' .. ctx.actor
-  if likely_project then
-    fields = call('HMGET', key, 'state', 'conductor', 'grant:*', 'grant:' .. likely_project)
-    ctx.grants = { [likely_project] = fields[4] }
-  else
-    fields, ctx.grants = call('HMGET', key, 'state', 'conductor', 'grant:*'), false
-  end
-  ctx.principal_key, ctx.conductor, ctx.star = key, fields[2] == '1', fields[3]
+  local key = ctx.prefix .. 'principal:' .. ctx.actor
+  local fields = call('HMGET', key, 'state', 'conductor', likely_project and 'grant:' .. likely_project or 'grant:*')
+  ctx.principal_key, ctx.conductor = key, fields[2] == '1'
+  if likely_project then ctx.grants = { [likely_project] = fields[3] } else ctx.star = fields[3] end
   return fields[1] == 'live'
 end
 

@@ -28,7 +28,7 @@ end
 
 -- A write by a principal. Options:
 --   batch              the function gets the argument list and the index of its first argument
---   project_argument   the position of an argument that names the project whose grant will be needed
+--   project_argument   the position of an argument that names the project whose explicit grant will be needed
 function Script.tool(body, options) return writer(Auth.principal, body, options or {}) end
 
 -- A write by an operator. Options, besides `batch`:

@@ -57,7 +57,6 @@ def test_waiting_changes_no_existing_data(queue: Queue, clock: Clock, conductor:
     waiters.wait("w", "one", "k", "l")
     waiters.leave("w", "one")
     after = queue.contents()
-    del after[queue.key("profile")][1]["idle_until"]
     assert {key: after[key] for key in before} == before
 
 
