@@ -10,7 +10,7 @@ import signal
 import sys
 from datetime import date
 
-from benchmarks import comparison, cost
+from benchmarks import comparison, cost, depth
 from benchmarks.harness import BenchmarkError, Options, format_table, run_server
 from benchmarks.queues import QUEUES
 from shampoo_queue import __version__
@@ -19,7 +19,7 @@ BENCHMARKS = {
     "peers": comparison.measure_throughput,
     "latency": comparison.measure_latency,
     "memory": comparison.measure_memory,
-    "depth": cost.measure_depth,
+    "depth": depth.measure_depth,
     "cost": cost.measure_instructions,
 }
 
@@ -33,7 +33,8 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--scale", type=float, default=1.0, help="multiplier for job counts (default: 1)")
     parser.add_argument("--rounds", type=int, default=3, help="repetitions of timed measurements (default: 3)")
     args = parser.parse_args(argv)
-    options = Options(args.server, args.queues, args.scale, args.rounds)
+    binary = os.path.abspath(args.server) if os.sep in args.server else args.server
+    options = Options(binary, args.queues, args.scale, args.rounds)
     try:
         with run_server(options.server) as server:
             machine = f"Python {platform.python_version()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f}"

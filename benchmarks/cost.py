@@ -1,14 +1,14 @@
-"""Server cost per job: instructions and commands, and how the cost changes with queue depth."""
+"""Server cost per job, in instructions and commands."""
 
 from __future__ import annotations
 
 import re
-import tempfile
-import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.harness import BenchmarkError, Options, Row, Server, Table, median_row, run_command, run_server
+from benchmarks.harness import BenchmarkError, Options, Row, Server, Table, run_command, run_server
 from shampoo_queue import Shampoo, ToolError
 from shampoo_queue.worker import Job, Worker
 
@@ -16,23 +16,21 @@ JOB: dict[str, Any] = {"kind": "noop", "project": "project", "payload": "." * 10
 HOLDER = "host-7/4242"  # fixed, because its length affects the instruction count
 BULK_SIZE = 500
 WARM_UP_JOBS = 50
-DEPTHS = (1_000, 10_000, 100_000, 500_000)
+PROFILE = "bench"
 
 
 class Workload:
     """The measured operations, on one project and one kind."""
 
     def __init__(self, queue: Shampoo) -> None:
-        queue.registry.add_principal("producer", conductor=True, grants=[JOB["project"]])
-        queue.registry.add_principal("worker", grants=[JOB["project"]])
         self._queue = queue
         self._producer = queue.client("producer", holder=HOLDER)
         self._consumer = queue.client("worker", holder=HOLDER)
 
-    def bulk_create(self, jobs: int) -> None:
+    def bulk_create(self, jobs: int, **overrides: Any) -> None:
         """Create jobs with `create_many`."""
         for created in range(0, jobs, BULK_SIZE):
-            for result in self._producer.create_many([JOB] * min(BULK_SIZE, jobs - created)):
+            for result in self._producer.create_many([JOB | overrides] * min(BULK_SIZE, jobs - created)):
                 if isinstance(result, ToolError):
                     raise result
 
@@ -40,6 +38,12 @@ class Workload:
         """Create jobs with one call each."""
         for _ in range(jobs):
             self._producer.job_create(**JOB)
+
+    def single_claim(self, jobs: int) -> None:
+        """Claim jobs with one call each. Raises `BenchmarkError` if a claim is empty."""
+        for _ in range(jobs):
+            if not self._consumer.job_claim(kind=JOB["kind"], lease_seconds=3600).claimed:
+                raise BenchmarkError("a claim found no job")
 
     def single_claim_complete(self, jobs: int) -> None:
         """Claim and complete jobs with two calls each."""
@@ -61,66 +65,63 @@ class Workload:
             raise BenchmarkError(f"the worker ran {len(handled)} jobs, expected {jobs}")
 
 
+class Callgrind:
+    """Counts a server's user-space instructions. Machine load barely affects the result."""
+
+    def __init__(self, server: Server) -> None:
+        self.server = server
+
+    def measure(self, step: Callable[[int], None], jobs: int) -> Row:
+        """Run a step of the workload and return its cost per job."""
+        server = self.server
+        commands, calls = server.count_commands(), server.count_script_calls()
+        run_command("callgrind_control", "--zero", str(server.pid))
+        step(jobs)
+        run_command("callgrind_control", "--dump", str(server.pid))
+        (dump,) = server.directory.glob("callgrind.out.*.*")
+        (total,) = re.findall(r"(?m)^totals: (\d+)", dump.read_text())
+        dump.unlink()
+        return {
+            "instructions per job": int(total) / jobs,
+            "commands per job": (server.count_commands() - commands) / jobs,
+            "script calls per job": (server.count_script_calls() - calls) / jobs,
+        }
+
+
+@contextmanager
+def run_callgrind(options: Options, snapshot: Path | None = None) -> Iterator[Callgrind]:
+    """Run a server under Callgrind. Instrumentation is slow, so it starts only once the snapshot is loaded."""
+    callgrind = ("valgrind", "-q", "--tool=callgrind", "--instr-atstart=no")
+    quiet = ("--hz", "1", "--slowlog-log-slower-than", "-1")  # their cost depends on elapsed time
+    with run_server(*callgrind, options.server, *quiet, snapshot=snapshot) as server:
+        run_command("callgrind_control", "--instr=on", str(server.pid))
+        yield Callgrind(server)
+
+
 def measure_instructions(options: Options) -> Table:
-    """Count the server's user-space instructions with Callgrind. Machine load barely affects the result."""
+    """Measure single and batched operations on a small backlog."""
     jobs = options.scaled(500)
-    table = {}
-    with tempfile.TemporaryDirectory(prefix="callgrind-") as dumps:
-        callgrind = ("valgrind", "-q", "--tool=callgrind", f"--callgrind-out-file={dumps}/out")
-        with run_server(*callgrind, options.server, "--hz", "1") as server, _connect(server) as queue:
-            workload = Workload(queue)
-            # In this order the backlog is never empty during single calls.
-            steps = {
-                workload.bulk_create: 3 * jobs,
-                workload.single_create: jobs,
-                workload.single_claim_complete: jobs,
-                workload.worker_drain: 3 * jobs,
-            }
-            for step in steps:
-                step(WARM_UP_JOBS)
-            for step, count in steps.items():
-                commands_before = server.count_commands()
-                run_command("callgrind_control", "--zero", str(server.pid))
-                step(count)
-                table[step.__name__] = {
-                    "instructions per job": _dump_instructions(server, Path(dumps)) / count,
-                    "commands per job": (server.count_commands() - commands_before) / count,
-                }
-    return table
+    with run_callgrind(options) as callgrind, connect(callgrind.server) as queue:
+        add_principals(queue)
+        workload = Workload(queue)
+        # In this order the backlog is never empty during single calls.
+        steps = {
+            workload.bulk_create: 3 * jobs,
+            workload.single_create: jobs,
+            workload.single_claim_complete: jobs,
+            workload.worker_drain: 3 * jobs,
+        }
+        for step in steps:
+            step(WARM_UP_JOBS)
+        return {step.__name__: callgrind.measure(step, count) for step, count in steps.items()}
 
 
-def _dump_instructions(server: Server, dumps: Path) -> int:
-    run_command("callgrind_control", "--dump", str(server.pid))
-    (dump,) = dumps.glob("out.*")
-    (total,) = re.findall(r"(?m)^totals: (\d+)", dump.read_text())
-    dump.unlink()
-    return int(total)
+def connect(server: Server) -> Shampoo:
+    """Connect to the benchmark's profile."""
+    return Shampoo.connect(server.url, profile=PROFILE)
 
 
-def measure_depth(options: Options) -> Table:
-    """Measure create, claim and complete as single calls on backlogs of increasing size."""
-    jobs = options.scaled(2_000)
-    table = {}
-    for depth in map(options.scaled, DEPTHS):
-        with run_server(options.server) as server, _connect(server) as queue:
-            workload = Workload(queue)
-            workload.bulk_create(depth)
-            _time_jobs(server, workload, WARM_UP_JOBS)
-            table[f"{depth:,} queued"] = median_row([_time_jobs(server, workload, jobs) for _ in range(options.rounds)])
-    return table
-
-
-def _time_jobs(server: Server, workload: Workload, jobs: int) -> Row:
-    commands_before, cpu_before, started_at = server.count_commands(), server.read_cpu_us(), time.monotonic()
-    for _ in range(jobs):  # alternate, so that the depth stays constant
-        workload.single_create(1)
-        workload.single_claim_complete(1)
-    return {
-        "jobs/s": jobs / (time.monotonic() - started_at),
-        "server µs per job": (server.read_cpu_us() - cpu_before) / jobs,
-        "commands per job": (server.count_commands() - commands_before) / jobs,
-    }
-
-
-def _connect(server: Server) -> Shampoo:
-    return Shampoo.connect(server.url, profile="bench")
+def add_principals(queue: Shampoo) -> None:
+    """Register the principals that `Workload` uses."""
+    queue.registry.add_principal("producer", conductor=True, grants=[JOB["project"]])
+    queue.registry.add_principal("worker", grants=[JOB["project"]])

@@ -106,6 +106,10 @@ class Server:
         info = self._info("server")
         return f"Valkey {info['valkey_version']}" if "valkey_version" in info else f"Redis {info['redis_version']}"
 
+    def is_loading(self) -> bool:
+        """Return whether the server is still reading its snapshot."""
+        return bool(self._info("persistence")["loading"])
+
     def read_cpu_us(self) -> float:
         """Return the CPU time used by the main thread, in microseconds."""
         info = self._info("cpu")
@@ -119,13 +123,18 @@ class Server:
         """Return the number of commands run so far, including those inside scripts and excluding INFO."""
         return sum(stats["calls"] for name, stats in self._info("commandstats").items() if name != "cmdstat_info")
 
+    def count_script_calls(self) -> int:
+        """Return the number of scripts run so far."""
+        stats = self._info("commandstats")
+        return sum(stats[name]["calls"] for name in ("cmdstat_fcall", "cmdstat_evalsha") if name in stats)
+
     def _info(self, section: str) -> Any:
         return self.client.info(section)
 
 
 @contextmanager
-def run_server(*command: str) -> Iterator[Server]:
-    """Run an empty server without persistence on a free loopback port."""
+def run_server(*command: str, snapshot: Path | None = None) -> Iterator[Server]:
+    """Run a server without persistence on a free loopback port. It starts empty, or from an RDB file."""
     with socket.socket() as probe:
         probe.bind((HOST, 0))
         port = probe.getsockname()[1]
@@ -134,13 +143,17 @@ def run_server(*command: str) -> Iterator[Server]:
         with socket.socket() as connection:
             return connection.connect_ex((HOST, port)) == 0
 
-    with (
-        tempfile.TemporaryDirectory(prefix="benchmark-") as directory,
-        Process([*command, "--bind", HOST, "--port", str(port), "--save", "", "--dir", directory]) as process,
-        redis.Redis(HOST, port, socket_timeout=60) as client,
-    ):
-        process.wait_for(is_listening)
-        yield Server(f"redis://{HOST}:{port}/0", process.pid, Path(directory), client)
+    with tempfile.TemporaryDirectory(prefix="benchmark-") as name:
+        directory = Path(name)
+        if snapshot:
+            (directory / "dump.rdb").symlink_to(snapshot)
+        with (
+            Process([*command, "--bind", HOST, "--port", str(port), "--save", ""], cwd=directory) as process,
+            redis.Redis(HOST, port, socket_timeout=TIMEOUT_SECONDS) as client,
+        ):
+            server = Server(f"redis://{HOST}:{port}/0", process.pid, directory, client)
+            process.wait_for(lambda: is_listening() and not server.is_loading())
+            yield server
 
 
 def median_row(rows: Sequence[Row]) -> Row:
