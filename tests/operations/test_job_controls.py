@@ -179,12 +179,12 @@ def test_owner_gets_lease_expired_after_a_sweep(queue: Queue, clock: Clock) -> N
 
 
 def test_job_is_exhausted_when_its_last_lease_expires(queue: Queue, clock: Clock) -> None:
-    exhaust_attempts(queue, queue.principal("c", PROJECT, conductor=True), clock, "live")
-    for seconds, count in ((9.999, 0), (0.001, 1)):
+    job_id = exhaust_attempts(queue, queue.principal("c", PROJECT, conductor=True), clock, "live")
+    for seconds, count, status in ((9.999, 0, "claimed"), (0.001, 1, "exhausted")):
         clock.advance(seconds)
-        assert queue.shampoo.ops.expire().exhausted == count
+        assert queue.shampoo.ops.expire() == count
+        assert read_job(queue.shampoo, job_id)["status"] == status
 
 
 def test_expire_on_an_empty_profile(queue: Queue) -> None:
-    result = queue.shampoo.ops.expire()
-    assert (result.expired, result.exhausted, result.reindexed, result.damaged) == (0, 0, 0, ())
+    assert queue.shampoo.ops.expire() == 0

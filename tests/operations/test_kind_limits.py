@@ -96,6 +96,17 @@ def test_lowering_a_limit_keeps_running_jobs(queue: Queue, clock: Clock) -> None
     assert len(claim_all(conductor)) == 1
 
 
+def test_new_limit_counts_existing_leases_on_every_page_of_queues(queue: Queue, clock: Clock) -> None:
+    conductor = queue.principal("c", "a", "m", "z", conductor=True)
+    conductor.create_many({"kind": f"other-{n}", "project": "m"} for n in range(510))
+    conductor.create_many({"kind": "k", "project": project} for project in "azazaz")
+    running = conductor.claim_many(2, kind="k")  # one on the first page of 500 queues, and one on the second
+    queue.shampoo.ops.limit_kind("k", 2)
+    assert not conductor.job_claim(kind="k")
+    conductor.complete(running[1])
+    assert len(conductor.claim_many(4, kind="k")) == 1
+
+
 def test_expired_lease_frees_its_slot_immediately(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     queue.shampoo.ops.limit_kind("k", 1)
@@ -178,13 +189,7 @@ def test_wildcard_skips_thousands_of_blocked_projects(queue: Queue, clock: Clock
     assert queue.shampoo.ops.explain_claim("s").job_id == free
     assert star.job_claim().job_id == free
     conductor.job_release(job_id=free)
-
-    # A batch claim scans one window of projects, chosen by the clock, so it only finds the job eventually.
-    for _ in range(3_000):
-        clock.advance(0.001)
-        if star.claim_many(2):
-            break
-    assert star.job(free).state == "claimed"
+    assert [claim.job_id for claim in star.claim_many(2)] == [free]
     conductor.job_release(job_id=free)
 
     def cancel_scanned_jobs(step: int) -> None:

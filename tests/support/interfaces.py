@@ -30,7 +30,6 @@ MCP_2025 = "2025-06-18"  # starts with a handshake
 MCP_2026 = "2026-07-28"  # stateless
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
-_DIGEST = re.compile(r"(?<![0-9a-f])[0-9a-f]{32}(?![0-9a-f])")
 _GENERATED_REQUEST_ID = re.compile(r"~[\w-]{12}\.\d+\.\d+")
 _OPTION_HEADERS = {"request_id": "Idempotency-Key", "fence": "Shampoo-Fence", "holder": "Shampoo-Holder"}
 _MCP_WITH_FAKE_CLOCK = """
@@ -80,7 +79,9 @@ class Interface(ABC):
 
 class Python(Interface):
     def _call(self, client_id: str, tool: str, arguments: str, options: dict[str, Any]) -> Outcome:
-        return _capture(lambda: self.queue.shampoo.client(client_id).call(tool, json.loads(arguments), **options))
+        return capture_outcome(
+            lambda: self.queue.shampoo.client(client_id).call(tool, json.loads(arguments), **options)
+        )
 
 
 @dataclass
@@ -92,7 +93,7 @@ class AsyncPython(Interface):
 
     def _call(self, client_id: str, tool: str, arguments: str, options: dict[str, Any]) -> Outcome:
         client = self._shampoo.client(client_id)
-        return _capture(lambda: self._runner.run(client.call(tool, json.loads(arguments), **options)))
+        return capture_outcome(lambda: self._runner.run(client.call(tool, json.loads(arguments), **options)))
 
 
 class CommandLine(Interface):
@@ -232,8 +233,8 @@ def encode_mcp_call(version: str, tool: str, arguments: str = "{}", **options: A
 
 
 def normalize(value: Any, label_of: Callable[[str], str]) -> str:
-    """Serialize a value for comparison across profiles: label its UUIDs and mask its other random parts."""
-    text = _GENERATED_REQUEST_ID.sub("generated", _DIGEST.sub("digest", json.dumps(value, sort_keys=True)))
+    """Serialize a value for comparison across profiles: label its UUIDs and mask generated request IDs."""
+    text = _GENERATED_REQUEST_ID.sub("generated", json.dumps(value, sort_keys=True))
     return UUID.sub(lambda match: label_of(match[0]), text)
 
 
@@ -243,16 +244,12 @@ def iter_stored(queue: Queue, *ignored_families: str) -> Iterator[tuple[str, Any
         key = full_key.partition("}:")[2]
         if key.partition(":")[0] in ignored_families:
             continue
-        if kind == "hash":
-            entries = content.items()
-        elif kind == "stream":
-            entries = [(number, fields[:-1]) for number, fields in content]  # the last value hashes all earlier events
-        else:
-            entries = [content] if kind == "string" else content
+        entries = content.items() if kind == "hash" else [content] if kind == "string" else content
         yield from ((key, entry) for entry in entries)
 
 
-def _capture(call: Callable[[], ToolResult]) -> Outcome:
+def capture_outcome(call: Callable[[], ToolResult]) -> Outcome:
+    """Make a call with the Python client, and return its result or error."""
     try:
         result = call()
     except CallError as error:

@@ -166,7 +166,7 @@ def check_ownership(history: list[Event]) -> None:
             holders[job_id], fences[job_id] = event.holder, event.fence
         elif event.event in ("job.reclaimed", "job.requeued"):
             del holders[job_id]
-        elif event.event in ("job.released", "job.completed"):
+        elif event.event in ("job.released", "job.deferred", "job.completed"):
             assert event.holder == holders.pop(job_id), event
 
 

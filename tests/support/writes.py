@@ -246,7 +246,7 @@ TOOL_WRITES = [
 
 def _claim_write(name: str, event: str | None, follow_up: Action = noop, **options: Any) -> Write:
     """Describe a `Client` method that takes the current claim."""
-    states = {"job.released": "queued", "job.failed": "failed", "job.completed": "completed"}
+    states = {"job.released": "queued", "job.deferred": "queued", "job.failed": "failed", "job.completed": "completed"}
     expected = _job_result(state=states[event]) if event else _job_result(lease_until=ANY)
 
     def run(session: Session, scenario: Scenario) -> dict[str, Any]:
@@ -264,6 +264,16 @@ CLIENT_WRITES = [
         lambda _: "queued",
         ["job.created"],
     ),
+    Write(
+        "enqueue",
+        noop,
+        lambda session, _: session.conductor.enqueue(**JOB, priority=5, max_attempts=2, group="g").state,
+        lambda _: "queued",
+        ["job.created"],
+        _claim,
+    ),
+    _claim_write("defer", "job.deferred", _reclaim),
+    _claim_write("defer-regrouped", "job.deferred", _cancel, delay_seconds=5, group="g", group_limit=2),
     _claim_write("renew", None, _chain(_release, _reclaim), lease_seconds=90),
     _claim_write("renew-then_fail", None, _fail),
     _claim_write("release", "job.released", _reclaim, reason="disk full"),

@@ -1,55 +1,30 @@
-"""Everything that the fault tests know about key names, stored fields and Lua files.
+"""Everything that the fault tests know about key names and stored fields.
 
 The tests themselves use the public API, so this is the module to update when the storage layout changes.
 All jobs have project ``p`` and kind ``k``.
 """
 
-import shutil
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
-from pathlib import Path
+from typing import Any
 
 import pytest
 
 from shampoo_queue.operations import batches
-from shampoo_queue.transport import scripts
 from tests.support.queue import Queue
 
-CLAIM_INDEXES = [("ready", "p", "k"), ("kinds", "p"), ("projects",), ("projects_of", "k")]
-EXHAUSTED_INDEX = ("exhausted",)
+CLAIM_INDEXES = [("ready", "p", "k"), ("kinds", "p"), ("rotation", ""), ("rotation", "k")]
+EXHAUSTED_INDEX = ("exhausted", "p", "k")
+LEASE_INDEX = ("leases", "p", "k")
 
 # Commands that make a job unusable: the command, the key family, and the arguments after the key.
 JOB_CORRUPTIONS = {
     "unknown_state": ("HSET", "job", "state", "limbo"),
     "invalid_attempts": ("HSET", "job", "attempts", "many"),
-    "invalid_sequence": ("HSET", "job", "seq", "x"),
-    "wrong_project": ("HSET", "job", "project", "q"),
-    "empty_kind": ("HSET", "job", "kind", ""),
+    "missing_event": ("HDEL", "job", "last_event"),
     "wrong_type": ("SET", "job", "a string"),
     "missing_payload": ("DEL", "payload"),
-    "truncated_payload": ("SET", "payload", "x"),
 }
-
-_FAILING_WRITES = """
-local real = redis
-local READS = { GET = 1, HGET = 1, HMGET = 1, HGETALL = 1, HLEN = 1, HEXISTS = 1, EXISTS = 1, ZRANGE = 1, ZSCORE = 1,
-  ZCOUNT = 1, XRANGE = 1, TIME = 1 }
-local failed = false
-local redis = setmetatable({ call = function(command, ...)
-  if not READS[command] and not failed then
-    failed = true
-    error('injected failure')
-  end
-  return real.call(command, ...)
-end }, { __index = real })
-"""
-
-
-def copy_scripts_with_failing_write(folder: Path) -> None:
-    """Copy the scripts, changed so that the first write of each raises "injected failure"."""
-    shutil.copytree(scripts.folder(), folder, dirs_exist_ok=True)
-    module = folder / "_clock.lua"
-    module.write_text(_FAILING_WRITES + module.read_text())
 
 
 def set_batch_size(monkeypatch: pytest.MonkeyPatch, jobs: int) -> None:
@@ -61,23 +36,8 @@ def delete_index(queue: Queue, index: tuple[str, ...]) -> None:
     assert queue.command("DEL", queue.key(*index))
 
 
-def delete_index_entry(queue: Queue, job_id: str) -> None:
-    sequence = int(queue.command("HGET", queue.key("job", job_id), "seq"))
-    assert queue.command("ZREM", queue.key(*CLAIM_INDEXES[0]), f"{sequence:012d}:{job_id}")
-
-
 def delete_lease(queue: Queue, job_id: str) -> None:
     assert queue.command("HDEL", queue.key("job", job_id), "lease_until")
-
-
-@contextmanager
-def zero_padded_sequence(queue: Queue, job_id: str) -> Iterator[None]:
-    """Store a job's sequence number with leading zeros."""
-    key = queue.key("job", job_id)
-    sequence = queue.command("HGET", key, "seq").decode()
-    queue.command("HSET", key, "seq", sequence.zfill(14))
-    yield
-    queue.command("HSET", key, "seq", sequence)
 
 
 def corrupt_job(queue: Queue, job_id: str, corruption: str) -> AbstractContextManager[None]:
@@ -92,8 +52,14 @@ def corrupt_profile(queue: Queue) -> AbstractContextManager[None]:
 
 
 def unwritable_history(queue: Queue) -> AbstractContextManager[None]:
-    """Rewind the event counter, so that the history stream rejects the next event's ID."""
-    return _edited(queue, "HINCRBY", queue.key("profile"), "seq", "-1")
+    """Make the history stream reject further events."""
+    return _edited(queue, "XSETID", queue.key("history"), "1-0")
+
+
+def contents_without_orphans(queue: Queue) -> dict[str, Any]:
+    """Return the profile's keys, except for payloads that have no job."""
+    contents = queue.contents()
+    return {key: value for key, value in contents.items() if key.replace(":payload:", ":job:") in contents}
 
 
 @contextmanager

@@ -55,4 +55,4 @@ def test_pruning_is_split_into_short_scripts(server: Server, open_scenario: Open
         server.call("CONFIG", "RESETSTAT")
         deleted = prune(scenario.queue)
         assert deleted >= 10_000
-        assert deleted / command_counts(server)["evalsha"] <= 1_000
+        assert deleted / command_counts(server)["fcall"] <= 1_000

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import ToolError
-from shampoo_queue.contract.errors import NotDurable, Unavailable
+from shampoo_queue.contract.errors import NotDurable, QuotaExceeded, Unavailable
 from shampoo_queue.operations.jobs import JobOutcome
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
@@ -95,14 +95,19 @@ def test_finish_many(kind: Kind, nth: int, scenario: Scenario, proxy: Proxy, ses
             JobOutcome(next(claims), "completed", result_ref="r"),
             JobOutcome(next(claims), "failed", reason="broken"),
             JobOutcome(next(claims), "released"),
-            JobOutcome(next(claims), "released", delay_seconds=60),
+            JobOutcome(next(claims), "deferred", delay_seconds=60),
         ]
     last_event = scenario.last_event_id()
     fault = proxy.plan(kind, nth=nth)
     results = successes(session.worker.finish_many(outcomes))
     assert fault.triggered.is_set()
     assert [result.state for result in results] == ["completed", "failed", "queued", "queued"] * 10
-    assert Counter(scenario.events_after(last_event)) == {"job.completed": 10, "job.failed": 10, "job.released": 20}
+    assert Counter(scenario.events_after(last_event)) == {
+        "job.completed": 10,
+        "job.failed": 10,
+        "job.released": 10,
+        "job.deferred": 10,
+    }
     assert len(scenario.worker.claim_many(COUNT)) == 10
 
 
@@ -132,15 +137,16 @@ def test_renew_many(kind: Kind, scenario: Scenario, clock: Clock, proxy: Proxy, 
 
 
 @both_modes
-def test_each_unknown_outcome_has_its_own_request_id(scenario: Scenario, proxy: Proxy, connect: Connect) -> None:
+def test_unknown_outcomes_can_be_resumed(scenario: Scenario, proxy: Proxy, connect: Connect) -> None:
     conductor = connect(scenario, proxy.url, retry_seconds=0).conductor
     proxy.plan(Kind.LOSE_REPLY, nth=4)
     results = conductor.create_many(JOBS)
     successes(results[:30])
-    for job, error in zip(JOBS[30:], results[30:], strict=True):
-        assert isinstance(error, Unavailable)
-        assert error.outcome_unknown
-        assert conductor.job_create(**job, request_id=error.request_id).replayed
+    error = results[-1]
+    assert isinstance(error, Unavailable)
+    assert error.outcome_unknown
+    assert results[30:] == [error] * 10
+    assert [job.replayed for job in conductor.resume(error)] == [False] * 30 + [True] * 10
     assert scenario.queue.events().count("job.created") == COUNT
 
 
@@ -151,25 +157,11 @@ def test_lost_claims_can_be_recovered(scenario: Scenario, proxy: Proxy, connect:
     with pytest.raises(Unavailable) as raised:
         worker.claim_many(10)
     assert raised.value.outcome_unknown
-    assert worker.job_claim(request_id=raised.value.request_id).job_id == scenario.job
-    assert [claim.job_id for claim in worker.recover_claims(raised.value)] == [scenario.job, scenario.other_job]
+    assert [claim.job_id for claim in worker.resume(raised.value)] == [scenario.job, scenario.other_job]
     assert scenario.queue.events().count("job.claimed") == 2
 
 
-def test_retried_claims_can_be_replayed_even_after_an_empty_retry(
-    scenario: Scenario, proxy: Proxy, session: Session
-) -> None:
-    scenario.create_jobs()
-    claims = []
-    for _ in range(2):
-        fault = proxy.plan(Kind.LOSE_REPLY)
-        claims += session.worker.claim_many(10)
-        assert fault.triggered.is_set()
-        replays = [session.worker.job_claim(request_id=claim.meta.request_id).job_id for claim in claims]
-        assert replays == [scenario.job, scenario.other_job]
-
-
-def test_retry_creates_a_job_that_the_first_attempt_rejected(
+def test_retry_replays_the_rejections_of_a_partly_applied_batch(
     scenario: Scenario, proxy: Proxy, session: Session
 ) -> None:
     jobs = [JOB | {"payload": "long"}, JOB]
@@ -180,7 +172,7 @@ def test_retry_creates_a_job_that_the_first_attempt_rejected(
         fault.wait_triggered()
         scenario.ops.reset_setting("payload_max")
         proxy.cut()
-    results = successes(batch.result())
-    assert [result.replayed for result in results] == [False, True]
-    for job, result in zip(jobs, results, strict=True):
-        assert session.conductor.job_create(**job, request_id=result.meta.request_id).job_id == result.job_id
+    too_large, created = batch.result()
+    assert isinstance(too_large, QuotaExceeded)
+    assert successes([created])[0].replayed
+    assert scenario.queue.events().count("job.created") == 1

@@ -90,13 +90,11 @@ def test_backward_jump_extends_only_existing_leases(scenario: Scenario, clock: C
     assert worker.job_claim().job_id == first.job_id
 
 
-def test_backward_jump_delays_queued_jobs_by_at_most_its_length(scenario: Scenario, clock: Clock) -> None:
+def test_backward_jump_keeps_queued_jobs_claimable_and_in_order(scenario: Scenario, clock: Clock) -> None:
     scenario.create_jobs()
     clock.advance(-HOUR)
     new_job = scenario.conductor.job_create(**JOB).job_id
-    assert new_job in {claim.job_id for claim in scenario.worker.claim_many(3)}
-    clock.advance(HOUR)
-    assert {scenario.job, scenario.other_job} <= {claim.job_id for claim in scenario.worker.claim_many(3)}
+    assert [claim.job_id for claim in scenario.worker.claim_many(3)] == [scenario.job, scenario.other_job, new_job]
 
 
 def test_fences_increase_across_backward_jumps(scenario: Scenario, clock: Clock) -> None:
@@ -154,5 +152,5 @@ def test_load_survives_jumps_of_a_real_servers_clock(
         for hours in (1, 0, -1, 0, 2, 0, -2, 0):
             set_offset(hours)
             load.wait_for_progress()
-    set_offset(3)  # Jobs created while the clock was ahead are not claimable earlier.
+    set_offset(3)  # Expires any lease that was taken while the clock was ahead.
     load.drain_and_check(queue)

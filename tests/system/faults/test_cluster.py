@@ -26,7 +26,7 @@ def test_clients_follow_a_migrated_slot_without_leaking_connections(
         with closing(ClientMode(name)) as mode:
             session = Session(mode.open(queue))
             node = move_slot(cluster, queue.slot)
-            call_every_tool(session, scenario, partial(node.call, "SCRIPT", "FLUSH"))
+            call_every_tool(session, scenario, partial(node.call, "FUNCTION", "FLUSH"))
             assert node.call("CLUSTER", "COUNTKEYSINSLOT", queue.slot) == len(queue.snapshot())
         with no_leaked_connections(cluster.nodes), closing(ClientMode(name)) as mode:
             client = mode.open(queue).client("c")

@@ -1,18 +1,23 @@
-"""Keys are deleted or edited by hand. A damaged job blocks no other job, and `ops.expire` restores the indexes."""
+"""Keys are deleted or edited by hand. A damaged job blocks no other job, and the doctor restores the indexes."""
 
 import itertools
 import re
-from pathlib import Path
 
 import pytest
 
-from shampoo_queue.contract.errors import Internal, LeaseExpired
+from shampoo_queue import admin
+from shampoo_queue.contract.errors import Internal, LeaseExpired, ShampooError
 from tests.support.queue import Clock, Queue
+from tests.support.servers import Server
 from tests.support.writes import ALL_WRITES, JOB, Scenario, Session, Write
 from tests.system.faults import layout
-from tests.system.faults.helpers import every_write, unchanged
+from tests.system.faults.helpers import OpenScenario, unchanged
 
 pytestmark = pytest.mark.integration
+
+
+def repair(queue: Queue) -> None:
+    admin.doctor(queue.shampoo, repair=True)
 
 
 @pytest.fixture
@@ -23,12 +28,11 @@ def claimed_job(scenario: Scenario) -> str:
 
 
 def test_reindexing_a_claim_keeps_its_lease(claimed_job: str, scenario: Scenario, clock: Clock) -> None:
-    layout.delete_index_entry(scenario.queue, claimed_job)
-    sweep = scenario.ops.expire()
-    assert (sweep.reindexed, sweep.expired, sweep.damaged) == (1, 0, ())
+    layout.delete_index(scenario.queue, layout.LEASE_INDEX)
+    repair(scenario.queue)
     assert not scenario.worker.job_claim()
     clock.advance(10)
-    assert scenario.ops.expire().expired == 1
+    assert scenario.ops.expire() == 1
     assert scenario.worker.job_claim().attempts == 2
 
 
@@ -45,9 +49,8 @@ def test_claim_without_a_stored_lease_is_not_taken_over_early(
 
 def test_claim_without_lease_or_index_entry_counts_as_expired(claimed_job: str, scenario: Scenario) -> None:
     layout.delete_lease(scenario.queue, claimed_job)
-    layout.delete_index_entry(scenario.queue, claimed_job)
-    assert scenario.ops.expire().reindexed > 0
-    assert scenario.ops.expire().reindexed == 0
+    layout.delete_index(scenario.queue, layout.LEASE_INDEX)
+    repair(scenario.queue)
     assert scenario.worker.job_claim().attempts == 2
 
 
@@ -56,7 +59,7 @@ def test_deleted_index_is_rebuilt(index: tuple[str, ...], scenario: Scenario, qu
     for client, kind in itertools.product([scenario.worker, queue.principal("wildcard", "*")], [None, "k"]):
         scenario.create_jobs()
         layout.delete_index(queue, index)
-        scenario.ops.expire()
+        repair(queue)
         assert [client.job_claim(kind=kind).job_id for _ in range(2)] == [scenario.job, scenario.other_job]
 
 
@@ -65,8 +68,8 @@ def test_exhausted_job_is_reindexed(claimed_job: str, scenario: Scenario, clock:
         clock.advance(10)
         scenario.worker.job_claim(lease_seconds=10)
     layout.delete_index(scenario.queue, layout.EXHAUSTED_INDEX)
-    sweep = scenario.ops.expire()
-    assert (sweep.exhausted, sweep.reindexed) == (1, 1)
+    repair(scenario.queue)
+    assert scenario.queue.problems() == []
     scenario.ops.requeue(claimed_job)
     assert scenario.worker.job_claim().attempts == 1
 
@@ -77,24 +80,18 @@ def test_corrupt_job_is_reported_and_skipped(corruption: str, scenario: Scenario
     with layout.corrupt_job(queue, damaged, corruption):
         claim = scenario.worker.job_claim()
         assert (claim.job_id, claim.meta.damaged) == (intact, (damaged,))
-    assert scenario.ops.expire().reindexed == 1
+    repair(queue)
     claim = scenario.worker.job_claim()
     assert (claim.job_id, claim.payload, claim.attempts) == (damaged, "payload", 1)
 
 
-def test_expire_continues_past_a_corrupt_job(scenario: Scenario, queue: Queue) -> None:
+def test_repair_continues_past_a_corrupt_job(scenario: Scenario, queue: Queue) -> None:
     scenario.create_jobs()
     layout.delete_index(queue, layout.CLAIM_INDEXES[0])
-    with layout.corrupt_job(queue, scenario.job, "wrong_type"):
-        assert scenario.ops.expire().damaged == (scenario.job,)
+    with layout.corrupt_job(queue, scenario.job, "unknown_state"):
+        repair(queue)
         assert scenario.worker.job_claim().job_id == scenario.other_job
-    scenario.ops.expire()
-
-
-def test_leading_zeros_are_not_corruption(scenario: Scenario) -> None:
-    scenario.create_jobs()
-    with layout.zero_padded_sequence(scenario.queue, scenario.job):
-        assert scenario.worker.job_claim().job_id == scenario.job
+    repair(queue)
 
 
 @pytest.mark.parametrize("engine", ["embedded", "redis7"], indirect=True)
@@ -109,27 +106,24 @@ def test_script_error_is_logged_with_its_lua_location(
     assert re.search(r"\w+\.lua:\d+.*WRONGTYPE", message)
 
 
-@pytest.fixture(scope="module")
-def failing_scripts(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("lua")
-    layout.copy_scripts_with_failing_write(folder)
-    return folder
-
-
-@every_write
-def test_script_stops_if_its_first_write_fails(
-    write: Write, queue: Queue, failing_scripts: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    scenario = Scenario(queue)
-    write.prepare(scenario)
-    queue.use_scripts(failing_scripts)
-    with unchanged(queue), pytest.raises(Internal):
-        write.run(Session(queue.shampoo), scenario)
-    assert "injected failure" in caplog.text
+def test_script_stops_if_its_first_write_is_denied(server: Server, open_scenario: OpenScenario) -> None:
+    for write in ALL_WRITES:
+        scenario = open_scenario(server.url)
+        write.prepare(scenario)
+        server.call("ACL", "SETUSER", "default", "-xadd", "-setnx", "-zadd")  # Each script starts with one of these.
+        with unchanged(scenario.queue), pytest.raises(ShampooError):
+            write.run(Session(scenario.queue.shampoo), scenario)
+        server.call("ACL", "SETUSER", "default", "+@all")
 
 
 @pytest.mark.parametrize("write", [write for write in ALL_WRITES if write.events], ids=str)
 def test_nothing_changes_if_the_event_cannot_be_recorded(write: Write, scenario: Scenario, queue: Queue) -> None:
     write.prepare(scenario)
-    with layout.unwritable_history(queue), unchanged(queue), pytest.raises(Internal):
+    before = queue.contents()
+    with layout.unwritable_history(queue), pytest.raises(Internal):
         write.run(Session(queue.shampoo), scenario)
+    if "job.created" in write.events:  # The payload is stored first, and stays until a repair.
+        assert layout.contents_without_orphans(queue) == before
+        repair(queue)
+    else:
+        assert queue.contents() == before

@@ -21,7 +21,7 @@ def delayed_request(queue: Queue, proxy: Proxy, nth: int = 1) -> Iterator[None]:
     fault = proxy.plan(Kind.HOLD_REQUEST, nth=nth)
     yield
     with unchanged(queue):
-        assert not fault.deliver().startswith(b"-NOSCRIPT")
+        assert b"Function not found" not in fault.deliver()
 
 
 @every_write
@@ -32,7 +32,7 @@ def test_delayed_write_is_ignored(write: Write, scenario: Scenario, proxy: Proxy
         write.follow_up(session, scenario)
 
 
-@each_write("job_create", "lane_create")
+@each_write("job_create", "enqueue", "lane_create")
 def test_delayed_create_is_ignored_after_its_request_id_expires(
     write: Write, scenario: Scenario, clock: Clock, proxy: Proxy, session: Session
 ) -> None:
@@ -42,7 +42,7 @@ def test_delayed_create_is_ignored_after_its_request_id_expires(
         clock.advance(3600)
 
 
-def test_delayed_create_many_is_ignored_after_its_request_ids_expire(
+def test_delayed_create_many_is_ignored_after_its_request_id_expires(
     queue: Queue, clock: Clock, proxy: Proxy, session: Session
 ) -> None:
     fault = proxy.plan(Kind.HOLD_REQUEST)
@@ -54,14 +54,12 @@ def test_delayed_create_many_is_ignored_after_its_request_ids_expire(
     assert queue.events() == events
 
 
-def test_delayed_create_many_is_ignored_after_individual_retries(
-    scenario: Scenario, proxy: Proxy, connect: Connect
-) -> None:
+def test_delayed_create_many_is_ignored_after_it_is_resumed(scenario: Scenario, proxy: Proxy, connect: Connect) -> None:
     conductor = connect(scenario, proxy.url, retry_seconds=0).conductor
     fault = proxy.plan(Kind.HOLD_REQUEST)
-    for error in conductor.create_many([JOB] * 3):
-        assert isinstance(error, Unavailable)
-        conductor.job_create(**JOB, request_id=error.request_id)
+    error = conductor.create_many([JOB] * 3)[0]
+    assert isinstance(error, Unavailable)
+    assert [job.state for job in conductor.resume(error)] == ["queued"] * 3
     fault.deliver()
     assert scenario.queue.events().count("job.created") == 3
 

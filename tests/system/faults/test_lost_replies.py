@@ -51,7 +51,7 @@ def test_lost_reply_is_replayed(write: Write, scenario: Scenario, proxy: Proxy, 
 
 @both_modes
 @each_fault(Kind.LOSE_REQUEST, Kind.CUT_REQUEST, Kind.CUT_REPLY, Kind.DOUBLE)
-@each_write("job_create", "job_claim", "job_complete")
+@each_write("job_create", "job_claim", "job_complete", "enqueue", "defer")
 def test_truncated_or_duplicated_write_is_applied_once(
     write: Write, kind: Kind, scenario: Scenario, proxy: Proxy, session: Session
 ) -> None:
@@ -74,18 +74,18 @@ def test_timed_out_claim_is_retried(kind: Kind, scenario: Scenario, proxy: Proxy
 
 
 @both_modes
-def test_every_tool_reloads_its_script_after_a_flush(scenario: Scenario, session: Session) -> None:
-    call_every_tool(session, scenario, lambda: scenario.queue.command("SCRIPT", "FLUSH"))
+def test_every_tool_reloads_the_library_after_a_flush(scenario: Scenario, session: Session) -> None:
+    call_every_tool(session, scenario, lambda: scenario.queue.command("FUNCTION", "FLUSH"))
 
 
 @both_modes
 @each_write("job_claim")
-@pytest.mark.parametrize(("command", "nth"), [("EVALSHA", 1), ("SCRIPT", 1), ("EVALSHA", 2)])
-def test_reply_lost_while_reloading_a_script(
+@pytest.mark.parametrize(("command", "nth"), [("FCALL", 1), ("FUNCTION", 1), ("FCALL", 2)])
+def test_reply_lost_while_reloading_the_library(
     write: Write, command: str, nth: int, scenario: Scenario, proxy: Proxy, session: Session
 ) -> None:
     write.prepare(scenario)
-    scenario.queue.command("SCRIPT", "FLUSH")
+    scenario.queue.command("FUNCTION", "FLUSH")
     fault = proxy.plan(Kind.LOSE_REPLY, nth=nth, command=command)
     check_applied_once(write, scenario, session, replayed=nth == 2)
     assert fault.triggered.is_set()

@@ -16,8 +16,9 @@ from tests.system.faults.helpers import OpenScenario, StartServer, both_servers,
 pytestmark = pytest.mark.integration
 
 MIB = 2**20
-GROWING = {"job_create", "lane_create", "add_principal", "grant", "open_quorum", "add_participant", "add_task"}
-DRAINING = {"job_claim", "job_complete", "job_release", "renew", "release", "fail", "complete", "cancel", "limit_kind"}
+CREATING = {"job_create", "enqueue", "lane_create"}
+REGISTERING = {"add_principal", "grant", "open_quorum", "add_participant", "add_task"}
+DRAINING = {"job_claim", "job_complete", "job_release", "renew", "release", "defer", "fail", "complete", "cancel"}
 REVOKING = {"revoke", "set_conductor", "disable_principal", "close_quorum", "remove_participant", "close_task"}
 
 
@@ -27,7 +28,7 @@ def used_memory(server: Server) -> int:
 
 @both_servers
 def test_writes_that_add_data_are_rejected(server: Server, open_scenario: OpenScenario) -> None:
-    for write in (write for write in ALL_WRITES if write.method in GROWING):
+    for write in (write for write in ALL_WRITES if write.method in CREATING | REGISTERING):
         scenario = open_scenario(server.url)
         session = Session(scenario.queue.shampoo)
         write.prepare(scenario)
@@ -38,7 +39,7 @@ def test_writes_that_add_data_are_rejected(server: Server, open_scenario: OpenSc
 
 @both_servers
 def test_writes_that_drain_work_or_revoke_access_succeed(server: Server, open_scenario: OpenScenario) -> None:
-    for write in (write for write in ALL_WRITES if write.method in DRAINING | REVOKING):
+    for write in (write for write in ALL_WRITES if write.method in DRAINING | REVOKING | {"limit_kind"}):
         scenario = open_scenario(server.url)
         write.prepare(scenario)
         last_event = scenario.last_event_id()
@@ -90,7 +91,7 @@ def test_full_server_drains_and_maintenance_frees_memory(
         while claims := worker.claim_many(50):
             worker.complete_many((claim, None) for claim in claims)
         assert {event.entity_id for event in full_history(queue) if event.event == "job.completed"} == created
-        assert scenario.ops.expire().reindexed == 0
+        assert scenario.ops.expire() == 0
         set_retention(queue, keep_jobs=5, keep_history=100)
         queue.shampoo.execute(Maintenance(queue.profile).once())
         assert queue.events()[-1] == "profile.pruned"

@@ -102,9 +102,9 @@ def test_call_waits_for_a_server_that_is_loading(
             without_retries.worker.lane_list()
         with rejected("loading"):
             without_retries.worker.job_claim()
-        errors = server.call("INFO", "commandstats")["cmdstat_evalsha"]
+        errors = server.call("INFO", "commandstats")["cmdstat_fcall"]
         claim = pool.submit(with_retries.worker.job_claim)
-        wait_until(lambda: server.call("INFO", "commandstats")["cmdstat_evalsha"] != errors, "the claim is rejected")
+        wait_until(lambda: server.call("INFO", "commandstats")["cmdstat_fcall"] != errors, "the claim is rejected")
         server.call("CONFIG", "SET", "key-load-delay", 0)
     assert claim.result().job_id == scenario.job
 
@@ -117,7 +117,7 @@ def test_load_survives_a_series_of_outages(server: Server, open_scenario: OpenSc
         for reason in random.Random(0).sample(list(outages) * 2, 2 * len(outages)):
             with outages[reason](server):
                 load.wait_for_error(reason)
-            for command in [("SCRIPT", "FLUSH"), ("CLIENT", "KILL", "TYPE", "normal")] * 5:
+            for command in [("FUNCTION", "FLUSH"), ("CLIENT", "KILL", "TYPE", "normal")] * 5:
                 server.call(*command)
             load.wait_for_progress(2)
     load.drain_and_check(queue)

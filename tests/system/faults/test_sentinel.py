@@ -41,8 +41,10 @@ def test_existing_clients_follow_a_failover(
     sentinel.failover()
     # Until it is demoted, the old primary accepts writes that it then discards. The sentinels take seconds to do this.
     replicate(sentinel.replica, sentinel.primary)
+    sentinel.primary.call("FUNCTION", "FLUSH")  # As if the library had not been replicated yet.
 
     job_ids |= create_from_ten_threads()
+    assert sentinel.primary.call("FUNCTION", "LIST")
     assert {claim.job_id for session in with_retries for claim in session.worker.claim_many(60)} == job_ids
     for session in without_retries:
         with suppress(Unavailable):  # Only the first call may reach the old primary.

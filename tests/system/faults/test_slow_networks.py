@@ -24,12 +24,12 @@ def test_load_over_a_slow_link(bytes_per_second: float, delay: float, queue: Que
 
 
 @both_modes
-def test_call_succeeds_if_uploading_its_script_outlasts_the_timeout(
+def test_call_succeeds_if_uploading_the_library_outlasts_the_timeout(
     scenario: Scenario, proxy: Proxy, connect: Connect
 ) -> None:
     session = connect(scenario, f"{proxy.url}?socket_timeout=1")
-    scenario.queue.command("SCRIPT", "FLUSH")
-    proxy.bytes_per_second = 10_000
+    scenario.queue.command("FUNCTION", "FLUSH")
+    proxy.bytes_per_second = 70_000
     session.conductor.job_create(**JOB)
     assert scenario.queue.events().count("job.created") == 1
 

@@ -8,19 +8,39 @@ from typing import Any
 
 from tests.contract.argument_cases import REQUIRED
 from tests.system.model.arguments import INVALID_CALLS
-from tests.system.security.worlds import CONDUCTOR_ONLY_QUORUM, GRANTS, HIDDEN_PROJECTS, KINDS, PROJECTS, Call, World
+from tests.system.security.worlds import (
+    CONDUCTOR_ONLY_QUORUM,
+    GRANTS,
+    HIDDEN_PROJECTS,
+    KINDS,
+    PROJECTS,
+    Call,
+    World,
+    random_options,
+)
 
 WORKERS = [client_id for client_id in GRANTS if client_id != "boss"]
 
 _INVALID_IDS = ("", "*", "\n", "urn:uuid:", "x" * 500, "00000000-0000-4000-8000-000000000000")
-_JOB_TOOLS = ["job_claim", "job_complete", "job_release"]
-_TOOLS = [*_JOB_TOOLS, "job_create", "lane_create", "lane_list", "lane_merge", "lane_review", "lane_set_state"]
-_CONDUCTOR_TOOLS = _TOOLS + ["job_create"] * 5
+_JOB_TOOLS = ["job_claim", "job_complete", "job_release", "defer"]
+_TOOLS = [
+    *_JOB_TOOLS,
+    "job_create",
+    "enqueue",
+    "lane_create",
+    "lane_list",
+    "lane_merge",
+    "lane_review",
+    "lane_set_state",
+]
+_CONDUCTOR_TOOLS = _TOOLS + ["job_create", "enqueue"] * 3
 _WORKER_TOOLS = _TOOLS + [*_JOB_TOOLS, "job_claim", "lane_list", "lane_review"] * 2
 
 
 def probe_hidden_entries(world: World) -> Iterator[Call]:
     """Call each tool that takes an ID on hidden entries in each state. Random calls could miss a combination."""
+    for n in range(1, 5):
+        yield Call("w", "defer", {"job_id": f"$hidden job {n}"}, fence_offset=0)
     for tool, arguments in REQUIRED.items():
         for name in arguments.keys() & {"job_id", "lane_id", "quorum_id"}:
             labels = [label for label in world.ids if label.startswith(f"hidden {name.removesuffix('_id')}")]
@@ -46,7 +66,8 @@ def generate_call(world: World, rng: random.Random) -> Call:
     if world.claims and rng.random() < 0.5:  # act as the owner of a recent claim, so that some calls succeed
         label = rng.choice(list(world.claims)[-6:])
         client_id, arguments["job_id"] = world.claims[label][0], f"${label}"
-    return Call(client_id, tool, arguments, request_id, rng.choice((None, None, None, 0, -1)))
+    fence_offsets = (0, 0, 0, -1) if tool == "defer" else (None, None, None, 0, -1)
+    return Call(client_id, tool, arguments, request_id, rng.choice(fence_offsets))
 
 
 def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> dict[str, dict[str, Any]]:
@@ -60,6 +81,8 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
     project = pick(*PROJECTS, *PROJECTS, *HIDDEN_PROJECTS)
     state = pick("open", "in_progress", "in_progress", "done", "cancelled", "none")
     return {
+        "defer": {"job_id": job, **sometimes(0.5, delay_seconds=2, group="g")},
+        "enqueue": {"kind": pick(*KINDS), "project": project, **random_options(rng)},
         "job_claim": sometimes(0.5, kind=pick(*KINDS, "hidden-kind"), lease_seconds=pick(60, 600, 3_600)),
         "job_complete": {"job_id": job, "outcome": pick("completed", "failed"), **sometimes(0.5, result_ref="r")},
         "job_create": {"kind": pick(*KINDS), **sometimes(0.5, project=project), **sometimes(0.2, lane_id=lane)},

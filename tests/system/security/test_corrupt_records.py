@@ -75,11 +75,11 @@ def test_huge_number_or_invalid_utf8(sample: SampleProfile, family: str, field: 
 
 
 @invalid_numbers
-def test_job_with_an_invalid_seq_can_be_completed(sample: SampleProfile, value: str) -> None:
+def test_job_with_an_invalid_size_can_be_completed(sample: SampleProfile, value: str) -> None:
     client = sample.queue.principal("late", "p")
     claims = client.claim_many(2)
     for claim in claims:
-        sample.command("HSET", sample.key("job", claim.job_id), "seq", value)
+        sample.command("HSET", sample.key("job", claim.job_id), "bytes", value)
     assert client.job_complete(job_id=claims[0].job_id, outcome="completed").state == "completed"
     assert not isinstance(client.complete_many([(claims[1], None)])[0], ToolError)
 

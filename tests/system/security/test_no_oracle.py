@@ -18,16 +18,25 @@ from tests.support.interfaces import Http, OpenInterface, Python
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, valkey
 from tests.system.security.calls import WORKERS, generate_call, probe_hidden_entries
-from tests.system.security.worlds import KINDS, Call, World, add_hidden_controls, create_worlds, run_hidden_activity
+from tests.system.security.worlds import (
+    KINDS,
+    Call,
+    World,
+    add_hidden_controls,
+    create_worlds,
+    promote_timers,
+    run_hidden_activity,
+)
 
 Worlds = tuple[World, World]
 
 # Deliberate leaks that prove the comparisons can fail: Lua file, old text, new text.
+_READ = "local job = Records.read(ctx, job_id)"
 LEAKS = {
-    "response": ("_ending", "not job.exists or not covered", "not job.exists"),
-    "wakeup": ("_wake", "and (found[2] or found[3])", ""),
-    "write": ("job_release", "if not live", "redis.call('HINCRBY', key_job(job_id), 'reads', 1) if not live"),
-    "cost": ("job_release", "if not live", "if job.exists then redis.call('EXISTS', key_job(job_id)) end if not live"),
+    "response": ("engine/records", "Auth.covers(ctx, job and job.project or '') and job", "job"),
+    "wakeup": ("engine/waiters", "and (star or grant)", ""),
+    "write": ("engine/records", _READ, f"{_READ} if job then redis.call('HINCRBY', job.key, 'reads', 1) end"),
+    "cost": ("engine/records", _READ, f"{_READ} if job then redis.call('EXISTS', job.key) end"),
 }
 
 
@@ -39,9 +48,17 @@ def compare_behavior(full: World, empty: World, steps: int, seed: str = "") -> N
         if rng.random() < 0.1:
             run_hidden_activity(full, empty, rng)
         compare_step(full, empty, rng)
+    promote_timers(full, empty)
     hidden = full.hidden_data()
     for call in probe_hidden_entries(full):
         assert full.observe(call) == empty.observe(call), f"response differs: {call}"
+    assert full.hidden_data() == hidden, "write to a hidden entry"
+
+    # Any claim promotes hidden timers too, so let them all pass before checking that calls leave hidden data alone.
+    full.clock.advance(3_600)
+    empty.clock.advance(3_600)
+    promote_timers(full, empty)
+    hidden = full.hidden_data()
     for _ in range(steps // 4):
         compare_step(full, empty, rng)
     assert full.hidden_data() == hidden, "write to a hidden entry"
@@ -52,13 +69,13 @@ def compare_step(full: World, empty: World, rng: random.Random) -> None:
     if rng.random() < 0.2:
         client_id, kind = rng.choice(WORKERS), rng.choice(("", *KINDS, *["hidden-kind"] * 4))
         assert full.start_waiting(client_id, kind) == empty.start_waiting(client_id, kind)
-    if rng.random() < 0.2:
-        seconds = rng.choice((0.001, 3, 3, 3, 700))
-        full.advance(seconds)
-        empty.advance(seconds)
+    # The extra millisecond keeps timers apart. Ties would be promoted in the order of their random job IDs.
+    seconds = 0.001 + (rng.choice((3, 3, 3, 700)) if rng.random() < 0.15 else 0)
+    full.clock.advance(seconds)
+    empty.clock.advance(seconds)
     call = generate_call(full, rng)
     assert full.observe(call) == empty.observe(call), f"response differs: {call}"
-    assert full.count_waiters() == empty.count_waiters(), f"wakeup differs: {call}"
+    assert full.wakeups() == empty.wakeups(), f"wakeup differs: {call}"
 
 
 @pytest.mark.parametrize(
@@ -77,6 +94,7 @@ def test_hidden_entries_have_no_visible_effect(
     full, empty = create_worlds(open_interface(name), open_interface(name), lanes=lanes)
     compare_behavior(full, empty, steps, seed=f"{name} {lanes} {steps}")
     assert len(full.codes) >= 10 and full.codes["ok"] > steps / 4, "the calls are not varied enough"
+    assert steps < 400 or (full.successes["enqueue"] and full.successes["defer"])
 
 
 def test_generated_request_ids_do_not_count_other_callers(open_interface: OpenInterface) -> None:
@@ -122,13 +140,18 @@ def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> No
     for call in chain(probe_hidden_entries(full), (generate_call(full, rng) for _ in range(200))):
         hidden, missing = measure_cost(full, call), measure_cost(empty, call)
         with_dummy_read = hidden + Counter(hmget=1)
+        assert missing["total_net_output_bytes"] == hidden["total_net_output_bytes"], f"reply size differs: {call}"
         assert missing in (hidden, with_dummy_read) or call.tool in exempt, f"cost differs: {call}"
 
 
 def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) -> None:
-    compare_costs(*worlds)
+    compare_costs(*worlds, exempt=("job_claim",))  # it steps over other projects in the shared rotation
     add_hidden_controls(*worlds)
-    compare_costs(*worlds, exempt=("job_claim", "job_create"))  # they read the profile-wide limits, drains and waiters
+    # Every call reads whether the profile has any controls, so give both worlds one.
+    for world in worlds:
+        world.queue.shampoo.ops.limit_kind("unused", 1)
+    # Calls that add or take work also read the profile-wide quotas, drains and waiters.
+    compare_costs(*worlds, exempt=("job_claim", "job_create", "enqueue"))
 
 
 def test_missing_entry_is_padded_with_a_dummy_read(worlds: Worlds) -> None:

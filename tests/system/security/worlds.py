@@ -15,26 +15,41 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from shampoo_queue.contract import JobClaimResult, Meta
 from shampoo_queue.contract.errors import QuotaExceeded
 from shampoo_queue.operations.caller import Caller
 from tests.support.audit import TEMPORARY_FAMILIES
-from tests.support.interfaces import Http, Interface, iter_stored, normalize
+from tests.support.interfaces import Http, Interface, Outcome, capture_outcome, iter_stored, normalize
 
 PROJECTS = ("", "p", "q")
 KINDS = ("k", "l", "k:l")
 HIDDEN_PROJECTS = ("hidden", "hidden:p", "hidden-q")
 CONDUCTOR_ONLY_QUORUM = "hidden quorum 3"  # in a granted project, but no caller participates
-# "boss" is the conductor. "many" has enough grants to take the other code path in job_claim.
+# "boss" is the conductor.
 GRANTS = {"boss": PROJECTS, "w": ("p",), "v": ("", "q"), "member": ("p",), "many": ("p", *(f"g{n}" for n in range(9)))}
-WAIT_SECONDS = 60
 
-# Profile-wide totals include hidden entries, and token IDs are random.
-_NOT_COMPARABLE = re.compile(r'^\["(profile", \["(?!seq|schema)|newest", \[""|tokens?[:"])|"token\.issued"')
+# Profile-wide bookkeeping and lower bounds depend on when any call last ran, and token IDs are random.
+_NOT_COMPARABLE = re.compile(r'^\["(profile", \["(?!schema)|timers"|kinds:|tokens?[:"])|"token\.issued"')
+# Scores in these indexes come from a profile-wide counter, so only their order is comparable.
+_ORDERED_FAMILIES = ("ready", "rotation", "grouped", "group_blocked")
+
+# Key TTLs follow the real clock, so they are extended. Registrations still expire by the fake one.
+_READ_WAKEUPS = """
+local woken = {}
+for n, key in ipairs(KEYS) do
+  redis.call('EXPIRE', key, 600)
+  woken[n] = key:find(':waiter:') and redis.call('HGET', key, 'woken') or false
+end
+return woken
+"""
 
 
 @dataclass(frozen=True)
 class Call:
-    """A tool call. ``$label`` arguments refer to entries, and ``fence_offset`` is relative to the job's last fence."""
+    """A call of a tool, `enqueue` or `defer`.
+
+    ``$label`` arguments refer to entries, and ``fence_offset`` is relative to the job's last fence.
+    """
 
     client_id: str
     tool: str
@@ -52,10 +67,12 @@ class World:
         self.ids: dict[str, str] = {}
         self.claims: dict[str, tuple[str, int]] = {}  # job label to its last owner and fence
         self.codes = Counter[str]()
+        self.successes = Counter[str]()
         self._labels: dict[str, str] = {}
         self._counts = Counter[str]()
-        self._clock = self.queue.stop_clock()
+        self.clock = self.queue.stop_clock()
         self._waiter_keys = [self.queue.key("waiter", f"waiter-{client_id}") for client_id in GRANTS]
+        self._waiter_keys += [self.queue.key("waiting", kind) for kind in ("", *KINDS, "hidden-kind")]
 
     def add_label(self, noun: str, entry_id: str) -> None:
         self._counts[noun] += 1
@@ -70,8 +87,8 @@ class World:
         }
         _, last_fence = self.claims.get(str(call.arguments.get("job_id"))[1:], ("", 7))
         fence = None if call.fence_offset is None else last_fence + call.fence_offset
-        text = json.dumps(arguments)
-        outcome = self.interface.call(call.client_id, call.tool, text, request_id=call.request_id, fence=fence)
+        outcome = self._send(call, arguments, fence)
+        self.successes[call.tool] += outcome.code == "ok"
         self.codes[outcome.code] += 1
         for noun in ("job", "lane"):
             entry_id = (outcome.result or {}).get(f"{noun}_id")
@@ -85,28 +102,41 @@ class World:
             observed += [response.status_code, {**response.headers, "date": "", "x-request-id": ""}]
         return self._normalize(observed)
 
-    def start_waiting(self, client_id: str, kind: str, suffix: str = "") -> Any:
-        """Register a waiter and return the script's reply."""
-        arguments = f"waiter-{client_id}{suffix}", str(WAIT_SECONDS * 1000), kind
-        return self.queue.shampoo.execute(Caller(client_id, "h").run_script("job_wait", *arguments))
+    def _send(self, call: Call, arguments: dict[str, Any], fence: int | None) -> Outcome:
+        client = self.queue.shampoo.client(call.client_id, holder="h")
+        if call.tool == "enqueue":
+            return capture_outcome(lambda: client.enqueue(**arguments, request_id=call.request_id))
+        if call.tool == "defer":
+            claim = JobClaimResult(meta=Meta(fence=fence), claimed=True, job_id=arguments.pop("job_id"))
+            return capture_outcome(lambda: client.defer(claim, **arguments))
+        text = json.dumps(arguments)
+        return self.interface.call(call.client_id, call.tool, text, request_id=call.request_id, fence=fence)
 
-    def count_waiters(self) -> int:
-        return int(self.queue.command("EXISTS", *self._waiter_keys))
+    def start_waiting(self, client_id: str, kind: str, suffix: str = "") -> bool:
+        """Register a waiter, unless it has work. Return whether it does."""
+        poll = Caller(client_id, "h").run_script("waiter_poll", f"waiter-{client_id}{suffix}", kind)
+        _effect, next_poll_ms = self.queue.shampoo.execute(poll)
+        return bool(next_poll_ms < 0)
 
-    def advance(self, seconds: float) -> None:
-        """Advance the clock. Key TTLs do not follow it, so expire the waiters by hand."""
-        self._clock.advance(seconds)
-        if seconds > WAIT_SECONDS:
-            self.queue.command("DEL", *self._waiter_keys)
+    def wakeups(self) -> Any:
+        """Return the kind that each visible waiter has been woken for, if any."""
+        return self.queue.command("EVAL", _READ_WAKEUPS, len(self._waiter_keys), *self._waiter_keys)
 
     def visible_data(self) -> list[str]:
-        return [line for line in self._dump() if "hidden" not in line and not _NOT_COMPARABLE.search(line)]
+        lines, ranks = [], Counter[str]()
+        for key, entry in iter_stored(self.queue, *TEMPORARY_FAMILIES):
+            line = self._normalize((key, entry))
+            if "hidden" in line or _NOT_COMPARABLE.search(line):
+                continue
+            if key.partition(":")[0] in _ORDERED_FAMILIES:
+                ranks[key] += 1
+                line = self._normalize((key, entry[0], ranks[key]))
+            lines.append(line)
+        return sorted(lines)
 
     def hidden_data(self) -> list[str]:
-        return [line for line in self._dump() if "hidden" in line]
-
-    def _dump(self) -> list[str]:
-        return sorted(map(self._normalize, iter_stored(self.queue, *TEMPORARY_FAMILIES)))
+        lines = map(self._normalize, iter_stored(self.queue, *TEMPORARY_FAMILIES))
+        return sorted(line for line in lines if "hidden" in line)
 
     def _normalize(self, value: Any) -> str:
         return normalize(value, lambda entry_id: self._labels.get(entry_id, "hidden"))
@@ -136,24 +166,39 @@ def add_hidden_controls(full: World, empty: World) -> None:
     _align_event_numbers(full, empty)
 
 
+def promote_timers(*worlds: World) -> None:
+    """Do now what the next claim by anyone would do."""
+    for world in worlds:
+        world.queue.shampoo.ops.expire()
+
+
+def random_options(rng: random.Random) -> dict[str, Any]:
+    """Return options for `enqueue`. Hidden and visible jobs use the same group name."""
+    options = {"priority": rng.choice((-1, 9)), "delay_seconds": 2, "max_attempts": 2, "group": "g"}
+    return {name: value for name, value in options.items() if rng.random() < 0.4}
+
+
 def run_hidden_activity(full: World, empty: World, rng: random.Random) -> None:
-    """Create, complete or release a hidden job."""
-    worker = full.queue.shampoo.client("hidden-worker")
+    """Create, complete, release or defer a hidden job."""
+    promote_timers(full, empty)
+    boss, worker = full.queue.shampoo.client("hidden-boss"), full.queue.shampoo.client("hidden-worker")
     kind = rng.choice((*KINDS, *["hidden-kind"] * 3))
     if rng.random() < 1 / 3:
         with suppress(QuotaExceeded):
-            full.queue.shampoo.client("hidden-boss").job_create(kind=kind, project=rng.choice(HIDDEN_PROJECTS))
+            boss.enqueue(kind=kind, project=rng.choice(HIDDEN_PROJECTS), **random_options(rng))
     elif claim := worker.job_claim(kind=kind):
         if rng.random() < 0.5:
             worker.complete(claim)
-        else:
+        elif rng.random() < 0.5:
             worker.release(claim)
+        else:
+            worker.defer(claim, delay_seconds=2, group="g")
     _align_event_numbers(full, empty)
 
 
 def _align_event_numbers(full: World, empty: World) -> None:
-    """Pad the empty world's history, so that visible entries get the same sequence numbers in both."""
-    start, stop = (int(world.queue.command("HGET", world.queue.key("profile"), "seq")) for world in (empty, full))
+    """Pad the empty world's history, so that visible entries get the same event numbers in both."""
+    start, stop = (int(world.queue.command("XLEN", world.queue.key("history"))) for world in (empty, full))
     for n in range(start, stop):
         empty.queue.shampoo.registry.add_task(f"hidden-{n}")
 
