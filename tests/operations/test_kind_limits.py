@@ -235,15 +235,15 @@ def test_freed_slot_wakes_a_waiter_in_another_project(queue: Queue, clock: Clock
     for project in ("nobody's", "q"):
         queue.create(conductor, project=project)
     waiters = Waiters(queue)
-    assert waiters.waits("p", "of p", "k")
-    assert waiters.waits("q", "of q")
+    assert waiters.waits("p", "of-p", "k")
+    assert waiters.waits("q", "of-q")
     if how == "cancelled":
         queue.shampoo.ops.cancel(running.job_id, "no longer needed")
     elif how == "completed":
         conductor.complete(running)
     else:
         conductor.complete_many([(running, None)])
-    assert (waiters.notifications("of p"), waiters.notifications("of q")) == (0, 1)
+    assert (waiters.notifications("of-p"), waiters.notifications("of-q")) == (0, 1)
 
 
 @pytest.mark.parametrize("paused", [False, True])

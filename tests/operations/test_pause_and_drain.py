@@ -74,11 +74,11 @@ def test_drain_blocks_new_claims_but_lets_running_jobs_finish(queue: Queue, cloc
     worker.job_complete(job_id=first, outcome="completed")
     worker.job_release(job_id=second)
     assert claim_id(worker) is None
-    assert claim_id(conductor) == (None if what == "project" else second)
+    assert claim_id(conductor) == (None if what == "project" else third)
     assert queue.shampoo.ops.resume(what, name) is True
     assert queue.shampoo.ops.resume(what, name) is False
     assert queue.shampoo.ops.drained() == []
-    assert claim_id(worker) == (second if what == "project" else third)
+    assert claim_id(worker) == (third if what == "project" else second)
 
 
 def test_wildcard_skips_many_drained_projects(queue: Queue, clock: Clock) -> None:
