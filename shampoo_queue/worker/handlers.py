@@ -5,17 +5,15 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from random import uniform
 from typing import Any, Literal
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.worker.retries import MAX_BACKOFF_SECONDS
 
 RunsIn = Literal["async", "thread", "process"]
 
-JITTER = 0.2
 MAX_CONCURRENCY = 10_000
-MAX_SECONDS = round(contract.limit("delay") / (1 + JITTER))
 
 
 @dataclass(slots=True, eq=False)
@@ -39,12 +37,6 @@ class Handler:
             raise ConfigurationError(f"handler for {contract.safe_name(self.kind)}: {error.message}") from None
         self.backoff = tuple(self.backoff)
 
-    def retry_delay(self, attempt: int) -> float:
-        """Return the seconds to wait after the given attempt (counted from 1) has failed."""
-        if not self.backoff:
-            return 0.0
-        return self.backoff[min(attempt, len(self.backoff)) - 1] * uniform(1 - JITTER, 1 + JITTER)
-
     def _check_options(self) -> None:
         if not (isinstance(self.kind, str) and self.kind):
             raise InvalidArgument("kind must be a non-empty string")
@@ -56,7 +48,7 @@ class Handler:
             raise InvalidArgument("time_limit must be a positive number of seconds")
         backoff: object = self.backoff
         if isinstance(backoff, str) or not isinstance(backoff, Sequence) or not all(map(_is_duration, backoff)):
-            raise InvalidArgument(f"backoff must be a list of seconds from 0 to {MAX_SECONDS:,}")
+            raise InvalidArgument(f"backoff must be a list of seconds from 0 to {MAX_BACKOFF_SECONDS:,}")
 
     def _check_function(self) -> None:
         if not callable(self.function):
@@ -76,7 +68,7 @@ def _check_count(name: str, value: object, maximum: int) -> None:
 
 
 def _is_duration(value: object) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value <= MAX_SECONDS
+    return isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value <= MAX_BACKOFF_SECONDS
 
 
 def _is_importable(function: object) -> bool:

@@ -32,6 +32,7 @@ from shampoo_queue.worker.hooks import HookRunner
 from shampoo_queue.worker.job import Fail, Release
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.outage import OutageBackoff
+from shampoo_queue.worker.retries import release_or_fail, retry_or_fail
 from shampoo_queue.worker.telemetry import Tracer, log_job_end, quote
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -95,18 +96,15 @@ class HandlerResult:
         return replace(self, error=None, traceback_text=_format_traceback(self.error))
 
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
-        """Apply the retry policy: decide whether the job is completed, released or failed."""
-        reason = self.reason
+        """Return the outcome to record for the job."""
         match self.action:
             case "complete":
                 return JobOutcome(claim, "completed", result_ref=self.result_ref)
-            case "retry" if claim.attempts < min(handler.attempts, claim.meta.max_attempts):
-                return JobOutcome(claim, "released", reason=reason, delay_seconds=handler.retry_delay(claim.attempts))
-            case "release" if claim.attempts < claim.meta.max_attempts:
-                return JobOutcome(claim, "released", reason=reason, delay_seconds=self.delay_seconds)
+            case "retry":
+                return retry_or_fail(claim, self.reason, handler.attempts, handler.backoff)
             case "release":
-                reason = f"no attempts left: {reason}" if reason else "no attempts left"
-        return JobOutcome(claim, "failed", reason=reason)
+                return release_or_fail(claim, self.reason, self.delay_seconds)
+        return JobOutcome(claim, "failed", reason=self.reason)
 
 
 _COMPLETE = HandlerResult("complete")
