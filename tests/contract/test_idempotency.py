@@ -44,7 +44,9 @@ def test_generated_id_is_replayed_for_a_minute(queue: Queue, clock: Clock) -> No
     job_id, _ = create_with_id(conductor, "~abcdefghij-_.0.1")
     clock.advance(59.999)
     assert create_with_id(conductor, "~abcdefghij-_.0.1") == (job_id, True)
-    clock.advance(0.001)
+    key = queue.key("replay", "abcdefghij-_.0", "c")  # Its TTL does not follow the fake clock.
+    assert 30_000 < queue.command("PTTL", key) <= 60_000
+    queue.command("DEL", key)
     assert create_with_id(conductor, "~abcdefghij-_.0.1")[1] is False
 
 

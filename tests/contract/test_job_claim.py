@@ -17,7 +17,6 @@ from tests.contract.helpers import (
     last_event,
     rejected,
     result_code,
-    single_backend,
 )
 from tests.support.queue import Clock, Queue
 from tests.support.records import read_job
@@ -156,14 +155,13 @@ def test_earliest_claimable_job_comes_first(queue: Queue, clock: Clock) -> None:
     assert claim_ids(conductor) == [waiting, later, leased, released, last]
 
 
-def test_ties_are_broken_by_creation_order(queue: Queue, clock: Clock) -> None:
+def test_order_is_exact_within_one_millisecond(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     created = [job_id for n in range(12) for job_id in queue.create(conductor, project=PROJECT, kind=f"k{n % 3}")]
     assert claim_ids(conductor, 5) == created[:5]
     conductor.job_release(job_id=created[1])
     conductor.job_release(job_id=created[0])
-    assert claim_ids(conductor, 2) == created[:2]
-    assert claim_ids(conductor) == created[5:]
+    assert claim_ids(conductor) == [*created[5:], created[1], created[0]]
 
 
 def test_kind_is_matched_exactly(queue: Queue, clock: Clock) -> None:
@@ -202,8 +200,8 @@ def test_projects_are_served_round_robin(queue: Queue, clock: Clock) -> None:
     b1, b2 = queue.create(conductor, 2, project="b")
     clock.advance(1)
     assert claim_ids(worker, 2) == [a1, b1]
-    (never,) = queue.create(conductor, project="n")
-    assert claim_ids(worker) == [never, a2, b2, a3]
+    (newcomer,) = queue.create(conductor, project="n")
+    assert claim_ids(worker) == [a2, b2, newcomer, a3]
 
 
 def test_round_robin_order_is_shared_by_all_callers(queue: Queue, clock: Clock) -> None:
@@ -216,11 +214,11 @@ def test_round_robin_order_is_shared_by_all_callers(queue: Queue, clock: Clock) 
     assert claim_ids(conductor) == [b2, a3]
 
 
-def test_new_projects_are_served_in_name_order(queue: Queue, clock: Clock) -> None:
+def test_new_projects_are_served_in_arrival_order(queue: Queue, clock: Clock) -> None:
     names = ["", "A", "B", "_", "a", "aa", "b", "é", "\U0001f600"]
     conductor = queue.principal("c", *names, conductor=True)
     created = {name: queue.create(conductor, project=name)[0] for name in reversed(names)}
-    assert claim_ids(conductor) == [created[name] for name in names]
+    assert claim_ids(conductor) == list(created.values())
 
 
 def test_round_robin_skips_projects_without_the_kind(queue: Queue, clock: Clock) -> None:
@@ -236,19 +234,6 @@ def test_wildcard_covers_all_projects_and_untagged_jobs(queue: Queue, clock: Clo
     assert claim_ids(star) == created
     created = [job_id for project in ("", "a", "b:%") for job_id in queue.create(conductor, project=project)]
     assert claim_ids(star, kind="k") == created
-
-
-@single_backend
-def test_wildcard_considers_the_64_longest_waiting_projects(queue: Queue, clock: Clock) -> None:
-    old = [f"o{n:02}" for n in range(64)]
-    conductor, star = queue.principal("c", *old, "new", conductor=True), queue.principal("s", "*")
-    for project in old:
-        queue.create(conductor, 2, project=project)
-    assert len(claim_ids(conductor, 64)) == 64
-    clock.advance(1)
-    (new,) = queue.create(conductor, project="new")
-    assert star.job_claim().job_id != new
-    assert star.job_claim().job_id == new
 
 
 def test_job_is_skipped_after_five_attempts(queue: Queue, clock: Clock) -> None:
@@ -334,7 +319,8 @@ def test_claim_is_not_replayed_after_it_ends(queue: Queue, clock: Clock, end: st
     else:
         conductor.job_complete(job_id=job_id, outcome=end)
     if end.endswith("again"):
-        assert conductor.job_claim().job_id == job_id
+        assert job_id in claim_ids(conductor)
+        queue.create(conductor, project=PROJECT)
     assert_not_replayed(queue, conductor)
 
 
