@@ -504,11 +504,10 @@ class AsyncClient:
     ) -> list[JobClaimResult]:
         """Claim up to `count` jobs (at most 10,000), each with its own lease and fence.
 
-        All leases start now, so claim only as many jobs as you can work on at once. Claims that missed the requested
-        durability are still returned; check their `durability`.
+        All leases start now, so claim only as many jobs as you can work on at once.
 
         Raises:
-            ToolError: A round trip failed. `error.result` holds the claims made before it, which are valid.
+            ToolError: A round trip failed or was `NotDurable`. `error.result` holds the valid claims made so far.
         """
         return await self.execute(batches.claim_many(self.caller, count, kind, lease_seconds))
 

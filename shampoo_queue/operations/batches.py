@@ -47,7 +47,8 @@ def claim_many(
     caller: Caller, count: int, kind: str | None = None, lease_seconds: int | None = None
 ) -> Operation[list[JobClaimResult]]:
     """Claim up to `count` jobs. If an error is raised, its `result` holds the claims made before it."""
-    return _Claimer(caller, check_integer("count", count, 0, MAX_CLAIMS), kind, lease_seconds).run(minimum=count)
+    claimer = _Claimer(caller, check_integer("count", count, 0, MAX_CLAIMS), kind, lease_seconds)
+    return claimer.run(minimum=count, require_durable=True)
 
 
 def renew_many(
@@ -158,22 +159,24 @@ class _Claimer:
         self.claims: list[JobClaimResult] = []
         self.request = self._next_request("")
 
-    def run(self, minimum: int) -> Operation[list[JobClaimResult]]:
+    def run(self, minimum: int, require_durable: bool = False) -> Operation[list[JobClaimResult]]:
         """Claim until there are `minimum` claims or nothing is left to claim."""
         while self._more and len(self.claims) < minimum:
             request = self.request
-            if request.reply is None:
+            if request.reply is None or (require_durable and request.error):
                 (received,) = yield [request.prepare()]
                 yield from request.receive(received)
-            if request.reply is None:
-                assert request.error is not None
-                request.error.result, request.error.resume = list(self.claims), partial(self.run, minimum)
+            claims = self.claims
+            if request.reply is not None:
+                reply, meta = ClaimReply._make(request.reply), decode_meta(request.reply, request.call.request_id)
+                self._quarantined += reply.log_quarantined()
+                if reply.claims:
+                    claims = claims + reply.decode(meta, self._arguments["lease_seconds"], self._quarantined)
+                    self._quarantined = ()
+            if request.error and (require_durable or request.reply is None):
+                request.error.result, request.error.resume = list(claims), partial(self.run, minimum, require_durable)
                 raise request.error
-            reply, meta = ClaimReply._make(request.reply), decode_meta(request.reply, request.call.request_id)
-            self._quarantined += reply.log_quarantined()
-            if reply.claims:
-                self.claims += reply.decode(meta, self._arguments["lease_seconds"], self._quarantined)
-                self._quarantined = ()
+            self.claims = claims
             self._more = bool(reply.more) or meta.replayed  # A replay does not look at the queue.
             self.request = self._next_request(reply.cursor.decode())
         return list(self.claims)

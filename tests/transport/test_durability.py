@@ -133,7 +133,12 @@ def test_batches_report_durability_per_item(unreplicated: Shampoo) -> None:
     applied, rejected = client.create_many([{"kind": "k"}, {"kind": "k", "project": "not granted"}])
     assert isinstance(applied, NotDurable)
     assert not isinstance(rejected, NotDurable)
-    (claim,) = client.claim_many(2)
+    with pytest.raises(NotDurable) as raised:
+        client.claim_many(2)
+    with pytest.raises(NotDurable) as resumed:
+        client.resume(raised.value)
+    (claim,) = raised.value.result
+    assert [again.fence for again in resumed.value.result] == [claim.fence]
     assert (claim.job_id, claim.durability) == (applied.result.job_id, "memory")
 
 
