@@ -100,16 +100,16 @@ def _infer_target(queue: Shampoo, name: str) -> str | None:
 @click.option("--holder", metavar="HOLDER", help="Drain one process, as named by 'shampoo who'.")
 @click.option("--project", metavar="PROJECT", help="Drain a project ('' for untagged work).")
 @click.option("--wait", is_flag=True, help="Wait until the target has no live leases.")
-@click.option("--hand-back", is_flag=True, help="Release the target's claimed jobs immediately.")
+@click.option("--release", is_flag=True, help="Release the target's claimed jobs immediately.")
 @click.option("--list", "list_only", is_flag=True, help="List everything that is drained or paused.")
-def drain(wait: bool, hand_back: bool, list_only: bool, **candidates: str | None) -> None:
+def drain(wait: bool, release: bool, list_only: bool, **candidates: str | None) -> None:
     """Stop new claims for a principal, holder or project.
 
-    Running jobs continue. With --hand-back they return to the queue, and their former holders get an error on their
+    Running jobs continue. With --release they return to the queue, and their former holders get an error on their
     next call. Undo a drain with 'shampoo resume'.
     """
     if list_only:
-        if wait or hand_back or any(name is not None for name in candidates.values()):
+        if wait or release or any(name is not None for name in candidates.values()):
             raise click.UsageError("--list cannot be combined with other arguments.")
         with current().inspect() as queue:
             emit_list("targets", [{"type": target, "name": name} for target, name in _list_suspended(queue)])
@@ -117,7 +117,7 @@ def drain(wait: bool, hand_back: bool, list_only: bool, **candidates: str | None
     target, name = _select_target("CLIENT, --holder, --project", **candidates)
     with current().connect() as queue:
         result = {target: name, "drained": True, "changed": queue.ops.drain(target, name)}
-        result["handed_back"] = _release_claims(queue, target, name) if hand_back else 0
+        result["released"] = _release_claims(queue, target, name) if release else 0
         if wait:
             _wait_for_leases(queue, target, name)
         held = queue.ops.held_by(target, name)
@@ -130,7 +130,7 @@ def _release_claims(queue: Shampoo, target: str, name: str) -> int:
     total = 0
     while True:
         claims = queue.ops.held_by(target, name).claims
-        released = sum(queue.ops.hand_back(claim["job_id"], claim["fence"], f"{target} drained") for claim in claims)
+        released = sum(queue.ops.release(claim["job_id"], claim["fence"], f"{target} drained") for claim in claims)
         if not released:
             return total
         total += released
@@ -146,7 +146,7 @@ def _wait_for_leases(queue: Shampoo, target: str, name: str) -> None:
         if not deadlines:
             return
         count = render.pluralize(len(deadlines), "lease") + (" or more" if held.more else "")
-        message = f"waiting for {count}; the last expires at {max(deadlines)} unless renewed (see --hand-back)"
+        message = f"waiting for {count}; the last expires at {max(deadlines)} unless renewed (see --release)"
         if message != previous:
             streams.log(message)
             previous = message

@@ -656,7 +656,7 @@ class AsyncOps(Namespace[AsyncExecute]):
     drained = bind_async(Controls, Controls.drained)
     paused_kinds = bind_async(Controls, Controls.paused_kinds)
     held_by = bind_async(Controls, Controls.held_by)
-    hand_back = bind_async(Controls, Controls.hand_back)
+    release = bind_async(Controls, Controls.release)
 
     settings = bind_async(Settings, Settings.settings)
     change_setting = bind_async(Settings, Settings.change_setting)

@@ -642,7 +642,7 @@ class Ops(Namespace[SyncExecute]):
     drained = bind_sync(Controls, Controls.drained)
     paused_kinds = bind_sync(Controls, Controls.paused_kinds)
     held_by = bind_sync(Controls, Controls.held_by)
-    hand_back = bind_sync(Controls, Controls.hand_back)
+    release = bind_sync(Controls, Controls.release)
 
     settings = bind_sync(Settings, Settings.settings)
     change_setting = bind_sync(Settings, Settings.change_setting)

@@ -83,11 +83,11 @@ class Controls:
         _check_reason(reason, min_length=1)
         return _run_bulk([(job_id, self.cancel(job_id, reason)) for job_id in job_ids])
 
-    def hand_back(self, job_id: str, fence: int, reason: str = "") -> Operation[bool]:
+    def release(self, job_id: str, fence: int, reason: str = "") -> Operation[bool]:
         """Release a job on its owner's behalf, if ``fence`` still identifies the current claim."""
         try:
             yield from self._operator.run_script(
-                "job_hand_back", encode_id(job_id), check_fence(fence), _check_reason(reason)
+                "job_force_release", encode_id(job_id), check_fence(fence), _check_reason(reason)
             )
         except (JobNotClaimed, LeaseExpired, JobNotFound):
             return False

@@ -70,8 +70,8 @@ def test_drain_does_not_wait_for_expired_leases_but_hands_them_back(cli: Cli, cl
     clock.advance(61)
     waited = cli.run("drain", "--holder", "h", "--wait")
     assert (waited.err, waited.json["still_held"], waited.json["expired"]) == ("", 0, 1)
-    released = cli.done("drain", "--holder", "h", "--hand-back")
-    assert (released["handed_back"], released["expired"]) == (1, 0)
+    released = cli.done("drain", "--holder", "h", "--release")
+    assert (released["released"], released["expired"]) == (1, 0)
 
 
 def test_drain_wait_reports_the_lease_once(cli: Cli, clock: Clock) -> None:

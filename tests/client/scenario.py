@@ -257,8 +257,8 @@ def _pause_and_drain(record: Callable[..., Any], shampoo: Any, clock: Clock) -> 
     record(ops.resume_profile)
     held = record(c.job_claim, kind="held")
     record(ops.held_by, "principal", "c")
-    record(ops.hand_back, held.job_id, held.fence + 1)
-    record(ops.hand_back, held.job_id, held.fence, "enough")
+    record(ops.release, held.job_id, held.fence + 1)
+    record(ops.release, held.job_id, held.fence, "enough")
 
 
 def _use_helpers(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None:

@@ -119,7 +119,7 @@ def test_drain_targets_are_validated_and_limited(queue: Queue) -> None:
     assert ops.drain("project", "") is True
 
 
-def test_hand_back_requires_the_current_fence(queue: Queue, clock: Clock) -> None:
+def test_release_requires_the_current_fence(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     queue.create(conductor, 3, project=PROJECT)
     held = [worker.job_claim() for _ in range(2)]
@@ -129,9 +129,9 @@ def test_hand_back_requires_the_current_fence(queue: Queue, clock: Clock) -> Non
     listed = ops.held_by("principal", "w")
     claims, more = [(job["job_id"], job["fence"]) for job in listed.claims], listed.more
     assert (sorted(claims), more) == (sorted((str(claim.job_id), claim.fence) for claim in held), False)
-    assert ops.hand_back(str(other.job_id), 1) is False
-    assert [ops.hand_back(job_id, fence, "drained") for job_id, fence in claims] == [True, True]
-    assert [ops.hand_back(job_id, fence) for job_id, fence in claims] == [False, False]
+    assert ops.release(str(other.job_id), 1) is False
+    assert [ops.release(job_id, fence, "drained") for job_id, fence in claims] == [True, True]
+    assert [ops.release(job_id, fence) for job_id, fence in claims] == [False, False]
     assert ops.held_by("principal", "w").claims == ()
     assert {claim_id(conductor), claim_id(conductor)} == {claim.job_id for claim in held}
     event = queue.shampoo.history(str(held[0].job_id))[2]

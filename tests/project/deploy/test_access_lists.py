@@ -259,7 +259,7 @@ SCRIPT_CASES = {
     "drain_set": ScriptCase("operator", "holder,host,drained"),
     "job_cancel": ScriptCase("operator", "{job},reason", Scenario.create_jobs),
     "job_expire": ScriptCase("operator", "{job}", lose_index_entry),
-    "job_hand_back": ScriptCase("operator", "{job},", Scenario.claim_job),
+    "job_force_release": ScriptCase("operator", "{job},", Scenario.claim_job),
     "kind_limit": ScriptCase("operator", "k,1"),
     "kind_pause": ScriptCase("operator", "k,paused"),
     "principal_add": ScriptCase("operator", "new,0,p"),
@@ -286,7 +286,7 @@ def test_script_is_denied_before_any_write_or_runs_to_completion(server: Server,
     case.prepare(scenario)
     token = queue.shampoo.registry.issue_token("c")
     caller = str(tokens.read(token.token)) if case.caller == "token" else case.caller
-    fence = str(scenario.claim.fence) if name in ("job_hand_back", "job_renew") else ""
+    fence = str(scenario.claim.fence) if name in ("job_force_release", "job_renew") else ""
     arguments = case.arguments.format(**vars(scenario), new_id=uuid.uuid4(), token_id=token.token_id).split(",")
 
     def run_as(role: str, caller: str) -> None:
