@@ -31,10 +31,10 @@ function Counters.finished(queue, sign, bytes, state)
 end
 
 function Counters.flush(ctx, queue)
-  local key = ctx.prefix .. 'counts:' .. queue.project
-  if queue.jobs then
-    increment(key, 'jobs', queue.jobs)
-    increment(key, 'bytes', queue.bytes)
+  local key, jobs, bytes = ctx.prefix .. 'counts:' .. queue.project, queue.jobs, queue.bytes
+  if jobs then
+    try_call('HINCRBY', key, 'jobs', TEXT[jobs])
+    if bytes ~= 0 then try_call('HINCRBY', key, 'bytes', TEXT[bytes]) end
     queue.jobs, queue.bytes = nil, nil
   end
   if queue.finished then

@@ -10,7 +10,7 @@
 local Codec = require('lib.codec')
 local Events = require('lib.events')
 local Memo = require('lib.memo')
-local call, int, unpack = redis.call, Codec.int, unpack
+local call, format, int, unpack = redis.call, string.format, Codec.int, unpack
 local ESCAPED = Memo.new(Codec.escape)
 local PRIORITY_STEP = 2 ^ 45 -- 201 priorities of 2^45 positions each fit a double exactly
 local Queues = { PRIORITY_STEP = PRIORITY_STEP }
@@ -38,9 +38,6 @@ function Queues.next_score(ctx, priority)
   ctx.offset, ctx.offset_changed = ctx.offset + 1, true
   return Events.newest(ctx) + ctx.offset - (priority or 0) * PRIORITY_STEP
 end
-
--- The same for priority 0, right after a new event. This saves a write of `offset`.
-function Queues.event_score(ctx, event) return event + ctx.offset end
 
 function Queues.register(ctx, queue) call('ZADD', ctx.prefix .. 'queues', '0', queue.name) end
 
@@ -70,7 +67,7 @@ end
 
 -- Adds a job. The write is buffered until `flush`.
 function Queues.push(queue, job_id, score)
-  local text, pushed = int(score), queue.pushed
+  local text, pushed = format('%d', score), queue.pushed
   queue.wakeups = queue.wakeups + 1
   if not pushed then
     queue.pushed, queue.lowest_score = { text, job_id }, score

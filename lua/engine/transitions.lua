@@ -35,18 +35,18 @@ local function index_with_options(ctx, queue, job, event, options)
   end
 end
 
--- Returns false, and writes nothing, if the job exists.
+-- Returns false, and writes nothing, if the job exists. A plain job has no `options`.
 function Transitions.create(ctx, job_id, project, kind, payload, options)
   local key = ctx.prefix .. 'job:' .. job_id
   if call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload) == 0 and call('EXISTS', key) == 1 then return false end
-  Timers.promote(ctx)
+  if ctx.next_due <= ctx.now then Timers.promote(ctx) end
   local queue = Queues.get(ctx, project, kind)
   local event = Events.append(ctx, 'job.created', job_id, project, '', '')
   call('HSET', key, 'state', 'queued', 'project', project, 'kind', kind, 'last_event', event, 'bytes', TEXT[#payload],
     'created_at', ctx.now_text)
   Counters.stored(queue, 1, #payload)
-  if options == Options.NONE then
-    Queues.push(queue, job_id, Queues.event_score(ctx, event))
+  if not options then
+    Queues.push(queue, job_id, event + ctx.offset) -- the event makes this position new, so `offset` need not rise
   else
     index_with_options(ctx, queue, { id = job_id, key = key, priority = options.priority or 0 }, event, options)
   end

@@ -39,18 +39,20 @@ end
 
 -- Returns the effect and the job's ID, or nil and an error.
 local function create(ctx, job_id, project, kind, payload, encoded_options)
-  local options, problem = Options.decode(ctx, encoded_options)
-  if not options then return nil, problem end
+  local options, problem
+  if encoded_options ~= '' then options, problem = Options.decode(ctx, encoded_options) end
+  if problem then return nil, problem end
   if kind == '' or project == '*' then return nil, 'INVALID_ARGUMENT job' end
-  project, problem = authorize(ctx, project, options.lane_id, #payload)
+  project, problem = authorize(ctx, project, options and options.lane_id, #payload)
   if project and Transitions.create(ctx, job_id, project, kind, payload, options) then return 'written', job_id end
   -- A late retry must not report an error for a job that the first attempt created.
   if project or call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1 then return 'replayed', job_id end
   return nil, problem
 end
 
--- Returns the effect and the results.
+-- Returns the effect and the results, or nil and an error.
 local function create_all(ctx, args, first)
+  if not is_within_limits(args, first) then return nil, 'INVALID_ARGUMENT batch' end
   local effect, results = 'unchanged', {}
   for n = first, #args, ARGUMENTS_PER_JOB do
     local job_effect, result = create(ctx, unpack(args, n, n + ARGUMENTS_PER_JOB - 1))
@@ -62,12 +64,11 @@ end
 
 return Script.tool(Index.buffered(function(ctx, args, first)
   if ctx.replay then return { 'replayed', ctx.replay } end
-  if not is_within_limits(args, first) then return nil, 'INVALID_ARGUMENT batch' end
   local effect, result
-  if args[first + ARGUMENTS_PER_JOB] then
-    effect, result = create_all(ctx, args, first)
-  else
+  if #args - first + 1 == ARGUMENTS_PER_JOB and #args[first + PAYLOAD_OFFSET] <= Limits.batch_bytes then
     effect, result = create(ctx, unpack(args, first))
+  else
+    effect, result = create_all(ctx, args, first)
   end
   if not effect then return nil, result end
   if effect == 'written' then Idempotency.store(ctx, result) end

@@ -23,7 +23,7 @@ function Auth.principal(ctx, likely_project)
   local key = ctx.prefix .. 'principal:' .. ctx.actor
   local fields = call('HMGET', key, 'state', 'conductor', likely_project and 'grant:' .. likely_project or 'grant:*')
   ctx.principal_key, ctx.conductor = key, fields[2] == '1'
-  if likely_project then ctx.grants = { [likely_project] = fields[3] } else ctx.star = fields[3] end
+  if likely_project then ctx.granted_project = fields[3] and likely_project else ctx.star = fields[3] end
   return fields[1] == 'live'
 end
 
@@ -38,10 +38,15 @@ end
 
 -- Whether the principal has an explicit grant for the project. Star scope does not count.
 function Auth.granted(ctx, project)
-  local grants = ctx.grants
-  if grants and grants[project] ~= nil then return grants[project] end
+  if project == ctx.granted_project then return true end -- most calls concern one project, and need no table
+  if ctx.grants and ctx.grants[project] ~= nil then return ctx.grants[project] end
   local granted = call('HEXISTS', ctx.principal_key, 'grant:' .. project) == 1
-  if grants then grants[project] = granted else ctx.grants = { [project] = granted } end
+  if granted and not ctx.granted_project then
+    ctx.granted_project = project
+  else
+    ctx.grants = ctx.grants or {}
+    ctx.grants[project] = granted
+  end
   return granted
 end
 

@@ -1,4 +1,4 @@
--- The state of one call. Modules keep no state of their own, because a function library outlives the call.
+-- The state of one call. A function library outlives the call, so modules keep no state other than lib.memo.
 --
 -- Every script takes the profile's key, and five arguments before its own:
 --   identity    a client ID, an operator's name, or a token (see lib.auth)
@@ -31,7 +31,7 @@ function Context.open(keys, args)
     next_due = NUMBER[profile[2]] or NEVER, -- see engine.timers
     has_waiters = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see engine.waiters
     controls = profile[4] and read_controls(profile_key),
-    conductor = false, star = false, grants = false, -- see lib.auth
+    conductor = false, granted_project = false, principal_key = false, -- see lib.auth
   }
 end
 

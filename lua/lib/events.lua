@@ -11,10 +11,11 @@ local Events = {}
 
 -- Appends an event and returns its number as text. Further arguments are field names and values.
 function Events.append(ctx, name, entity_id, project, prev, claim, ...)
-  if not ctx.caller then ctx.caller = ctx.actor .. '\t' .. ctx.request_id .. '\t' .. ctx.holder end
-  ctx.newest_event = sub(call('XADD', ctx.history_key, '0-*', 'event', name, 'entity', entity_id, 'project', project,
-    'caller', ctx.caller, 'at', ctx.now_text, 'prev', prev, 'claim', claim, ...), 3)
-  return ctx.newest_event
+  local caller = ctx.caller or ctx.actor .. '\t' .. ctx.request_id .. '\t' .. ctx.holder
+  local number = sub(call('XADD', ctx.history_key, '0-*', 'event', name, 'entity', entity_id, 'project', project,
+    'caller', caller, 'at', ctx.now_text, 'prev', prev, 'claim', claim, ...), 3)
+  ctx.caller, ctx.newest_event = caller, number
+  return number
 end
 
 -- Returns the number of the newest event as text; '0' if there is none.

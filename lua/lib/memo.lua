@@ -11,7 +11,7 @@ function Memo.new(compute)
       size = 0
     end
     local value = compute(key)
-    cache[key], size = value, size + 1
+    if key == key then cache[key], size = value, size + 1 end -- NaN cannot be a key
     return value
   end
   return setmetatable({}, { __index = fill })

@@ -10,9 +10,8 @@ local reject = require('lib.codec').reject
 local FIRST = Context.FIRST_ARGUMENT
 local Script = {}
 
-local function respond(reply, problem) return reply or reject(problem) end
-
 local function writer(authenticate, body, options)
+  local run = options.batch and body or function(ctx, args) return body(ctx, unpack(args, FIRST)) end
   local project_position = options.project_argument and FIRST + options.project_argument - 1
   return function(keys, args)
     local ctx = Context.open(keys, args)
@@ -21,8 +20,8 @@ local function writer(authenticate, body, options)
     local replay, reused = Idempotency.lookup(ctx)
     if reused then return reject('REQUEST_ID_REUSED') end
     if replay then ctx.replay = replay end
-    if options.batch then return respond(body(ctx, args, FIRST)) end
-    return respond(body(ctx, unpack(args, FIRST)))
+    local reply, problem = run(ctx, args, FIRST)
+    return reply or reject(problem)
   end
 end
 
@@ -48,7 +47,8 @@ function Script.query(body)
     local ctx = Context.open(keys, args)
     local authenticated = args[FIRST] == 'operator' and Auth.operator(ctx) or Auth.principal(ctx)
     if not authenticated then return reject('UNAUTHENTICATED') end
-    return respond(body(ctx, unpack(args, FIRST + 1)))
+    local reply, problem = body(ctx, unpack(args, FIRST + 1))
+    return reply or reject(problem)
   end
 end
 
