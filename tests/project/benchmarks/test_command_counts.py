@@ -13,21 +13,21 @@ JOB: dict[str, Any] = {"kind": "build", "project": "web", "payload": "." * 100}
 
 # Includes the commands that scripts call. If a change adds commands, justify it with `make bench BENCH=cost`.
 EXPECTED = {
-    "create_many of 25": 114,
-    "job_create": 16,
+    "create_many of 25": 85,
+    "job_create": 13,
     "job_claim, nothing queued": 6,
-    "job_claim, any kind": 25,
-    "renew": 9,
-    "job_release": 15,
-    "job_claim": 24,
-    "job_complete": 15,
-    "claim_many of 20": 103,
-    "finish_many of 20": 73,
-    "lane_create": 21,
-    "lane_list of 1": 10,
-    "lane_set_state": 16,
-    "lane_review": 12,
-    "lane_merge": 10,
+    "job_claim, any kind": 17,
+    "renew": 8,
+    "job_release": 16,
+    "job_claim": 16,
+    "job_complete": 13,
+    "claim_many of 20": 93,
+    "finish_many of 20": 70,
+    "lane_create": 15,
+    "lane_list of 1": 11,
+    "lane_set_state": 15,
+    "lane_review": 9,
+    "lane_merge": 9,
 }
 
 
