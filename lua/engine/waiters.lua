@@ -32,7 +32,6 @@ function Waiters.remove(ctx, waiter)
       call('ZREM', ctx.prefix .. 'waiting:' .. kind, waiter .. ' ' .. client_id)
     end
     call('ZREM', ctx.prefix .. 'sleepers', waiter)
-    if call('EXISTS', ctx.prefix .. 'sleepers') == 0 then call('HDEL', ctx.profile_key, 'idle_until') end
     ctx.check_timer_polls = true
   end
   call('DEL', key)
@@ -73,7 +72,6 @@ function Waiters.register(ctx, waiter, kinds)
     call('HSET', key, 'client_id', ctx.actor, 'kinds', kind_list)
   else
     call('ZREM', ctx.prefix .. 'sleepers', waiter)
-    if call('EXISTS', ctx.prefix .. 'sleepers') == 0 then call('HDEL', ctx.profile_key, 'idle_until') end
     ctx.check_timer_polls = true
   end
   local poll_at = math.min(unassigned_poll(ctx) or math.huge, ctx.now + Limits.wait_poll)
@@ -136,11 +134,14 @@ end
 
 -- Wakes up to `count` waiters that may claim from a queue. Returns how many it woke.
 function Waiters.wake(ctx, project, kind, count)
-  if not ctx.has_waiters or Controls.is_drained(ctx, 'project', project) then return 0 end
+  if count <= 0 or not ctx.has_waiters or Controls.is_drained(ctx, 'project', project) then return 0 end
   ctx.wake_budget = ctx.wake_budget or { scans = MAX_SCANNED, wakeups = MAX_WOKEN }
   count = math.min(count, Controls.capacity(ctx, kind))
   local woken = wake_from(ctx, ctx.prefix .. 'waiting:' .. kind, project, kind, count)
-  return woken + wake_from(ctx, ctx.prefix .. 'waiting:', project, kind, count - woken)
+  woken = woken + wake_from(ctx, ctx.prefix .. 'waiting:', project, kind, count - woken)
+  -- If the last waiter has left, spare later calls the search.
+  if woken == 0 and call('EXISTS', ctx.prefix .. 'sleepers') == 0 then call('HDEL', ctx.profile_key, 'idle_until') end
+  return woken
 end
 
 local function wake_for_backlog(ctx, project, kind, count)

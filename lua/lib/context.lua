@@ -9,6 +9,7 @@ local Codec = require('lib.codec')
 local Memo = require('lib.memo')
 local call, format, NUMBER, NEVER = redis.call, string.format, Codec.NUMBER, math.huge
 local PREFIX = Memo.new(function(profile_key) return profile_key:sub(1, -#'profile' - 1) end)
+local HISTORY_KEY = Memo.new(function(prefix) return prefix .. 'history' end)
 local Context = { FIRST_ARGUMENT = 6 }
 
 -- `controls` marks a profile that has a pause, drain, limit or quota. Other profiles never pay for reading them.
@@ -24,7 +25,7 @@ function Context.open(keys, args)
   local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls')
   -- Some fields that other modules fill in are declared here: growing a table costs as much as a command.
   return {
-    prefix = prefix, profile_key = profile_key, history_key = prefix .. 'history',
+    prefix = prefix, profile_key = profile_key, history_key = HISTORY_KEY[prefix],
     now = now, now_text = format('%d', now),
     actor = args[1], holder = args[2], request_id = args[3], slot = args[4], digest = args[5],
     offset = NUMBER[profile[1]] or 0, -- see engine.queues

@@ -57,7 +57,19 @@ def test_waiting_changes_no_existing_data(queue: Queue, clock: Clock, conductor:
     waiters.wait("w", "one", "k", "l")
     waiters.leave("w", "one")
     after = queue.contents()
+    del after[queue.key("profile")][1]["idle_until"]
     assert {key: after[key] for key in before} == before
+
+
+def test_search_for_waiters_ends_after_the_last_one_left(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+) -> None:
+    waiters.wait("w", "one", "other")
+    conductor.job_create(kind="k", project=PROJECT)
+    assert queue.command("HEXISTS", queue.key("profile"), "idle_until")
+    waiters.leave("w", "one")
+    conductor.job_create(kind="k", project=PROJECT)
+    assert not queue.command("HEXISTS", queue.key("profile"), "idle_until")
 
 
 def test_disabled_caller_cannot_wait(queue: Queue, waiters: Waiters) -> None:

@@ -20,7 +20,8 @@ def run(benchmark: str, queue: str) -> None:
         ("peers", "shampoo", "drain/s"),
         ("latency", "shampoo-async", "p50 ms"),
         ("memory", "shampoo", "bytes per finished job"),
-        ("depth", "shampoo", "commands per job"),
+        ("depth", "shampoo", "instructions per job"),
+        ("cost", "shampoo", "instructions per job"),
     ],
 )
 def test_benchmark_prints_a_table(benchmark: str, queue: str, column: str, capsys: pytest.CaptureFixture[str]) -> None:
