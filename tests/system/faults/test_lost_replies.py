@@ -85,9 +85,11 @@ def test_reply_lost_while_reloading_the_library(
     write: Write, command: str, nth: int, scenario: Scenario, proxy: Proxy, session: Session
 ) -> None:
     write.prepare(scenario)
+    last_event = scenario.last_event_id()  # Reading it after the flush would load the library.
     scenario.queue.command("FUNCTION", "FLUSH")
     fault = proxy.plan(Kind.LOSE_REPLY, nth=nth, command=command)
-    check_applied_once(write, scenario, session, replayed=nth == 2)
+    check_result(write, scenario, write.run(session, scenario), replayed=nth == 2)
+    assert scenario.events_after(last_event) == write.events
     assert fault.triggered.is_set()
 
 
