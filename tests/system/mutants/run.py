@@ -58,8 +58,11 @@ def copy_repository(target: Path) -> None:
 
 def run_tests(root: Path, *tests: str) -> subprocess.CompletedProcess[str]:
     """Run pytest on the code in ``root`` instead of the installed package."""
-    argv = [sys.executable, "-m", "pytest", "-x", "--tb=short", "-p", "no:cacheprovider", *tests]
-    return subprocess.run(argv, cwd=root, env={**os.environ, "PYTHONPATH": str(root)}, capture_output=True, text=True)
+    # Startup takes longer than most tests, so skip unused plugins and let the mutants share the baseline's bytecode.
+    env = {**os.environ, "PYTHONPATH": str(root), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONDONTWRITEBYTECODE": ""}
+    plugins = ["-p", "no:cacheprovider", "-p", "timeout", "-p", "anyio"]
+    argv = [sys.executable, "-m", "pytest", "-x", "--tb=short", *plugins, *tests]
+    return subprocess.run(argv, cwd=root, env=env, capture_output=True, text=True)
 
 
 def check_mutant(pristine: Path, mutant: Mutant) -> str:

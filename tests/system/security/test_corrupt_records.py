@@ -35,7 +35,9 @@ def list_hashes(sample: SampleProfile) -> dict[str, list[str]]:
 def corrupt_and_use(sample: SampleProfile, rng: random.Random, family: str, field: str, value: str | bytes) -> None:
     """Overwrite a field (a random one if empty) of a random hash, then run every read command and every tool."""
     ids = {name: rng.choice(entry_ids) for name, entry_ids in list_hashes(sample).items()}
-    key = sample.key(family, *filter(None, [ids[family]]))
+    key = prefix(sample.queue.profile) + family
+    if not sample.command("EXISTS", key):  # an empty ID is either a singleton key or the untagged project
+        key += f":{ids[family]}"
     field = field or rng.choice(sorted(sample.command("HKEYS", key)))
     sample.command("HSET", key, field, value)
     edit = f"{family} {field!r} = {value[:40]!r}"
