@@ -8,7 +8,10 @@ function Codec.int(number) return format('%d', number) end
 
 -- Cached conversions, for values that recur, such as counts and settings. NUMBER is false for malformed text.
 Codec.TEXT = Memo.new(Codec.int)
-Codec.NUMBER = Memo.new(function(text) return tonumber(text) or false end)
+Codec.NUMBER = Memo.new(function(text)
+  local number = tonumber(text)
+  return number and math.abs(number) < math.huge and number or false -- a NaN could not be looked up in TEXT
+end)
 
 -- Escapes a key part that is followed by another, so that ('a:b', 'c') and ('a', 'b:c') get different keys.
 function Codec.escape(part)
