@@ -123,7 +123,7 @@ def test_truncated_file_restores_an_earlier_state_that_survives_the_next_crash(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("binary", ["redis"], indirect=True)
-def test_verify_detects_a_partial_transaction_replayed_by_redis(server: Server, cleanup: ExitStack) -> None:
+def test_doctor_detects_a_partial_transaction_replayed_by_redis(server: Server, cleanup: ExitStack) -> None:
     """Unless its file is rewritten after a crash, Redis merges a partial transaction with the next one."""
     scenario = Scenario(open_queue(server.url))  # Not audited afterwards, because the test corrupts it.
     shampoo = cleanup.enter_context(scenario.queue.shampoo)
@@ -131,9 +131,9 @@ def test_verify_detects_a_partial_transaction_replayed_by_redis(server: Server, 
     for offset in file.offsets_inside_transactions(5):
         file.crash_at(offset)
         server.start()
-        assert admin.verify(shampoo) == []
+        assert admin.doctor(shampoo) == []
         scenario.create_jobs()
         server.kill()
         server.start()
         assert scenario.queue.problems(), "this Redis discards partial transactions, so Server.revive is obsolete"
-        assert admin.verify(shampoo)
+        assert admin.doctor(shampoo)
