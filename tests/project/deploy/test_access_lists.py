@@ -7,7 +7,7 @@ role can do must show up as an edit here.
 from __future__ import annotations
 
 import asyncio
-import hashlib
+import re
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -59,17 +59,19 @@ SAMPLE_KEYS = PROFILE_KEYS | {
 DIRECTORIES = words("token-directory profile-directory")
 
 CLIENT_WRITES = words(
-    "profile history job jobs_of payload ready kinds projects projects_of turns exhausted damaged backlog running "
-    "waiting waiter wake watched lane lanes newest replay"
+    "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
+    "exhausted failed damaged grouped group_leases group_blocked unblocking counts running "
+    "waiting waiter wake sleepers lane lanes newest replay"
 )
 CLIENT_COMMANDS = words(
-    "exists get getrange hexists hget hgetall hlen hmget strlen xrange xrevrange zcard zcount zmscore zrange zrank "
-    "zscore blpop del hdel hincrby hset lpop lpush pexpire set xadd zadd zrem zremrangebyscore "
-    "evalsha info script|load time"
+    "exists get getrange hexists hget hgetall hkeys hlen hmget hrandfield scard srandmember strlen type "
+    "xlen xrange xrevrange zcard zcount zmscore zrange zrank zscore "
+    "blpop del hdel hincrby hset pexpire rpush sadd set setnx srem xadd zadd zrem zremrangebyrank "
+    "evalsha fcall info script|load time"
 )
-READER_COMMANDS = words("@read evalsha evalsha_ro info script|exists script|load time")
+READER_COMMANDS = words("@read evalsha fcall info script|load time")
 OPERATOR_COMMANDS = words(
-    "persist sadd srem unlink xtrim latency|history latency|latest memory|stats slowlog|get slowlog|len"
+    "persist unlink xtrim function|list latency|history latency|latest memory|stats slowlog|get slowlog|len"
 )
 EXPECTED = {
     "client": Permissions(
@@ -79,7 +81,7 @@ EXPECTED = {
     ),
     "read": Permissions(commands=READER_COMMANDS, readable=set(PROFILE_KEYS), writable=set()),
     "server": Permissions(
-        commands=CLIENT_COMMANDS | words("smembers type unlink xtrim"),
+        commands=CLIENT_COMMANDS | words("smembers unlink xtrim"),
         readable=(set(PROFILE_KEYS) - {"operators"}) | DIRECTORIES | {"session"},
         writable=CLIENT_WRITES | words("token carried checkpoint maintenance session"),
     ),
@@ -108,6 +110,14 @@ def scenario(server: Server) -> Iterator[Scenario]:
     server.call("FLUSHALL")
     with closing(open_queue(server.url, PROFILE)) as queue:
         yield Scenario(queue)
+
+
+@pytest.fixture(params=["functions", "evalsha"])
+def scripting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Force a load mode. With functions, roles use the library that `scenario` loaded as the administrator."""
+    request.getfixturevalue("scenario")
+    monkeypatch.setenv("SHAMPOO_SCRIPTING", request.param)
+    return str(request.param)
 
 
 # Commands and keys
@@ -198,7 +208,8 @@ def test_widened_or_narrowed_rule_is_detected(
 @pytest.mark.parametrize(("role", "profile"), [*((role, PROFILE) for role in ROLES), ("server", "-")])
 def test_role_can_declare_the_keys_used_in_a_cluster(server: Server, role: str, profile: str) -> None:
     declared = (f"shampoo:{{{profile}}}:profile", f"shampoo:{{{profile}}}:job:-")
-    assert server.call("ACL", "DRYRUN", role, "EVALSHA", "0" * 40, 2, *declared) == "OK"
+    for command in ("FCALL", "EVALSHA"):
+        assert server.call("ACL", "DRYRUN", role, command, "0" * 40, 2, *declared) == "OK"
 
 
 # Scripts
@@ -208,91 +219,85 @@ class ScriptCase(NamedTuple):
     """The least privileged role that may run a script, and a call that makes it write."""
 
     role: str
-    arguments: str  # comma-separated
+    arguments: str  # separated by "|"
     prepare: Callable[[Scenario], Any] = noop
     caller: str = "w"
 
 
 def corrupt_key_type(scenario: Scenario) -> None:
-    scenario.queue.command("SET", scenario.queue.key("kind", "x"), "1")
+    scenario.queue.command("SET", scenario.queue.key("damaged"), "1")
 
 
-def hold_maintenance_lock(scenario: Scenario) -> None:
-    scenario.queue.command("SET", scenario.queue.key("maintenance"), "u", "PX", "60000")
-
-
-def lose_index_entry(scenario: Scenario) -> None:
-    scenario.create_jobs()
-    scenario.queue.command("DEL", scenario.queue.key("ready", "p", "k"))
+def make_timer_due(scenario: Scenario) -> None:
+    scenario.queue.command("HSET", scenario.queue.key("profile"), "next_due", "1")
 
 
 def open_quorum(scenario: Scenario) -> None:
     scenario.quorum = scenario.queue.shampoo.registry.open_quorum("p", ["w"])
 
 
-EMPTY_SHA1 = hashlib.sha1(b"", usedforsecurity=False).hexdigest()
 BY_PRIVILEGE = ("read", "client", "server", "operator")
-WRITE_SCRIPTS = [name for name in scripts.names() if "flags=no-writes" not in scripts.script(name).text]
+WRITE_SCRIPTS = [name for name in scripts.names() if scripts.script(name).writes]
 SCRIPT_CASES = {
     "call_close": ScriptCase("client", ""),
-    "job_claim": ScriptCase("client", ",60000", Scenario.create_jobs),
-    "job_complete": ScriptCase("client", "{job},completed,", Scenario.claim_job),
-    "job_create": ScriptCase("client", "{new_id},k,x,p,,d", caller="c"),
-    "job_release": ScriptCase("client", "{job}", Scenario.claim_job),
-    "job_renew": ScriptCase("client", "{job},90000", Scenario.claim_job),
-    "job_wait": ScriptCase("client", "waiter,60000,none"),
-    "jobs_create": ScriptCase("client", "{new_id},k,x,p,,d,0,c", caller="c"),
-    "jobs_turn": ScriptCase("client", "k,60000,1,{job},completed,{claim.fence},,,0", Scenario.claim_job),
-    "lane_create": ScriptCase("client", "{new_id},{quorum},,,,,,,,d", caller="c"),
-    "lane_merge": ScriptCase("client", "{lane},conflicted,", Scenario.start_lane, caller="c"),
-    "lane_review": ScriptCase("client", "{lane},submit", Scenario.start_lane),
-    "lane_set_state": ScriptCase("client", "{lane},in_progress", Scenario.create_lane, caller="c"),
-    "history_trim": ScriptCase("server", "0,1,1,,0"),
-    "job_prune": ScriptCase("server", "0,1"),
-    "job_requeue": ScriptCase("server", "{job}", Scenario.fail_job, caller="token"),
-    "maintenance_end": ScriptCase("server", "u,1,1", hold_maintenance_lock),
-    "maintenance_leave": ScriptCase("server", "u", hold_maintenance_lock),
-    "maintenance_take": ScriptCase("server", "u,60000"),
+    "finish_and_claim": ScriptCase("client", "1|k|60000|||{job}|released|{claim.fence}||", Scenario.claim_job),
+    "job_create": ScriptCase("client", "{new_id}|p|k|x|", caller="c"),
+    "job_renew": ScriptCase("client", "{job}|{claim.fence}|90000", Scenario.claim_job),
+    "waiter_leave": ScriptCase("client", "waiter|interrupt"),
+    "waiter_poll": ScriptCase("client", "waiter|none"),
+    "lane_create": ScriptCase("client", "{new_id}|{quorum}|||||||", caller="c"),
+    "lane_merge": ScriptCase("client", "{lane}|conflicted|", Scenario.start_lane, caller="c"),
+    "lane_review": ScriptCase("client", "{lane}|submit", Scenario.start_lane),
+    "lane_set_state": ScriptCase("client", "{lane}|in_progress", Scenario.create_lane, caller="c"),
+    "history_trim": ScriptCase("server", "0|1"),
+    "job_prune": ScriptCase("server", "0|1"),
+    "job_requeue": ScriptCase("server", "{job}|", Scenario.fail_job, caller="token"),
+    "maintenance_lock": ScriptCase("server", "u|60000"),
     "token_revoke": ScriptCase("server", "{token_id}", caller="token"),
-    "doctor_clear": ScriptCase("operator", "kind:x,hash", corrupt_key_type),
-    "doctor_repair": ScriptCase("operator", f"0,{EMPTY_SHA1},reason,1,2,HSET,turns,q,1"),
-    "drain_set": ScriptCase("operator", "holder,host,drained"),
-    "job_cancel": ScriptCase("operator", "{job},reason", Scenario.create_jobs),
-    "job_expire": ScriptCase("operator", "{job}", lose_index_entry),
-    "job_force_release": ScriptCase("operator", "{job},", Scenario.claim_job),
-    "kind_limit": ScriptCase("operator", "k,1"),
-    "kind_pause": ScriptCase("operator", "k,paused"),
-    "principal_add": ScriptCase("operator", "new,0,p"),
-    "principal_grant": ScriptCase("operator", "w,new"),
-    "principal_revoke": ScriptCase("operator", "w,p"),
-    "principal_set_conductor": ScriptCase("operator", "w2,1"),
-    "principal_set_state": ScriptCase("operator", "w2,disabled"),
-    "profile_pause": ScriptCase("operator", "paused,reason"),
-    "profile_set": ScriptCase("operator", "max_jobs,10"),
-    "project_limit": ScriptCase("operator", "p,max_jobs,10"),
-    "quorum_add_participant": ScriptCase("operator", "{quorum},w2", open_quorum),
-    "quorum_close": ScriptCase("operator", "{quorum}"),
-    "quorum_open": ScriptCase("operator", "{new_id},p,d,w"),
-    "quorum_remove_participant": ScriptCase("operator", "{quorum},w", open_quorum),
+    "drain_set": ScriptCase("operator", "holder|host|drained"),
+    "job_cancel": ScriptCase("operator", "{job}|reason", Scenario.create_jobs),
+    "job_expire": ScriptCase("operator", "", make_timer_due),
+    "job_force_release": ScriptCase("operator", "{job}|{claim.fence}|", Scenario.claim_job),
+    "kind_set": ScriptCase("operator", "k|limit|1|"),
+    "member_add": ScriptCase("operator", "quorum|{quorum}|w2", open_quorum),
+    "member_remove": ScriptCase("operator", "quorum|{quorum}|w", open_quorum),
+    "principal_add": ScriptCase("operator", "new|0|p"),
+    "profile_pause": ScriptCase("operator", "paused|reason"),
+    "quorum_open": ScriptCase("operator", "{new_id}|p|w"),
+    "registry_set": ScriptCase("operator", "principal|w2|state|disabled"),
+    "repair": ScriptCase("operator", 'reason|["key", "damaged", "zset", ""]', corrupt_key_type),
+    "setting_set": ScriptCase("operator", "max_jobs|10|p"),
     "task_add": ScriptCase("operator", "new"),
-    "task_close": ScriptCase("operator", "new", lambda scenario: scenario.queue.shampoo.registry.add_task("new")),
-    "token_issue": ScriptCase("operator", f"{'A' * 12},w,tools,{'d' * 64},,,0"),
+    "token_issue": ScriptCase("operator", f"{'A' * 12}|w|tools|{'d' * 64}|||0"),
 }
 
 
+def test_roles_have_every_command_in_their_write_scripts(all_commands: dict[str, list[str]], server: Server) -> None:
+    """A command that is missing only on a rare path would leave a partial write."""
+    for name in WRITE_SCRIPTS:
+        literals = {word.lower() for word in re.findall(r"'([A-Z]+)'", scripts.script(name).text)}
+        used = {command: all_commands[command] for command in literals & all_commands.keys()}
+        replies = dry_run(server, SCRIPT_CASES[name].role, used).values()
+        assert [reply for reply in replies if "permissions to run" in reply] == [], name
+
+
 @pytest.mark.parametrize("name", WRITE_SCRIPTS)
-def test_script_is_denied_before_any_write_or_runs_to_completion(server: Server, scenario: Scenario, name: str) -> None:
+def test_script_is_denied_before_any_write_or_runs_to_completion(
+    server: Server, scenario: Scenario, scripting: str, name: str
+) -> None:
     case, queue = SCRIPT_CASES[name], scenario.queue
     case.prepare(scenario)
     token = queue.shampoo.registry.issue_token("c")
     caller = str(tokens.read(token.token)) if case.caller == "token" else case.caller
-    fence = str(scenario.claim.fence) if name in ("job_force_release", "job_renew") else ""
-    arguments = case.arguments.format(**vars(scenario), new_id=uuid.uuid4(), token_id=token.token_id).split(",")
+    arguments = case.arguments.format(**vars(scenario), new_id=uuid.uuid4(), token_id=token.token_id).split("|")
+    script = scripts.script(name)
+    command = ("FCALL", script.function) if scripting == "functions" else ("EVALSHA", script.sha)
+    server.call("SCRIPT", "LOAD", script.text)
 
     def run_as(role: str, caller: str) -> None:
-        header = (caller, "h", "~0123456789ab.0.1", "0123456789ab.0", "0" * 24, fence)
+        header = (caller, "h", "~0123456789ab.0.1", "0123456789ab.0", "0" * 24)
         with server.client(username=role, password=role) as client:
-            client.evalsha(client.script_load(scripts.script(name).text), 1, queue.key("profile"), *header, *arguments)
+            client.execute_command(*command, 1, queue.key("profile"), *header, *arguments)
 
     denied = [(role, caller) for role in BY_PRIVILEGE[: BY_PRIVILEGE.index(case.role)]]
     if case.caller == "token":
@@ -312,11 +317,42 @@ def test_script_is_denied_before_any_write_or_runs_to_completion(server: Server,
 
 
 @pytest.mark.parametrize("role", ["client", "server", "operator"])
+@pytest.mark.usefixtures("scripting")
 def test_role_can_call_every_tool(server: Server, urls: dict[str, str], scenario: Scenario, role: str) -> None:
     with assert_no_denials(server), Shampoo.connect(urls[role], profile=PROFILE) as shampoo:
         call_every_tool(Session(shampoo), scenario)
         assert not shampoo.client("w").claim_wait(timeout=0.05)
     assert scenario.queue.problems() == []
+
+
+@pytest.mark.usefixtures("scripting")
+@pytest.mark.parametrize("role", ["client", "server", "operator"])
+def test_role_can_use_groups_timers_waiters_and_controls(
+    server: Server, urls: dict[str, str], scenario: Scenario, role: str
+) -> None:
+    ops = scenario.queue.shampoo.ops
+    ops.limit_kind("k", 5)
+    ops.drain("holder", "other")
+    ops.change_setting("max_jobs", 100)
+    with assert_no_denials(server), Shampoo.connect(urls[role], profile=PROFILE) as shampoo:
+        conductor, worker = shampoo.client("c"), shampoo.client("w")
+        poll = scripts.script("waiter_poll").function
+        server.call("FCALL", poll, 1, scenario.queue.key("profile"), "w", "", "", "", "", "idle", "k")
+        conductor.create_many([{"kind": "k", "project": "p", "group": "g", "max_attempts": n} for n in (2, 1)])
+        assert server.call("EXISTS", scenario.queue.key("wake", "idle"))
+        worker.defer(worker.job_claim(), delay_seconds=0.02)
+        worker.release(worker.job_claim())  # exhausts the second job
+        worker.fail(worker.claim_wait(timeout=30))
+    assert scenario.queue.problems() == []
+
+
+@pytest.mark.usefixtures("scenario")
+@pytest.mark.parametrize("role", ROLES)
+def test_role_falls_back_to_evalsha_without_the_library(server: Server, urls: dict[str, str], role: str) -> None:
+    server.call("FUNCTION", "FLUSH")
+    with assert_no_denials(server, ignore="function|load"), Shampoo.connect(urls[role], profile=PROFILE) as shampoo:
+        shampoo.client("w").lane_list()
+    assert server.call("FUNCTION", "LIST") == []
 
 
 @pytest.mark.usefixtures("scenario")
@@ -329,8 +365,11 @@ def test_client_can_check_durability(server: Server, urls: dict[str, str]) -> No
 
 
 @pytest.mark.parametrize("role", ["read", "operator"])
+@pytest.mark.usefixtures("scripting")
 def test_role_can_run_inspection_commands(server: Server, urls: dict[str, str], scenario: Scenario, role: str) -> None:
     scenario.claim_job()
+    jobs = [{"kind": "k", "project": "p", "group": "g", "delay_seconds": delay} for delay in (0, 60)]
+    scenario.queue.shampoo.client("c").create_many(jobs)
     commands = [
         *("status", "who", "settings", "history", "export", "verify", "doctor", "explain --claim w", "drain --list"),
         *(f"{noun} list" for noun in ("job", "lane", "principal", "kind")),
@@ -343,18 +382,20 @@ def test_role_can_run_inspection_commands(server: Server, urls: dict[str, str], 
             assert result.status == 0, (command, result.err)
 
 
+@pytest.mark.usefixtures("scripting")
 def test_operator_can_run_maintenance_commands(server: Server, urls: dict[str, str], scenario: Scenario) -> None:
     scenario.fail_job()
     registry = scenario.queue.shampoo.registry
     scenario.queue.shampoo.ops.change_setting("keep_jobs", 0)
     revoke = f"token revoke -- {registry.issue_token('w').token_id}"
     with assert_no_denials(server):
-        for command in ("doctor --repair", "prune", "expire", "token issue w", revoke):
+        for command in ("doctor --repair", "prune", "expire", "scripts list", "token issue w", revoke):
             result = Cli(scenario.queue).run(*command.split(), env={"SHAMPOO_URL": urls["operator"]})
             assert result.status == 0, (command, result.err)
     assert "profile.pruned" in scenario.queue.events()
 
 
+@pytest.mark.usefixtures("scripting")
 def test_server_role_covers_api_metrics_sessions_and_pruning(
     server: Server, urls: dict[str, str], scenario: Scenario
 ) -> None:

@@ -24,7 +24,7 @@ def test_documented_commands_parse() -> None:
     lines = set(re.findall(r"(?:^|`|-- |^# +)shampoo ([^`>\n]+)", text, re.MULTILINE))
     assert len(lines) > 20
     for line in lines - {"work", "pump"}:  # mentioned in prose without their required arguments
-        parse_command(shlex.split(line.replace("NUMBER:LINK", f"1:{'0' * 40}"), comments=True))
+        parse_command(shlex.split(line, comments=True))
 
 
 @pytest.mark.parametrize("line", ["no-such-command", "principal add x --no-such-option"])
