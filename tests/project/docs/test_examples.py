@@ -34,7 +34,7 @@ def conductor(queue: Queue) -> Client:
     return queue.principal("conductor-1", "shop", conductor=True)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/how-to/connect.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/how-to/connect.md", "docs/how-to/job-options.md"])
 def test_program_prints_the_documented_output(page: str) -> None:
     (program,) = find_blocks(page, "python")
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)

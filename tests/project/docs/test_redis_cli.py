@@ -85,7 +85,7 @@ def test_examples_print_the_documented_output(tmp_path: Path) -> None:
             output = subprocess.check_output(["bash", "-euc", setup + commands], env=env, text=True, timeout=60)
             assert matches(expected, output), f"{commands}\nprinted\n{output}"
         assert [event.event for event in queue.shampoo.history(limit=1_000) if event["actor"] == "ada"] == [
-            *("job.failed", "job.requeued", "job.released", "holder.drained", "kind.limited", "principal.disabled"),
+            *("job.failed", "job.requeued", "job.released", "holder.drained", "kind.paused", "principal.disabled"),
             *("profile.paused", "profile.resumed"),
         ]
         assert queue.problems() == []
