@@ -12,7 +12,7 @@ local Findings = {
 function Findings.try(body, ...)
   local ok, result = pcall(body, ...)
   if ok then return result end
-  if not tostring(type(result) == 'table' and result.err or result):find('WRONGTYPE') then error(result) end
+  if not tostring(type(result) == 'table' and result.err or result):find('WRONGTYPE') then error(result, 0) end
   return -1
 end
 
