@@ -427,6 +427,7 @@ def test_missing_permission_is_not_mistaken_for_corruption(
     server: Server, urls: dict[str, str], scenario: Scenario
 ) -> None:
     scenario.create_jobs()
+    create_user(server, "client", read_rule("client", PROFILE).replace("~shampoo:{acl}:ready:*", ""))
     for arguments in ((scenario.job,), ("--claim", "w")):
         result = Cli(scenario.queue).run("explain", *arguments, env={"SHAMPOO_URL": urls["client"]})
         assert (result.status, result.out) == (3, b"")
