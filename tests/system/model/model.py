@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from tests.system.model.arguments import normalize_arguments
 from tests.system.model.jobs import Jobs
-from tests.system.model.registry import Fields, Rejected, require
+from tests.system.model.registry import Fields, Rejected, format_time, require
 
 IDEMPOTENCY_WINDOW_MS = 600_000
 
@@ -79,4 +79,5 @@ class Model(Jobs):
             current = job.is_running() and job.fence == fence
             if not (current and self.principal.covers(job.project)):
                 return Response({"claimed": False}, None, True)
+            result = result | {"lease_until": format_time(job.lease_until)}  # it may have been renewed
         return Response(result, fence, True)
