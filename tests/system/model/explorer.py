@@ -68,7 +68,7 @@ class Explorer:
         harness.compare_state()
         contents, before = harness.queue.contents(), self._observe()
         for step in list(self._steps(harness)):
-            may_update_indexes = step() == {"claimed": False} or step == harness.expire
+            may_update_indexes = step() in ({"claimed": False}, []) or step == harness.expire
             if self._observe() == before and not may_update_indexes:
                 harness.assert_equal(harness.queue.contents(), contents)  # rejections and no-ops write nothing
                 del harness.trace[len(checkpoint.trace) :]

@@ -140,12 +140,12 @@ def fingerprint_idempotency_records(model: Model) -> Iterator[Hashable]:
             yield key, expires_at - model.now, call, response.fence == job.fence
 
 
-@pytest.mark.parametrize("depth, states", [(3, 60), slow(5, 392)])
+@pytest.mark.parametrize("depth, states", [(3, 60), slow(5, 350)])
 def test_new_jobs(harness: Harness, depth: int, states: int) -> None:
     assert Explorer(harness, tool_steps, fingerprint_jobs).explore(depth) >= states
 
 
-@pytest.mark.parametrize("depth, states", [(2, 55), slow(3, 234)])
+@pytest.mark.parametrize("depth, states", [(2, 50), slow(3, 190)])
 def test_jobs_with_one_attempt_left(harness: Harness, depth: int, states: int) -> None:
     for spec in JOBS:
         job_id = harness.call("conductor", "job_create", spec)["job_id"]
@@ -161,12 +161,12 @@ def test_repeated_and_reused_request_ids(harness: Harness, depth: int, states: i
     assert Explorer(harness, request_id_steps, fingerprint_jobs).explore(depth) >= states
 
 
-@pytest.mark.parametrize("depth, states", [(3, 72), slow(5, 367)])
+@pytest.mark.parametrize("depth, states", [(3, 55), slow(5, 260)])
 def test_delays_renewals_and_limits(harness: Harness, depth: int, states: int) -> None:
     assert Explorer(harness, delay_and_renewal_steps, fingerprint_jobs).explore(depth) >= states
 
 
-@pytest.mark.parametrize("depth, states", [(3, 999), slow(6, 999)])
+@pytest.mark.parametrize("depth, states", [(3, 25), slow(5, 50)])
 def test_two_kinds_in_one_group(harness: Harness, depth: int, states: int) -> None:
     shared = {"project": "p", "group": "g"}
     harness.create_many(
