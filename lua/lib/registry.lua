@@ -50,7 +50,9 @@ local function member_field(record, member) return MEMBER_PREFIX[record.family] 
 
 function Registry.has_member(record, member) return call('HEXISTS', record.key, member_field(record, member)) == 1 end
 
-function Registry.count_members(record) return call('HLEN', record.key) - OWN_FIELDS end
+function Registry.count_members(record)
+  return call('HLEN', record.key) - OWN_FIELDS - call('HEXISTS', record.key, 'drained')
+end
 
 function Registry.add_member(ctx, record, member)
   if record.family == 'principal' then

@@ -196,3 +196,9 @@ def test_paused_profile_rejects_writes_and_serves_reads(queue: Queue, clock: Clo
     conductor.job_complete(job_id=str(claim.job_id), outcome="completed")
     assert claim_id(conductor) == other
     no_retries.close()
+
+
+def test_adding_a_drained_principal_again_changes_nothing(queue: Queue) -> None:
+    queue.shampoo.registry.add_principal("drained", grants=["p"])
+    queue.shampoo.ops.drain("principal", "drained")
+    assert queue.shampoo.registry.add_principal("drained", grants=["p"]) is False
