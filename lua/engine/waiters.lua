@@ -1,13 +1,14 @@
 -- Idle workers. Each blocks on a list of its own, and a script that makes a job claimable wakes one that may claim it.
 --
---   waiter:<waiter>   `client_id`, `kinds` (separated by tabs), and `woken`, the kind it was woken for
+--   waiter:<waiter>   `client_id`, `holder`, `kinds` (separated by tabs), and `woken`, the kind it was woken for
 --   waiting:<kind>    `<waiter> <client ID>` by the time its registration expires; the kind '' means any
 --   sleepers          waiters by the time of their next poll
 --   wake:<waiter>     notifications: 'work', or 'timer', which only asks the client to poll again
 --
 -- The profile's `idle_until` is when the last registration expires. Without it, no script looks for waiters.
 -- No script runs when a timer becomes due, so one waiter polls at that time, and a second a little later in case the
--- first has died. Any waiter will do, because its poll wakes the right ones. A missed wake-up lasts until the next poll.
+-- first has died. Any waiter will do, because its poll wakes the right ones.
+-- A missed wake-up delays a job until the next poll at most.
 local Controls = require('engine.controls')
 local Limits = require('limits')
 local Queues = require('engine.queues')
@@ -69,7 +70,7 @@ function Waiters.register(ctx, waiter, kinds)
   local is_new = client_id ~= ctx.actor or stored_kinds ~= kind_list
   if is_new then
     Waiters.remove(ctx, waiter)
-    call('HSET', key, 'client_id', ctx.actor, 'kinds', kind_list)
+    call('HSET', key, 'client_id', ctx.actor, 'holder', ctx.holder, 'kinds', kind_list)
   else
     call('ZREM', ctx.prefix .. 'sleepers', waiter)
     ctx.check_timer_polls = true
@@ -102,6 +103,11 @@ local function may_claim(ctx, client_id, project)
   return state == 'live' and (star or grant) and not Controls.is_drained(ctx, 'principal', client_id) or false
 end
 
+local function holder_is_drained(ctx, waiter)
+  local holder = ctx.controls and ctx.controls.drained and call('HGET', ctx.prefix .. 'waiter:' .. waiter, 'holder')
+  return holder and Controls.is_drained(ctx, 'holder', holder)
+end
+
 local function wake_one(ctx, waiter, kind)
   Waiters.remove(ctx, waiter)
   call('HSET', ctx.prefix .. 'waiter:' .. waiter, 'woken', kind)
@@ -118,7 +124,7 @@ local function wake_from(ctx, key, project, kind, count)
     for _, member in ipairs(page) do
       local waiter, client_id = member:match('^(%S*) ?(.*)$')
       if allowed[client_id] == nil then allowed[client_id] = may_claim(ctx, client_id, project) end
-      if allowed[client_id] then
+      if allowed[client_id] and not holder_is_drained(ctx, waiter) then
         call('ZREM', key, member) -- its hash, through which `remove` finds this entry, may have expired
         wake_one(ctx, waiter, kind)
         woken, budget.wakeups = woken + 1, budget.wakeups - 1

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from shampoo_queue import Client
+from shampoo_queue.operations.caller import CallHeader
 from shampoo_queue.operations.jobs import JobOutcome
 from tests.contract.helpers import PROJECT, rejected
 from tests.operations.waiters import POLL_MS, TTL_MS, Waiters
@@ -397,3 +398,12 @@ def test_resuming_wakes_one_waiter_per_job(queue: Queue, conductor: Client, wait
     else:
         ops.resume("project", PROJECT)
     assert sum(waiters.notifications(f"{n}") for n in range(7)) == 5
+
+
+def test_drained_holder_takes_no_wakeup(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
+    assert waiters.waits("w", "other")
+    clock.advance(1)
+    queue.run_script("waiter_poll", *CallHeader("w", "leaving"), "drained", "")
+    queue.shampoo.ops.drain("holder", "leaving")
+    queue.create(conductor, project=PROJECT)
+    assert waiters.notifications("other") == 1

@@ -624,7 +624,7 @@ def _check_waiters(keys: ProfileKeys) -> Iterator[str]:
     """Every waiter is a principal, and is indexed under exactly the kinds that it waits for."""
     registered = set()
     for waiter, fields in keys["waiter"].items():
-        if fields.keys() == {"client_id", "kinds"} and fields["client_id"] in keys["principal"]:
+        if fields.keys() == {"client_id", "holder", "kinds"} and fields["client_id"] in keys["principal"]:
             registered |= {(kind, f"{waiter} {fields['client_id']}") for kind in fields["kinds"].split("\t")}
         elif fields.keys() != {"woken"}:
             yield f"waiter {waiter} is {fields}"
