@@ -59,9 +59,10 @@ function Checks.profile(ctx)
   if due then Findings.expect_bound(ctx, HASH, key, 'next_due', math.max(due, ctx.now)) end
 end
 
+-- A repair gives each project a position of its own, because a claim's cursor would skip projects that share one.
 local function check_rotation(ctx, kind, project, has_work)
   local key = ctx.prefix .. 'rotation:' .. kind
-  local position = has_work and (tonumber(call('ZSCORE', key, project)) or 1)
+  local position = has_work and (tonumber(call('ZSCORE', key, project)) or ctx.repair and Queues.next_score(ctx) or 1)
   expect(ctx, ZSET, key, project, position)
   if position then Findings.expect_position(ctx, position) end
 end
@@ -132,7 +133,7 @@ function Checks.entry(ctx, family, id, name, index_type, member)
   if name == 'damaged' then return Checks.record(ctx, family, id) end
   local key, implied = ctx.prefix .. name, false
   local _, problem = list_entries(ctx, family, id, function(_, entry_key) implied = implied or entry_key == key end)
-  if problem then implied = not (name:find('^group_leases:') and call('ZSCORE', ctx.prefix .. 'damaged', id)) end
+  if problem then implied = not (name:find('^group_') and call('ZSCORE', ctx.prefix .. 'damaged', id)) end
   if not implied then expect(ctx, Findings[index_type:upper()], key, member, false) end
 end
 

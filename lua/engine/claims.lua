@@ -93,6 +93,7 @@ end
 --   claims     per job: `<job ID> <fence> <attempts> <lease_until>`, then its own `max_attempts` if it has one
 --   contents   per job: its kind and its payload
 --   more       whether other jobs may be claimable; if the batch is empty, the client must call again with `cursor`
+-- If it met corrupt jobs in the caller's queues, `quarantined` has their IDs, separated by spaces.
 function Claims.take(ctx, filter, lease_ms, count, cursor)
   Timers.promote(ctx)
   local batch = {

@@ -70,7 +70,10 @@ local function add_unfinished(ctx, job, add, queue)
   local lease_until = claimed and lease_end(ctx, job, leases)
   add(HASH, job.key, 'lease_until', lease_until)
   if lease_until then
-    if job.group then add(SET, Groups.key(ctx, 'group_leases', job.project, job.group), job.id, 1) end
+    if job.group then
+      add(SET, Groups.key(ctx, 'group_leases', job.project, job.group), job.id, 1)
+      add(HASH, Groups.slots_key(ctx, job.project), job.id, job.group)
+    end
     return add(ZSET, leases, job.id, lease_until)
   end
   local since = tonumber(job.ready_at or job.changed_at or job.created_at)

@@ -5,6 +5,7 @@
 --
 --   grouped:<project>:<kind>:<group>   waiting job IDs, scored as in the ready queue
 --   group_leases:<project>:<group>     the jobs that hold the group's slots
+--   group_slots:<project>              those jobs to their groups, to free the slot of a job whose hash is lost
 --   group_blocked:<project>:<group>    kinds that have no marker because the group was full, by their first job's score
 --   unblocking                         groups with more blocked kinds than one step handles, and where to continue
 local Codec = require('lib.codec')
@@ -15,6 +16,8 @@ local KINDS_PER_STEP = 16
 local Groups = { MARKER = '@' }
 
 function Groups.key(ctx, index, project, group) return ctx.prefix .. index .. ':' .. escape(project) .. ':' .. group end
+
+function Groups.slots_key(ctx, project) return ctx.prefix .. 'group_slots:' .. project end
 
 function Groups.queue_key(ctx, queue, group)
   return Groups.key(ctx, 'grouped', queue.project, escape(queue.kind) .. ':' .. group)
@@ -60,6 +63,7 @@ end
 -- Markers of the group's other kinds stay in their queues. The claim that meets one checks it again.
 function Groups.take_slot(ctx, project, group, job_id)
   call('SADD', Groups.key(ctx, 'group_leases', project, group), job_id)
+  call('HSET', Groups.slots_key(ctx, project), job_id, group)
 end
 
 -- Restores the markers of blocked kinds, in order. Returns whether some were left for `continue_unblocking`.
@@ -76,6 +80,7 @@ end
 
 -- Returns whether work was left for `continue_unblocking`.
 function Groups.free_slot(ctx, project, group, job_id)
+  call('HDEL', Groups.slots_key(ctx, project), job_id)
   local freed = call('SREM', Groups.key(ctx, 'group_leases', project, group), job_id) == 1
   return freed and unblock(ctx, project, group, '-inf')
 end

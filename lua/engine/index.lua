@@ -86,11 +86,8 @@ function Index.is_empty(ctx, queue)
   return (completed or '0') == '0' and (grouped or '0') == '0'
 end
 
--- Sets a corrupt job aside for `shampoo doctor`, so that it blocks no other job.
-function Index.quarantine(ctx, job_id)
-  call('ZADD', ctx.prefix .. 'damaged', ctx.now_text, job_id)
-  ctx.quarantined = ctx.quarantined and ctx.quarantined .. ' ' .. job_id or job_id
-end
+-- Lists a corrupt job for `shampoo doctor`. The caller removes it from its queue, so that it blocks no other job.
+function Index.quarantine(ctx, job_id) call('ZADD', ctx.prefix .. 'damaged', ctx.now_text, job_id) end
 
 local function flush_ended_leases(ctx, queue, index)
   local job_ids = queue[index]

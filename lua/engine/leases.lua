@@ -17,8 +17,9 @@ local Leases = {}
 local function is_count(text) return not text or #text < 16 and text:find('^%d+$') end
 
 -- A key of the wrong type is a corrupt job. Any other error, such as an ACL denial, fails the call.
+-- On fakeredis the error is not a Lua string.
 local function checked(reply)
-  if reply and reply.err and not reply.err:find('WRONGTYPE', 1, true) then error(reply) end
+  if reply and reply.err and not tostring(reply.err):find('WRONGTYPE', 1, true) then error(reply) end
   return reply
 end
 
@@ -51,6 +52,7 @@ local function lease(ctx, batch, queue, job_id)
   if not valid or attempts and not (is_count(attempts) and is_count(fence)
     and Index.has_attempts_left(attempts, max_attempts)) then
     call('ZREM', Queues.key(ctx, 'expired', queue), job_id)
+    batch.quarantined = batch.quarantined and batch.quarantined .. ' ' .. job_id or job_id
     return Index.quarantine(ctx, job_id)
   end
 

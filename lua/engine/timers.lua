@@ -36,13 +36,20 @@ local function find_due(ctx)
   return due, queues
 end
 
+-- Handles a timer whose job is unreadable or in another state. Such a job must not keep blocking its group.
+local function discard(ctx, timer, job)
+  local project = timer.queue.project
+  local group = timer.index ~= 'delayed' and call('HGET', Groups.slots_key(ctx, project), timer.job_id)
+  if group then Groups.free_slot(ctx, project, group, timer.job_id) end
+  if not job then Index.quarantine(ctx, timer.job_id) end
+end
+
 local function promote(ctx, timer)
   local queue, job = timer.queue, Records.read(ctx, timer.job_id)
   local key, is_lease = Queues.key(ctx, timer.index, queue), timer.index ~= 'delayed'
   call('ZREM', key, timer.job_id)
-  if not job then return Index.quarantine(ctx, timer.job_id) end
   -- The job's hash is the authority: a wrong index entry must never end a live lease.
-  if job.state ~= (is_lease and 'claimed' or 'queued') then return end
+  if not job or job.state ~= (is_lease and 'claimed' or 'queued') then return discard(ctx, timer, job) end
   if Records.has_live_lease(ctx, job) then return call('ZADD', key, job.lease_until, job.id) end
 
   call('HSET', job.key, 'ready_at', int(timer.at))

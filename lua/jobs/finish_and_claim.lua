@@ -109,7 +109,7 @@ local function finish_and_claim(ctx, args, first, count, kind, lease_ms, cursor,
   local claims = join(batch.claims)
   if claims ~= '' then effect, needs_record = 'written', true end
   if needs_record then Idempotency.store(ctx, results .. ';' .. claims) end
-  return { effect, results, claims, batch.contents, batch.more and 1 or 0, batch.cursor or '', ctx.quarantined or '' }
+  return { effect, results, claims, batch.contents, batch.more and 1 or 0, batch.cursor or '', batch.quarantined or '' }
 end
 
 return Script.tool(Index.buffered(function(ctx, args, first)

@@ -15,7 +15,7 @@ _TEMPORARY_FAMILIES = ("replay", "waiting", "waiter", "wake", "sleepers", "maint
 _JOB_INDEXES = ("ready", "delayed", "leases", "last_leases", "expired", "exhausted", "failed")
 # The family of the records that each index lists.
 _MEMBER_FAMILIES = {
-    **dict.fromkeys((*_JOB_INDEXES, "grouped", "group_leases", "damaged", "jobs_of"), "job"),
+    **dict.fromkeys((*_JOB_INDEXES, "grouped", "group_leases", "group_slots", "damaged", "jobs_of"), "job"),
     **{f"{family}s": family for family in ("lane", "principal", "quorum", "task", "token")},
     "joined": "quorum",
     "newest": "quorum",
@@ -80,7 +80,7 @@ def _entry_check(index: str, member: str) -> IndexCheck:
     else:
         entity = Entity(_MEMBER_FAMILIES[family], member)
     # A slot is freed even if its job is lost, because it blocks other jobs.
-    record = "" if family == "group_leases" else entity.key
+    record = "" if family in ("group_leases", "group_slots") else entity.key
     return IndexCheck(("entry", *entity, index, expected_type(index), member), record)
 
 

@@ -62,6 +62,7 @@ KEYS = (
     Key("damaged", "zset", (), "corrupt jobs, scored by when they were quarantined"),
     Key("grouped", "zset", (*_QUEUE, "group"), "a group's waiting jobs, scored as in `ready`"),
     Key("group_leases", "set", ("project", "group"), "the jobs that hold a group's slots"),
+    Key("group_slots", "hash", ("project",), "the group of each job that holds a slot"),
     Key("group_blocked", "zset", ("project", "group"), "kinds that have no marker in `ready` while the group is full"),
     Key("unblocking", "hash", (), "`<project>:<group>` to a cursor in `group_blocked`, while markers are restored"),
     Key(

@@ -28,6 +28,7 @@ REPAIRABLE = {
         "DEL ready:p:fetch",
         "DEL grouped:p:fetch:full; DEL grouped:p:fetch:free",
         "DEL group_leases:p:full",
+        "DEL group_slots:p",
         "DEL group_blocked:p:full",
         "HDEL profile next_due",
         "HDEL profile limited controls",

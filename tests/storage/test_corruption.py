@@ -1,5 +1,8 @@
 """Claims and reads cope with corrupt records and lost indexes. These tests depend on the key layout."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 import pytest
 
 from shampoo_queue import admin
@@ -7,6 +10,17 @@ from shampoo_queue.contract.errors import Internal
 from tests.contract.helpers import PROJECT, claim_all
 from tests.support.queue import Clock, Queue
 from tests.support.records import read_job
+
+
+@contextmanager
+def corrupted(queue: Queue, key: str, edit: str) -> Iterator[None]:
+    """Apply a command to a key. Afterwards, restore the key and repair the indexes."""
+    backup = queue.command("DUMP", key)
+    command, *arguments = edit.split()
+    queue.command(command, key, *arguments)
+    yield
+    queue.command("RESTORE", key, 0, backup, "REPLACE")
+    admin.doctor(queue.shampoo, repair=True)
 
 
 def test_event_ids_continue_after_the_profile_hash_is_lost(queue: Queue, clock: Clock) -> None:
@@ -108,3 +122,48 @@ def test_lost_index_hides_only_its_own_jobs(queue: Queue, clock: Clock, grant: s
     assert worker.job_claim(kind=kind).job_id == intact
     admin.doctor(queue.shampoo, repair=True)
     assert worker.job_claim().job_id == lost
+
+
+@pytest.mark.parametrize("edit", ["DEL", "SET text", "HSET state ?"])
+def test_corrupt_job_frees_its_group_slot_when_its_lease_expires(queue: Queue, clock: Clock, edit: str) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    damaged, waiting = (conductor.enqueue(kind="k", project=PROJECT, group="g").job_id for _ in range(2))
+    conductor.job_claim(lease_seconds=60)
+    with corrupted(queue, queue.key("job", damaged), edit):
+        assert not conductor.job_claim()
+        clock.advance(60)
+        claim = conductor.job_claim()
+        assert claim.job_id == waiting
+        conductor.job_complete(job_id=waiting, outcome="completed")
+    assert conductor.job_claim().job_id == damaged
+
+
+def test_claim_does_not_report_corrupt_jobs_outside_its_grants(queue: Queue, clock: Clock) -> None:
+    conductor, outsider = queue.principal("c", PROJECT, conductor=True), queue.principal("w", "other")
+    job_id = conductor.enqueue(kind="k", project=PROJECT, delay_seconds=1).job_id
+    with corrupted(queue, queue.key("job", job_id), "DEL"):
+        clock.advance(1)
+        assert outsider.job_claim().meta.damaged == ()
+
+
+@pytest.mark.parametrize("engine", ["embedded", "memory"], indirect=True)
+def test_claim_quarantines_a_payload_of_the_wrong_type(queue: Queue) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    damaged, intact = queue.create(conductor, 2, project=PROJECT)
+    key = queue.key("payload", damaged)
+    queue.command("DEL", key)
+    queue.command("RPUSH", key, "x")
+    claim = conductor.job_claim()
+    assert (claim.job_id, claim.meta.damaged) == (intact, (damaged,))
+    queue.command("SET", key, "")
+    admin.doctor(queue.shampoo, repair=True)
+
+
+def test_drained_projects_hide_no_work_in_a_rebuilt_rotation(queue: Queue, clock: Clock) -> None:
+    conductor = queue.principal("c", "a", "b", "c", conductor=True)
+    *_, (job_id,) = (queue.create(conductor, project=project) for project in "abc")
+    queue.command("DEL", queue.key("rotation", ""))
+    admin.doctor(queue.shampoo, repair=True)
+    for project in "ab":
+        queue.shampoo.ops.drain("project", project)
+    assert conductor.job_claim().job_id == job_id

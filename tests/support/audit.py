@@ -454,6 +454,7 @@ def _index_entries(job_id: str, job: Fields) -> Iterator[tuple[str, str, object]
         yield "leases" if attempts_left else "last_leases", queue, (job_id, _number(job["lease_until"]))
         if "group" in job:
             yield "group_leases", _join(project, job["group"]), job_id
+            yield "group_slots", project, (job_id, job["group"])
     elif not attempts_left:
         yield "exhausted", queue, (job_id, _number(job.get("ready_at" if state == "claimed" else "changed_at")))
     elif "due_at" in job:
@@ -474,6 +475,8 @@ def _check_jobs(keys: ProfileKeys) -> Iterator[str]:
             expected[family][rest].add(entry)
     for family in (*TIMER_INDEXES, "expired", "exhausted", "failed", "damaged", "group_leases", "queues"):
         yield from _compare(family, {rest: set(entries) for rest, entries in keys[family].items()}, expected[family])
+    slots = {project: set(groups.items()) for project, groups in keys["group_slots"].items()}
+    yield from _compare("group_slots", slots, expected["group_slots"])
     ready = {rest: {name for name, _ in zset if not name.startswith("@")} for rest, zset in keys["ready"].items()}
     yield from _compare("ready", ready, expected["ready"])
     yield from _compare("grouped", _members(keys, "grouped"), expected["grouped"])
