@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import socket
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
 import click
 
@@ -15,6 +15,7 @@ from shampoo_queue.cli.options import BaseCommand, Command, Group, SharedOption,
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
 from shampoo_queue.contract.schemas import non_null_schema
+from shampoo_queue.contract.strict_json import InvalidJson, load_object
 
 TOOLS = {tool.name: tool for tool in contract.TOOLS}
 # The potentially large arguments, for which "-" means stdin.
@@ -187,26 +188,9 @@ def _collect_arguments(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def _parse_object(text: str) -> dict[str, Any]:
-    """Parse a JSON object, rejecting the duplicate keys, NaN and Infinity that `json.loads` would accept."""
+    """Parse the value of `--args`."""
     try:
-        value = json.loads(text, object_pairs_hook=_build_object, parse_constant=_reject_constant, parse_int=parse_int)
-    except json.JSONDecodeError as error:
-        raise InvalidArgument(f"--args is not valid JSON: {error}") from None
-    except RecursionError:
-        raise InvalidArgument("--args is nested too deeply") from None
-    if not isinstance(value, dict):
-        raise InvalidArgument("--args must be a JSON object")
-    return value
-
-
-def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    result: dict[str, Any] = {}
-    for key, value in pairs:
-        if key in result:
-            raise InvalidArgument(f"--args has a duplicate key {contract.safe_name(key)}")
-        result[key] = value
-    return result
-
-
-def _reject_constant(constant: str) -> NoReturn:
-    raise InvalidArgument(f"--args is not valid JSON: {constant} is not allowed")
+        return load_object(text, parse_int)
+    except InvalidJson as error:
+        problem = error if error.key is None else f"duplicate key {contract.safe_name(error.key)}"
+        raise InvalidArgument(f"invalid --args: {problem}") from None

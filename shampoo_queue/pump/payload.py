@@ -7,10 +7,11 @@ Without ``body``, the payload itself is sent byte for byte.
 from __future__ import annotations
 
 import ipaddress
-import json
 import re
 from dataclasses import dataclass
-from typing import Any, NoReturn
+from typing import Any
+
+from shampoo_queue.contract.strict_json import InvalidJson, load_object
 
 METHODS = ("DELETE", "GET", "PATCH", "POST", "PUT")
 DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -80,36 +81,12 @@ def parse(payload: str) -> Delivery:
 
 
 def parse_json_object(text: str) -> dict[str, Any]:
-    """Parse a JSON object strictly, replacing every number with 0. Raises `BadPayload`."""
+    """Parse a JSON object strictly, replacing every integer with 0. Raises `BadPayload`."""
     try:
         # No caller uses numbers, and converting a huge one is slow or fails.
-        document = json.loads(
-            text,
-            object_pairs_hook=_reject_duplicates,
-            parse_constant=_reject_constant,
-            parse_int=_skip_number,
-            parse_float=_skip_number,
-        )
-    except (json.JSONDecodeError, RecursionError):
-        raise BadPayload("not a JSON document") from None
-    if not isinstance(document, dict):
-        raise BadPayload("not a JSON object")
-    return document
-
-
-def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    document = dict(pairs)
-    if len(document) != len(pairs):
-        raise BadPayload("duplicate key in a JSON object")
-    return document
-
-
-def _reject_constant(_: str) -> NoReturn:
-    raise BadPayload("NaN and Infinity are not JSON")
-
-
-def _skip_number(_: str) -> int:
-    return 0
+        return load_object(text, parse_int=lambda _digits: 0)
+    except InvalidJson as error:
+        raise BadPayload(str(error)) from None
 
 
 def _encode_body(body: str) -> bytes:

@@ -1,26 +1,22 @@
-"""A strict, bounded parser for untrusted JSON."""
+"""Parse untrusted request bodies, with limits on their depth and number of values."""
 
 from __future__ import annotations
 
-import json
 import re
-from typing import Any, NoReturn
+from typing import Any
 
 from shampoo_queue.contract.errors import BadRequest
+from shampoo_queue.contract.strict_json import InvalidJson, load_object
 
 _MAX_DEPTH = 64
 _MAX_DIGITS = 1_000
 _MAX_STRUCTURE_BYTES = 64 * 1024
-_TOO_DEEP = f"the body is nested more than {_MAX_DEPTH} levels deep"
 # An unterminated string matches to the end of the input, which keeps the scan linear.
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+\\?+"?+', re.DOTALL)
 
 
 def parse_object(body: bytes) -> dict[str, Any]:
     """Parse a UTF-8 JSON object.
-
-    This uses the standard library because orjson rejects escaped lone surrogates, which must reach argument validation
-    to be reported as ``invalid_argument``.
 
     Raises:
         BadRequest: The body is not a JSON object, has duplicate keys, or exceeds a limit. The message never quotes it.
@@ -36,13 +32,9 @@ def parse_object(body: bytes) -> dict[str, Any]:
     if text.startswith("\ufeff"):
         raise BadRequest("the body begins with a byte order mark")
     try:
-        document = _DECODER.decode(text)
-    except RecursionError:
-        raise BadRequest(_TOO_DEEP) from None
-    except ValueError:
-        raise BadRequest("the body is not JSON") from None
-    if not isinstance(document, dict):
-        raise BadRequest("the body is not a JSON object")
+        document = load_object(text, _parse_int)
+    except InvalidJson as error:
+        raise BadRequest(f"invalid body: {error}") from None
     _check_depth(document)
     return document
 
@@ -56,27 +48,13 @@ def _has_too_many_values(body: bytes) -> bool:
 
 def _check_depth(container: dict[str, Any] | list[Any], depth: int = 1) -> None:
     if depth > _MAX_DEPTH:
-        raise BadRequest(_TOO_DEEP)
+        raise BadRequest(f"invalid body: nested too deeply (over {_MAX_DEPTH} levels)")
     for value in container.values() if isinstance(container, dict) else container:
         if isinstance(value, dict | list):
             _check_depth(value, depth + 1)
-
-
-def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    result = dict(pairs)
-    if len(result) != len(pairs):
-        raise BadRequest("an object has a duplicate key")
-    return result
-
-
-def _reject_constant(_name: str) -> NoReturn:
-    raise BadRequest("NaN and Infinity are not JSON")
 
 
 def _parse_int(digits: str) -> int:
     if len(digits) > _MAX_DIGITS:
         raise BadRequest(f"a number exceeds {_MAX_DIGITS:,} digits")
     return int(digits)
-
-
-_DECODER = json.JSONDecoder(object_pairs_hook=_build_object, parse_constant=_reject_constant, parse_int=_parse_int)

@@ -213,11 +213,11 @@ def test_args_size_limit(cli: Cli) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("", "not valid JSON"),
-        ("{} {}", "not valid JSON"),
-        ("[]", "must be a JSON object"),
+        ("", "not a JSON document"),
+        ("{} {}", "not a JSON document"),
+        ("[]", "not a JSON object"),
         ('{"kind":"k","kind":"k"}', "duplicate key 'kind'"),
-        ('{"kind":NaN}', "NaN is not allowed"),
+        ('{"kind":NaN}', "NaN and Infinity"),
         ('{"kind":"\\ud800"}', "kind must"),
         ('{"\\ud800":"x"}', "'?'"),
         ('{"lease_seconds":"300"}', "lease_seconds must"),

@@ -20,13 +20,23 @@ VALUES = st.recursive(
 INVALID = {
     "empty": [b""],
     "not a JSON object": [b"null", b"[]", b'"x"', b"5"],
-    "not JSON": [b" ", b'{"a":', b"{'a':1}", b'{"a":1,}', b"{}{}", b"{}\0", b"{\0}\0", b'{"a":"\n"}', b'{"a":03}'],
+    "not a JSON document": [
+        b" ",
+        b'{"a":',
+        b"{'a':1}",
+        b'{"a":1,}',
+        b"{}{}",
+        b"{}\0",
+        b"{\0}\0",
+        b'{"a":"\n"}',
+        b'{"a":03}',
+    ],
     "duplicate key": [b'{"k":1,"k":2}', b'{"k":1,"\\u006b":2}', b'{"x":{"a":1,"a":1}}'],
     "NaN and Infinity": [b'{"a":NaN}', b'{"a":Infinity}', b'{"a":-Infinity}'],
     "byte order mark": [b"\xef\xbb\xbf{}"],
     "not UTF-8": ["{}".encode("utf-16"), b'{"a":"\xff"}', b'{"a":"\xed\xa0\x80"}', b'{"a":"\xc0\xaf"}'],
     "digits": [b'{"a":' + b"1" * 1_001 + b"}", b'{"a":-' + b"1" * 5_000 + b"}"],
-    "levels deep": [b'{"x":' * 64 + b"{}" + b"}" * 64, b'{"x":' + b"[" * 30_000 + b"]" * 30_000 + b"}"],
+    "nested too deeply": [b'{"x":' * 64 + b"{}" + b"}" * 64, b'{"x":' + b"[" * 30_000 + b"]" * 30_000 + b"}"],
     "outside of its strings": [b'{"a":[' + b"[]," * 30_000 + b"1]}", b'{"a":' + b'""' * 40_000],
 }
 
