@@ -23,8 +23,8 @@ return Script.operator(Index.buffered(function(ctx, target, name, state)
   if (drained and true) == drain then return { 'unchanged' } end
   if drain and call('HLEN', index) >= Limits.drained then return nil, 'LIMIT_REACHED' end
 
-  local project = target == 'project' and name
-  local event = Events.record(ctx, target .. (drain and '.drained' or '.resumed'), name, { project = project, prev = prev })
+  local project, verb = target == 'project' and name, drain and '.drained' or '.resumed'
+  local event = Events.record(ctx, target .. verb, name, { project = project, prev = prev })
   call('HSET', key, 'last_event', event)
   if drain then
     call('HSET', key, 'drained', '1')

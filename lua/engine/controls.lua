@@ -60,7 +60,8 @@ end
 
 -- A project's own quota overrides the profile's.
 local function remaining_quota(ctx, project)
-  local payload_max, max_jobs, max_bytes = unpack(call('HMGET', ctx.profile_key, 'payload_max', 'max_jobs', 'max_bytes'))
+  local payload_max, max_jobs, max_bytes =
+    unpack(call('HMGET', ctx.profile_key, 'payload_max', 'max_jobs', 'max_bytes'))
   local own_jobs, own_bytes = unpack(call('HMGET', ctx.prefix .. 'project:' .. project, 'max_jobs', 'max_bytes'))
   local jobs, bytes = Counters.backlog(ctx, project)
   return {

@@ -111,7 +111,7 @@ function Expected.quorum(ctx, quorum, add)
   add_to_listing(ctx, quorum, add, 'quorums')
   local newest = 0
   for _, state in ipairs(Lanes.STATES) do
-    local last = call('ZRANGE', ctx.prefix .. 'lanes:' .. state .. ':quorum:' .. quorum.id, '-1', '-1', 'WITHSCORES')
+    local last = call('ZRANGE', Lanes.index_key(ctx, state, 'quorum', quorum.id), '-1', '-1', 'WITHSCORES')
     newest = math.max(newest, tonumber(last[2] or 0))
   end
   if newest > 0 then add(ZSET, ctx.prefix .. 'newest', quorum.id, newest) end

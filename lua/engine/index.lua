@@ -71,7 +71,9 @@ end
 function Index.remove(ctx, queue, job)
   if job.state == 'claimed' and job.lease_until then return remove_lease(ctx, queue, job) end
   if job.group then Groups.remove(ctx, queue, job.group, job.id) else Queues.remove(ctx, queue, job.id) end
-  for _, index in ipairs({ 'delayed', 'expired', 'exhausted' }) do call('ZREM', Queues.key(ctx, index, queue), job.id) end
+  for _, index in ipairs({ 'delayed', 'expired', 'exhausted' }) do
+    call('ZREM', Queues.key(ctx, index, queue), job.id)
+  end
   call('ZREM', ctx.prefix .. 'damaged', job.id)
   call('HDEL', job.key, 'due_at')
 end

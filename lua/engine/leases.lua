@@ -33,10 +33,10 @@ end
 
 -- Records the takeover of an expired lease, and returns the number of the claim's event.
 local function record_takeover(ctx, queue, job, claim)
-  local project = queue.project
-  local prev = Events.record(ctx, 'job.reclaimed', job.id, { project = project, prev = job.last_event, reason = job.owner })
+  local fields = { project = queue.project, prev = job.last_event, reason = job.owner }
+  local prev = Events.record(ctx, 'job.reclaimed', job.id, fields)
   call('ZREM', Queues.key(ctx, 'expired', queue), job.id)
-  return Events.append(ctx, 'job.claimed', job.id, project, prev, claim, 'from', 'claimed')
+  return Events.append(ctx, 'job.claimed', job.id, queue.project, prev, claim, 'from', 'claimed')
 end
 
 -- Claims one job. Returns the index for its lease, or nil if the job is corrupt or should not have been in the queue.

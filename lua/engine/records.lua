@@ -26,7 +26,9 @@ function Records.read_visible(ctx, job_id)
   return Auth.covers(ctx, job and job.project or '') and job or nil
 end
 
-function Records.has_live_lease(ctx, job) return job.state == 'claimed' and (tonumber(job.lease_until) or 0) > ctx.now end
+function Records.has_live_lease(ctx, job)
+  return job.state == 'claimed' and (tonumber(job.lease_until) or 0) > ctx.now
+end
 
 function Records.is_finished(job) return job.state == 'completed' or job.state == 'failed' end
 

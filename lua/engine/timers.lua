@@ -19,7 +19,8 @@ local function first_score(key) return tonumber(call('ZRANGE', key, '0', '0', 'W
 -- Returns up to MAX_PROMOTED due timers, earliest first, and the queues that were checked.
 local function find_due(ctx)
   local due, queues = {}, {}
-  for _, name in ipairs(call('ZRANGE', ctx.prefix .. 'timers', '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, MAX_PROMOTED)) do
+  local names = call('ZRANGE', ctx.prefix .. 'timers', '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, MAX_PROMOTED)
+  for _, name in ipairs(names) do
     local queue = Queues.get(ctx, Codec.split(name))
     if queue.name ~= name then call('ZREM', ctx.prefix .. 'timers', name) end -- malformed; it would stay due forever
     queues[#queues + 1] = queue

@@ -78,7 +78,9 @@ local function return_to_queue(ctx, job, event_name, attempts, options)
 end
 
 -- Returns a claimed job to the queue. The attempt stays used.
-function Transitions.release(ctx, job, options) return_to_queue(ctx, job, 'job.released', job.attempts or '0', options) end
+function Transitions.release(ctx, job, options)
+  return_to_queue(ctx, job, 'job.released', job.attempts or '0', options)
+end
 
 -- Returns a claimed job to the queue and refunds the attempt.
 function Transitions.defer(ctx, job, options)

@@ -105,7 +105,8 @@ local function finish_and_claim(ctx, args, first, count, kind, lease_ms, cursor,
   local effect, results, needs_record = finish_all(ctx, args, first)
   Index.flush(ctx)
   if waiter ~= '' then kind = Waiters.take_wakeup(ctx, waiter) end
-  local batch = kind and Claims.take(ctx, kind, lease_ms, count, cursor ~= '' and cursor) or { claims = {}, contents = {} }
+  local batch = kind and Claims.take(ctx, kind, lease_ms, count, cursor ~= '' and cursor)
+    or { claims = {}, contents = {} }
   local claims = join(batch.claims)
   if claims ~= '' then effect, needs_record = 'written', true end
   if needs_record then Idempotency.store(ctx, results .. ';' .. claims) end

@@ -4,6 +4,7 @@
 -- Reply:     time, next cursor ('' at the end), stream entries
 -- Errors:    JOB_NOT_FOUND, UNKNOWN_LANE
 -- Cost:      O(log N) per event, for at most MAX_EVENTS
+local Context = require('lib.context')
 local History = require('lib.history')
 local Lanes = require('lib.lanes')
 local Script = require('lib.script')
@@ -20,7 +21,7 @@ local function chain_heads(ctx, entity_type, entity_id, cursor)
   for n, name in ipairs(entity_type == '' and TYPES or { entity_type }) do
     keys[n] = ctx.prefix .. name .. ':' .. entity_id
   end
-  if entity_type == '' and entity_id == ctx.prefix:match('{(.*)}') then keys[#keys + 1] = ctx.profile_key end
+  if entity_type == '' and entity_id == Context.profile_name(ctx) then keys[#keys + 1] = ctx.profile_key end
   for _, key in ipairs(keys) do heads[#heads + 1] = redis.call('HGET', key, 'last_event') or nil end
   return heads
 end
