@@ -24,7 +24,7 @@ _BITMAP_CHUNK = 1024
 
 
 def read_counters(scanner: Scanner) -> bool:
-    """Read a page of counters. Jobs are scanned afterwards, so that the scan meets every job that these include."""
+    """Save a page of `counts:<project>` hashes. This precedes `recount`, so its SCAN finds every job they count."""
     state = scanner.state
     if state.key_cursor is None:
         newest, offset, guard = scanner.read(NEWEST_EVENT, _OFFSET, _GUARD)
@@ -60,6 +60,7 @@ def recount(scanner: Scanner) -> bool:
 
 
 def _count_job(count: JobCount, name: str) -> Check:
+    """Add a job to the recount, in the state it had when its project's counters were read."""
     (job,) = yield [("HMGET", name, "state", "last_event", "project", "kind", "bytes")]
     state, last_event, project, kind, size = (value or "" for value in job)
     counters, number = key("counts", project), to_int(last_event)
@@ -79,6 +80,7 @@ def _count_job(count: JobCount, name: str) -> Check:
 
 
 def _count_group(count: JobCount, name: str) -> Check:
+    """Add a group's waiting jobs and its marker to the recount."""
     _, (project, kind, group) = split_key(name)
     size, marker = yield [("ZCARD", name), ("ZSCORE", key("ready", project, kind), f"@{group}")]
     if name not in count.seen_groups:

@@ -19,7 +19,7 @@ _OLDEST_EVENT = ("XRANGE", "history", "-", "+", "COUNT", "1")
 
 
 def find_bounds(scanner: Scanner) -> bool:
-    """Fix the range of events that this pass reads, and check the progress of retention against it."""
+    """Choose the range of events to scan, and check that the profile's `pruned` and `checkpoint` agree with it."""
     history = scanner.state.history
     oldest, newest, (checkpoint, pruned), *in_use = scanner.read(
         _OLDEST_EVENT,
@@ -88,7 +88,7 @@ def _check_entry(scanner: Scanner, entry: Any) -> StoredEvent | None:
 
 
 def scan_absent_records(scanner: Scanner) -> bool:
-    """Check a page of the entities that had no record after their latest event."""
+    """Recheck a page of the entities whose record was missing during `scan_events`, and report the lost ones."""
     pending = scanner.state.history.without_record
     numbers = [pending.pop() for _ in range(min(len(pending), EVENTS_PER_PAGE))]
     scanner.run(map(RecordChecker(scanner).check_absent, numbers))

@@ -34,7 +34,7 @@ class Replayed(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class _Snapshot:
-    """A record, empty if it does not exist, and how far retention had come when it was read."""
+    """An entity's hash (empty if missing), read atomically with the last trimmed and pruned event numbers."""
 
     record: dict[str, str]
     trimmed_to: int
@@ -61,7 +61,7 @@ class RecordChecker:
                 del cache[entity_id]
 
     def check_events(self, entity: Entity, events: list[StoredEvent]) -> Check:
-        """Check an entity's next events against its earlier ones, and its record against the result."""
+        """Replay an entity's events from this page, report contradictions, and compare the result with its record."""
         cache = self._scanner.replayed[entity.family]
         fields, missing_event = cache.pop(entity.id, None), ""
         if fields is None:
@@ -89,6 +89,7 @@ class RecordChecker:
     def _apply(
         self, entity: Entity, fields: Fields | None, events: list[StoredEvent]
     ) -> tuple[Fields | None, list[Finding]]:
+        """Fold events into ``fields`` and collect contradictions. The fields are None after a gap in the history."""
         findings: list[Finding] = []
         for event in events:
             if fields and int(fields["last_event"]) >= int(event["number"]):
@@ -102,7 +103,7 @@ class RecordChecker:
         return fields, findings
 
     def check_absent(self, number: int) -> Check:
-        """Decide whether the entity whose latest event is ``number``, and which had no record, is lost."""
+        """Report the entity of event ``number`` as lost, unless its record exists now or may have been pruned."""
         (entries,) = yield [event_read(number)]
         event = parse_event(entries[0]) if entries else None
         if event is None:
@@ -127,7 +128,7 @@ class RecordChecker:
         return [] if current != raw or snapshot.may_be_pruned(entity, fields.get("state"), number) else [_lost(entity)]
 
     def _check_record(self, entity: Entity, number: int, fields: Fields | None, snapshot: _Snapshot) -> Check:
-        """Compare a record with its fields as of event ``number``, unless it has a later event."""
+        """Compare a record with ``fields``, replayed up to event ``number``. Skip it if it has changed since."""
         last_event = snapshot.record.get("last_event")
         if last_event != str(number):
             if to_int(last_event) > number and (yield from _has_event(entity, last_event, self._state)):
@@ -172,7 +173,10 @@ def check_has_history(entity: Entity, state: ScanState) -> Check:
 
 
 def _has_event(entity: Entity, last_event: str | None, state: ScanState) -> Reading[bool]:
-    """Return whether a record's ``last_event`` is its own. One that changes meanwhile or lies in a gap passes."""
+    """Return whether the event ``last_event`` belongs to this entity.
+
+    Also true if that cannot be decided, because the record has changed or the event was already reported as missing.
+    """
     current, entries, checkpoint = yield [
         ("HGET", entity.key, "last_event"),
         event_read(to_int(last_event)),

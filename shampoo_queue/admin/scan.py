@@ -31,7 +31,10 @@ _SCAN_COMMANDS = {"zset": "ZSCAN", "hash": "HSCAN", "set": "SSCAN"}
 
 
 class IndexCheck(NamedTuple):
-    """A check from lua/engine/checks.lua with its arguments, and the key of the record that its fixes would follow."""
+    """A check from lua/engine/checks.lua.
+
+    ``request`` is its name and arguments. Its fixes are withheld if the key ``record`` is known to be lost or edited.
+    """
 
     request: tuple[str, ...]
     record: str = ""
@@ -145,7 +148,7 @@ class Scanner:
             self.check_batch(batch)
 
     def check_batch(self, checks: list[IndexCheck]) -> str:
-        """Like `check_indexes`, for one call. Return the number of the repair's event, or "" if there is none."""
+        """Run index checks in one script call. Return the number of the `profile.repaired` event, or "" if none."""
         to_repair: dict[str, list[Finding]] = {}
         for check, rows in zip(checks, self.read(*(check.request for check in checks)), strict=True):
             for row in () if rows == WRONG_TYPE else rows:
@@ -165,7 +168,7 @@ class Scanner:
         return Finding(code, key, message, fix, advice="" if fix else RESTORE)
 
     def _repair(self, findings: dict[str, list[Finding]]) -> str:
-        """Run checks again with their fixes. A finding that has gone away in the meantime is dropped."""
+        """Apply the fixes for findings, grouped by their encoded check. Drop those that no longer reproduce."""
         reasons = dict.fromkeys(f"{finding.key}: {finding.code}" for group in findings.values() for finding in group)
         reason = "; ".join(reasons)[:_MAX_REASON_LENGTH]
         _, result = self.queue.execute(self.queue.operator.run_script("repair", reason, *findings))

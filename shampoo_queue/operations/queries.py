@@ -259,7 +259,10 @@ def _read_by_event(scope: Scope, filters: str, cursor: str, count: int) -> Opera
 
 
 def _read_by_status(scope: Scope, filters: str, direction: int, cursor: str, count: int) -> Operation[Page[_Match]]:
-    """Merge the next jobs of every page of queues, as far as all of those have been read."""
+    """Read the next jobs from each page of queues, and merge them in index order.
+
+    The result ends at the first cursor of any page, because that page may have unread jobs beyond it.
+    """
     pages: list[Page[_Match]] = []
     queue_cursor = b""
     while queue_cursor or not pages:
@@ -294,9 +297,8 @@ def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None)
         limit: Return only the jobs whose leases end first, or all if None.
         filters: Values of `JobRecord` fields, such as ``kind``, ``project``, ``owner`` or ``holder``.
     """
-    claims: dict[
-        str, JobRecord
-    ] = {}  # By ID, because a lease that is renewed or expires during the scan appears twice.
+    # By ID, because a lease that is renewed or expires during the scan appears twice.
+    claims: dict[str, JobRecord] = {}
     more = False
     for status in ("claimed", "expired", "exhausted"):
         read = partial(_read_by_status, scope, encode_filters(status=status, state="claimed", **filters), _ASCENDING)

@@ -108,7 +108,10 @@ class _EventCounter:
         self._catch_up_calls = catch_up_calls
 
     def count(self, key: Hashable, start: int, end: int, *, finished: bool) -> Operation[_Totals]:
-        """Sum the events in ``[start, end)``, or a sample of them if the budget runs out."""
+        """Return the totals of the events in ``[start, end)``, continuing from those cached under ``key``.
+
+        Falls back to a sample when the catch-up calls run out. The sample is cached only for a ``finished`` minute.
+        """
         with _cache_lock:
             position, totals = _cache.get(key, (start, _Totals()))
         if position > end:  # The server's clock went backwards.
@@ -127,6 +130,7 @@ class _EventCounter:
         return totals
 
     def _sample(self, key: Hashable, start: int, end: int, *, cache: bool) -> Operation[_Totals]:
+        """Return the totals of a sample of the events in ``[start, end)``."""
         with _cache_lock:
             position, totals = _cache.get(key, (start, _Totals()))
         if position < end:
@@ -139,7 +143,7 @@ class _EventCounter:
         return totals
 
     def _read(self, start: int, end: int) -> Operation[_Totals]:
-        """Sum one batch of events, spread evenly over the range if it is larger than that."""
+        """Return the totals of ``[start, end)`` from one script call, which samples a range over `_BATCH_SIZE`."""
         sums = yield from run_query(self._scope, "event_count", str(start), str(end))
         if not sums:
             raise _ScopeNarrowed
@@ -147,6 +151,7 @@ class _EventCounter:
 
 
 def _extrapolate(minute: int, events: int, totals: _Totals) -> MinuteRates:
+    """Scale sampled totals up to the minute's actual number of events."""
     scale = events / totals.events if totals.events else 0.0
     return MinuteRates(
         at=format_timestamp(minute * _MINUTE_MS),
