@@ -6,19 +6,19 @@ Each change is atomic and recorded in the history. A call that changes nothing s
 from __future__ import annotations
 
 import re
-import uuid
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from shampoo_queue.contract import limit, tokens
 from shampoo_queue.contract.errors import CallError, InvalidArgument, UnknownToken
-from shampoo_queue.operations.arguments import INVALID_ID, check_name, encode_id, is_integer
-from shampoo_queue.operations.caller import CallHeader, Operator
+from shampoo_queue.operations.arguments import INVALID_ID, check_integer, check_name, encode_id, is_integer, new_id
+from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.queries import run_query
 from shampoo_queue.operations.request_ids import is_final
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Command, Operation, ScriptCall, T
+from shampoo_queue.storage.commands import Command, Operation, T
 
 _PAGE_SIZE = 100
 
@@ -151,7 +151,7 @@ class RegistryOperations:
         if check_name("project", project, empty=True) == "*":
             raise InvalidArgument("project must not be '*'")
         client_ids = _check_names("participant", participants, limit("participants"))
-        quorum_id = str(uuid.uuid4())
+        quorum_id = new_id()
         yield from self._change("quorum_open", quorum_id, project, *client_ids)
         return quorum_id
 
@@ -177,7 +177,7 @@ class RegistryOperations:
         Raises:
             UnknownTask: A task with this ID was closed.
         """
-        task_id = str(uuid.uuid4()) if task_id is None else check_name("task_id", task_id)
+        task_id = new_id() if task_id is None else check_name("task_id", task_id)
         yield from self._change("task_add", task_id)
         return task_id
 
@@ -281,8 +281,7 @@ class RegistryOperations:
     def _read_page(self, family: str, decode: Decoder[T], after: str | None) -> Operation[tuple[list[T], str]]:
         if after is not None and not (isinstance(after, str) and re.fullmatch("[0-9]{1,18}", after)):
             raise InvalidArgument("after must be the cursor returned with the previous page")
-        header = CallHeader(self._operator.operator)
-        rows = yield ScriptCall("registry_list", (*header, "operator", family, after or "0", str(_PAGE_SIZE)))
+        rows = yield from run_query(self._operator, "registry_list", family, after or "0", str(_PAGE_SIZE))
         records = [decode(decode_text(name), decode_hash(fields)) for _, name, fields in rows]
         if len(rows) < _PAGE_SIZE:
             return records, ""
@@ -313,9 +312,7 @@ def _encode_ttl(seconds: Any) -> str:
     """Return a token's lifetime in milliseconds, or an empty string if it never expires."""
     if seconds is None:
         return ""
-    if not is_integer(seconds) or not 1 <= seconds <= limit("token_ttl"):
-        raise InvalidArgument(f"expires_seconds must be a whole number from 1 to {limit('token_ttl'):,}")
-    return str(seconds * 1000)
+    return str(check_integer("expires_seconds", seconds, 1, limit("token_ttl")) * 1000)
 
 
 def _decode_set(fields: dict[str, str], prefix: str) -> tuple[str, ...]:
