@@ -19,23 +19,23 @@ _TRACE_HEADERS = (b"traceparent", b"tracestate")
 
 def span(name: str, **fields: str) -> AbstractContextManager[Any]:
     """Return a context manager for a child of the current span. Each field becomes an attribute ``shampoo.<name>``."""
-    trace = _find_api()
+    trace = find_api()
     return _NO_SPAN if trace is None else _start_span(trace, name, fields)
 
 
 def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextManager[Any]:
     """Return a context manager that continues the trace named in a request's ASGI headers."""
-    return _NO_SPAN if _find_api() is None else _attach_context(headers)
+    return _NO_SPAN if find_api() is None else _attach_context(headers)
 
 
-def _find_api() -> Any:
+def find_api(refresh: bool = False) -> Any:
     """Return ``opentelemetry.trace`` if the application has imported it and set a provider, else None.
 
-    Looking up the provider is too slow for every call, so this checks at most once a second until it finds one.
+    Looking up the provider is too slow for every call, so without ``refresh`` this checks at most once a second.
     """
     global _api, _next_check_at
-    if _api is None and (checked_at := time.monotonic()) >= _next_check_at:
-        _next_check_at = checked_at + 1.0
+    if _api is None and (refresh or time.monotonic() >= _next_check_at):
+        _next_check_at = time.monotonic() + 1.0
         trace = sys.modules.get("opentelemetry.trace")
         if trace is not None and not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
             _api = trace

@@ -118,5 +118,5 @@ def exporter() -> InMemorySpanExporter:
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     trace.set_tracer_provider(provider)
-    spans._next_check_at = 0.0
+    spans.find_api(refresh=True)
     return exporter

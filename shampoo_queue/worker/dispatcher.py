@@ -23,7 +23,7 @@ from math import inf
 from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
-from shampoo_queue import systemd
+from shampoo_queue import systemd, trace
 from shampoo_queue.client import Shampoo
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
@@ -42,7 +42,7 @@ from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.results import HandlerResult, ResultSender, require_claims
 from shampoo_queue.worker.shutdown import Phase, Shutdown
 from shampoo_queue.worker.slots import KindState, Slots
-from shampoo_queue.worker.telemetry import Stats, Tracer, describe_lease
+from shampoo_queue.worker.telemetry import Stats, describe_lease, start_span
 
 log = logging.getLogger("shampoo_queue.worker")
 
@@ -98,11 +98,10 @@ class Dispatcher:
         self._ready = self._warmed_up = False
         self._abandoned = 0
 
-        self._tracer = Tracer()
         self._hooks = HookRunner(hooks)
         self._shutdown = Shutdown(options.grace_seconds)
         self._outage = OutageBackoff(on_recovery=lambda: self._inbox.put(self._clear_backoff))
-        self._results = ResultSender(self._client, self._outage, self._tracer, self._hooks)
+        self._results = ResultSender(self._client, self._outage, self._hooks)
         self._fetcher = Fetcher(self._client, self._on_wakeup, self._outage)
         self._leases = LeaseSet()
         self._renewer = LeaseRenewer(self._leases, self._client, self._on_lost, self._outage)
@@ -113,14 +112,15 @@ class Dispatcher:
     def _create_pool(self, handler: Handler, loop: asyncio.AbstractEventLoop | None) -> Pool:
         if handler.runs_in == "async":
             assert loop is not None
-            return TaskPool(handler, self._on_finished, self._tracer, loop)
+            return TaskPool(handler, self._on_finished, loop)
         pool_class = ProcessPool if handler.runs_in == "process" else ThreadPool
-        return pool_class(handler, self._on_finished, self._tracer)
+        return pool_class(handler, self._on_finished)
 
     # Called from any thread
 
     def start(self) -> None:
         """Start the dispatcher thread and its helpers."""
+        trace.find_api(refresh=True)  # tracing may have been configured just now
         for thread in (self._hooks, self._fetcher, self._renewer, self._deadlines):
             thread.start()
         threading.Thread(target=self._run, name="shampoo-dispatcher", daemon=True).start()
@@ -144,12 +144,12 @@ class Dispatcher:
             self._inbox.put(self._collect_finished)
 
     def _on_lost(self, lease: Lease, reason: str) -> None:
-        if self._settle(lease):
+        if self._leases.settle(lease):
             self._interrupt(lease, reason)
             self._inbox.put(partial(self._results.report_lost, lease, reason))
 
     def _on_timeout(self, lease: Lease) -> None:
-        if self._settle(lease):
+        if self._leases.settle(lease):
             reason = f"time limit of {lease.handler.time_limit:g} s exceeded"
             self._interrupt(lease, reason)
             self._inbox.put(partial(self._results.add, lease, HandlerResult("retry", reason=reason)))
@@ -187,17 +187,12 @@ class Dispatcher:
         lease.job = Job(
             claim.job_id, kind=claim.kind, payload=claim.payload, attempts=claim.attempts, fence=claim.fence, link=link
         )
-        self._tracer.start_span(lease)
+        start_span(lease)
         self._hooks.notify_claimed(lease.job)
 
     def _schedule_timers(self, lease: Lease) -> None:
         self._renewer.watch(lease)
         self._deadlines.schedule(lease.expires_at)
-
-    def _settle(self, lease: Lease) -> bool:
-        """Stop renewing a lease, and return whether the caller gets to decide the job's outcome."""
-        self._leases.discard(lease)
-        return lease.settle()
 
     def _interrupt(self, lease: Lease, reason: str) -> None:
         lease.stop_reason = lease.stop_reason or reason
@@ -234,7 +229,7 @@ class Dispatcher:
         """Run all posted callbacks, waiting up to ``timeout`` seconds for the first."""
         with suppress(Empty):
             self._inbox.get(timeout=timeout)()
-            while True:
+            while not self._inbox.empty():
                 self._inbox.get_nowait()()
 
     def _idle_seconds(self) -> float:
@@ -258,7 +253,7 @@ class Dispatcher:
             lease, result = self._finished.popleft()
             if self._prefetched:  # the fetcher may have started this very job during the loop
                 self._adopt_prefetched()
-            if self._slots.release(lease) and self._settle(lease):
+            if self._slots.release(lease) and self._leases.settle(lease):
                 self._results.add(lease, result)
 
     # Claiming
@@ -374,7 +369,7 @@ class Dispatcher:
                     log.error("abandoning the handler of job %s, which did not stop", lease.claim.job_id)
                     self._abandoned += 1
                     self._slots.release(lease)
-                    if self._settle(lease):
+                    if self._leases.settle(lease):
                         self._results.release(lease, draining=True)
                 self._results.flush()
 
@@ -390,7 +385,7 @@ class Dispatcher:
     def _close(self) -> None:
         self._process_inbox()
         for lease in self._slots.running:
-            self._leases.discard(lease)
+            self._leases.settle(lease)
         self._fetcher.close()
         for kind in self._slots.kinds.values():
             kind.pool.close()

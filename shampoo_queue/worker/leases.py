@@ -36,14 +36,15 @@ SWITCH_INTERVAL_SECONDS = 0.0005
 class Lease:
     """The worker's local state for one claim.
 
-    The handler, its time limit and lease expiry race to decide the job's outcome. The first to `settle` it wins.
+    The handler, its time limit and lease expiry race to decide the job's outcome. `LeaseSet.settle` picks one.
 
     Attributes:
         expires_at: When the job counts as lost unless it is renewed.
         renew_at: When the next renewal is due.
         timeout_at: When the handler exceeds its time limit.
-        job: The handler's view of the claim. None if the job is released without being started.
+        job: The handler's view of the claim. None if the job was never started, and again once it is done.
         stop_reason: Why the handler must stop. Empty while it may continue.
+        settled_at: When the outcome was decided. None while it is open.
         draining: Whether shutdown interrupted the handler.
         outcome_unknown: Whether the result was sent but no reply arrived.
     """
@@ -56,21 +57,19 @@ class Lease:
         self.job: Job | None = None
         self.span: Any = None
         self.stop_reason = ""
-        self.settled = False
+        self.settled_at: float | None = None
         self.draining = False
         self.outcome_unknown = False
         self.timeout_at = inf
         self.expires_at = self.renew_at = -inf
         self._schedule_timeout = schedule_timeout
         self._started_at = now()
-        self._settled_at: float | None = None
-        self._lock = threading.Lock()
         self.extend(sent_at)
 
     @property
     def elapsed_seconds(self) -> float:
         """The handler's running time, up to the moment the lease was settled."""
-        return (self._settled_at or now()) - self._started_at
+        return (self.settled_at or now()) - self._started_at
 
     def extend(self, sent_at: float) -> None:
         """Restart the lease from when the claim or renewal was *sent*: the server's lease cannot start earlier."""
@@ -85,15 +84,6 @@ class Lease:
             self.timeout_at = self._started_at + self.handler.time_limit
             self._schedule_timeout(self.timeout_at)
 
-    def settle(self) -> bool:
-        """Take the right to decide the job's outcome. Returns True for exactly one caller."""
-        with self._lock:
-            if self.settled:
-                return False
-            self.settled = True
-            self._settled_at = now()
-            return True
-
 
 class LeaseSet:
     """A thread-safe set of the leases to renew and monitor."""
@@ -106,14 +96,19 @@ class LeaseSet:
         with self._lock:
             self._leases.update(dict.fromkeys(leases))
 
-    def discard(self, lease: Lease) -> None:
+    def settle(self, lease: Lease) -> bool:
+        """Stop renewing a lease, and take the right to decide its outcome. Returns True for exactly one caller."""
         with self._lock:
             self._leases.pop(lease, None)
+            if lease.settled_at is not None:
+                return False
+            lease.settled_at = now()
+            return True
 
     def unsettled(self) -> list[Lease]:
         """Return a snapshot of the leases whose outcome is still open, oldest first."""
         with self._lock:
-            return [lease for lease in self._leases if not lease.settled]
+            return [lease for lease in self._leases if lease.settled_at is None]
 
 
 OnLost = Callable[[Lease, str], None]
@@ -179,7 +174,7 @@ class LeaseRenewer(_TimerThread):
 
     def check(self, lease: Lease) -> None:
         """Renew one lease now, in the calling thread. Implements `Job.check`."""
-        if lease.stop_reason or lease.settled:
+        if lease.stop_reason or lease.settled_at is not None:
             raise Lost(lease.stop_reason or "the job has ended")
         sent_at = now()
         try:

@@ -33,7 +33,7 @@ from shampoo_queue.worker.job import Fail, Release
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.retries import release_or_fail, retry_or_fail
-from shampoo_queue.worker.telemetry import Tracer, log_job_end, quote
+from shampoo_queue.worker.telemetry import quote, record_job_end
 
 log = logging.getLogger("shampoo_queue.worker")
 
@@ -99,7 +99,7 @@ class HandlerResult:
         """Return the outcome to record for the job."""
         match self.action:
             case "complete":
-                return JobOutcome(claim, "completed", result_ref=self.result_ref)
+                return JobOutcome(claim, "completed", self.result_ref)
             case "retry":
                 return retry_or_fail(claim, self.reason, handler.attempts, handler.backoff)
             case "release":
@@ -155,10 +155,9 @@ class ResultSender:
         retry_at: During an outage, nothing is sent before this time.
     """
 
-    def __init__(self, client: Client, outage: OutageBackoff, tracer: Tracer, hooks: HookRunner) -> None:
+    def __init__(self, client: Client, outage: OutageBackoff, hooks: HookRunner) -> None:
         self._client = client
         self._outage = outage
-        self._tracer = tracer
         self._hooks = hooks
         self._pending: deque[PendingResult] = deque()
         self.counts: dict[str, Any] = dict.fromkeys(("completed", "failed", "released", "lost", "unsent"), 0)
@@ -182,7 +181,7 @@ class ResultSender:
 
     def flush(self) -> None:
         """Send all pending outcomes. Raises `ToolError` if the queue rejects the principal."""
-        if batch := self._take_batch(len(self._pending)):
+        if self._pending and (batch := self._take_batch(len(self._pending))):
             self._handle_replies(batch, self._client.finish_many([outcome for _, outcome in batch]))
 
     def flush_and_claim(self, count: int, handler: Handler) -> Sequence[JobClaimResult]:
@@ -208,8 +207,7 @@ class ResultSender:
         """Count and log a lost job and run its hooks, unless it never reached a handler."""
         if lease.job is not None:
             self.counts["lost"] += 1
-            log_job_end(lease, "lost", logging.WARNING, reason)
-            self._tracer.end_span(lease, "lost")
+            record_job_end(lease, "lost", logging.WARNING, reason)
             self._hooks.notify_lost(lease.job)
 
     def close(self) -> None:
@@ -261,6 +259,7 @@ class ResultSender:
     def _report_done(self, lease: Lease, outcome: JobOutcome) -> None:
         if lease.job is not None:
             self.counts[outcome.outcome] += 1
-            log_job_end(lease, outcome.outcome)
-            self._tracer.end_span(lease, outcome.outcome)
+            record_job_end(lease, outcome.outcome)
             self._hooks.notify_done(lease.job, outcome, lease.elapsed_seconds)
+            if not lease.stop_reason:  # the handler has returned
+                lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shampoo_queue.clock import now
+from shampoo_queue.trace import find_api
 from shampoo_queue.worker.leases import Lease
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -71,8 +72,11 @@ def describe_lease(lease: Lease) -> RunningJob:
     )
 
 
-def log_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason: str = "") -> None:
-    """Log one ``key=value`` line for a finished attempt. Do not pass a handler's reason: it may quote the payload."""
+def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason: str = "") -> None:
+    """End an attempt's span and log one line. Do not pass a handler's reason: it may quote the payload."""
+    if lease.span is not None:
+        lease.span.set_attribute("shampoo.job.outcome", outcome)
+        lease.span.end()
     if not log.isEnabledFor(level):
         return
     claim = lease.claim
@@ -91,36 +95,19 @@ def quote(value: object) -> str:
     return text if plain and text else json.dumps(text)
 
 
-class Tracer:
-    """Records one span per attempt. Does nothing unless OpenTelemetry is installed and configured."""
+def start_span(lease: Lease) -> None:
+    """Start the span of one attempt, if the application has configured OpenTelemetry."""
+    if api := find_api():
+        claim = lease.claim
+        attributes = {"shampoo.job.id": claim.job_id, "shampoo.job.attempt": claim.attempts}
+        lease.span = api.get_tracer("shampoo_queue").start_span(f"shampoo.job {claim.kind}", attributes=attributes)
 
-    def __init__(self) -> None:
-        try:
-            from opentelemetry import trace
-        except ImportError:
-            self._api: Any = None
-        else:
-            self._api = trace
-            self._tracer = trace.get_tracer("shampoo_queue")
 
-    def start_span(self, lease: Lease) -> None:
-        if self._api:
-            claim = lease.claim
-            attributes: dict[str, str | int] = {"shampoo.job.id": claim.job_id, "shampoo.job.attempt": claim.attempts}
-            span = self._tracer.start_span(f"shampoo.job {claim.kind}", attributes=attributes)
-            if span.is_recording() or span.get_span_context().is_valid:
-                lease.span = span
-
-    def use_span(self, lease: Lease) -> AbstractContextManager[Any]:
-        """Make the job's span current, so that it becomes the parent of the handler's spans."""
-        if lease.span is None:
-            return _NO_SPAN
-        context: AbstractContextManager[Any] = self._api.use_span(
-            lease.span, end_on_exit=False, record_exception=False, set_status_on_exception=False
-        )
-        return context
-
-    def end_span(self, lease: Lease, outcome: str) -> None:
-        if lease.span is not None:
-            lease.span.set_attribute("shampoo.job.outcome", outcome)
-            lease.span.end()
+def use_span(lease: Lease) -> AbstractContextManager[Any]:
+    """Make the job's span current, so that it becomes the parent of the handler's spans."""
+    if lease.span is None:
+        return _NO_SPAN
+    context: AbstractContextManager[Any] = find_api().use_span(
+        lease.span, end_on_exit=False, record_exception=False, set_status_on_exception=False
+    )
+    return context

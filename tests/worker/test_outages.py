@@ -121,7 +121,7 @@ def test_claim_is_unconfirmed_if_only_the_last_result_has_no_reply() -> None:
     error = Unavailable("timed out", outcome_unknown=True)
     client = Mock()
     client.finish_and_claim.return_value = [JobReleaseResult(job_id="a", state="queued"), error], []
-    sender = ResultSender(client, OutageBackoff(Mock()), Mock(), Mock())
+    sender = ResultSender(client, OutageBackoff(Mock()), Mock())
     for _ in range(2):
         sender.release(Mock(job=None, outcome_unknown=False), draining=False)
     with pytest.raises(Unavailable) as raised:

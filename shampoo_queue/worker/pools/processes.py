@@ -24,7 +24,6 @@ from shampoo_queue.worker.pools import OnFinished
 from shampoo_queue.worker.pools.child import run_child
 from shampoo_queue.worker.pools.threads import Runner, ThreadPool
 from shampoo_queue.worker.results import HandlerResult
-from shampoo_queue.worker.telemetry import Tracer
 
 log = logging.getLogger("shampoo_queue.worker")
 
@@ -40,8 +39,8 @@ _parent_pid = os.getpid()
 class ProcessPool(ThreadPool):
     """A thread pool in which each thread supervises one child process. Leases are renewed in the parent."""
 
-    def __init__(self, handler: Handler, on_finished: OnFinished, tracer: Tracer) -> None:
-        super().__init__(handler, on_finished, tracer)
+    def __init__(self, handler: Handler, on_finished: OnFinished) -> None:
+        super().__init__(handler, on_finished)
         self._supervisors: list[_Supervisor] = []
 
     def interrupt(self, lease: Lease) -> None:

@@ -13,7 +13,7 @@ from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.pools import OnFinished, exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
-from shampoo_queue.worker.telemetry import Tracer
+from shampoo_queue.worker.telemetry import use_span
 
 CANCEL_SECONDS = 2.0
 
@@ -21,12 +21,9 @@ CANCEL_SECONDS = 2.0
 class TaskPool:
     """Runs one task per job on an event loop that belongs to another thread."""
 
-    def __init__(
-        self, handler: Handler, on_finished: OnFinished, tracer: Tracer, loop: asyncio.AbstractEventLoop
-    ) -> None:
+    def __init__(self, handler: Handler, on_finished: OnFinished, loop: asyncio.AbstractEventLoop) -> None:
         self._handler = handler
         self._on_finished = on_finished
-        self._tracer = tracer
         self._loop = loop
         self._tasks: dict[Lease, asyncio.Task[HandlerResult]] = {}
 
@@ -56,7 +53,7 @@ class TaskPool:
             return HandlerResult("retry", reason=lease.stop_reason)
         pid = os.getpid()
         try:
-            with self._tracer.use_span(lease):
+            with use_span(lease):
                 return HandlerResult.from_value(await self._handler.function(lease.job))
         except BaseException as error:
             return HandlerResult.from_error(error)

@@ -13,7 +13,7 @@ from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.pools import OnFinished, exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
-from shampoo_queue.worker.telemetry import Tracer
+from shampoo_queue.worker.telemetry import use_span
 
 JOIN_SECONDS = 5.0
 
@@ -27,10 +27,9 @@ class ThreadPool:
     and a slow one does not block the jobs behind it.
     """
 
-    def __init__(self, handler: Handler, on_finished: OnFinished, tracer: Tracer) -> None:
+    def __init__(self, handler: Handler, on_finished: OnFinished) -> None:
         self._handler = handler
         self._on_finished = on_finished
-        self._tracer = tracer
         self._backlog: deque[Lease] = deque()
         self._wakeups: SimpleQueue[bool] = SimpleQueue()  # False makes a thread exit
         self._wakeup_pending = False
@@ -99,5 +98,5 @@ class ThreadPool:
         if lease.stop_reason:
             return HandlerResult("retry", reason=lease.stop_reason)
         lease.start_timer()
-        with self._tracer.use_span(lease):
+        with use_span(lease):
             return HandlerResult.from_value(self._handler.function(lease.job))
