@@ -110,7 +110,7 @@ class _Request:
             return self.call
         caller = self._caller
         self._reservation = reservation = caller.request_ids.reserve()
-        header = CallHeader(caller.encode_identity(), caller.holder, reservation.request_id, reservation.slot, _DIGEST)
+        header = CallHeader(caller.identity, caller.holder, reservation.request_id, reservation.slot, _DIGEST)
         arguments = (*header, *self._arguments, *chain.from_iterable([encoded for _, encoded in self.items]))
         self.call: ScriptCall = ScriptCall(self._script, arguments, header.request_id)
         self._unsettled = True

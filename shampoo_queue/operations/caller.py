@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from shampoo_queue.contract import limit
@@ -58,8 +59,9 @@ class Caller:
             self._cached_holder = (pid, holder)
         return holder
 
-    def encode_identity(self) -> str:
-        """Return the client ID or token as a script argument.
+    @cached_property
+    def identity(self) -> str:
+        """The client ID or token as a script argument.
 
         Raises:
             Unauthenticated: No principal could have this client ID.
@@ -75,7 +77,7 @@ class Caller:
 
     def run_script(self, script: str, *arguments: str) -> Operation[Any]:
         """Run a script that is safe to repeat without a request ID, and return its raw reply."""
-        return (yield ScriptCall(script, CallHeader(self.encode_identity(), self.holder) + arguments))
+        return (yield ScriptCall(script, CallHeader(self.identity, self.holder) + arguments))
 
 
 class Operator:

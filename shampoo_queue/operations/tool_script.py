@@ -91,9 +91,9 @@ class ToolScript(Generic[R]):
             holder = caller.holder if holder is None else check_holder(holder)
             if self.tool.writes and not (reservation and self.is_idempotent(fields)):
                 digest = call_digest(self.tool.name, holder, fields)
-                header = CallHeader(caller.encode_identity(), holder, request_id, slot, digest)
+                header = CallHeader(caller.identity, holder, request_id, slot, digest)
             else:
-                header = CallHeader(caller.encode_identity(), holder, request_id)
+                header = CallHeader(caller.identity, holder, request_id)
             call = ScriptCall(self.script, header + self.encode(fields), request_id)
             reply = yield call
             while next_arguments := self.continuation(fields, reply):
