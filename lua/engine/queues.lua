@@ -11,7 +11,7 @@ local Codec = require('lib.codec')
 local Events = require('lib.events')
 local Memo = require('lib.memo')
 local call, format, int, unpack = redis.call, string.format, Codec.int, unpack
-local ESCAPED = Memo.new(Codec.escape)
+local ESCAPED, NUMBER = Memo.new(Codec.escape), Codec.NUMBER
 local PRIORITY_STEP = 2 ^ 45 -- 201 priorities of 2^45 positions each fit a double exactly
 local Queues = { PRIORITY_STEP = PRIORITY_STEP }
 
@@ -70,12 +70,14 @@ function Queues.push(queue, job_id, score)
   local text, pushed = format('%d', score), queue.pushed
   queue.wakeups = queue.wakeups + 1
   if not pushed then
-    queue.pushed, queue.lowest_score = { text, job_id }, score
+    queue.pushed = { text, job_id }
     return
   end
   local size = #pushed
   pushed[size + 1], pushed[size + 2] = text, job_id
-  if score < queue.lowest_score then queue.lowest_score = score end
+  if score < NUMBER[pushed[1]] then -- keep the lowest score first, for `flush`
+    pushed[1], pushed[2], pushed[size + 1], pushed[size + 2] = text, job_id, pushed[1], pushed[2]
+  end
 end
 
 function Queues.flush(ctx, queue)
@@ -83,7 +85,7 @@ function Queues.flush(ctx, queue)
   if not pushed then return end
   queue.pushed = false
   call('ZADD', ctx.prefix .. 'ready:' .. queue.name, unpack(pushed))
-  Queues.activate(ctx, queue, #pushed == 2 and pushed[1] or int(queue.lowest_score))
+  Queues.activate(ctx, queue, pushed[1])
 end
 
 -- Removes an entry, and returns whether it was there.

@@ -103,7 +103,7 @@ local function finish_and_claim(ctx, args, first, count, kind, lease_ms, cursor,
     return nil, 'INVALID_ARGUMENT batch'
   end
   local effect, results, needs_record = finish_all(ctx, args, first)
-  Index.flush(ctx)
+  if results ~= '' then Index.flush(ctx) end
   if waiter ~= '' then kind = Waiters.take_wakeup(ctx, waiter) end
   local batch = kind and Claims.take(ctx, kind, lease_ms, count, cursor ~= '' and cursor)
     or { claims = {}, contents = {} }
