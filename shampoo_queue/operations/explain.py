@@ -253,7 +253,7 @@ def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanatio
 
 
 def _main_reason(pairs: Sequence[PairExplanation]) -> tuple[str, str]:
-    """Return the reason and its end for the oldest due job, or else for the job that becomes due next."""
+    """Return the reason code and ``until`` of the first pair with due jobs, or else of the one that is due next."""
     for pair in pairs:
         if pair["due"]:
             return pair["reason"] or "unindexed", pair["until"]

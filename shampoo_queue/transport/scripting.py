@@ -22,7 +22,7 @@ FALLBACK_SECONDS = 60.0
 
 
 class Scripting:
-    """A client's scripting mode. Safe to share between threads."""
+    """Tracks whether a client uses FCALL or EVALSHA. Safe to share between threads."""
 
     def __init__(self, in_memory: bool) -> None:
         mode = os.environ.get("SHAMPOO_SCRIPTING") or "auto"

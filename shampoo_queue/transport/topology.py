@@ -36,7 +36,7 @@ _DEFAULT_OPTIONS = {
 
 
 def resolve_route(target: Any, profile: str) -> Route:
-    """Return the route to a profile, without connecting.
+    """Return a route, which locates the server that stores a profile. This does not connect.
 
     Args:
         target: A URL (see `urls`) or a redis-py client.
