@@ -38,7 +38,7 @@ end
 
 -- Whether the principal has an explicit grant for the project. Star scope does not count.
 function Auth.granted(ctx, project)
-  if project and project == ctx.granted_project then return true end -- most calls concern one project, and need no table
+  if project and project == ctx.granted_project then return true end -- most calls concern only one project
   if ctx.grants and ctx.grants[project] ~= nil then return ctx.grants[project] end
   local granted = call('HEXISTS', ctx.principal_key, 'grant:' .. project) == 1
   if granted and not ctx.granted_project then
