@@ -121,13 +121,14 @@ def test_claimable_job_wakes_one_eligible_waiter(
     kind = "k" if action in CREATED else "held"
     foreign = {"other-project": "o", "other-kind": "w", "disabled": "off", "revoked": "x"}
     queue.principal("x", PROJECT)
+    assert waiters.waits("w", "second", *(() if any_kind else (kind,)))
+    clock.advance(0.001)
+    assert waiters.waits("w", "first", *(() if any_kind else (kind, "z")))
+    clock.advance(0.001)  # The newest waiters are considered first.
     for waiter, client_id in foreign.items():
         assert waiters.waits(client_id, waiter, "z" if waiter == "other-kind" else "" if any_kind else kind)
     queue.shampoo.registry.disable_principal("off")
     queue.shampoo.registry.revoke("x", PROJECT)
-    assert waiters.waits("w", "second", *(() if any_kind else (kind,)))
-    clock.advance(0.001)
-    assert waiters.waits("w", "first", *(() if any_kind else (kind, "z")))
     if kind == "held":
         queue.create(conductor, kind="held", project=PROJECT)
         # Creating the job woke the first waiter, so the action must wake the second.

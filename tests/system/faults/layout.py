@@ -36,6 +36,11 @@ def delete_index(queue: Queue, index: tuple[str, ...]) -> None:
     assert queue.command("DEL", queue.key(*index))
 
 
+def expire_request_ids(queue: Queue) -> None:
+    """Delete the idempotency records, whose TTLs do not follow the fake clock."""
+    assert queue.command("DEL", *(key for key in queue.contents() if ":replay:" in key))
+
+
 def delete_lease(queue: Queue, job_id: str) -> None:
     assert queue.command("HDEL", queue.key("job", job_id), "lease_until")
 

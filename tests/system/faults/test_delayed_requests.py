@@ -7,7 +7,7 @@ import pytest
 
 from shampoo_queue.contract.errors import QuotaExceeded, Unavailable
 from tests.support.proxy import Kind, Proxy
-from tests.support.queue import Clock, Queue
+from tests.support.queue import Queue
 from tests.support.writes import JOB, Scenario, Session, Write
 from tests.system.faults import layout
 from tests.system.faults.helpers import Connect, both_modes, each_write, every_write, unchanged
@@ -34,21 +34,21 @@ def test_delayed_write_is_ignored(write: Write, scenario: Scenario, proxy: Proxy
 
 @each_write("job_create", "enqueue", "lane_create")
 def test_delayed_create_is_ignored_after_its_request_id_expires(
-    write: Write, scenario: Scenario, clock: Clock, proxy: Proxy, session: Session
+    write: Write, scenario: Scenario, proxy: Proxy, session: Session
 ) -> None:
     with delayed_request(scenario.queue, proxy):
         write.run(session, scenario)
         write.follow_up(session, scenario)
-        clock.advance(3600)
+        layout.expire_request_ids(scenario.queue)
 
 
 def test_delayed_create_many_is_ignored_after_its_request_id_expires(
-    queue: Queue, clock: Clock, proxy: Proxy, session: Session
+    queue: Queue, proxy: Proxy, session: Session
 ) -> None:
     fault = proxy.plan(Kind.HOLD_REQUEST)
     session.conductor.create_many([JOB] * 3)
     session.worker.claim_many(2)
-    clock.advance(3600)
+    layout.expire_request_ids(queue)
     events = queue.events()
     fault.deliver()
     assert queue.events() == events

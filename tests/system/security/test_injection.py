@@ -51,7 +51,7 @@ def use_everywhere(queue: Queue, name: str, text: str) -> dict[str, str]:
     for target in (("holder", name), ("project", project), ("principal", name)):
         ops.drain(*target)
         ops.resume(*target)
-    queue.shampoo.execute(Caller(name, name).run_script("job_wait", name, "60000", name))
+    queue.shampoo.execute(Caller(name, name).run_script("waiter_poll", "waiter", name))
     return {"job": job_id, "lane": lane_id, "principal": name}
 
 
@@ -74,8 +74,8 @@ def test_text_round_trips_through_metrics_and_exports(queue: Queue, server: Runn
 
 
 def dump_entries(queue: Queue) -> set[str]:
-    """Return the profile's persistent entries, without its totals (the profile hash and fields named "")."""
-    return {repr((key, entry)) for key, entry in iter_stored(queue, "profile", *TEMPORARY_FAMILIES) if entry[0]}
+    """Return the profile's persistent entries, without the profile hash, which all names share."""
+    return {repr((key, entry)) for key, entry in iter_stored(queue, "profile", *TEMPORARY_FAMILIES)}
 
 
 def dump_other_keys(queue: Queue) -> dict[bytes, bytes]:

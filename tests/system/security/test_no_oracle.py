@@ -172,6 +172,6 @@ def test_comparison_detects_a_deliberate_leak(worlds: Worlds, tmp_path: Path, le
     assert file.read_text().count(old) == 1
     file.write_text(file.read_text().replace(old, new))
     for world in worlds:
-        world.queue.use_scripts(file.parent)
+        world.queue.use_scripts(tmp_path / "lua")
     with pytest.raises(AssertionError, match=f"^{leak}"):
-        compare_costs(*worlds) if leak == "cost" else compare_behavior(*worlds, steps=600)
+        compare_costs(*worlds, exempt=("job_claim",)) if leak == "cost" else compare_behavior(*worlds, steps=600)
