@@ -24,6 +24,7 @@ ALL = INTEGRATION | {
     "systemd-analyze": "systemd",
     "strace": "strace",
     "faketime": "faketime",
+    "valgrind": "valgrind",
 }
 
 
