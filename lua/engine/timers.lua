@@ -62,11 +62,16 @@ local function promote(ctx, timer)
 end
 
 -- A queue that still has due timers goes behind the other due queues, so that a burst delays only its own queue.
+-- It goes only just behind them: a score of `now` would hide its overdue jobs if the clock stepped back.
 local function reschedule(ctx, queue)
-  local at = math.huge
+  local key, at = ctx.prefix .. 'timers', math.huge
   for _, index in ipairs(TIMER_INDEXES) do at = math.min(at, first_score(Queues.key(ctx, index, queue))) end
-  if at == math.huge then return call('ZREM', ctx.prefix .. 'timers', queue.name) end
-  call('ZADD', ctx.prefix .. 'timers', math.max(at, ctx.now), queue.name)
+  if at == math.huge then return call('ZREM', key, queue.name) end
+  if at < ctx.now then
+    local last_due = call('ZRANGE', key, ctx.now_text, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2]
+    at = math.min(ctx.now, math.max(at, (tonumber(last_due) or 0) + 1))
+  end
+  call('ZADD', key, at, queue.name)
 end
 
 -- Whether timers may be due that have not been promoted.

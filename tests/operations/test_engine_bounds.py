@@ -85,3 +85,11 @@ def test_scripts_enforce_their_own_limits(queue: Queue) -> None:
         ("waiter_poll", "waiter", *"k" * (limit("waiter_kinds") + 1)),
     ):
         rejected(queue, "invalid_argument", queue.run_script, script, *CallHeader("c"), *arguments)
+
+
+def test_overdue_jobs_stay_claimable_if_the_clock_steps_back_during_a_burst(client: Client, clock: Clock) -> None:
+    client.create_many([{"kind": "k", "delay_seconds": 1}] * 120)
+    clock.advance(100)
+    assert client.job_claim()
+    clock.advance(-50)
+    assert len(client.claim_many(120)) == 119
