@@ -39,6 +39,14 @@ local function record_takeover(ctx, queue, job, claim)
   return Events.append(ctx, 'job.claimed', job.id, queue.project, prev, claim, 'from', 'claimed')
 end
 
+-- A leased job is still in its queue if its claim failed halfway. Without an index entry, the lease would never expire.
+local function restore_lease(ctx, queue, job)
+  call('ZADD', Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue), job.lease_until, job.id)
+  Index.set_timer(ctx, queue, tonumber(job.lease_until), job.lease_until)
+  if job.group then Groups.take_slot(ctx, queue.project, job.group, job.id) end
+  Controls.recount(ctx, queue)
+end
+
 -- Claims one job. Returns the index for its lease, or nil if the job is corrupt or should not have been in the queue.
 local function lease(ctx, batch, queue, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
@@ -47,7 +55,8 @@ local function lease(ctx, batch, queue, job_id)
   local fence = attempts and call('HGET', key, 'fence')
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
   local expired = state == 'claimed' and Records.read(ctx, job_id)
-  if expired and Records.has_live_lease(ctx, expired) or state == 'completed' or state == 'failed' then return nil end
+  if expired and Records.has_live_lease(ctx, expired) then return restore_lease(ctx, queue, expired) end
+  if state == 'completed' or state == 'failed' then return nil end
   local valid = (state == 'queued' or expired) and prev and type(payload) == 'string'
   if not valid or attempts and not (is_count(attempts) and is_count(fence)
     and Index.has_attempts_left(attempts, max_attempts)) then
@@ -74,8 +83,8 @@ local function lease_from_group(ctx, batch, queue, group)
   if not has_slot then return Groups.update_marker(ctx, queue, group) end
   local index = lease(ctx, batch, queue, job_id)
   if index then
-    Groups.take_slot(ctx, queue.project, group, job_id)
     call('ZADD', Queues.key(ctx, index, queue), batch.lease_until_text, job_id)
+    Groups.take_slot(ctx, queue.project, group, job_id)
   end
   Groups.remove(ctx, queue, group, job_id)
 end

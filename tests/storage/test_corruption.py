@@ -167,3 +167,17 @@ def test_drained_projects_hide_no_work_in_a_rebuilt_rotation(queue: Queue, clock
     for project in "ab":
         queue.shampoo.ops.drain("project", project)
     assert conductor.job_claim().job_id == job_id
+
+
+@pytest.mark.parametrize("group", [None, "g"])
+def test_lease_that_could_not_be_indexed_still_expires(queue: Queue, clock: Clock, group: str | None) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    job_id = conductor.enqueue(kind="k", project=PROJECT, group=group).job_id
+    leases = queue.key("leases", PROJECT, "k")
+    queue.command("SET", leases, "text")
+    with pytest.raises(Internal):
+        conductor.job_claim(lease_seconds=60)
+    queue.command("DEL", leases)
+    assert not conductor.job_claim()
+    clock.advance(60)
+    assert conductor.job_claim().job_id == job_id
