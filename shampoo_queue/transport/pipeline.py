@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Any
@@ -13,6 +14,8 @@ from shampoo_queue.storage.commands import Effect, effect_of
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import TRANSIENT_ERRORS, Call, error_code
 from shampoo_queue.transport.rollback import RollbackDetector
+
+log = logging.getLogger("shampoo_queue")
 
 MAX_CALLS = 100  # bounds the work that one failed durability check sends again
 MAX_IN_FLIGHT = 8  # the next batch is written once fewer replies than this are outstanding
@@ -67,6 +70,8 @@ class Pipeline:
             yield _join_and_mark_sent(loads, self._awaiting)
             for _ in loads:
                 yield READ
+                if isinstance(self._reply, ResponseError) and "Error compiling" in str(self._reply):
+                    log.error("cannot load the Lua scripts: %s", self._reply)
         while self._awaiting:
             if self.more and len(self._awaiting) < MAX_IN_FLIGHT and (batch := self._take_batch(self.more)):
                 yield _join_and_mark_sent([], batch)

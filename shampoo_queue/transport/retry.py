@@ -35,7 +35,7 @@ TRANSIENT_ERRORS = {
     "NOREPLICAS": "too few replicas are connected",
     "UNBLOCKED": "it has become a replica",
     "PAUSED": "an operator paused this profile",
-    "NOSCRIPT": "its scripts are flushed faster than they load",
+    "NOSCRIPT": "a script failed to load (see the log) or was flushed again",
     "NOFUNCTION": "its function library is missing and could not be loaded; see `shampoo scripts load`",
 }
 # The command did not run, and waiting a few seconds will not help.

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -122,3 +123,14 @@ def test_commands_list_load_and_prune_only_our_libraries(server: Server) -> None
         assert cli.done("scripts", "prune", "--keep", kept) == {"deleted": [old]}
         listed = cli.done("scripts", "list")["libraries"]
     assert listed == [{"name": current, "current": True}, {"name": kept, "current": False}]
+
+
+def test_syntax_error_is_logged(queue: Queue, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "registry").mkdir()
+    (tmp_path / "registry" / "task_add.lua").write_text("-- Flags: none\nreturn return\n")
+    with queue.connect(retry_seconds=0) as shampoo:
+        queue.use_scripts(tmp_path)
+        with pytest.raises(Unavailable, match="failed to load"):
+            shampoo.registry.add_task()
+    queue.use_scripts(None)
+    assert "Error compiling" in caplog.text
