@@ -16,7 +16,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from math import inf
 
-from shampoo_queue.contract import limit
 from shampoo_queue.pump.payload import Origin
 
 MAX_TRACKED_HOSTS = 1_024
@@ -88,7 +87,7 @@ class _Host:
 
 @dataclass(slots=True, eq=False)
 class _Waiter:
-    attempts: int
+    attempts_left: int
     size: int
     sequence: int
     started_at: float
@@ -96,7 +95,7 @@ class _Waiter:
 
     @property
     def last_attempt(self) -> bool:
-        return self.attempts >= limit("attempts")
+        return self.attempts_left <= 0
 
 
 class HostScheduler:
@@ -116,12 +115,12 @@ class HostScheduler:
         return self._waiting
 
     @asynccontextmanager
-    async def acquire(self, origin: Origin, attempts: int, size: int = 0) -> AsyncIterator[Permit]:
+    async def acquire(self, origin: Origin, attempts_left: int, size: int = 0) -> AsyncIterator[Permit]:
         """Wait for a delivery slot and hold it for the duration of the block.
 
         Args:
             origin: The destination host.
-            attempts: Attempts the job has used. Jobs that have used fewer are evicted first.
+            attempts_left: Attempts the job has after this one. Jobs that have more are evicted first.
             size: The payload size, counted against ``max_waiting_bytes``.
 
         Raises:
@@ -129,7 +128,7 @@ class HostScheduler:
         """
         host = self._hosts.setdefault(origin, _Host(active_at=asyncio.get_running_loop().time()))
         if host.waiting or not self._has_capacity(host):
-            await self._wait(origin, host, attempts, size)
+            await self._wait(origin, host, attempts_left, size)
         else:
             self._take_slot(host)
         self._schedule_sweep()
@@ -177,10 +176,10 @@ class HostScheduler:
         )
         return host.running < (1 if probing else self._policy.per_host)
 
-    async def _wait(self, origin: Origin, host: _Host, attempts: int, size: int) -> None:
+    async def _wait(self, origin: Origin, host: _Host, attempts_left: int, size: int) -> None:
         """Wait to be admitted. On return the caller holds a slot."""
         loop = asyncio.get_running_loop()
-        waiter = _Waiter(attempts, size, next(self._sequence), loop.time(), loop.create_future())
+        waiter = _Waiter(attempts_left, size, next(self._sequence), loop.time(), loop.create_future())
         if self._stopped and not waiter.last_attempt:
             raise Stopping("the pump is stopping", self._pause_left(host))
         if self._stopped:
@@ -256,7 +255,7 @@ class HostScheduler:
         while self._waiting > policy.max_waiting or self._bytes > policy.max_waiting_bytes:
             unresponsive = self._unresponsive_hosts()
             host = max(unresponsive or self._hosts.values(), key=lambda host: len(host.waiting))
-            waiter = max(host.waiting, key=lambda waiter: (-waiter.attempts, waiter.sequence))
+            waiter = max(host.waiting, key=lambda waiter: (waiter.attempts_left, waiter.sequence))
             if unresponsive:
                 eviction = self._long_eviction(host, "not responding, and too many jobs are waiting")
             else:

@@ -113,8 +113,9 @@ class Pump:
         except BadPayload as error:
             raise Fail(f"payload: {error}") from None
         project = await self._fetch_project(job)
+        attempts_left = job.max_attempts - job.attempts
         try:
-            async with self._hosts.acquire(delivery.origin, job.attempts, len(job.payload)) as permit:
+            async with self._hosts.acquire(delivery.origin, attempts_left, len(job.payload)) as permit:
                 result = await self._send(job, delivery, project)
                 permit.responded = result.responded
             log.info("delivery of job %s, attempt %d: %s", job.job_id, job.attempts, result.text)

@@ -183,9 +183,14 @@ class Dispatcher:
 
     def _create_job(self, lease: Lease, kind: KindState) -> None:
         claim = lease.claim
-        link = LeaseLink(lease, self._client, self._renewer)
         lease.job = Job(
-            claim.job_id, kind=claim.kind, payload=claim.payload, attempts=claim.attempts, fence=claim.fence, link=link
+            claim.job_id,
+            kind=claim.kind,
+            payload=claim.payload,
+            attempts=claim.attempts,
+            max_attempts=claim.meta.max_attempts,
+            fence=claim.meta.fence,
+            link=LeaseLink(lease, self._client, self._renewer),
         )
         start_span(lease)
         self._hooks.notify_claimed(lease.job)

@@ -81,11 +81,12 @@ class Job:
         kind: The job's kind.
         payload: The payload, exactly as submitted.
         attempts: How often the job has been claimed, including this time.
+        max_attempts: How often the queue allows it to be claimed. The handler's ``attempts`` may end retries sooner.
         fence: A fencing token that increases with each claim. A downstream system can store the highest value it
             has seen and reject writes from earlier claims.
     """
 
-    __slots__ = ("_link", "attempts", "fence", "job_id", "kind", "payload")
+    __slots__ = ("_link", "attempts", "fence", "job_id", "kind", "max_attempts", "payload")
 
     def __init__(
         self,
@@ -94,6 +95,7 @@ class Job:
         kind: str = "",
         payload: str = "",
         attempts: int = 1,
+        max_attempts: int = limit("attempts"),
         fence: int | None = None,
         link: WorkerLink | None = None,
     ) -> None:
@@ -101,6 +103,7 @@ class Job:
         self.kind = kind
         self.payload = payload
         self.attempts = attempts
+        self.max_attempts = max_attempts
         self.fence = fence
         self._link: WorkerLink = link or DetachedLink()
 

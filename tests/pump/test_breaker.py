@@ -69,15 +69,15 @@ def virtual_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
 class Delivery:
     """A delivery that holds its slot until the test ends it."""
 
-    def __init__(self, hosts: HostScheduler, origin: Origin = HOST, attempts: int = 1) -> None:
+    def __init__(self, hosts: HostScheduler, origin: Origin = HOST, attempts_left: int = 4) -> None:
         self.started = asyncio.Event()
         self.response: asyncio.Future[bool | None] = asyncio.get_running_loop().create_future()
-        self.task = asyncio.create_task(self._run(hosts, origin, attempts))
+        self.task = asyncio.create_task(self._run(hosts, origin, attempts_left))
         # Avoids "exception was never retrieved" for evictions that a test ignores.
         self.task.add_done_callback(lambda task: task.cancelled() or task.exception())
 
-    async def _run(self, hosts: HostScheduler, origin: Origin, attempts: int) -> None:
-        async with hosts.acquire(origin, attempts) as permit:
+    async def _run(self, hosts: HostScheduler, origin: Origin, attempts_left: int) -> None:
+        async with hosts.acquire(origin, attempts_left) as permit:
             self.started.set()
             permit.responded = await self.response
 
@@ -247,10 +247,10 @@ async def test_eviction_prefers_dead_hosts_and_jobs_with_attempts_to_spare() -> 
     hosts = HostScheduler(POLICY)
     await open_circuit(hosts)
     busy = [Delivery(hosts, OTHER) for _ in range(3)]
-    tried, fresh, last = Delivery(hosts, attempts=4), Delivery(hosts, attempts=1), Delivery(hosts, attempts=5)
+    tried, fresh, last = (Delivery(hosts, attempts_left=left) for left in (1, 4, 0))
     await settle()
     assert hosts.waiting == 4
-    newest = Delivery(hosts, attempts=3)
+    newest = Delivery(hosts, attempts_left=2)
     error = await fresh.evicted()
     assert str(error) == "not responding, and too many jobs are waiting"
     assert error.delay_seconds == POLICY.max_pause_seconds
@@ -262,13 +262,13 @@ async def test_eviction_prefers_dead_hosts_and_jobs_with_attempts_to_spare() -> 
 async def test_last_attempt_is_sent_instead_of_evicted() -> None:
     hosts = HostScheduler(replace(POLICY, max_wait_seconds=0.05))
     await open_circuit(hosts)
-    last, other = Delivery(hosts, attempts=5), Delivery(hosts, attempts=4)
+    last, other = Delivery(hosts, attempts_left=0), Delivery(hosts, attempts_left=1)
     assert str(await other.evicted()) == "not responding"
     await last.end(False)
     hosts.stop()
-    await Delivery(hosts, attempts=5).end(False)
+    await Delivery(hosts, attempts_left=0).end(False)
     with pytest.raises(Evicted):
-        await Delivery(hosts, attempts=4).task
+        await Delivery(hosts, attempts_left=1).task
 
 
 @virtual_time

@@ -150,6 +150,13 @@ def test_hung_host_does_not_block_other_hosts(queue: Queue, producer: Producer, 
     assert {producer.client.job(job_id).attempts for job_id in stuck_jobs} == {1}
 
 
+def test_job_with_a_single_attempt_is_never_evicted_unsent(queue: Queue, producer: Producer, sink: Sink) -> None:
+    payload = json.dumps({"uri": sink.uri()})
+    jobs = [producer.client.enqueue(kind="delivery", project="p", payload=payload, max_attempts=1) for _ in range(3)]
+    with run_pump(queue, host_policy=HostPolicy(per_host=1, max_waiting=1)):
+        assert {producer.wait(job.job_id).state for job in jobs} == {"completed"}
+
+
 def test_jobs_waiting_for_an_open_circuit_keep_their_attempts(
     queue: Queue, producer: Producer, sink: Sink, caplog: pytest.LogCaptureFixture
 ) -> None:
