@@ -178,7 +178,8 @@ class _Claimer:
                 raise request.error
             self.claims = claims
             self._more = bool(reply.more) or meta.replayed  # A replay does not look at the queue.
-            self.request = self._next_request(reply.cursor.decode())
+            if len(claims) < minimum:
+                self.request = self._next_request(reply.cursor.decode())
         return list(self.claims)
 
     def _next_request(self, cursor: str) -> _Request:
