@@ -113,9 +113,8 @@ def scenario(server: Server) -> Iterator[Scenario]:
 
 
 @pytest.fixture(params=["functions", "evalsha"])
-def scripting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+def scripting(request: pytest.FixtureRequest, scenario: Scenario, monkeypatch: pytest.MonkeyPatch) -> str:
     """Force a load mode. With functions, roles use the library that `scenario` loaded as the administrator."""
-    request.getfixturevalue("scenario")
     monkeypatch.setenv("SHAMPOO_SCRIPTING", request.param)
     return str(request.param)
 
