@@ -21,7 +21,7 @@ def test_script_span_is_a_child_of_the_current_span(queue: Queue, exporter: InMe
         with pytest.raises(JobNotFound):
             client.job_release(job_id="none")
     create, release, _ = exporter.get_finished_spans()
-    assert [create.name, release.name] == ["shampoo.script job_create", "shampoo.script job_release"]
+    assert [create.name, release.name] == ["shampoo.script job_create", "shampoo.script finish_and_claim"]
     assert create.parent == release.parent == parent.get_span_context()
     assert dict(release.attributes or {}) == {"shampoo.profile": queue.profile, "shampoo.code": "job_not_found"}
     assert "secret" not in create.to_json()
