@@ -21,7 +21,6 @@ from urllib.parse import quote
 import httpx2
 
 from shampoo_queue import AsyncShampoo
-from shampoo_queue.contract import ToolResult
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, REQUEST_ERRORS, CallError
 from tests.support.cli import PROGRAM, Cli
 from tests.support.queue import Queue
@@ -248,7 +247,7 @@ def iter_stored(queue: Queue, *ignored_families: str) -> Iterator[tuple[str, Any
         yield from ((key, entry) for entry in entries)
 
 
-def capture_outcome(call: Callable[[], ToolResult]) -> Outcome:
+def capture_outcome(call: Callable[[], Any]) -> Outcome:
     """Make a call with the Python client, and return its result or error."""
     try:
         result = call()
