@@ -31,7 +31,7 @@ async def handle_on_loop(job: Job) -> None:
     handle(job.payload)
 
 
-WORKERS = {"threads": (handle_in_thread, 8), "async": (handle_on_loop, 100)}
+WORKERS = {"threads": (handle_in_thread, 8), "async": (handle_on_loop, 200)}  # 200 is also BullMQ's concurrency
 
 
 def run_worker(queue: Shampoo, mode: str) -> None:
