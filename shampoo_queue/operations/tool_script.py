@@ -111,8 +111,10 @@ class ToolScript(Generic[R]):
             if reservation:
                 yield from settle_call(call, reservation, error)
             raise
-        if reservation:
+        if reservation and call.unanswered:
             yield from settle_call(call, reservation)
+        elif reservation:
+            reservation.release()
         return self.build_result(fields, reply, request_id)
 
 

@@ -28,7 +28,7 @@ from shampoo_queue.storage.commands import (
     T,
     split_batches,
 )
-from shampoo_queue.trace import span
+from shampoo_queue.trace import find_api, span
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.durability import MEMORY, DurabilityCheck, DurabilityLevel
 from shampoo_queue.transport.handshake import READ_SETTINGS, check_schema, check_server
@@ -95,7 +95,9 @@ class Executor:
                 return result
             resume = operation.send
             try:
-                if isinstance(step, ScriptCall):
+                if isinstance(step, ScriptCall) and not find_api():
+                    reply = yield from self._send_one(step, retry_seconds)
+                elif isinstance(step, ScriptCall):
                     with span(f"shampoo.script {step.script}", profile=self.profile):
                         reply = yield from self._send_one(step, retry_seconds)
                 elif isinstance(step, Sleep):
@@ -167,8 +169,8 @@ class Executor:
         yield self.create_pipeline([call])
         if isinstance(call.reply, Exception):
             yield from self._retry([call])
-        if isinstance(call.reply, Exception):
-            raise call.reply
+            if isinstance(call.reply, Exception):
+                raise call.reply
         return call.reply
 
     def _send_all(self, batches: Iterator[list[Call]]) -> Plan[list[Any]]:
