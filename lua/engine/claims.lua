@@ -23,14 +23,15 @@ local function granted_projects(ctx, rotation, after)
 end
 
 -- Returns the caller's next projects after a position in the rotation, more than `count` unless these are all.
--- Also returns whether the rotation may have more than one member.
 local function next_projects(ctx, rotation, after, count)
+  -- Starting from the grants also keeps the response time from revealing whether other projects have work.
+  if not ctx.star and Auth.few_projects(ctx) then return granted_projects(ctx, rotation, after) end
   local projects = after and call('ZRANGE', rotation, '(' .. after, '+inf', 'BYSCORE', 'LIMIT', '0', int(count + 1))
     or call('ZRANGE', rotation, '0', TEXT[count])
   for n = 1, #projects do
-    if not Auth.covers(ctx, projects[n]) then return granted_projects(ctx, rotation, after), true end
+    if not Auth.covers(ctx, projects[n]) then return granted_projects(ctx, rotation, after) end
   end
-  return projects, after or projects[2]
+  return projects
 end
 
 -- Returns the kind that a project should be served from, or nil if controls block all its work.
@@ -72,15 +73,17 @@ end
 -- Gives each of the next projects an equal share of what the batch still needs. Returns whether there may be more.
 local function serve_round(ctx, batch, filter, count)
   local rotation, claims = ctx.prefix .. 'rotation:' .. filter, batch.claims
-  local projects, shared = next_projects(ctx, rotation, batch.cursor, count - #claims)
+  -- With a single grant there is no order to look up.
+  local granted = not ctx.star and Auth.few_projects(ctx)
+  local projects = granted and #granted == 1 and granted or next_projects(ctx, rotation, batch.cursor, count - #claims)
   if not projects[1] then return false end
   local share = projects[2] and math.max(1, math.floor((count - #claims) / #projects)) or count - #claims
   for n = 1, #projects do
     local size_before = #claims
     local depleted = serve(ctx, batch, projects[n], filter, share)
     if #claims > size_before then
-      if shared then call('ZADD', rotation, 'XX', int(Queues.next_score(ctx)), projects[n]) end
-    elseif depleted then
+      call('ZADD', rotation, 'XX', int(ctx.newest_event + ctx.offset), projects[n]) -- the claim's event is new
+    elseif depleted and projects[2] then
       batch.cursor = call('ZSCORE', rotation, projects[n]) or batch.cursor -- a blocked project keeps its place
     end
     if depleted and not projects[2] then return false end

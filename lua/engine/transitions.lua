@@ -38,10 +38,11 @@ end
 -- Returns false, and writes nothing, if the job exists. A plain job has no `options`.
 function Transitions.create(ctx, job_id, project, kind, payload, options)
   local key = ctx.prefix .. 'job:' .. job_id
-  if call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload) == 0 and call('EXISTS', key) == 1 then return false end
+  if call('EXISTS', key) == 1 then return false end
   if ctx.next_due <= ctx.now then Timers.promote(ctx) end
   local queue = Queues.get(ctx, project, kind)
   local event = Events.append(ctx, 'job.created', job_id, project, '', '')
+  call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload) -- its integer reply is cheaper than that of SET
   call('HSET', key, 'state', 'queued', 'project', project, 'kind', kind, 'last_event', event, 'bytes', TEXT[#payload],
     'created_at', ctx.now_text)
   Counters.stored(queue, 1, #payload)

@@ -3,8 +3,9 @@
 -- Arguments: number of jobs to claim; unless it is 0: kind ('' for any), lease in ms, cursor, waiter;
 --            then per outcome: job ID, 'completed', 'failed', 'released' or 'deferred', fence, result_ref, options.
 --            With a waiter, the claim is for the kind that it was woken for, and is skipped if it was not woken.
+--            Without outcomes, an empty cursor and waiter may be left out.
 -- Reply:     effect; per outcome, separated by commas: 'ok', 'idempotent', or '!' and its error; if claiming: claims
---            (separated by commas), contents, more (1 or 0) and cursor as in engine.claims, and quarantined job IDs.
+--            (separated by commas), more (1 or 0), cursor, quarantined and the items of contents; see engine.claims.
 --            The error of a single outcome without claims is the call's.
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
 -- Cost:      O(log N) per job, for at most Limits.batch_jobs outcomes and as many claims
@@ -86,7 +87,7 @@ local function replay(ctx, claiming)
   local results, claims = ctx.replay:match('^([^;]*);?(.*)')
   if not claiming then return { 'replayed', results } end
   local batch = Leases.replay(ctx, claims)
-  return { 'replayed', results, join(batch.claims), batch.contents, batch.claims[1] and 1 or 0, '', '' }
+  return { 'replayed', results, join(batch.claims), batch.claims[1] and 1 or 0, '', '', unpack(batch.contents) }
 end
 
 local function finish_only(ctx, args, first)
@@ -97,7 +98,7 @@ local function finish_only(ctx, args, first)
 end
 
 local function finish_and_claim(ctx, args, first, count, kind, lease_ms, cursor, waiter)
-  count, lease_ms = NUMBER[count], NUMBER[lease_ms]
+  count, lease_ms, cursor, waiter = NUMBER[count], NUMBER[lease_ms], cursor or '', waiter or ''
   if not in_range(count, 1, Limits.batch_jobs) or not in_range(lease_ms, 1, Limits.lease_max * 1000)
     or cursor ~= '' and not tonumber(cursor) then
     return nil, 'INVALID_ARGUMENT batch'
@@ -110,14 +111,15 @@ local function finish_and_claim(ctx, args, first, count, kind, lease_ms, cursor,
   local claims = join(batch.claims)
   if claims ~= '' then effect, needs_record = 'written', true end
   if needs_record then Idempotency.store(ctx, results .. ';' .. claims) end
-  return { effect, results, claims, batch.contents, batch.more and 1 or 0, batch.cursor or '', batch.quarantined or '' }
+  local more = batch.more and 1 or 0
+  return { effect, results, claims, more, batch.cursor or '', batch.quarantined or '', unpack(batch.contents) }
 end
 
 return Script.tool(Index.buffered(function(ctx, args, first)
   local claiming = args[first] ~= '0'
   if ctx.replay then return replay(ctx, claiming) end
   local first_outcome = first + 1 + (claiming and CLAIM_ARGUMENTS or 0)
-  if not in_range((#args - first_outcome + 1) / ARGUMENTS_PER_OUTCOME, 0, Limits.batch_jobs) then
+  if args[first_outcome] and not in_range((#args - first_outcome + 1) / ARGUMENTS_PER_OUTCOME, 1, Limits.batch_jobs) then
     return nil, 'INVALID_ARGUMENT batch'
   end
   if not claiming then return finish_only(ctx, args, first_outcome) end

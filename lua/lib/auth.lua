@@ -1,6 +1,10 @@
 -- Authentication and grants. They are checked in the script that acts, so a revocation applies to the very next call.
+local Memo = require('lib.memo')
+local TEXT = require('lib.codec').TEXT
 local byte, call = string.byte, redis.call
 local TOKEN_BYTE = 0
+local FEW_FIELDS = 15
+local PROJECT_OF = Memo.new(function(field) return field:match('^grant:(.*)') or false end)
 local Auth = {}
 
 -- Whether the identity is a token: a NUL byte, the token's ID, a space and its digest.
@@ -53,13 +57,23 @@ end
 -- Whether the caller may see the project's jobs.
 function Auth.covers(ctx, project) return ctx.star or Auth.granted(ctx, project) end
 
+local function projects_in(fields)
+  local projects = { nil } -- sized for one grant
+  for n = 1, #fields do projects[#projects + 1] = PROJECT_OF[fields[n]] or nil end
+  return projects
+end
+
 -- Returns the projects that the principal has grants for. There are at most Limits.grants.
 function Auth.projects(ctx)
-  if not ctx.projects then
-    local projects = {}
-    for _, field in ipairs(call('HKEYS', ctx.principal_key)) do projects[#projects + 1] = field:match('^grant:(.*)') end
-    ctx.projects = projects
-  end
+  ctx.projects = ctx.projects or projects_in(call('HKEYS', ctx.principal_key))
+  return ctx.projects
+end
+
+-- Like `projects`, but at a constant cost: returns false for a principal with more than about ten grants.
+function Auth.few_projects(ctx)
+  if ctx.projects ~= nil then return ctx.projects end
+  local fields = call('HRANDFIELD', ctx.principal_key, TEXT[FEW_FIELDS + 1])
+  ctx.projects = #fields <= FEW_FIELDS and projects_in(fields)
   return ctx.projects
 end
 

@@ -168,7 +168,7 @@ class _Claimer:
                 yield from request.receive(received)
             claims = self.claims
             if request.reply is not None:
-                reply, meta = ClaimReply._make(request.reply), decode_meta(request.reply, request.call.request_id)
+                reply, meta = ClaimReply.parse(request.reply), decode_meta(request.reply, request.call.request_id)
                 self._quarantined += reply.log_quarantined()
                 if reply.claims:
                     claims = claims + reply.decode(meta, self._arguments["lease_seconds"], self._quarantined)

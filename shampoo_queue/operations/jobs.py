@@ -69,10 +69,16 @@ class ClaimReply(NamedTuple):
     effect: bytes
     statuses: bytes
     claims: bytes
-    contents: list[bytes]
     more: int
     cursor: bytes
     quarantined: bytes
+    contents: list[bytes]
+
+    @classmethod
+    def parse(cls, reply: Reply) -> ClaimReply:
+        """Name the parts of a raw reply, which is flat because a nested list costs the server more."""
+        effect, statuses, claims, more, cursor, quarantined, *contents = reply
+        return cls(effect, statuses, claims, more, cursor, quarantined, contents)
 
     def decode(self, call_meta: Meta, lease_seconds: int, damaged: tuple[str, ...]) -> list[JobClaimResult]:
         """Return the claims, of which there must be at least one. The first reports the `damaged` jobs."""
@@ -171,17 +177,18 @@ class _Claim(ToolScript[JobClaimResult]):
         return {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return encode_claim(arguments, 1)
+        encoded = encode_claim(arguments, 1)
+        return encoded if "waiter" in arguments else encoded[:-2]  # The server pays for empty arguments too.
 
     def continuation(self, arguments: dict[str, Any], reply: Reply) -> ScriptArgs | None:
-        batch = ClaimReply._make(reply)
+        batch = ClaimReply.parse(reply)
         if batch.claims or not batch.more:
             return None
         arguments["damaged"] = arguments.get("damaged", ()) + batch.log_quarantined()
         return encode_claim(arguments, 1, batch.cursor.decode())
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobClaimResult:
-        batch, meta = ClaimReply._make(reply), decode_meta(reply, request_id)
+        batch, meta = ClaimReply.parse(reply), decode_meta(reply, request_id)
         damaged = arguments.get("damaged", ()) + batch.log_quarantined()
         if not batch.claims:
             return JobClaimResult(meta=meta._replace(damaged=damaged), claimed=False)

@@ -90,8 +90,8 @@ def find_empty_kind(record: Record) -> str | None:
     """Return the kind ('' for any) of a claim whose reply only an empty queue explains; None for any other call."""
     if not record.succeeded or record.script != "finish_and_claim" or not int(record.arguments[0]):
         return None
-    _, kind, _, _, waiter, *_ = record.arguments
-    effect, _, claims, _, more, *_ = record.reply
+    kind, waiter = record.arguments[1], any(record.arguments[4:5])
+    effect, _, claims, more, *_ = record.reply
     # A waiter's claim takes nothing unless it was woken.
     return None if claims or more or waiter or effect == b"replayed" else str(kind)
 
@@ -105,7 +105,7 @@ def _decode_create(record: Record, events: Events) -> Iterator[Item]:
 def _decode_finish_and_claim(record: Record, events: Events) -> Iterator[Item]:
     count, *outcomes = record.arguments
     if int(count):
-        _, lease_ms, _, _, *outcomes = outcomes
+        lease_ms, outcomes = outcomes[1], outcomes[4:]
         yield from _decode_claims(record, int(lease_ms), events)
     for (job_id, outcome, fence, _, encoded), result in _split_batch(record, outcomes):
         delay_ms, options = _parse_options(encoded)

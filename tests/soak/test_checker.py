@@ -188,5 +188,5 @@ def test_corruption_is_detected(original: Recording, name: str) -> None:
 
 def test_repeats_of_a_request_are_one_call() -> None:
     lost = Record("finish_and_claim", "w1", "~a.0.3", ("1", "", "1000", "", ""), start=1)
-    replayed = lost._replace(start=5, end=6, reply=[b"replayed", b"", b"", [], 0, b"", b""])
+    replayed = lost._replace(start=5, end=6, reply=[b"replayed", b"", b"", 0, b"", b""])
     assert list(merge_repeats([lost, replayed])) == [replayed._replace(start=1)]

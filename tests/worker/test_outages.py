@@ -95,7 +95,7 @@ def test_prefetch_is_recovered_after_the_client_stops_retrying(
     failures = [Unavailable("timed out", outcome_unknown=True)]
 
     def lose_first_claim(arguments: Any, reply: Any) -> None:
-        if ClaimReply._make(reply).claims and failures:
+        if ClaimReply.parse(reply).claims and failures:
             raise failures.pop()
 
     monkeypatch.setattr(CLAIM, "continuation", lose_first_claim)

@@ -13,9 +13,9 @@ JOB: dict[str, Any] = {"kind": "build", "project": "web", "payload": "." * 100}
 
 # Includes the commands that scripts call. If a change adds commands, justify it with `make bench BENCH=cost`.
 EXPECTED = {
-    "create_many of 25": 85,
-    "job_create": 13,
-    "job_claim, nothing queued": 6,
+    "create_many of 25": 110,
+    "job_create": 14,
+    "job_claim, nothing queued": 10,
     "job_claim, any kind": 17,
     "renew": 8,
     "job_release": 16,

@@ -6,7 +6,6 @@ All jobs have project ``p`` and kind ``k``.
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any
 
 import pytest
 
@@ -59,12 +58,6 @@ def corrupt_profile(queue: Queue) -> AbstractContextManager[None]:
 def unwritable_history(queue: Queue) -> AbstractContextManager[None]:
     """Make the history stream reject further events."""
     return _edited(queue, "XSETID", queue.key("history"), "1-0")
-
-
-def contents_without_orphans(queue: Queue) -> dict[str, Any]:
-    """Return the profile's keys, except for payloads that have no job."""
-    contents = queue.contents()
-    return {key: value for key, value in contents.items() if key.replace(":payload:", ":job:") in contents}
 
 
 @contextmanager

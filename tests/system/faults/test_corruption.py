@@ -110,7 +110,7 @@ def test_script_stops_if_its_first_write_is_denied(server: Server, open_scenario
     for write in ALL_WRITES:
         scenario = open_scenario(server.url)
         write.prepare(scenario)
-        server.call("ACL", "SETUSER", "default", "-xadd", "-setnx", "-zadd")  # Each script starts with one of these.
+        server.call("ACL", "SETUSER", "default", "-xadd", "-zadd")  # Each script starts with one of these.
         with unchanged(scenario.queue), pytest.raises(ShampooError):
             write.run(Session(scenario.queue.shampoo), scenario)
         server.call("ACL", "SETUSER", "default", "+@all")
@@ -122,8 +122,4 @@ def test_nothing_changes_if_the_event_cannot_be_recorded(write: Write, scenario:
     before = queue.contents()
     with layout.unwritable_history(queue), pytest.raises(Internal):
         write.run(Session(queue.shampoo), scenario)
-    if "job.created" in write.events:  # The payload is stored first, and stays until a repair.
-        assert layout.contents_without_orphans(queue) == before
-        repair(queue)
-    else:
-        assert queue.contents() == before
+    assert queue.contents() == before

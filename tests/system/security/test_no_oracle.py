@@ -145,7 +145,7 @@ def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> No
 
 
 def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) -> None:
-    compare_costs(*worlds, exempt=("job_claim",))  # it steps over other projects in the shared rotation
+    compare_costs(*worlds)
     add_hidden_controls(*worlds)
     # Every call reads whether the profile has any controls, so give both worlds one.
     for world in worlds:
@@ -174,4 +174,4 @@ def test_comparison_detects_a_deliberate_leak(worlds: Worlds, tmp_path: Path, le
     for world in worlds:
         world.queue.use_scripts(tmp_path / "lua")
     with pytest.raises(AssertionError, match=f"^{leak}"):
-        compare_costs(*worlds, exempt=("job_claim",)) if leak == "cost" else compare_behavior(*worlds, steps=600)
+        compare_costs(*worlds) if leak == "cost" else compare_behavior(*worlds, steps=600)
