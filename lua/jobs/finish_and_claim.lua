@@ -119,9 +119,8 @@ return Script.tool(Index.buffered(function(ctx, args, first)
   local claiming = args[first] ~= '0'
   if ctx.replay then return replay(ctx, claiming) end
   local first_outcome = first + 1 + (claiming and CLAIM_ARGUMENTS or 0)
-  if args[first_outcome] and not in_range((#args - first_outcome + 1) / ARGUMENTS_PER_OUTCOME, 1, Limits.batch_jobs) then
-    return nil, 'INVALID_ARGUMENT batch'
-  end
+  local outcomes = (#args - first_outcome + 1) / ARGUMENTS_PER_OUTCOME
+  if outcomes > 0 and not in_range(outcomes, 1, Limits.batch_jobs) then return nil, 'INVALID_ARGUMENT batch' end
   if not claiming then return finish_only(ctx, args, first_outcome) end
   return finish_and_claim(ctx, args, first_outcome, unpack(args, first, first + CLAIM_ARGUMENTS))
 end), { batch = true })
