@@ -155,12 +155,15 @@ def _count_lines(snapshot: Status) -> Iterator[RenderableType]:
         yield Text("partial counts: some jobs and kinds are not included", style="yellow")
 
 
+def _format_total(totals: Mapping[str, Any], name: str) -> str:
+    return f"{'' if totals['exact'] else '~'}{totals[name]:,}"
+
+
 def _throughput_table(throughput: Mapping[str, Any]) -> Table:
     minute, hour = throughput["minute"], throughput["hour"]
-    approximate = "" if hour["exact"] else "~"
     recent = throughput["minutes"][-min(SPARKLINE_MINUTES, render.terminal_width() // 3) :]
     rows = [
-        (name, f"{minute[name]:,}", f"{approximate}{hour[name]:,}", _sparkline([row[name] for row in recent], color))
+        (name, _format_total(minute, name), _format_total(hour, name), _sparkline([row[name] for row in recent], color))
         for name, color in (("created", "cyan"), ("completed", "green"), ("failed", "red"))
     ]
     numeric = ("last full minute", "last hour")
