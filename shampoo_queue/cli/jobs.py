@@ -284,7 +284,8 @@ def explain(job_id: str | None, client_id: str | None, kind: str | None, holder:
     heading = "claimable" if result.claimable else f"not claimable: {result.reason}"
     render.show(Text(heading, "bold green" if result.claimable else "bold yellow"), result.message)
     if result.until:
-        render.show(f"until {result.until}, {render.format_relative(result.until, result.now)}")
+        caveat = " at the latest, unless renewed" if result.reason in ("group_full", "kind_full") else ""
+        render.show(f"until {result.until}, {render.format_relative(result.until, result.now)}{caveat}")
     render.show("", *(_describe_job(result) if isinstance(result, JobExplanation) else _describe_claim(result)))
 
 
@@ -301,7 +302,7 @@ def _describe_job(job: JobExplanation) -> Iterator[RenderableType]:
         yield f"held by {render.format_caller(job.owner, job.holder)}"
     if job.since:
         yield f"due since {job.since}, with {job.jobs_ahead:,} ahead of it in its kind and project"
-    if job.claimable_by:
+    if job.claimable and job.claimable_by:
         yield f"{streams.escape(job.claimable_by)} can claim it"
     if job.partial:
         yield "only the first 1,000 principals were checked"
@@ -312,7 +313,9 @@ def _describe_job(job: JobExplanation) -> Iterator[RenderableType]:
 def _describe_claim(claim: ClaimExplanation) -> Iterator[RenderableType]:
     kind = "any kind" if claim.kind is None else f"kind {claim.kind}"
     yield streams.escape(f"{claim.client_id} claiming {kind}")
-    counts = [f"{getattr(claim, name):,} {name}" for name in ("due", "later", "exhausted", "damaged")]
+    later = "delayed or claimed"
+    totals = {"due": claim.due, later: claim.later, "exhausted": claim.exhausted, "damaged": claim.damaged}
+    counts = [f"{count:,} {label}" for label, count in totals.items()]
     yield f"jobs in its projects: {', '.join(counts)}{' (partial counts)' if claim.partial else ''}"
     rows = [
         (
@@ -327,6 +330,6 @@ def _describe_claim(claim: ClaimExplanation) -> Iterator[RenderableType]:
         if pair["reason"]
     ]
     if rows:
-        headers = ("project", "kind", "due", "later", "reason", "clears")
+        headers = ("project", "kind", "due", later, "reason", "clears")
         yield ""
-        yield render.table(headers, rows[: render.MAX_ROWS], numeric={"due", "later"}, flexible={"project", "kind"})
+        yield render.table(headers, rows[: render.MAX_ROWS], numeric={"due", later}, flexible={"project", "kind"})

@@ -231,3 +231,12 @@ def test_explain_a_claim(populated: Cli) -> None:
     output = plain(on_terminal(populated, "explain", "--claim", "w", "--kind", "l"))
     assert re.search(r"^not claimable: all_leased$", output, re.MULTILINE)
     assert re.search(r"^p +l +0 +1 +all_leased +in 5 min$", output, re.MULTILINE)
+
+
+def test_explain_describes_a_full_group(cli: Cli) -> None:
+    client = cli.queue.shampoo.client("c")
+    jobs = [client.enqueue(kind="k", project="p", group="g") for _ in range(2)]
+    client.job_claim()
+    text = plain(on_terminal(cli, "explain", jobs[1].job_id))
+    assert "at the latest, unless renewed" in text and "can claim it" not in text
+    assert "1 delayed or claimed" in plain(on_terminal(cli, "explain", "--claim", "c"))
