@@ -6,9 +6,11 @@ from collections.abc import Collection
 from typing import Any
 
 from shampoo_queue.client.synchronous import Shampoo
+from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport import scripts
+from shampoo_queue.transport.retry import PERSISTENT_ERRORS
 
 
 def list_libraries(queue: Shampoo) -> dict[str, bool]:
@@ -37,4 +39,9 @@ def prune_libraries(queue: Shampoo, keep: Collection[str] = ()) -> list[str]:
 
 
 def _run(queue: Shampoo, *arguments: str) -> Any:
-    return queue.execute(run_step(Command(("FUNCTION", *arguments))))
+    try:
+        return queue.execute(run_step(Command(("FUNCTION", *arguments))))
+    except Unavailable as error:
+        if PERSISTENT_ERRORS["NOPERM"] in str(error):
+            raise ConfigurationError(f"this Redis user lacks the permission +function|{arguments[0].lower()}") from error
+        raise

@@ -62,7 +62,8 @@ def layout(result: Mapping[str, Any]) -> list[RenderableType]:
     if "count" not in result:
         return [fields(result)]
     name, entries = next((name, value) for name, value in result.items() if isinstance(value, list))
-    footer = pluralize(len(entries), name.removesuffix("s"))
+    singular = name.removesuffix("ies") + "y" if name.endswith("ies") else name.removesuffix("s")
+    footer = f"{len(entries):,} {singular if len(entries) == 1 else name}"
     if not entries:
         return [footer]
     rows = table(list(entries[0]), [entry.values() for entry in entries])

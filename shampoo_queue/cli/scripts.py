@@ -6,7 +6,7 @@ import click
 
 from shampoo_queue.admin import libraries
 from shampoo_queue.cli.options import Group, current
-from shampoo_queue.cli.output import emit, emit_list
+from shampoo_queue.cli.output import emit, emit_list, is_interactive
 
 
 @click.group(cls=Group)
@@ -41,4 +41,5 @@ def scripts_prune(keep: tuple[str, ...]) -> None:
     A client that still needs one loads it again, or falls back to EVALSHA.
     """
     with current().connect() as queue:
-        emit({"deleted": libraries.prune_libraries(queue, keep)}, committed=True)
+        deleted = libraries.prune_libraries(queue, keep)
+        emit({"deleted": "nothing" if is_interactive() and not deleted else deleted}, committed=True)

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import Shampoo
+from shampoo_queue.admin import libraries
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.transport import scripting, scripts
@@ -134,3 +135,10 @@ def test_syntax_error_is_logged(queue: Queue, tmp_path: Path, caplog: pytest.Log
             shampoo.registry.add_task()
     queue.use_scripts(None)
     assert "Error compiling" in caplog.text
+
+
+def test_denied_library_command_names_the_permission(server: Server) -> None:
+    with closing(Queue(Engine("private", server.url, server.stop))) as queue:
+        server.call("ACL", "SETUSER", "default", "-function|list")
+        with pytest.raises(ConfigurationError, match=r"function\|list"):
+            libraries.list_libraries(queue.shampoo)
