@@ -75,6 +75,9 @@ def verify(resume: str | None) -> None:
         "entities": state.entities,
         "number": state.history.position,
     }
+    if is_interactive():
+        labels = ("problems found", "events checked", "records checked", "last event ID")
+        summary = dict(zip(labels, summary.values(), strict=True))
     emit(summary, failed=bool(state.found))
     if state.found:
         raise click.exceptions.Exit(ExitStatus.FAILED)
