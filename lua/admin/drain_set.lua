@@ -34,7 +34,11 @@ return Script.operator(Index.buffered(function(ctx, target, name, state)
     call('HDEL', index, entry)
   end
   Context.set_control(ctx, 'drained', call('EXISTS', index) == 1 and '1')
-  if project and not drain then Waiters.wake_for_project(ctx, project) end
+  if project and not drain then
+    Waiters.wake_for_project(ctx, project)
+  elseif not drain then
+    Waiters.request_polls(ctx, target == 'principal' and 'client_id' or 'holder', name)
+  end
   Idempotency.store(ctx, '')
   return { 'written' }
 end))

@@ -171,4 +171,17 @@ function Waiters.wake_for_kind(ctx, kind, count)
   end
 end
 
+-- Asks the waiters whose `field` ('client_id' or 'holder') is `name` to poll now, longest sleepers first.
+function Waiters.request_polls(ctx, field, name)
+  local waiters = call('ZRANGE', ctx.prefix .. 'sleepers', 0, MAX_SCANNED - 1, 'REV')
+  local remaining = MAX_WOKEN
+  for _, waiter in ipairs(waiters) do
+    if call('HGET', ctx.prefix .. 'waiter:' .. waiter, field) == name then
+      Waiters.notify(ctx, waiter, 'timer')
+      remaining = remaining - 1
+      if remaining == 0 then return end
+    end
+  end
+end
+
 return Waiters
