@@ -3,7 +3,7 @@
 -- Arguments: 'principal', 'holder' or 'project'; its name; 'drained' or ''
 -- Reply:     effect
 -- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED
--- Cost:      O(1), plus a bounded number of wake-ups
+-- Cost:      O(1), plus a bounded search for waiters
 -- Retry:     returns the first result
 local Context = require('lib.context')
 local Events = require('lib.events')

@@ -43,5 +43,5 @@ def _run(queue: Shampoo, *arguments: str) -> Any:
         return queue.execute(run_step(Command(("FUNCTION", *arguments))))
     except Unavailable as error:
         if PERSISTENT_ERRORS["NOPERM"] in str(error):
-            raise ConfigurationError(f"this Redis user lacks the permission +function|{arguments[0].lower()}") from error
+            raise ConfigurationError(f"the Redis user lacks the permission +function|{arguments[0].lower()}") from error
         raise

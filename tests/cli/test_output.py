@@ -109,3 +109,7 @@ def test_value_formatting() -> None:
     assert [render.format_bytes(size) for size in (12, 1536, 2**41)] == ["12 B", "1.5 KiB", "2.0 TiB"]
     assert [render.format_duration(seconds) for seconds in (1.5, 60, 7505)] == ["1.5 s", "1 min", "2 h 5 min"]
     assert render.format_relative("2026-01-01T00:00:00Z", "2026-01-01T00:00:30Z") == "30 s ago"
+
+
+def test_list_footer_uses_the_singular() -> None:
+    assert render.layout({"libraries": [{"name": "a"}], "count": 1})[-1] == "1 library"

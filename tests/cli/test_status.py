@@ -77,3 +77,9 @@ def test_long_names_shrink_before_numbers(cli: Cli, columns: int) -> None:
     assert max(map(len, text.splitlines())) <= columns
     assert re.search(r"^k.* 11 +- +1 ", text, re.MULTILINE)
     assert re.search(r"^w .* 1 +0 +in ", text, re.MULTILINE)
+
+
+def test_estimated_throughput_is_marked(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    totals = {"created": 9_102, "claimed": 0, "completed": 0, "failed": 0, "exact": False}
+    monkeypatch.setattr("shampoo_queue.operations.stats._sum_minutes", lambda _: totals)
+    assert plain(on_terminal(cli, "status")).count("~9,102") == 2
