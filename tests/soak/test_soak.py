@@ -18,6 +18,7 @@ from tests.soak.runner import Report
 def _isolate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.setenv("SHAMPOO_SCRIPTING", "auto")  # restored afterwards
+    monkeypatch.setattr("shampoo_queue.transport.scripts.folder_overrides", {})
 
 
 @pytest.mark.integration

@@ -145,6 +145,7 @@ class Queue:
         for n in range(0, len(keys), 500):
             self.command("DEL", *keys[n : n + 500])
         self.shampoo.close()
+        self.use_scripts(None)  # a later test may use the same profile name
 
 
 # A script, so that a cluster routes it to the node of the profile.
