@@ -176,10 +176,10 @@ def test_absent_event_field_is_none(queue: Queue, clock: Clock) -> None:
 
 def test_event_records_request_id_and_holder(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True, holder="process-7")
-    named = conductor.call("job_create", {"kind": "k", "project": PROJECT}, request_id="mine", holder="other")
+    named = conductor.call("job_create", {"kind": "k", "project": PROJECT}, request_id="mine", holder="with\ttab")
     plain = conductor.job_create(kind="k", project=PROJECT)
     for job_id, request_id, holder in (
-        (named["job_id"], "mine", "other"),
+        (named["job_id"], "mine", "with\ttab"),
         (plain.job_id, plain.request_id, "process-7"),
     ):
         (event,) = queue.shampoo.history(job_id)

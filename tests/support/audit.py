@@ -115,9 +115,9 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
 def _decode_event(fields: list[str]) -> Fields | None:
     event = dict(zip(fields[::2], fields[1::2], strict=True))
     names = tuple(name for name in event if name not in ("from", "to", "reason"))
-    if names != STORED_EVENT_FIELDS or event["event"] not in FIELDS_BY_EVENT or event["caller"].count("\t") != 2:
+    if names != STORED_EVENT_FIELDS or event["event"] not in FIELDS_BY_EVENT or event["caller"].count("\t") < 2:
         return None
-    event["actor"], _, event["holder"] = event["caller"].split("\t")
+    event["actor"], _, event["holder"] = event["caller"].split("\t", 2)
     event["attempts"], _, event["fence"] = event["claim"].partition(" ")
     before, after = IMPLIED_STATES.get(event["event"], ("", ""))
     return {"entity_id": event["entity"], "from": before, "to": after, "reason": ""} | event
