@@ -408,3 +408,15 @@ def test_drained_holder_takes_no_wakeup(queue: Queue, clock: Clock, conductor: C
     queue.shampoo.ops.drain("holder", "leaving")
     queue.create(conductor, project=PROJECT)
     assert waiters.notifications("other") == 1
+
+
+@pytest.mark.parametrize(("target", "name"), [("principal", "w"), ("holder", "h")])
+def test_resuming_a_caller_makes_its_waiter_poll(
+    queue: Queue, conductor: Client, waiters: Waiters, target: str, name: str
+) -> None:
+    assert waiters.waits("w", "idle", "k")
+    queue.shampoo.ops.drain(target, name)
+    queue.create(conductor, project=PROJECT, kind="k")
+    assert waiters.notifications("idle") == waiters.notifications("idle", b"timer") == 0
+    queue.shampoo.ops.resume(target, name)
+    assert waiters.notifications("idle", b"timer") == 1
