@@ -1,4 +1,4 @@
--- Fails an unfinished job, whoever holds it.
+-- Fails an unfinished job, even if it is claimed.
 -- Flags:     allow-oom
 -- Arguments: job ID, reason
 -- Reply:     effect
