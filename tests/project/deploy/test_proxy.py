@@ -66,5 +66,6 @@ def test_proxy_passes_large_payloads_and_survives_losing_a_server(queue: Queue, 
         assert create_job("\x01" * 2**20) == 200  # six bytes per character in JSON
         assert create_job("x" * 9_000_000) == 413
         first.stop()
+        first.join()  # until it has exited, it responds with a retryable 503
         assert [create_job() for _ in range(8)] == [200] * 8
     assert queue.events().count("job.created") == 10
