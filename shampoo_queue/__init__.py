@@ -2,7 +2,7 @@
 
 from shampoo_queue import contract
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
-from shampoo_queue.contract import Meta, ToolResult, errors
+from shampoo_queue.contract import AttemptError, Meta, ToolResult, errors
 from shampoo_queue.contract.errors import (
     ConfigurationError,
     EngineError,
@@ -20,6 +20,7 @@ from shampoo_queue.version import __version__
 __all__ = [
     "AsyncClient",
     "AsyncShampoo",
+    "AttemptError",
     "Client",
     "ConfigurationError",
     "EngineError",

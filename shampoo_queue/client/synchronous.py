@@ -11,6 +11,7 @@ from shampoo_queue import contract
 from shampoo_queue.client.binding import Namespace, SyncExecute, bind_sync
 from shampoo_queue.client.connection import SyncConnection
 from shampoo_queue.contract import (
+    AttemptError,
     JobClaimResult,
     JobCompleteResult,
     JobCreateResult,
@@ -395,25 +396,36 @@ class Client:
         """Mark a job as completed by calling `job_complete` with the claim's fence."""
         return self.execute(jobs.finish(self.caller, JobOutcome(claim, "completed", result_ref)))
 
-    def fail(self, claim: JobClaimResult, *, reason: str = "", result_ref: str | None = None) -> JobCompleteResult:
+    def fail(
+        self,
+        claim: JobClaimResult,
+        *,
+        reason: str = "",
+        result_ref: str | None = None,
+        error: AttemptError | None = None,
+    ) -> JobCompleteResult:
         """Mark a job as failed by calling `job_complete` with the claim's fence. To retry it, use `release` instead.
 
         Args:
             claim: The caller's current claim.
             reason: Stored with the job, truncated to 512 characters.
             result_ref: An opaque reference to the job's output.
+            error: What went wrong in this attempt. `job` returns it in `errors`.
         """
-        return self.execute(jobs.finish(self.caller, JobOutcome(claim, "failed", result_ref, reason)))
+        return self.execute(jobs.finish(self.caller, JobOutcome(claim, "failed", result_ref, reason, error=error)))
 
-    def release(self, claim: JobClaimResult, *, delay_seconds: float = 0.0, reason: str = "") -> JobReleaseResult:
+    def release(
+        self, claim: JobClaimResult, *, delay_seconds: float = 0.0, reason: str = "", error: AttemptError | None = None
+    ) -> JobReleaseResult:
         """Return a job to the queue by calling `job_release` with the claim's fence.
 
         Args:
             claim: The caller's current claim.
             delay_seconds: How long until the job is claimable again, up to a year. Rounded up to a millisecond.
             reason: Recorded in the history, truncated to 512 characters.
+            error: What went wrong in this attempt. `job` returns it in `errors`.
         """
-        outcome = JobOutcome(claim, "released", reason=reason, delay_seconds=delay_seconds)
+        outcome = JobOutcome(claim, "released", reason=reason, delay_seconds=delay_seconds, error=error)
         return self.execute(jobs.return_to_queue(self.caller, outcome))
 
     def defer(

@@ -2,6 +2,7 @@
 
 from shampoo_queue.contract.arguments import KIND, Arguments
 from shampoo_queue.contract.events import EVENT_FIELDS, FIELDS_BY_EVENT
+from shampoo_queue.contract.failures import AttemptError
 from shampoo_queue.contract.limits import LIMITS, limit
 from shampoo_queue.contract.results import (
     JobClaimResult,
@@ -40,6 +41,7 @@ __all__ = [
     "REVIEW_STATES",
     "TOOLS",
     "Arguments",
+    "AttemptError",
     "JobClaimResult",
     "JobCompleteResult",
     "JobCreateResult",

@@ -9,6 +9,7 @@ import orjson
 
 from shampoo_queue.contract import (
     JOB_STATES,
+    AttemptError,
     JobClaimResult,
     JobCompleteResult,
     JobCreateResult,
@@ -52,6 +53,7 @@ class JobOutcome(NamedTuple):
         delay_seconds: How long until a released or deferred job is claimable again.
         group: The concurrency group that a deferred job moves to.
         group_limit: That group's limit. Defaults to 1.
+        error: What went wrong in this attempt, stored with a failed or released job.
     """
 
     claim: JobClaimResult
@@ -61,6 +63,7 @@ class JobOutcome(NamedTuple):
     delay_seconds: float = 0.0
     group: str | None = None
     group_limit: int | None = None
+    error: AttemptError | None = None
 
 
 class ClaimReply(NamedTuple):

@@ -6,15 +6,16 @@ import json
 from typing import Any, Protocol
 
 from shampoo_queue.client import Client
-from shampoo_queue.contract import limit
+from shampoo_queue.contract import AttemptError, limit
 
 
 class Fail(Exception):
-    """Raise in a handler to fail the job without retrying. ``reason`` is stored with the job."""
+    """Raise in a handler to fail the job without retrying. ``reason`` and ``error`` are stored with the job."""
 
-    def __init__(self, reason: str = "") -> None:
+    def __init__(self, reason: str = "", *, error: AttemptError | None = None) -> None:
         super().__init__(reason)
         self.reason = reason
+        self.error = error
 
 
 class Release(Exception):
@@ -23,17 +24,19 @@ class Release(Exception):
     Args:
         delay: Seconds until the job can be claimed again, up to one year.
         reason: Recorded in the job's history.
+        error: What went wrong in this attempt, stored with the job.
 
     Raises:
         ValueError: The delay is invalid.
     """
 
-    def __init__(self, delay: float = 0.0, reason: str = "") -> None:
+    def __init__(self, delay: float = 0.0, reason: str = "", *, error: AttemptError | None = None) -> None:
         if isinstance(delay, bool) or not isinstance(delay, int | float) or not 0 <= delay <= limit("delay"):
             raise ValueError(f"delay must be a number of seconds from 0 to {limit('delay'):,}")
         super().__init__(reason)
         self.delay = delay
         self.reason = reason
+        self.error = error
 
 
 class Lost(Exception):

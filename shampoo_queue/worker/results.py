@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from shampoo_queue.client import Client
 from shampoo_queue.clock import now
-from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobReleaseResult, limit
+from shampoo_queue.contract import AttemptError, JobClaimResult, JobCompleteResult, JobReleaseResult, limit
 from shampoo_queue.contract.errors import (
     Internal,
     JobAlreadyTerminal,
@@ -59,6 +59,7 @@ class HandlerResult:
     delay_seconds: float = 0.0
     error: BaseException | None = None
     traceback_text: str = ""
+    attempt_error: AttemptError | None = None
 
     @classmethod
     def from_value(cls, value: object) -> HandlerResult:
@@ -82,9 +83,11 @@ class HandlerResult:
         """Convert an exception, even one that cannot be formatted."""
         match error:
             case Fail():
-                return cls("fail", reason=_safe_str(error.reason))
+                return cls("fail", reason=_safe_str(error.reason), attempt_error=error.error)
             case Release():
-                return cls("release", reason=_safe_str(error.reason), delay_seconds=error.delay)
+                return cls(
+                    "release", reason=_safe_str(error.reason), delay_seconds=error.delay, attempt_error=error.error
+                )
         name = "an exception"
         with suppress(BaseException):  # a metaclass can override __name__
             name = str(type(error).__name__)
@@ -103,8 +106,8 @@ class HandlerResult:
             case "retry":
                 return retry_or_fail(claim, self.reason, handler.attempts, handler.backoff)
             case "release":
-                return release_or_fail(claim, self.reason, self.delay_seconds)
-        return JobOutcome(claim, "failed", reason=self.reason)
+                return release_or_fail(claim, self.reason, self.delay_seconds)._replace(error=self.attempt_error)
+        return JobOutcome(claim, "failed", reason=self.reason, error=self.attempt_error)
 
 
 _COMPLETE = HandlerResult("complete")
