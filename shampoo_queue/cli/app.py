@@ -21,7 +21,7 @@ from shampoo_queue.version import __version__
 # Help section -> module -> the commands that the module defines.
 SECTIONS = {
     "Use the queue": {"demo": ["demo"], "tools": ["tools", "call"]},
-    "Run a service": {"work": ["work", "pump"], "serve": ["serve"], "mcp": ["mcp"]},
+    "Run a service": {"work": ["work"], "pump": ["pump"], "serve": ["serve"], "mcp": ["mcp"]},
     "Inspect": {"status": ["status", "top", "who"], "jobs": ["job", "lane", "explain"], "history": ["history"]},
     "Manage the registry": {"registry": ["principal", "token", "quorum", "task"]},
     "Control": {"controls": ["pause", "drain", "resume", "kind", "settings"]},

@@ -1,10 +1,9 @@
-"""`shampoo work` and `shampoo pump`, with the live view they show on a terminal."""
+"""`shampoo work`, with the live view that it and `shampoo pump` show on a terminal."""
 
 from __future__ import annotations
 
 import logging
 import os
-import ssl
 import sys
 import threading
 import time
@@ -22,10 +21,10 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.options import Command, caller_options, current, require_extra
+from shampoo_queue.cli.options import Command, caller_options, current
 from shampoo_queue.cli.output import ExitStatus, LineHandler, exit_now, is_interactive, redirect_logger
 from shampoo_queue.client.maintenance import maintenance_thread
-from shampoo_queue.contract import limit, safe_name
+from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, Unauthenticated
 from shampoo_queue.worker import RunningJob, Stats, Worker
 
@@ -44,7 +43,8 @@ Exit status:
 See 'shampoo --help' for global options."""
 
 
-def _worker_options() -> list[click.Parameter]:
+def worker_options() -> list[click.Parameter]:
+    """Return the options that `work` and `pump` share."""
     return [
         *caller_options(),
         click.Option(["--burst"], is_flag=True, help="Exit when no claimable jobs remain."),
@@ -53,7 +53,7 @@ def _worker_options() -> list[click.Parameter]:
     ]
 
 
-@click.command(cls=Command, params=_worker_options(), epilog=EPILOG)
+@click.command(cls=Command, params=worker_options(), epilog=EPILOG)
 @click.argument("target", metavar="MODULE:WORKER")
 @click.option("--concurrency", type=click.IntRange(min=1), help="Maximum running jobs, across all kinds.")
 def work(target: str, concurrency: int | None, burst: bool, no_maintenance: bool, grace: float | None) -> ExitStatus:
@@ -68,7 +68,7 @@ def work(target: str, concurrency: int | None, burst: bool, no_maintenance: bool
     """
     existing_threads = set(threading.enumerate())
     worker, client_id = load_worker(target), current().require_caller()
-    with _monitor(worker, target) as queue, nullcontext() if no_maintenance else maintenance_thread(queue):
+    with monitor(worker, target) as queue, nullcontext() if no_maintenance else maintenance_thread(queue):
         stats = worker.run(
             queue,
             client_id,
@@ -78,7 +78,7 @@ def work(target: str, concurrency: int | None, burst: bool, no_maintenance: bool
             grace_seconds=grace,
             on_stuck=_exit_stuck,
         )
-    return _finish(stats, existing_threads)
+    return finish(stats, existing_threads)
 
 
 def load_worker(target: str) -> Worker:
@@ -114,80 +114,8 @@ def _describe(error: BaseException) -> str:
     return f"{type(error).__name__}: {error}{location}"
 
 
-class _CommaSeparated(click.types.StringParamType):
-    def split_envvar_value(self, rv: str) -> list[str]:
-        return rv.replace(",", " ").split()
-
-
-@click.command(cls=Command, params=_worker_options(), epilog=EPILOG)
-@click.option("--kind", default="delivery", show_default=True, help="Kind of job to deliver.")
-@click.option(
-    "--allow-network",
-    "networks",
-    type=_CommaSeparated(),
-    metavar="CIDR",
-    multiple=True,
-    envvar="SHAMPOO_PUMP_ALLOW_NETWORKS",
-    show_envvar=True,
-    help="Allow deliveries to this private network. Repeatable; comma-separated in the environment.",
-)
-@click.option("--secrets", metavar="FILE", envvar="SHAMPOO_PUMP_SECRETS", show_envvar=True, help="Signing secrets.")
-@click.option("--concurrency", type=click.IntRange(1, 5000), default=64, show_default=True, help="Parallel deliveries.")
-@click.option(
-    "--lease",
-    type=click.IntRange(limit("lease_min"), limit("lease_max")),
-    metavar="SECONDS",
-    default=60,
-    show_default=True,
-    help="Lease duration, which also limits how long a delivery can take.",
-)
-def pump(
-    kind: str,
-    networks: tuple[str, ...],
-    secrets: str | None,
-    concurrency: int,
-    lease: int,
-    burst: bool,
-    no_maintenance: bool,
-    grace: float | None,
-) -> ExitStatus:
-    """Deliver jobs as HTTP requests.
-
-    A payload is a JSON object with "uri" and optional "method", "headers" and "body". Without "body", the payload
-    itself is sent. Only public addresses are allowed by default, and redirects are not followed.
-
-    A 2xx response completes the job. 408, 425, 429, 5xx and network errors are retried, for up to five attempts. Any
-    other response fails the job.
-
-    The secrets file is a JSON object that maps each project to a base64 secret (the whsec_ prefix is optional), a list
-    of two secrets during rotation, or null for unsigned requests. "*" is the fallback. It is reloaded when it changes.
-    """
-    existing_threads = set(threading.enumerate())
-    client_id = current().require_caller()
-    require_extra("pump", "anyio", "httpcore2", "standardwebhooks")
-    from shampoo_queue.pump import Pump, Signer, parse_networks
-
-    signer = Signer.read(secrets) if secrets else Signer.none()
-    try:
-        sender = Pump(
-            signer,
-            kind=kind,
-            allowed=parse_networks(networks),
-            concurrency=concurrency,
-            lease_seconds=lease,
-            maintenance=not no_maintenance,
-        )
-    except OSError as error:  # the CA certificates are the only files that the constructor reads
-        source = next((name for name in ("SSL_CERT_FILE", "SSL_CERT_DIR") if os.environ.get(name)), "the system")
-        reason = "none found" if isinstance(error, ssl.SSLError) else error.strerror
-        raise ConfigurationError(f"cannot load trusted certificates from {source}: {reason}") from None
-    with _monitor(sender.worker, "pump") as queue:
-        stats = sender.run(queue, client_id, holder=current().holder, burst=burst, grace_seconds=grace)
-    return _finish(stats, existing_threads)
-
-
 @contextmanager
-def _monitor(worker: Worker, title: str) -> Iterator[Shampoo]:
+def monitor(worker: Worker, title: str) -> Iterator[Shampoo]:
     """Connect, and show the worker's activity: a live view with warnings on a terminal, log lines otherwise."""
     with current().connect(defer_durability_errors=False) as queue, ExitStack() as stack:
         if is_interactive():
@@ -210,7 +138,7 @@ def _monitor(worker: Worker, title: str) -> Iterator[Shampoo]:
             raise
 
 
-def _finish(stats: Stats, existing_threads: set[threading.Thread]) -> ExitStatus:
+def finish(stats: Stats, existing_threads: set[threading.Thread]) -> ExitStatus:
     """Return the exit status, or exit immediately if threads that this command started would block shutdown."""
     status = _exit_status(stats)
     if stats.abandoned or not _join_new_threads(existing_threads):

@@ -1,0 +1,87 @@
+"""`shampoo pump`."""
+
+from __future__ import annotations
+
+import os
+import ssl
+import threading
+
+import click
+
+from shampoo_queue.cli.options import Command, current, require_extra
+from shampoo_queue.cli.output import ExitStatus
+from shampoo_queue.cli.work import EPILOG, finish, monitor, worker_options
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import ConfigurationError
+
+
+class _CommaSeparated(click.types.StringParamType):
+    def split_envvar_value(self, rv: str) -> list[str]:
+        return rv.replace(",", " ").split()
+
+
+@click.command(cls=Command, params=worker_options(), epilog=EPILOG)
+@click.option("--kind", default="delivery", show_default=True, help="Kind of job to deliver.")
+@click.option(
+    "--allow-network",
+    "networks",
+    type=_CommaSeparated(),
+    metavar="CIDR",
+    multiple=True,
+    envvar="SHAMPOO_PUMP_ALLOW_NETWORKS",
+    show_envvar=True,
+    help="Allow deliveries to this private network. Repeatable; comma-separated in the environment.",
+)
+@click.option("--secrets", metavar="FILE", envvar="SHAMPOO_PUMP_SECRETS", show_envvar=True, help="Signing secrets.")
+@click.option("--concurrency", type=click.IntRange(1, 5000), default=64, show_default=True, help="Parallel deliveries.")
+@click.option(
+    "--lease",
+    type=click.IntRange(limit("lease_min"), limit("lease_max")),
+    metavar="SECONDS",
+    default=60,
+    show_default=True,
+    help="Lease duration, which also limits how long a delivery can take.",
+)
+def pump(
+    kind: str,
+    networks: tuple[str, ...],
+    secrets: str | None,
+    concurrency: int,
+    lease: int,
+    burst: bool,
+    no_maintenance: bool,
+    grace: float | None,
+) -> ExitStatus:
+    """Deliver jobs as HTTP requests.
+
+    A payload is a JSON object with "uri" and optional "method", "headers" and "body". Without "body", the payload
+    itself is sent. Only public addresses are allowed by default, and redirects are not followed.
+
+    A 2xx response completes the job. 408, 425, 429, 5xx and network errors are retried, for up to five attempts. Any
+    other response fails the job.
+
+    The secrets file is a JSON object that maps each project to a base64 secret (the whsec_ prefix is optional), a list
+    of two secrets during rotation, or null for unsigned requests. "*" is the fallback. It is reloaded when it changes.
+    """
+    existing_threads = set(threading.enumerate())
+    client_id = current().require_caller()
+    require_extra("pump", "anyio", "httpcore2", "standardwebhooks")
+    from shampoo_queue.pump import Pump, Signer, parse_networks
+
+    signer = Signer.read(secrets) if secrets else Signer.none()
+    try:
+        sender = Pump(
+            signer,
+            kind=kind,
+            allowed=parse_networks(networks),
+            concurrency=concurrency,
+            lease_seconds=lease,
+            maintenance=not no_maintenance,
+        )
+    except OSError as error:  # the CA certificates are the only files that the constructor reads
+        source = next((name for name in ("SSL_CERT_FILE", "SSL_CERT_DIR") if os.environ.get(name)), "the system")
+        reason = "none found" if isinstance(error, ssl.SSLError) else error.strerror
+        raise ConfigurationError(f"cannot load trusted certificates from {source}: {reason}") from None
+    with monitor(sender.worker, "pump") as queue:
+        stats = sender.run(queue, client_id, holder=current().holder, burst=burst, grace_seconds=grace)
+    return finish(stats, existing_threads)
