@@ -31,6 +31,12 @@ local function add_to_batch(batch, job_id, fence, attempts, lease_until, max_att
   batch.bytes = batch.bytes + #payload
 end
 
+local function add_group_to_batch(ctx, batch, job_id, group)
+  local max_attempts, limit = unpack(call('HMGET', ctx.prefix .. 'job:' .. job_id, 'max_attempts', 'group_limit'))
+  batch.claims[#batch.claims] = batch.claims[#batch.claims] .. (max_attempts and ' ' or ' ' .. Limits.attempts .. ' ')
+    .. int(tonumber(limit) or 1) .. ' ' .. group:gsub('[%% ,]', { ['%'] = '%25', [' '] = '%20', [','] = '%2C' })
+end
+
 -- Records the takeover of an expired lease, and returns the number of the claim's event.
 local function record_takeover(ctx, queue, job, claim)
   local fields = { project = queue.project, prev = job.last_event, reason = job.owner }
@@ -85,6 +91,7 @@ local function lease_from_group(ctx, batch, queue, group)
   if index then
     call('ZADD', Queues.key(ctx, index, queue), batch.lease_until_text, job_id)
     Groups.take_slot(ctx, queue.project, group, job_id)
+    add_group_to_batch(ctx, batch, job_id, group)
   end
   Groups.remove(ctx, queue, group, job_id)
 end
@@ -147,6 +154,7 @@ function Leases.replay(ctx, stored_claims)
       local payload = call('GET', ctx.prefix .. 'payload:' .. job_id)
       if payload then
         add_to_batch(batch, job_id, fence, job.attempts, job.lease_until, job.max_attempts, job.kind, payload)
+        if job.group then add_group_to_batch(ctx, batch, job_id, job.group) end
       end
     end
   end

@@ -5,6 +5,7 @@ local BYTES_PER_CHARACTER = 4
 local RANGES = {
   priority = { -Limits.priority, Limits.priority },
   delay_ms = { 0, MAX_DELAY_MS },
+  group_delay_ms = { 0, MAX_DELAY_MS },
   run_at_ms = { 0, 2 ^ 53 },
   max_attempts = { 1, Limits.attempts },
   group_limit = { 1, Limits.group_limit },

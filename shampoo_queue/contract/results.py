@@ -23,6 +23,8 @@ class Meta(NamedTuple):
         max_attempts: How many attempts the claimed job has in total.
         more: False if the claim took the last available job.
         damaged: The IDs of corrupt jobs that the claim quarantined.
+        group: The claimed job's concurrency group, if it has one.
+        group_limit: The job's limit for that group.
     """
 
     request_id: str | None = None
@@ -33,6 +35,8 @@ class Meta(NamedTuple):
     max_attempts: int = limit("attempts")
     more: bool = True
     damaged: tuple[str, ...] = ()
+    group: str | None = None
+    group_limit: int | None = None
 
 
 class ToolResult(dict[str, Any]):

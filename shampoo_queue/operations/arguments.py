@@ -67,6 +67,7 @@ def encode_options(
     max_attempts: Any = None,
     group: Any = None,
     group_limit: Any = None,
+    group_delay: Any = 0,
     reason: Any = "",
 ) -> dict[str, Any]:
     """Validate the options of a job or an outcome, and return those that are in use, as `options.lua` names them.
@@ -79,9 +80,7 @@ def encode_options(
     if delay_seconds is not None:
         if run_at is not None:
             raise InvalidArgument("pass either delay_seconds or run_at, not both")
-        if not is_number(delay_seconds) or not 0 <= delay_seconds <= limit("delay"):
-            raise InvalidArgument(f"delay_seconds must be a number from 0 to {limit('delay'):,}")
-        if delay_seconds:
+        if check_delay("delay_seconds", delay_seconds):
             options["delay_ms"] = math.ceil(delay_seconds * 1000)
     if run_at is not None:
         if not isinstance(run_at, datetime) or run_at.utcoffset() is None:
@@ -95,6 +94,8 @@ def encode_options(
         options["group_limit"] = check_integer("group_limit", group_limit, 1, limit("group_limit"))
     elif group_limit is not None:
         raise InvalidArgument("group_limit needs a group")
+    if check_delay("group_delay", group_delay):
+        options["group_delay_ms"] = math.ceil(group_delay * 1000)
     if reason and (text := encode_reason(reason)):
         options["reason"] = text
     return options
@@ -104,6 +105,13 @@ def encode_reason(reason: Any) -> str:
     """Truncate a reason and replace invalid characters, so that a bad reason never prevents recording an outcome."""
     text = "" if reason is None else str(reason)
     return text[: limit("reason")].encode("utf-8", "replace").decode()
+
+
+def check_delay(label: str, value: Any) -> float:
+    """Validate and return a delay in seconds. `label` is the argument's name."""
+    if is_number(value) and 0 <= value <= limit("delay"):
+        return value
+    raise InvalidArgument(f"{label} must be a number from 0 to {limit('delay'):,}")
 
 
 def check_integer(label: str, value: Any, minimum: int, maximum: int) -> int:

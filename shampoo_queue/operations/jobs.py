@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from typing import Any, Literal, NamedTuple
+from urllib.parse import unquote
 
 import orjson
 
@@ -53,6 +54,7 @@ class JobOutcome(NamedTuple):
         delay_seconds: How long until a released or deferred job is claimable again.
         group: The concurrency group that a deferred job moves to.
         group_limit: That group's limit. Defaults to 1.
+        group_delay: Seconds for which no job of this job's group is claimed. Ignored if it has no group.
         error: What went wrong in this attempt, stored with a failed or released job.
     """
 
@@ -63,6 +65,7 @@ class JobOutcome(NamedTuple):
     delay_seconds: float = 0.0
     group: str | None = None
     group_limit: int | None = None
+    group_delay: float = 0.0
     error: AttemptError | None = None
 
 
@@ -90,14 +93,18 @@ class ClaimReply(NamedTuple):
         claims = []
         previous_ms = lease_until = ""
         for entry, kind, payload in zip(entries, contents, contents, strict=True):
-            job_id, fence, attempts, lease_until_ms, *own_limit = entry.split(" ")
+            job_id, fence, attempts, lease_until_ms, *options = entry.split(" ")
             if lease_until_ms != previous_ms:  # Usually the same for the whole batch, and slow to format.
                 previous_ms, lease_until = lease_until_ms, format_timestamp(int(lease_until_ms))
-            max_attempts = int(own_limit[0]) if own_limit else _MAX_ATTEMPTS
+            max_attempts = int(options[0]) if options else _MAX_ATTEMPTS
             more = self.more == 1 or entry is not entries[-1]
+            meta = Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, damaged)
+            if len(options) > 1:
+                _, group_limit, group = options
+                meta = meta._replace(group=unquote(group), group_limit=int(group_limit))
             claims.append(
                 JobClaimResult(
-                    meta=Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, damaged),
+                    meta=meta,
                     claimed=True,
                     job_id=job_id,
                     kind=kind.decode("utf-8", "replace"),
@@ -148,12 +155,16 @@ def _outcome_options(item: JobOutcome) -> Fields | None:
         raise InvalidArgument("only a deferred job can be given a group")
     match item.outcome:
         case "completed":
-            return None
+            return encode_options(group_delay=item.group_delay) if item.group_delay else None
         case "failed":
-            return encode_options(reason=item.reason)
+            return encode_options(reason=item.reason, group_delay=item.group_delay)
         case "released" | "deferred":
             return encode_options(
-                reason=item.reason, delay_seconds=item.delay_seconds, group=item.group, group_limit=item.group_limit
+                reason=item.reason,
+                delay_seconds=item.delay_seconds,
+                group=item.group,
+                group_limit=item.group_limit,
+                group_delay=item.group_delay,
             )
     raise InvalidArgument("outcome must be 'completed', 'failed', 'released' or 'deferred'")
 

@@ -190,6 +190,8 @@ class Dispatcher:
             attempts=claim.attempts,
             max_attempts=claim.meta.max_attempts,
             fence=claim.meta.fence,
+            group=claim.meta.group,
+            group_limit=claim.meta.group_limit,
             link=LeaseLink(lease, self._client, self._renewer),
         )
         start_span(lease)

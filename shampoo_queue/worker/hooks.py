@@ -23,10 +23,10 @@ class JobResult:
     """The result of one attempt, passed to `Worker.on_done` hooks.
 
     Attributes:
-        outcome: ``completed``, ``failed`` or ``released``.
+        outcome: ``completed``, ``failed``, ``released`` or ``deferred``.
         seconds: How long the handler ran.
         result_ref: The handler's return value, if the job completed.
-        reason: Why the job failed or was released.
+        reason: Why the job failed, or was released or deferred.
     """
 
     outcome: str

@@ -9,13 +9,24 @@ from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, limit
 
 
-class Fail(Exception):
-    """Raise in a handler to fail the job without retrying. ``reason`` and ``error`` are stored with the job."""
+def _check_delay(name: str, seconds: float) -> float:
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= limit("delay"):
+        raise ValueError(f"{name} must be a number of seconds from 0 to {limit('delay'):,}")
+    return seconds
 
-    def __init__(self, reason: str = "", *, error: AttemptError | None = None) -> None:
+
+class Fail(Exception):
+    """Raise in a handler to fail the job without retrying.
+
+    Args:
+        reason: Stored with the job.
+        group_delay: As for `Release`.
+    """
+
+    def __init__(self, reason: str = "", *, group_delay: float = 0.0) -> None:
         super().__init__(reason)
         self.reason = reason
-        self.error = error
+        self.group_delay = _check_delay("group_delay", group_delay)
 
 
 class Release(Exception):
@@ -24,19 +35,54 @@ class Release(Exception):
     Args:
         delay: Seconds until the job can be claimed again, up to one year.
         reason: Recorded in the job's history.
-        error: What went wrong in this attempt, stored with the job.
+        group_delay: Seconds for which no worker claims any job of this job's concurrency group, if it has one.
 
     Raises:
-        ValueError: The delay is invalid.
+        ValueError: A delay is invalid.
     """
 
-    def __init__(self, delay: float = 0.0, reason: str = "", *, error: AttemptError | None = None) -> None:
-        if isinstance(delay, bool) or not isinstance(delay, int | float) or not 0 <= delay <= limit("delay"):
-            raise ValueError(f"delay must be a number of seconds from 0 to {limit('delay'):,}")
+    def __init__(self, delay: float = 0.0, reason: str = "", *, group_delay: float = 0.0) -> None:
         super().__init__(reason)
-        self.delay = delay
+        self.delay = _check_delay("delay", delay)
         self.reason = reason
-        self.error = error
+        self.group_delay = _check_delay("group_delay", group_delay)
+
+
+class Defer(Exception):
+    """Raise in a handler to return a job whose work has not started. This does not use an attempt.
+
+    Nothing limits how often a job is deferred, so give a delay or a new group.
+
+    Args:
+        delay: Seconds until the job can be claimed again, up to one year.
+        reason: Recorded in the job's history.
+        group: Moves the job to this concurrency group. By default it keeps its group and limit.
+        group_limit: The limit for ``group``. Defaults to 1.
+        group_delay: As for `Release`.
+
+    Raises:
+        ValueError: An argument is invalid.
+    """
+
+    def __init__(
+        self,
+        delay: float = 0.0,
+        reason: str = "",
+        group: str | None = None,
+        group_limit: int | None = None,
+        *,
+        group_delay: float = 0.0,
+    ) -> None:
+        try:
+            encode_options(group=group, group_limit=group_limit)
+        except InvalidArgument as error:
+            raise ValueError(error.message) from None
+        super().__init__(reason)
+        self.delay = _check_delay("delay", delay)
+        self.reason = reason
+        self.group = group
+        self.group_limit = group_limit
+        self.group_delay = _check_delay("group_delay", group_delay)
 
 
 class Lost(Exception):
@@ -87,9 +133,11 @@ class Job:
         max_attempts: How often the queue allows it to be claimed. The handler's ``attempts`` may end retries sooner.
         fence: A fencing token that increases with each claim. A downstream system can store the highest value it
             has seen and reject writes from earlier claims.
+        group: The job's concurrency group, if it has one.
+        group_limit: The job's limit for that group.
     """
 
-    __slots__ = ("_link", "attempts", "fence", "job_id", "kind", "max_attempts", "payload")
+    __slots__ = ("_link", "attempts", "fence", "group", "group_limit", "job_id", "kind", "max_attempts", "payload")
 
     def __init__(
         self,
@@ -100,6 +148,8 @@ class Job:
         attempts: int = 1,
         max_attempts: int = limit("attempts"),
         fence: int | None = None,
+        group: str | None = None,
+        group_limit: int | None = None,
         link: WorkerLink | None = None,
     ) -> None:
         self.job_id = job_id
@@ -108,6 +158,8 @@ class Job:
         self.attempts = attempts
         self.max_attempts = max_attempts
         self.fence = fence
+        self.group = group
+        self.group_limit = group_limit
         self._link: WorkerLink = link or DetachedLink()
 
     def __repr__(self) -> str:

@@ -29,7 +29,7 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner
-from shampoo_queue.worker.job import Fail, Release
+from shampoo_queue.worker.job import Defer, Fail, Release
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.retries import release_or_fail, retry_or_fail
@@ -53,12 +53,15 @@ class HandlerResult:
     ``error`` is kept for logging. A child process sends ``traceback_text`` instead.
     """
 
-    action: Literal["complete", "retry", "fail", "release"]
+    action: Literal["complete", "retry", "fail", "release", "defer"]
     result_ref: str | None = None
     reason: str = ""
     delay_seconds: float = 0.0
     error: BaseException | None = None
     traceback_text: str = ""
+    group: str | None = None
+    group_limit: int | None = None
+    group_delay: float = 0.0
     attempt_error: AttemptError | None = None
 
     @classmethod
@@ -163,7 +166,9 @@ class ResultSender:
         self._outage = outage
         self._hooks = hooks
         self._pending: deque[PendingResult] = deque()
-        self.counts: dict[str, Any] = dict.fromkeys(("completed", "failed", "released", "lost", "unsent"), 0)
+        self.counts: dict[str, Any] = dict.fromkeys(
+            ("completed", "failed", "released", "deferred", "lost", "unsent"), 0
+        )
         self.retry_at = -inf
 
     def __len__(self) -> int:
@@ -250,7 +255,10 @@ class ResultSender:
                 lease.outcome_unknown |= error.outcome_unknown
                 self.retry_at = now() + self._outage.record_failure(error)
                 self._pending.append((lease, outcome))
-            case JobNotClaimed() | LeaseExpired() if lease.outcome_unknown and outcome.outcome == "released":
+            case JobNotClaimed() | LeaseExpired() if lease.outcome_unknown and outcome.outcome in (
+                "released",
+                "deferred",
+            ):
                 self._report_done(lease, outcome)  # the call whose reply was lost has released it
             case _:
                 self.report_lost(lease, error.message)
@@ -262,7 +270,7 @@ class ResultSender:
     def _report_done(self, lease: Lease, outcome: JobOutcome) -> None:
         if lease.job is not None:
             self.counts[outcome.outcome] += 1
-            record_job_end(lease, outcome.outcome)
+            record_job_end(lease, outcome.outcome, logging.DEBUG if outcome.outcome == "deferred" else logging.INFO)
             self._hooks.notify_done(lease.job, outcome, lease.elapsed_seconds)
             if not lease.stop_reason:  # the handler has returned
                 lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection

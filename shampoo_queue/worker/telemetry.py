@@ -40,6 +40,7 @@ class Stats:
         completed: Jobs completed.
         failed: Jobs failed permanently.
         released: Jobs returned to the queue, including retries.
+        deferred: Jobs returned to the queue without using an attempt.
         lost: Jobs that were cancelled, or whose lease expired, while this worker held them.
         abandoned: Handlers that were still running when shutdown finished.
         unsent: Results that could not be sent before shutdown. Their leases will expire.
@@ -52,6 +53,7 @@ class Stats:
     completed: int = 0
     failed: int = 0
     released: int = 0
+    deferred: int = 0
     lost: int = 0
     abandoned: int = 0
     unsent: int = 0

@@ -124,7 +124,7 @@ class _Supervisor:
         assert job is not None
         lease.start_timer()
         self._expires_at.value = lease.expires_at
-        fields = ("job_id", "kind", "payload", "attempts", "max_attempts", "fence")
+        fields = ("job_id", "kind", "payload", "attempts", "max_attempts", "fence", "group", "group_limit")
         child.pipe.send({name: getattr(job, name) for name in fields})
         while (result := self._receive(child, lease)) is None:
             try:
