@@ -7,6 +7,8 @@ from typing import Any, Protocol
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, limit
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.arguments import encode_options
 
 
 def _check_delay(name: str, seconds: float) -> float:
@@ -20,12 +22,14 @@ class Fail(Exception):
 
     Args:
         reason: Stored with the job.
+        error: What went wrong in this attempt, stored with the job.
         group_delay: As for `Release`.
     """
 
-    def __init__(self, reason: str = "", *, group_delay: float = 0.0) -> None:
+    def __init__(self, reason: str = "", *, error: AttemptError | None = None, group_delay: float = 0.0) -> None:
         super().__init__(reason)
         self.reason = reason
+        self.error = error
         self.group_delay = _check_delay("group_delay", group_delay)
 
 
@@ -35,16 +39,20 @@ class Release(Exception):
     Args:
         delay: Seconds until the job can be claimed again, up to one year.
         reason: Recorded in the job's history.
+        error: What went wrong in this attempt, stored with the job.
         group_delay: Seconds for which no worker claims any job of this job's concurrency group, if it has one.
 
     Raises:
         ValueError: A delay is invalid.
     """
 
-    def __init__(self, delay: float = 0.0, reason: str = "", *, group_delay: float = 0.0) -> None:
+    def __init__(
+        self, delay: float = 0.0, reason: str = "", *, error: AttemptError | None = None, group_delay: float = 0.0
+    ) -> None:
         super().__init__(reason)
         self.delay = _check_delay("delay", delay)
         self.reason = reason
+        self.error = error
         self.group_delay = _check_delay("group_delay", group_delay)
 
 

@@ -86,10 +86,25 @@ class HandlerResult:
         """Convert an exception, even one that cannot be formatted."""
         match error:
             case Fail():
-                return cls("fail", reason=_safe_str(error.reason), attempt_error=error.error)
+                return cls(
+                    "fail", reason=_safe_str(error.reason), attempt_error=error.error, group_delay=error.group_delay
+                )
             case Release():
                 return cls(
-                    "release", reason=_safe_str(error.reason), delay_seconds=error.delay, attempt_error=error.error
+                    "release",
+                    reason=_safe_str(error.reason),
+                    delay_seconds=error.delay,
+                    attempt_error=error.error,
+                    group_delay=error.group_delay,
+                )
+            case Defer():
+                return cls(
+                    "defer",
+                    reason=_safe_str(error.reason),
+                    delay_seconds=error.delay,
+                    group=error.group,
+                    group_limit=error.group_limit,
+                    group_delay=error.group_delay,
                 )
         name = "an exception"
         with suppress(BaseException):  # a metaclass can override __name__
@@ -109,8 +124,14 @@ class HandlerResult:
             case "retry":
                 return retry_or_fail(claim, self.reason, handler.attempts, handler.backoff)
             case "release":
-                return release_or_fail(claim, self.reason, self.delay_seconds)._replace(error=self.attempt_error)
-        return JobOutcome(claim, "failed", reason=self.reason, error=self.attempt_error)
+                outcome = release_or_fail(claim, self.reason, self.delay_seconds)
+            case "defer":
+                outcome = JobOutcome(
+                    claim, "deferred", None, self.reason, self.delay_seconds, self.group, self.group_limit
+                )
+            case "fail":
+                outcome = JobOutcome(claim, "failed", reason=self.reason)
+        return outcome._replace(error=self.attempt_error, group_delay=self.group_delay)
 
 
 _COMPLETE = HandlerResult("complete")
