@@ -487,7 +487,7 @@ class AsyncClient:
         claimable again when its lease expires.
 
         Args:
-            kind: One kind, several kinds, or `None` for any.
+            kind: One kind, several kinds to serve round-robin across calls, or `None` for any.
             lease_seconds: The lease duration, from 1 to 3,600. Defaults to 300.
             timeout: The longest wait in seconds, or `None` to wait indefinitely.
 

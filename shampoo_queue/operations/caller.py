@@ -43,6 +43,7 @@ class Caller:
     def __init__(self, client_id: Any, holder: str | None = None, ids: RequestIds | None = None) -> None:
         self.client_id = client_id
         self.request_ids = ids or RequestIds()
+        self.kinds_tried_at: dict[str, float] = {}  # for the round-robin order of `claim_wait`
         self._custom_holder = None if holder is None else check_holder(holder)
         self._cached_holder = (os.getpid(), default_holder() if holder is None else holder)
 

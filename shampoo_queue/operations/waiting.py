@@ -11,7 +11,7 @@ import math
 import random
 import secrets
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -28,6 +28,7 @@ Block = Callable[[float], Operation[JobClaimResult | bytes | None]]
 
 _MIN_BACKOFF_SECONDS = 0.01
 _MAX_BACKOFF_SECONDS = 1.0
+_MAX_TRACKED_KINDS = 10_000
 _POLL_AGAIN = b"timer"
 
 
@@ -45,7 +46,7 @@ def claim_wait(
     waiter = new_waiter()
     backoff = 0.0
     while True:
-        for candidate in kinds or (None,):
+        for candidate in _round_robin(caller.kinds_tried_at, kinds) if len(kinds) > 1 else kinds or (None,):
             claim = yield from jobs.CLAIM.run(caller, {"kind": candidate, "lease_seconds": lease_seconds})
             if claim.claimed:
                 return claim
@@ -126,6 +127,15 @@ def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> O
             raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds")
         yield Sleep(min(backoff, remaining))
         backoff = min(backoff * 1.5, _MAX_BACKOFF_SECONDS)
+
+
+def _round_robin(tried_at: dict[str, float], kinds: Sequence[str]) -> Iterator[str]:
+    """Yield the least recently tried kind first. New kinds are shuffled, so short-lived clients favor none."""
+    if len(tried_at) > _MAX_TRACKED_KINDS:
+        tried_at.clear()
+    for kind in sorted(kinds, key=lambda kind: tried_at.get(kind, -random.random())):
+        tried_at[kind] = time.monotonic()
+        yield kind
 
 
 def _wait(

@@ -269,10 +269,10 @@ class Dispatcher:
         return not self._shutdown.requested and now() >= self._next_claim_at
 
     def _fill_slots(self) -> None:
-        for kind in self._slots.claimable_kinds():
+        for kind, count in self._slots.plan_claims():
             if not self._may_claim():
                 return
-            self._claim(kind)
+            self._claim(kind, min(count, MAX_JOBS_PER_SCRIPT))
 
     def _update_fetcher(self) -> None:
         if self._may_claim():
@@ -280,13 +280,11 @@ class Dispatcher:
             lease_seconds = None if self._burst else self._slots.prefetch_lease_seconds(kinds)
             self._fetcher.watch(kinds, self._slots.empty_wakeups, lease_seconds)
 
-    def _claim(self, kind: KindState) -> None:
+    def _claim(self, kind: KindState, count: int) -> None:
         """Claim one batch of jobs, sending any pending results in the same round trip."""
-        handler = kind.handler
-        count = min(self._slots.available(kind), MAX_JOBS_PER_SCRIPT)
         sent_at = now()
         try:
-            claims = self._results.flush_and_claim(count, handler)
+            claims = self._results.flush_and_claim(count, kind.handler)
         except (Unavailable, Internal) as error:
             if isinstance(error, Unavailable) and error.outcome_unknown:
                 self._unconfirmed.append(_UnconfirmedClaim(error, kind, sent_at))
@@ -296,7 +294,8 @@ class Dispatcher:
         if not self._ready:
             self._ready = True
             systemd.notify("READY=1")
-        kind.empty = len(claims) < count
+        if len(claims) < count:
+            self._slots.record_empty(kind, now() - sent_at)
         if claims:
             self._accept_claims(kind, claims, sent_at)
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from math import ceil
 
+from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.worker.fetcher import Kinds
 from shampoo_queue.worker.handlers import Handler
@@ -14,6 +15,9 @@ from shampoo_queue.worker.pools import Pool
 
 # Time spent in the long poll is deducted from a prefetched lease, so short leases are not prefetched.
 MIN_PREFETCH_LEASE_SECONDS = 30
+# A full worker gets no wake-ups, so it spends up to this fraction of its time on claims for kinds that were empty.
+RECHECK_FRACTION = 0.05
+MAX_RECHECK_SECONDS = 1.0
 
 
 @dataclass(slots=True, eq=False)
@@ -24,6 +28,7 @@ class KindState:
     pool: Pool
     busy: int = 0
     empty: bool = False
+    recheck_at: float = 0.0
 
 
 class Slots:
@@ -34,7 +39,7 @@ class Slots:
         self.running: dict[Lease, KindState] = {}
         self.empty_wakeups = 0  # since the last successful claim
         self._max_running = max_running
-        self._round_robin = deque(self.kinds.values())
+        self._round_robin = list(self.kinds.values())
         self._needs_recheck = True
 
     def available(self, kind: KindState) -> int:
@@ -52,14 +57,26 @@ class Slots:
         kind = self.running.pop(lease, None)
         if kind is None:
             return False
+        if len(self.running) + 1 == self._max_running:  # the worker was full, so jobs may have arrived unnoticed
+            for other in self._round_robin:
+                other.empty = other.empty and now() < other.recheck_at
         kind.busy -= 1
         self._needs_recheck = True
         return True
 
-    def claimable_kinds(self) -> Iterator[KindState]:
-        """Iterate over the kinds that have free slots and may have jobs, starting with a different one each time."""
-        self._round_robin.rotate(-1)
-        return filter(self._can_claim, self._round_robin)
+    def plan_claims(self) -> Iterator[tuple[KindState, int]]:
+        """Yield each kind to claim next, longest waiting first, with its share of the free slots."""
+        for _ in range(2 * len(self.kinds)):  # the second round hands out the shares that the first left unused
+            waiting = list(filter(self._can_claim, self._round_robin))
+            if not waiting:
+                return
+            kind = waiting[0]
+            self._round_robin.remove(kind)
+            self._round_robin.append(kind)
+            count = self.available(kind)
+            if self._max_running is not None:
+                count = min(count, ceil((self._max_running - len(self.running)) / len(waiting)))
+            yield kind, count
 
     def can_claim_any(self) -> bool:
         """Return whether any kind has a free slot and may have jobs."""
@@ -86,6 +103,11 @@ class Slots:
             kind.empty = False
         self.empty_wakeups = 0
         self._needs_recheck = True
+
+    def record_empty(self, kind: KindState, round_trip_seconds: float) -> None:
+        """Record that a claim got fewer jobs than it asked for."""
+        kind.empty = True
+        kind.recheck_at = now() + min(MAX_RECHECK_SECONDS, round_trip_seconds * len(self.kinds) / RECHECK_FRACTION)
 
     def record_wakeup(self, kinds: Kinds) -> None:
         """Mark kinds as worth claiming. The wake-up counts as empty until a claim succeeds."""

@@ -383,3 +383,8 @@ def test_cancelled_waits_neither_lose_nor_duplicate_jobs(
         client.complete(claim)
     states = [fields["state"] for key, (_, fields) in queue.contents().items() if ":job:" in key]
     assert states == ["completed"] * rounds
+
+
+def test_successive_waits_alternate_between_kinds(client: Client) -> None:
+    client.create_many([{"kind": kind, "project": "p"} for kind in "aaabbb"])
+    assert "".join(client.claim_wait(["a", "empty", "b"]).kind for _ in range(6)) in ("ababab", "bababa")

@@ -61,6 +61,28 @@ def test_kind_and_worker_concurrency_limits_leave_other_jobs_unclaimed(harness: 
         assert run.join().completed == 10
 
 
+@pytest.mark.parametrize("kinds", ["ab", "abc"])
+def test_kinds_alternate_in_a_single_slot(harness: Harness, kinds: str) -> None:
+    worker = Worker(concurrency=1)
+    order = []
+    for kind in kinds:
+        worker.handles(kind)(lambda job: order.append(job.kind))
+        harness.create_many(5, kind=kind)
+    harness.burst(worker)
+    assert "".join(order) == kinds * 5
+
+
+def test_full_worker_notices_a_kind_that_was_empty(harness: Harness) -> None:
+    worker = Worker(concurrency=1)
+    worker.handles("rare")(handle)
+    worker.handles("endless")(lambda job: harness.create(kind="endless"))
+    first = harness.create(kind="endless")
+    with harness.run(worker):
+        harness.wait(first)
+        for _ in range(2):
+            assert harness.wait(harness.create(kind="rare")).state == "completed"
+
+
 def test_full_worker_leaves_new_jobs_to_another(harness: Harness, gate: Gate) -> None:
     harness.create("wait", gate.path)
     with harness.run(make_worker(concurrency=1)):
