@@ -1,16 +1,31 @@
 -- Unregisters a waiter. If it was woken and has not claimed, another waiter is woken in its place.
 -- Flags:     allow-oom
--- Arguments: waiter; 'interrupt' to also end its BLPOP, or ''
--- Reply:     'unchanged'
--- Cost:      O(kinds)
+-- Arguments: waiter; 'interrupt' to also end its BLPOP, or ''; optionally the slot and request ID of a cancelled claim
+-- Reply:     effect
+-- Cost:      O(kinds + log N)
 -- Retry:     harmless
+local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
+local Records = require('engine.records')
 local Script = require('lib.script')
+local Transitions = require('engine.transitions')
 local Waiters = require('engine.waiters')
 
-return Script.tool(Index.buffered(function(ctx, waiter, interrupt)
+-- Defers the job that a claim took, and returns whether there was one. A claim still in the network will be rejected.
+local function undo_claim(ctx, slot, request_id)
+  ctx.slot, ctx.request_id, ctx.digest = slot, request_id, 'closed'
+  local result, reused = Idempotency.lookup(ctx)
+  if not (result or reused) then Idempotency.store(ctx, '') end
+  local job_id, fence = (result or ''):match(';(%S+) (%d+)')
+  local job = job_id and Records.read_visible(ctx, job_id)
+  if not job or Records.check_lease(ctx, job, fence) then return false end
+  Transitions.defer(ctx, job, { reason = 'the claim was cancelled' })
+  return true
+end
+
+return Script.tool(Index.buffered(function(ctx, waiter, interrupt, slot, request_id)
   local woken_for = Waiters.remove(ctx, waiter)
   if woken_for then Waiters.wake_for_kind(ctx, woken_for, 1) end
   if interrupt == 'interrupt' then Waiters.notify(ctx, waiter, 'work') end
-  return { 'unchanged' }
+  return { request_id and undo_claim(ctx, slot, request_id) and 'written' or 'unchanged' }
 end))

@@ -475,8 +475,8 @@ class Client:
     ) -> JobClaimResult:
         """Claim a job, waiting until one is available.
 
-        A caller that is cancelled or crashes while waiting may have claimed at most one job. That job becomes
-        claimable again when its lease expires.
+        If the call is cancelled just as it claims a job, that job is deferred. A caller that crashes may have claimed
+        at most one job, which becomes claimable again when its lease expires.
 
         Args:
             kind: One kind, several kinds to serve round-robin across calls, or `None` for any.

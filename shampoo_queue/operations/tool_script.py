@@ -11,7 +11,7 @@ from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unava
 from shampoo_queue.operations.arguments import ScriptArgs, check_fence, check_holder
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.request_ids import call_digest, check_request_id, is_final, slot_of
-from shampoo_queue.storage.commands import DurableReply, Operation, ScriptCall
+from shampoo_queue.storage.commands import DurableReply, Operation, OperationCancelled, ScriptCall
 
 R = TypeVar("R", bound=Result)
 Fields = Mapping[str, Any]
@@ -99,6 +99,10 @@ class ToolScript(Generic[R]):
             while next_arguments := self.continuation(fields, reply):
                 call.arguments = header + next_arguments
                 reply = yield call
+        except OperationCancelled:
+            if reservation and self.tool.name == "job_claim":  # Without its request ID, nobody can recover the job.
+                yield from caller.run_script("waiter_leave", "", "", reservation.slot, request_id)
+            raise
         except ToolError as error:
             error.request_id = request_id if isinstance(request_id, str) else None
             if isinstance(error, NotDurable):

@@ -105,7 +105,8 @@ def wait_and_claim(
 
     # All claims of the wait share a request ID. If one succeeds on an abandoned connection, the next one replays it.
     with caller.request_ids.reserve() as reservation:
-        return (yield from _wait(caller, waiter, kinds, timeout, partial(pop_and_claim, reservation.request_id)))
+        block = partial(pop_and_claim, reservation.request_id)
+        return (yield from _wait(caller, waiter, kinds, timeout, block, (reservation.slot, reservation.request_id)))
 
 
 def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
@@ -139,7 +140,7 @@ def _round_robin(tried_at: dict[str, float], kinds: Sequence[str]) -> Iterator[s
 
 
 def _wait(
-    caller: Caller, waiter: str, kinds: Sequence[str], timeout: float, block: Block
+    caller: Caller, waiter: str, kinds: Sequence[str], timeout: float, block: Block, claim_to_undo: Sequence[str] = ()
 ) -> Operation[JobClaimResult | bool]:
     """Keep a waiter registered, and alternate between polling and blocking until there is work or time runs out."""
     if not 0 < len(kinds) <= limit("waiter_kinds"):
@@ -160,7 +161,7 @@ def _wait(
                     return woken if isinstance(woken, JobClaimResult) else True
         yield from caller.run_script("waiter_leave", waiter, "")
     except OperationCancelled:
-        yield from caller.run_script("waiter_leave", waiter, "")
+        yield from caller.run_script("waiter_leave", waiter, "", *claim_to_undo)
         raise
     return False
 

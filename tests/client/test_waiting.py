@@ -378,8 +378,8 @@ def test_cancelled_waits_neither_lose_nor_duplicate_jobs(
                 await cancel_around_a_notification(shampoo.client("c"), f"k{n}")
 
     asyncio.run(run())
-    clock.advance(1)  # Expires the leases of claims whose waiter was cancelled.
     while claim := client.job_claim():
+        assert claim.attempts == 1
         client.complete(claim)
     states = [fields["state"] for key, (_, fields) in queue.contents().items() if ":job:" in key]
     assert states == ["completed"] * rounds

@@ -99,6 +99,28 @@ def test_cancelled_claim_is_recovered_by_request_id_or_lease_expiry(private_queu
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("blocked", [False, True])
+def test_cancelled_claim_wait_defers_its_job(private_queue: Queue, server: Server, proxy: Proxy, blocked: bool) -> None:
+    producer = private_queue.shampoo.client("c")
+
+    async def main() -> None:
+        async with AsyncShampoo.connect(proxy.url, profile=private_queue.profile) as shampoo:
+            client = shampoo.client("c")
+            assert not await client.job_claim()  # loads the script
+            task = asyncio.ensure_future(client.claim_wait())
+            while blocked and "flags=b" not in str(server.call("CLIENT", "LIST")):
+                await spin()
+            fault = proxy.plan(Kind.HOLD_REPLY)
+            producer.job_create(kind="k")
+            await asyncio.to_thread(fault.wait_triggered)
+            task.cancel()
+            await asyncio.wait([task])
+            fault.release()
+            assert (await client.claim_wait(timeout=10)).attempts == 1
+
+    asyncio.run(main())
+
+
 def test_keyboard_interrupt_unregisters_the_waiter(private_queue: Queue, server: Server, proxy: Proxy) -> None:
     fault = proxy.plan(Kind.SWALLOW, command="BLPOP")
 
