@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import ssl
 import threading
 
 import click
@@ -12,7 +10,6 @@ from shampoo_queue.cli.options import Command, current, require_extra
 from shampoo_queue.cli.output import ExitStatus
 from shampoo_queue.cli.work import EPILOG, finish, monitor, worker_options
 from shampoo_queue.contract import limit
-from shampoo_queue.contract.errors import ConfigurationError
 
 
 class _CommaSeparated(click.types.StringParamType):
@@ -40,7 +37,16 @@ class _CommaSeparated(click.types.StringParamType):
     metavar="SECONDS",
     default=60,
     show_default=True,
-    help="Lease duration, which also limits how long a delivery can take.",
+    help="Lease duration.",
+)
+@click.option("--timeout", default=30.0, metavar="SECONDS", show_default=True, help="Time limit of one attempt.")
+@click.option("--ca-file", metavar="FILE", help="Also trust the certificate authorities in this PEM file.")
+@click.option(
+    "--proxy",
+    metavar="URL",
+    envvar="SHAMPOO_PUMP_PROXY",
+    show_envvar=True,
+    help="Send through this HTTP proxy. It resolves names again, so it must block private addresses too.",
 )
 def pump(
     kind: str,
@@ -48,6 +54,9 @@ def pump(
     secrets: str | None,
     concurrency: int,
     lease: int,
+    timeout: float,
+    ca_file: str | None,
+    proxy: str | None,
     burst: bool,
     no_maintenance: bool,
     grace: float | None,
@@ -65,23 +74,14 @@ def pump(
     """
     existing_threads = set(threading.enumerate())
     client_id = current().require_caller()
-    require_extra("pump", "anyio", "httpcore2", "standardwebhooks")
-    from shampoo_queue.pump import Pump, Signer, parse_networks
+    require_extra("pump", "aiohttp", "standardwebhooks")
+    from shampoo_queue.pump import Pump, Sender, Signer, parse_networks
 
     signer = Signer.read(secrets) if secrets else Signer.none()
-    try:
-        sender = Pump(
-            signer,
-            kind=kind,
-            allowed=parse_networks(networks),
-            concurrency=concurrency,
-            lease_seconds=lease,
-            maintenance=not no_maintenance,
-        )
-    except OSError as error:  # the CA certificates are the only files that the constructor reads
-        source = next((name for name in ("SSL_CERT_FILE", "SSL_CERT_DIR") if os.environ.get(name)), "the system")
-        reason = "none found" if isinstance(error, ssl.SSLError) else error.strerror
-        raise ConfigurationError(f"cannot load trusted certificates from {source}: {reason}") from None
-    with monitor(sender.worker, "pump") as queue:
-        stats = sender.run(queue, client_id, holder=current().holder, burst=burst, grace_seconds=grace)
+    sender = Sender(allowed=parse_networks(networks), timeout_seconds=timeout, ca_file=ca_file, proxy=proxy)
+    service = Pump(
+        signer, sender=sender, kind=kind, concurrency=concurrency, lease_seconds=lease, maintenance=not no_maintenance
+    )
+    with monitor(service.worker, "pump") as queue:
+        stats = service.run(queue, client_id, holder=current().holder, burst=burst, grace_seconds=grace)
     return finish(stats, existing_threads)

@@ -7,9 +7,9 @@
 """
 
 from shampoo_queue.pump.breaker import HostPolicy
-from shampoo_queue.pump.deliver import Limits
+from shampoo_queue.pump.deliver import Sender
 from shampoo_queue.pump.network import parse_networks
 from shampoo_queue.pump.pump import Pump
 from shampoo_queue.pump.signing import Signer
 
-__all__ = ["HostPolicy", "Limits", "Pump", "Signer", "parse_networks"]
+__all__ = ["HostPolicy", "Pump", "Sender", "Signer", "parse_networks"]

@@ -1,117 +1,210 @@
-"""Send one HTTP request and classify the result.
-
-Each delivery opens its own connection. httpcore does not follow redirects, read proxy variables or decompress bodies.
-Only the response's status and ``Retry-After`` header are used.
-"""
+"""Send deliveries over keep-alive connections and classify the results."""
 
 from __future__ import annotations
 
 import asyncio
+import base64
+import math
+import os
 import re
 import ssl
 import time
 from collections.abc import Callable, Iterable
-from contextlib import aclosing
+from contextlib import suppress
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
-from typing import Any, Literal
+from typing import Literal, Self
 
-import httpcore2
+import aiohttp
+from aiohttp.http import HttpProcessingError
+from yarl import URL
 
-from shampoo_queue.pump.network import BlockedAddress, Connector, ResolutionError
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.pump.connections import MAX_RESPONSE_BYTES, Exchange, GuardedConnector
+from shampoo_queue.pump.network import AddressFilter, BlockedAddress, Network, Resolver, canonical_origin
 from shampoo_queue.pump.payload import Delivery
+from shampoo_queue.version import __version__
 
-RETRYABLE_STATUSES = frozenset({408, 425, 429})
+TIMEOUT_SECONDS = 30.0
+CONNECT_SECONDS = 10.0  # DNS, TCP and TLS together
+BODY_SECONDS = 2.0
+MAX_HEADER_BYTES = 65_536
+RECORDED_BYTES = 1024
+RETRYABLE_STATUSES = frozenset({408, 425, 429, *range(500, 600)})
 MAX_RETRY_AFTER_SECONDS = 3600.0
 
-
-@dataclass(frozen=True, slots=True)
-class Limits:
-    """Time and size limits of one delivery.
-
-    Attributes:
-        total_seconds: Time until the response headers have arrived.
-        connect_seconds: Time for the DNS lookup and the connection.
-        idle_seconds: Time for any single read or write.
-        drain_seconds: Time spent reading the response body.
-        body_bytes: How much of the response body is read.
-        received_bytes: How much is read in total, including headers and 1xx responses.
-    """
-
-    total_seconds: float = 30.0
-    connect_seconds: float = 5.0
-    idle_seconds: float = 10.0
-    drain_seconds: float = 2.0
-    body_bytes: int = 65_536
-    received_bytes: int = 262_144
+# Fixed texts, because library messages can contain addresses, URIs and proxy credentials. The first match applies.
+_REASONS = {
+    aiohttp.ConnectionTimeoutError: f"timeout: no connection within {CONNECT_SECONDS:g} s",
+    aiohttp.ClientProxyConnectionError: "proxy: connection failed",
+    aiohttp.ClientConnectorDNSError: "network: the name does not resolve",
+    aiohttp.InvalidURL: "network: the name does not resolve",
+    aiohttp.ClientConnectorCertificateError: "network: the certificate is not trusted",
+    aiohttp.ClientSSLError: "network: TLS handshake failed",
+    aiohttp.ClientConnectorError: "network: connection failed",
+    aiohttp.ClientResponseError: "network: invalid or incomplete HTTP response",
+    aiohttp.ServerDisconnectedError: "network: invalid or incomplete HTTP response",
+}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class DeliveryResult:
     """The result of one delivery attempt.
 
     Attributes:
         outcome: What to do with the job.
         text: The ``result_ref`` if completed, otherwise the reason.
+        status: The HTTP status, or None if the receiver did not respond.
+        body: The first 1 KiB of the response body.
         retry_after_seconds: The minimum delay requested by the receiver.
-        responded: Whether the host sent any HTTP response. None if the failure was on our side.
+        duration_ms: How long the attempt took.
     """
 
     outcome: Literal["completed", "failed", "retry"]
     text: str
+    status: int | None = None
+    body: str = ""
     retry_after_seconds: float = 0.0
-    responded: bool | None = None
+    duration_ms: int = 0
 
 
-class _LeaseExpired(Exception):
-    """The lease expired before the request was fully sent."""
+class Sender:
+    """The HTTP client of one pump. It keeps connections open while used as an async context manager.
 
+    It follows no redirects, keeps no cookies, decompresses nothing, and ignores ``.netrc`` and proxy variables.
 
-class _ResponseTooLarge(Exception):
-    """The response exceeds `Limits.received_bytes`."""
+    Args:
+        allowed: Non-public networks that deliveries may reach.
+        timeout_seconds: Time limit of one attempt, from the DNS lookup to the response.
+        ca_file: A PEM file with certificate authorities to trust in addition to the system's.
+        proxy: Send everything through ``http[s]://[user:password@]host:port``. The proxy resolves names again, so it
+            must block private addresses itself.
+        resolve: Replaces the system's DNS resolver.
 
-
-async def deliver(
-    delivery: Delivery,
-    headers: Iterable[tuple[str, str]],
-    connector: Connector,
-    tls: ssl.SSLContext,
-    limits: Limits,
-    may_send: Callable[[], bool],
-) -> DeliveryResult:
-    """Send a delivery with additional headers. Network and protocol errors are returned as results.
-
-    ``may_send`` is called before every write and aborts the request by returning False.
+    Raises:
+        ConfigurationError: An argument is invalid.
     """
-    network = _GuardedBackend(connector, may_send, limits.received_bytes)
-    request = _build_request(delivery, headers, limits)
-    connection = httpcore2.AsyncHTTPConnection(request.url.origin, ssl_context=tls, network_backend=network)
-    try:
-        async with asyncio.timeout(limits.total_seconds):
-            response = await connection.handle_async_request(request)
-        # Outside the timeout: a status that arrived in time counts even if the body never finishes.
-        await _drain(response, limits)
-        return classify_response(response.status, response.headers)
-    except Exception as error:
-        return _classify_error(error, limits)
-    finally:
-        await network.aclose()
+
+    def __init__(
+        self,
+        *,
+        allowed: tuple[Network, ...] = (),
+        timeout_seconds: float = TIMEOUT_SECONDS,
+        ca_file: str | None = None,
+        proxy: str | None = None,
+        resolve: Resolver | None = None,
+    ) -> None:
+        if not 0 < timeout_seconds < math.inf:
+            raise ConfigurationError("the timeout must be a positive number of seconds")
+        self._timeout_seconds = timeout_seconds
+        self._allowed, self._resolve = allowed, resolve
+        self._tls = _tls_context(ca_file)
+        self._proxy = _parse_proxy(proxy) if proxy else None
+
+    async def __aenter__(self) -> Self:
+        self._filter = AddressFilter(self._allowed, self._resolve)
+        self._pooled = self._open_session(force_close=False)
+        self._unpooled = self._open_session(force_close=True)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._pooled.close()
+        await self._unpooled.close()
+
+    def _open_session(self, *, force_close: bool) -> aiohttp.ClientSession:
+        # The operator chose the proxy, so its own address may be private.
+        checks = {} if self._proxy else {"resolver": self._filter, "socket_factory": self._filter.open_socket}
+        return aiohttp.ClientSession(
+            connector=GuardedConnector(limit=0, ssl=self._tls, use_dns_cache=False, force_close=force_close, **checks),
+            proxy=self._proxy,
+            headers={"User-Agent": f"shampoo_queue/{__version__}"},
+            skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type"),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            auto_decompress=False,
+            max_field_size=MAX_HEADER_BYTES,
+            timeout=aiohttp.ClientTimeout(connect=CONNECT_SECONDS),
+        )
+
+    async def send(
+        self, delivery: Delivery, headers: Iterable[tuple[str, str]], may_send: Callable[[], bool]
+    ) -> DeliveryResult:
+        """Send a delivery with additional headers. Network and protocol errors are returned as results.
+
+        ``may_send`` is called before every write and aborts the request by returning False.
+        """
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        deadline = started + self._timeout_seconds
+        headers = [*delivery.headers, *headers]
+        # A receiver may close an idle connection just as it is reused. The request then gets one new connection.
+        for session in (self._pooled, self._unpooled):
+            exchange = Exchange(delivery.body, may_send)
+            try:
+                async with asyncio.timeout_at(deadline):
+                    response = await self._request(session, delivery, headers, exchange)
+                async with response:
+                    body = await _read_body(response, min(deadline, clock() + BODY_SECONDS))
+                result = self._classify_response(response, body)
+                closed = response.status == 408 and response.headers.get("Connection", "").lower() == "close"
+            except (aiohttp.ClientError, OSError, BlockedAddress) as error:
+                result = self._classify_error(error, exchange)
+                closed = not (exchange.received_bytes or exchange.lease_expired or isinstance(error, TimeoutError))
+            finally:
+                exchange.finish()
+            if not (closed and exchange.reused):
+                break
+        result.duration_ms = round((clock() - started) * 1000)
+        return result
+
+    async def _request(
+        self, session: aiohttp.ClientSession, delivery: Delivery, headers: list[tuple[str, str]], exchange: Exchange
+    ) -> aiohttp.ClientResponse:
+        origin = canonical_origin(delivery.origin)
+        if self._proxy:
+            await self._filter.check_for_proxy(origin)
+        return await session.request(
+            delivery.method,
+            URL(f"{origin}{delivery.target}", encoded=True),
+            headers=[("Host", delivery.origin.authority), *headers, ("Content-Length", str(len(delivery.body)))],
+            data=exchange,
+            allow_redirects=False,
+        )
+
+    def _classify_response(self, response: aiohttp.ClientResponse, body: bytes) -> DeliveryResult:
+        status = response.status
+        if status < 200:
+            return DeliveryResult("retry", _REASONS[aiohttp.ClientResponseError])
+        if self._proxy:
+            if status == 407:
+                return DeliveryResult("retry", "proxy: rejected with status 407")
+            body = _redact(body, self._proxy)
+        text, excerpt = f"http:{status}", body[:RECORDED_BYTES].decode(errors="replace")
+        if status in RETRYABLE_STATUSES:
+            retry_after = parse_retry_after(response.headers.get("Retry-After", ""))
+            return DeliveryResult("retry", text, status, excerpt, retry_after)
+        return DeliveryResult("completed" if status < 300 else "failed", text, status, excerpt)
+
+    def _classify_error(self, error: Exception, exchange: Exchange) -> DeliveryResult:
+        if isinstance(error, BlockedAddress):
+            return DeliveryResult("failed", f"blocked: {error}")
+        if exchange.lease_expired:
+            reason = "lease: expired before the delivery was sent"
+        elif exchange.received_bytes > MAX_RESPONSE_BYTES:
+            reason = f"network: no response within {MAX_RESPONSE_BYTES} bytes"
+        elif isinstance(error, aiohttp.ClientHttpProxyError):
+            reason = f"proxy: rejected with status {error.status}"
+        elif self._proxy and isinstance(error, aiohttp.ClientConnectorDNSError):
+            reason = "proxy: its name does not resolve"
+        elif type(error) is TimeoutError:
+            reason = f"timeout: no {'response' if exchange.guard else 'connection'} within {self._timeout_seconds:g} s"
+        else:
+            reason = next((_REASONS[kind] for kind in _REASONS if isinstance(error, kind)), "network: connection lost")
+        return DeliveryResult("retry", reason)
 
 
-def classify_response(status: int, headers: Iterable[tuple[bytes, bytes]]) -> DeliveryResult:
-    """Map an HTTP status to the job's outcome."""
-    text = f"http:{status}"
-    if 200 <= status < 300:
-        return DeliveryResult("completed", text, responded=True)
-    if status in RETRYABLE_STATUSES or 500 <= status < 600:
-        return DeliveryResult("retry", text, parse_retry_after(headers), responded=True)
-    return DeliveryResult("failed", text, responded=True)
-
-
-def parse_retry_after(headers: Iterable[tuple[bytes, bytes]]) -> float:
-    """Return ``Retry-After`` in seconds, capped at one hour; 0 if it is missing or invalid."""
-    value = next((value.decode("latin-1").strip() for name, value in headers if name.lower() == b"retry-after"), "")
-    if re.fullmatch("[0-9]+", value):
+def parse_retry_after(value: str) -> float:
+    """Return a ``Retry-After`` value in seconds, capped at one hour; 0 if it is invalid."""
+    if re.fullmatch("[0-9]+", value := value.strip()):
         # The receiver controls the length, so parse only a prefix.
         return min(float(value[:20]), MAX_RETRY_AFTER_SECONDS)
     try:
@@ -121,125 +214,48 @@ def parse_retry_after(headers: Iterable[tuple[bytes, bytes]]) -> float:
     return min(max(seconds, 0.0), MAX_RETRY_AFTER_SECONDS)
 
 
-def _build_request(delivery: Delivery, headers: Iterable[tuple[str, str]], limits: Limits) -> httpcore2.Request:
-    origin = delivery.origin
-    return httpcore2.Request(
-        delivery.method,
-        httpcore2.URL(scheme=origin.scheme, host=origin.host, port=origin.port, target=delivery.target),
-        headers=[
-            ("Host", origin.authority),
-            *delivery.headers,
-            *headers,
-            ("Content-Length", str(len(delivery.body))),
-            ("Connection", "close"),
-        ],
-        content=delivery.body,
-        extensions={
-            "timeout": {
-                "connect": limits.connect_seconds,
-                "read": limits.idle_seconds,
-                "write": limits.idle_seconds,
-            }
-        },
-    )
+async def _read_body(response: aiohttp.ClientResponse, deadline: float) -> bytes:
+    """Return as much of the body as arrives in time. The status counts even if the body is broken."""
+    body = bytearray()
+    # aiohttp raises RuntimeError if it has already closed the connection over a malformed body.
+    with suppress(aiohttp.ClientError, HttpProcessingError, OSError, RuntimeError):
+        if response.content.is_eof():  # the usual case needs no timer
+            return response.content.read_nowait()
+        async with asyncio.timeout_at(deadline):
+            # Only a connection that was read to the end can be reused. The connector limits the size.
+            async for chunk in response.content.iter_any():
+                body += chunk
+    return bytes(body)
 
 
-async def _drain(response: httpcore2.Response, limits: Limits) -> None:
-    """Read a bounded part of the body so that the receiver can finish cleanly. Errors are ignored."""
-    remaining = limits.body_bytes
-    try:
-        async with asyncio.timeout(limits.drain_seconds), aclosing(response.aiter_stream()) as chunks:
-            async for chunk in chunks:
-                remaining -= len(chunk)
-                if remaining < 0:
-                    return
-    except Exception:
-        return
+def _tls_context(ca_file: str | None) -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    # OpenSSL reads the variable too, but ignores a bad file.
+    for source, path in (("SSL_CERT_FILE", os.environ.get("SSL_CERT_FILE")), ("the CA file", ca_file)):
+        try:
+            if path:
+                context.load_verify_locations(path)
+        except OSError as error:
+            raise ConfigurationError(f"cannot load PEM certificates from {source} {path}: {error.strerror}") from None
+    return context
 
 
-def _classify_error(error: Exception, limits: Limits) -> DeliveryResult:
-    """Map an exception to a result, leaving out library messages because they may reveal addresses."""
-    match error:
-        case BlockedAddress():
-            return DeliveryResult("failed", f"blocked: {error}")
-        case _LeaseExpired():
-            return DeliveryResult("retry", "lease: expired before the delivery was sent")
-        case httpcore2.LocalProtocolError():
-            return DeliveryResult("failed", "payload: not a valid HTTP request")
-        case _ResponseTooLarge():
-            reason = f"network: no response within {limits.received_bytes} bytes"
-        case ResolutionError():
-            reason = f"network: {error}"
-        case TimeoutError():
-            reason = f"timeout: no response within {limits.total_seconds:g} s"
-        case httpcore2.ConnectTimeout():
-            reason = f"timeout: no connection within {limits.connect_seconds:g} s"
-        case httpcore2.TimeoutException():
-            reason = f"timeout: idle for {limits.idle_seconds:g} s"
-        case httpcore2.RemoteProtocolError():
-            reason = "network: invalid or incomplete HTTP response"
-        case httpcore2.ConnectError() if _caused_by(error, ssl.SSLCertVerificationError):
-            reason = "network: the certificate is not trusted"
-        case httpcore2.ConnectError():
-            reason = "network: connection failed"
-        case httpcore2.NetworkError() | OSError():
-            reason = "network: connection lost"
-        case _:
-            raise error
-    return DeliveryResult("retry", reason, responded=False)
+def _parse_proxy(text: str) -> URL:
+    with suppress(ValueError):
+        url = URL(text)
+        has_address = url.host and url.port and url.path_qs == "/" and not url.fragment
+        if url.scheme in ("http", "https") and has_address and ":" not in (url.user or "") and _credentials(url):
+            return url
+    raise ConfigurationError("the proxy must be http[s]://[user:password@]host:port, with percent-encoded credentials")
 
 
-def _caused_by(error: BaseException | None, error_type: type[BaseException]) -> bool:
-    while error is not None and not isinstance(error, error_type):
-        error = error.__cause__ or error.__context__
-    return error is not None
+def _credentials(proxy: URL) -> bytes:
+    """Return the token of Basic authentication. Raises ValueError if the credentials are not Latin-1."""
+    return base64.b64encode(f"{proxy.user or ''}:{proxy.password or ''}".encode("latin-1"))
 
 
-class _GuardedBackend(httpcore2.AsyncNetworkBackend):
-    """Opens one connection that checks the lease before each write and limits the bytes read."""
-
-    def __init__(self, connector: Connector, may_send: Callable[[], bool], max_bytes: int) -> None:
-        self._connector, self._may_send, self._max_bytes = connector, may_send, max_bytes
-        self._stream: httpcore2.AsyncNetworkStream | None = None
-
-    async def connect_tcp(self, *args: Any, **kwargs: Any) -> httpcore2.AsyncNetworkStream:
-        self._stream = await self._connector.connect_tcp(*args, **kwargs)
-        return _GuardedStream(self._stream, self._may_send, self._max_bytes)
-
-    async def aclose(self) -> None:
-        """Close the socket, which a cancelled TLS handshake would otherwise leak."""
-        if self._stream is not None:
-            await self._stream.aclose()
-
-
-class _GuardedStream(httpcore2.AsyncNetworkStream):
-    CHUNK_BYTES = 65_536
-
-    def __init__(self, stream: httpcore2.AsyncNetworkStream, may_send: Callable[[], bool], remaining: int) -> None:
-        self._stream, self._may_send, self._remaining = stream, may_send, remaining
-
-    async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        if self._remaining <= 0:
-            raise _ResponseTooLarge
-        data = await self._stream.read(min(max_bytes, self._remaining), timeout)
-        self._remaining -= len(data)
-        return data
-
-    async def write(self, buffer: bytes, timeout: float | None = None) -> None:
-        # Check before every chunk: the process can be suspended past its lease at any point.
-        for start in range(0, len(buffer), self.CHUNK_BYTES):
-            if not self._may_send():
-                raise _LeaseExpired
-            await self._stream.write(buffer[start : start + self.CHUNK_BYTES], timeout)
-
-    async def aclose(self) -> None:
-        await self._stream.aclose()
-
-    async def start_tls(
-        self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, timeout: float | None = None
-    ) -> httpcore2.AsyncNetworkStream:
-        inner = await self._stream.start_tls(ssl_context, server_hostname, timeout)
-        return _GuardedStream(inner, self._may_send, self._remaining)
-
-    def get_extra_info(self, info: str) -> Any:
-        return self._stream.get_extra_info(info)
+def _redact(body: bytes, proxy: URL) -> bytes:
+    """Remove the proxy's credentials, because its error pages may quote the request."""
+    if secret := proxy.password or proxy.user:
+        return body.replace(_credentials(proxy).rstrip(b"="), b"***").replace(secret.encode(), b"***")
+    return body

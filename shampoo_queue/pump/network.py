@@ -1,7 +1,6 @@
 """SSRF protection: connect only to public or explicitly allowed addresses.
 
-A host name is resolved once, and the connection goes to a checked IP address rather than to the name. This defeats DNS
-rebinding and alternative address notations.
+Every address is checked when its socket is created. This defeats DNS rebinding and alternative address notations.
 """
 
 from __future__ import annotations
@@ -12,11 +11,14 @@ import socket
 import threading
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import Any
+from dataclasses import replace
+from functools import lru_cache
 
-import httpcore2
+from aiohttp import AddrInfoType
+from aiohttp.abc import AbstractResolver, ResolveResult
 
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.pump.payload import Origin
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -24,6 +26,7 @@ Resolver = Callable[[str, int], Awaitable[list[Address]]]
 
 MAX_PENDING_LOOKUPS = 256
 MAX_ADDRESSES = 8
+PROXY_LOOKUP_SECONDS = 2.0
 
 # Listed explicitly because `ipaddress.is_global` differs between Python versions.
 _NOT_PUBLIC = {
@@ -64,7 +67,7 @@ class BlockedAddress(Exception):
     """The destination is not allowed. The message names the rule but never the address."""
 
 
-class ResolutionError(Exception):
+class ResolutionError(OSError):
     """The host name could not be resolved. A later attempt may succeed."""
 
 
@@ -139,51 +142,53 @@ class SystemResolver:
         return future
 
 
-class Connector(httpcore2.AsyncNetworkBackend):
-    """A network backend restricted to public addresses and the ``allowed`` networks."""
+@lru_cache(maxsize=1024)
+def canonical_origin(origin: Origin) -> Origin:
+    """Rewrite a host such as ``0x7f.1`` as a dotted quad, so that no library or proxy can read it differently."""
+    try:
+        return replace(origin, host=socket.inet_ntoa(socket.inet_aton(origin.host)))
+    except OSError:
+        return origin
 
-    def __init__(self, allowed: tuple[Network, ...] = (), resolve: Resolver | None = None) -> None:
+
+class AddressFilter(AbstractResolver):
+    """A resolver and socket factory that raise `BlockedAddress` outside public and ``allowed`` networks."""
+
+    def __init__(self, allowed: tuple[Network, ...], resolve: Resolver | None) -> None:
         self._allowed = allowed
         self._resolve = resolve or SystemResolver()
-        self._backend = httpcore2.AnyIOBackend()
 
-    async def connect_tcp(
-        self,
-        host: str,
-        port: int,
-        timeout: float | None = None,
-        local_address: str | None = None,
-        socket_options: Iterable[Any] | None = None,
-    ) -> httpcore2.AsyncNetworkStream:
-        """Resolve the host and connect to the first permitted address that accepts, all within ``timeout`` seconds.
+    async def resolve(self, host: str, port: int = 0, family: int = socket.AF_UNSPEC) -> list[ResolveResult]:
+        """Return the permitted addresses of a name."""
+        addresses = await self._resolve(host, port)
+        permitted = [address for address in addresses if not blocked_reason(address, self._allowed)]
+        if not permitted:
+            self._check(addresses)
+            raise ResolutionError("the name has no addresses")
+        return [
+            ResolveResult(hostname=host, host=str(address), port=port, family=family, proto=0, flags=0)
+            for address in permitted[:MAX_ADDRESSES]
+        ]
 
-        Raises:
-            BlockedAddress: None of the host's addresses is permitted.
-            ResolutionError: The lookup failed or timed out.
-            httpcore2.ConnectError: The last address rejected the connection.
-            httpcore2.ConnectTimeout: The last address did not respond.
-        """
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + (timeout or 60.0)
+    async def close(self) -> None:
+        """Do nothing: lookups cannot be interrupted."""
+
+    def open_socket(self, info: AddrInfoType) -> socket.socket:
+        """Create the socket for a permitted address. IP literals arrive here without passing through `resolve`."""
+        family, kind, protocol, _, destination = info
+        self._check([ipaddress.ip_address(destination[0])])
+        return socket.socket(family, kind, protocol)
+
+    async def check_for_proxy(self, origin: Origin) -> None:
+        """Check every address that a proxy might choose, as far as they are known here."""
         try:
-            async with asyncio.timeout_at(deadline):
-                addresses = self._filter_permitted(await self._resolve(host, port))
-        except TimeoutError:
-            raise ResolutionError("DNS lookup timed out") from None
-        for n, address in enumerate(addresses):
-            # Split the remaining time so that an unresponsive address cannot use all of it.
-            share = max(0.0, deadline - loop.time()) / (len(addresses) - n)
-            try:
-                return await self._backend.connect_tcp(str(address), port, share, local_address, socket_options)
-            except (httpcore2.ConnectError, httpcore2.ConnectTimeout):
-                if n == len(addresses) - 1:
-                    raise
-        raise ResolutionError("the name has no addresses")
+            self._check([ipaddress.ip_address(origin.host)])
+        except ValueError:
+            # In many networks only the proxy can resolve public names.
+            with suppress(ResolutionError, TimeoutError):
+                async with asyncio.timeout(PROXY_LOOKUP_SECONDS):
+                    self._check(await self._resolve(origin.host, origin.port))
 
-    def _filter_permitted(self, addresses: list[Address]) -> list[Address]:
-        reasons = {address: blocked_reason(address, self._allowed) for address in addresses}
-        permitted = [address for address, rule in reasons.items() if rule is None]
-        if reasons and not permitted:
-            rules = ", ".join(sorted({rule for rule in reasons.values() if rule}))
-            raise BlockedAddress(f"the address is not public ({rules})")
-        return permitted[:MAX_ADDRESSES]
+    def _check(self, addresses: list[Address]) -> None:
+        if rules := {rule for address in addresses if (rule := blocked_reason(address, self._allowed))}:
+            raise BlockedAddress(f"the address is not public ({', '.join(sorted(rules))})")

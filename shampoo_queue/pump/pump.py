@@ -7,21 +7,16 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
-from dataclasses import replace
 from typing import Any, TypeVar
-
-import httpcore2
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.client.maintenance import maintenance_thread
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.pump.breaker import Evicted, HostPolicy, HostScheduler, Stopping
-from shampoo_queue.pump.deliver import DeliveryResult, Limits, deliver
-from shampoo_queue.pump.network import Connector, Network, Resolver
+from shampoo_queue.pump.deliver import DeliveryResult, Sender
 from shampoo_queue.pump.payload import BadPayload, Delivery, parse
 from shampoo_queue.pump.signing import MissingSecret, Signer
-from shampoo_queue.version import __version__
 from shampoo_queue.worker import Fail, Job, Release, Stats, Worker
 
 KIND = "delivery"
@@ -42,13 +37,11 @@ class Pump:
     Args:
         signer: Signs the requests. By default they are unsigned.
         kind: The job kind to claim.
-        allowed: Non-public networks that deliveries may reach.
+        sender: Makes the requests. By default it reaches only public addresses.
         concurrency: Maximum number of requests in flight.
-        lease_seconds: Lease duration. A request times out after at most 80% of it.
-        limits: Time and size limits of each request.
+        lease_seconds: Lease duration.
         host_policy: Per-host limits and circuit breaker settings.
         backoff_seconds: Minimum delay after each failed attempt. The last value repeats.
-        resolve: Replaces the system's DNS resolver.
         maintenance: Also apply the profile's retention policy in the background.
 
     Raises:
@@ -60,22 +53,17 @@ class Pump:
         signer: Signer | None = None,
         *,
         kind: str = KIND,
-        allowed: tuple[Network, ...] = (),
+        sender: Sender | None = None,
         concurrency: int = CONCURRENCY,
         lease_seconds: int = LEASE_SECONDS,
-        limits: Limits | None = None,
         host_policy: HostPolicy | None = None,
         backoff_seconds: Sequence[float] = BACKOFF_SECONDS,
-        resolve: Resolver | None = None,
         maintenance: bool = False,
     ) -> None:
         self._signer = signer or Signer.none()
         self._lease_seconds = lease_seconds
-        limits = limits or Limits()
-        self._limits = replace(limits, total_seconds=min(limits.total_seconds, lease_seconds * LEASE_SHARE))
         self._backoff = tuple(backoff_seconds) or (0.0,)
-        self._connector = Connector(allowed, resolve)
-        self._tls = httpcore2.default_ssl_context()
+        self._sender = sender or Sender()
         self._host_policy = host_policy or HostPolicy()
         self._concurrency, self._maintenance = concurrency, maintenance
         self._hosts = HostScheduler(self._host_policy, self._concurrency)
@@ -96,7 +84,8 @@ class Pump:
         watcher = asyncio.create_task(self._evict_on_shutdown())
         try:
             with maintenance_thread(shampoo) if self._maintenance else nullcontext():
-                return await self.worker.run_async(shampoo, client_id, **options)
+                async with self._sender:
+                    return await self.worker.run_async(shampoo, client_id, **options)
         finally:
             watcher.cancel()
 
@@ -117,7 +106,7 @@ class Pump:
         try:
             async with self._hosts.acquire(delivery.origin, attempts_left, len(job.payload)) as permit:
                 result = await self._send(job, delivery, project)
-                permit.responded = result.responded
+                permit.responded = not result.text.startswith(("network:", "timeout:"))
             log.info("delivery of job %s, attempt %d: %s", job.job_id, job.attempts, result.text)
         except Stopping as stopping:
             raise Release(delay=stopping.delay_seconds, reason=f"drained: {stopping}") from None
@@ -151,14 +140,12 @@ class Pump:
             ("Shampoo-Fence", str(job.fence)),
             ("Shampoo-Attempt", str(job.attempts)),
         ]
-        if not any(name.lower() == "user-agent" for name, _ in delivery.headers):
-            headers.append(("User-Agent", f"shampoo_queue/{__version__}"))
 
         def may_send() -> bool:
             # Right after the process resumes from a suspension, `job.lost` may not be set yet.
             return not job.lost and now() < deadline
 
-        return await deliver(delivery, headers, self._connector, self._tls, self._limits, may_send)
+        return await self._sender.send(delivery, headers, may_send)
 
     def _retry_later(self, job: Job, reason: str, retry_after_seconds: float) -> Release:
         """Build the release for a retry. The worker turns it into a failure after the last attempt."""

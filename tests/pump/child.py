@@ -13,8 +13,8 @@ from typing import Any
 from unittest.mock import patch
 
 from shampoo_queue import Shampoo
-from shampoo_queue.pump import HostPolicy, Pump
-from shampoo_queue.pump.network import Connector
+from shampoo_queue.pump import HostPolicy, Pump, Sender
+from shampoo_queue.pump.connections import GuardedConnector
 from tests.pump.helpers import LOOPBACK, resolve_to_loopback
 
 LEASE_SECONDS = 3
@@ -33,15 +33,14 @@ def main(url: str, profile: str, holder: str, freeze_at: str) -> None:
 
     logging.basicConfig(level=logging.INFO, format="%(message)s", stream=sys.stdout)
     pump = Pump(
-        allowed=LOOPBACK,
+        sender=Sender(allowed=LOOPBACK, resolve=with_freeze("resolve", resolve_to_loopback)),
         concurrency=8,
         lease_seconds=LEASE_SECONDS,
         host_policy=HostPolicy(first_pause_seconds=0.1, max_pause_seconds=0.2),
         backoff_seconds=(0.01,),
-        resolve=with_freeze("resolve", resolve_to_loopback),
     )
     with (
-        patch.object(Connector, "connect_tcp", with_freeze("connect", Connector.connect_tcp)),
+        patch.object(GuardedConnector, "connect", with_freeze("connect", GuardedConnector.connect)),
         Shampoo.connect(url, profile=profile) as shampoo,
     ):
         pump.run(shampoo, "w", holder=holder)

@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import ipaddress
 import json
-import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
 from shampoo_queue.contract import JobInfo
-from shampoo_queue.pump import HostPolicy, Limits, Pump, Signer, parse_networks
-from shampoo_queue.pump.deliver import DeliveryResult, deliver
-from shampoo_queue.pump.network import Address, Connector, Network, Resolver
+from shampoo_queue.pump import HostPolicy, Pump, Sender, Signer, parse_networks
+from shampoo_queue.pump.deliver import DeliveryResult
+from shampoo_queue.pump.network import Address, Network, Resolver
 from shampoo_queue.pump.payload import parse
 from tests.support.queue import Queue
 
 LOOPBACK = parse_networks(["127.0.0.0/8"])
-GENEROUS_LIMITS = Limits(total_seconds=200, connect_seconds=200, idle_seconds=200, drain_seconds=0.1)
-SHORT_CONNECT = replace(GENEROUS_LIMITS, connect_seconds=0.2)
+
+
+def in_event_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Let pytest run an async test."""
+    return functools.wraps(test)(lambda **fixtures: asyncio.run(test(**fixtures)))
 
 
 async def resolve_to_loopback(host: str, port: int) -> list[Address]:
@@ -31,25 +34,35 @@ async def resolve_to_loopback(host: str, port: int) -> list[Address]:
 def send(
     uri: str,
     *,
-    limits: Limits = GENEROUS_LIMITS,
+    timeout_seconds: float = 200,
     allowed: tuple[Network, ...] = LOOPBACK,
     resolve: Resolver | None = None,
-    tls: ssl.SSLContext | None = None,
-    may_send: Callable[[], bool] = lambda: True,
+    ca_file: str | None = None,
+    proxy: str | None = None,
     **fields: Any,
 ) -> DeliveryResult:
+    """Send one delivery with a new sender. The result's duration is zeroed, so that results can be compared."""
+    sender = Sender(allowed=allowed, timeout_seconds=timeout_seconds, ca_file=ca_file, proxy=proxy, resolve=resolve)
+
+    async def main() -> DeliveryResult:
+        async with sender:
+            return await send_with(sender, uri, **fields)
+
+    return replace(asyncio.run(main()), duration_ms=0)
+
+
+async def send_with(
+    sender: Sender, uri: str, may_send: Callable[[], bool] = lambda: True, **fields: Any
+) -> DeliveryResult:
     """Send one delivery without a queue. ``fields`` go into its payload."""
-    delivery = parse(json.dumps({"uri": uri, **fields}))
-    tls = tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    return asyncio.run(deliver(delivery, [("Webhook-Id", "an-id")], Connector(allowed, resolve), tls, limits, may_send))
+    return await sender.send(parse(json.dumps({"uri": uri, **fields})), [("Webhook-Id", "an-id")], may_send)
 
 
 @contextmanager
 def run_pump(queue: Queue, signer: Signer | None = None, **options: Any) -> Iterator[Pump]:
     """Run a pump in a thread, as principal ``w``. By default it may reach loopback and retries without delay."""
     defaults: dict[str, Any] = {
-        "allowed": LOOPBACK,
-        "limits": GENEROUS_LIMITS,
+        "sender": Sender(allowed=LOOPBACK, timeout_seconds=200),
         "lease_seconds": 300,
         "host_policy": HostPolicy(first_pause_seconds=0.05, max_pause_seconds=0.1),
         "backoff_seconds": [0],

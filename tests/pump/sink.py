@@ -41,8 +41,8 @@ Behavior = Callable[[Request, asyncio.StreamWriter], Awaitable[None]]
 class Sink:
     """Serves in a background thread while used as a context manager."""
 
-    def __init__(self, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1") -> None:
-        self._tls, self._host = tls, host
+    def __init__(self, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1", keep_alive: bool = False) -> None:
+        self._tls, self._host, self._keep_alive = tls, host, keep_alive
         self._behaviors: dict[str, list[Behavior]] = {}
         self.respond_early: set[str] = set()  # paths that respond without reading the body
         self._arrived = threading.Condition()
@@ -96,6 +96,8 @@ class Sink:
         try:
             with suppress(OSError, asyncio.IncompleteReadError):
                 await self._serve_one(reader, writer)
+                while self._keep_alive:
+                    await self._serve_one(reader, writer)
         except asyncio.CancelledError:
             pass  # the test is over; asyncio's server would report it
         finally:
@@ -110,6 +112,9 @@ class Sink:
         with self._arrived:
             self.requests.append(request)
             self._arrived.notify_all()
+        if self._keep_alive:
+            await behavior(request, writer)
+            return
         responding = asyncio.ensure_future(behavior(request, writer))
         disconnected = asyncio.ensure_future(_drain(reader))
         try:
@@ -145,7 +150,7 @@ async def _read(reader: asyncio.StreamReader, respond_early: Collection[str]) ->
     pairs = [field.split(": ", 1) for field in fields]
     headers = {name.lower(): value for name, value in pairs}
     assert len(headers) == len(pairs), "duplicate header"
-    body = b"" if target in respond_early else await reader.readexactly(int(headers["content-length"]))
+    body = b"" if target in respond_early else await reader.readexactly(int(headers.get("content-length", 0)))
     return Request(method, target, headers, head, body)
 
 

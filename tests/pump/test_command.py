@@ -79,6 +79,10 @@ def test_defaults_block_loopback_and_warn_about_missing_secrets(queue: Queue, si
         (["--secrets", "/nowhere"], "configuration: the secrets file cannot be read: No such file or directory"),
         (["--secrets", "FILE"], "configuration: a secret of project 'p' is not base64, with or without the whsec_"),
         (["--secrets", "TWICE"], "configuration: invalid secrets file: duplicate key in a JSON object"),
+        (["--ca-file", "/nowhere"], "configuration: cannot load PEM certificates from the CA file /nowhere"),
+        (["--proxy", "socks5://me:MARKER-PAYLOAD@proxy:1080"], "configuration: the proxy must be http"),
+        (["--proxy", "http://me:MARKER-PAYLOAD/@proxy"], "configuration: the proxy must be http"),
+        (["--timeout", "0"], "configuration: the timeout must be a positive"),
         (["--lease", "0"], "Usage: "),
         (["--concurrency", "0"], "Usage: "),
         (["--kind", ""], "configuration: handler for ''"),
@@ -113,7 +117,7 @@ def test_project_without_a_secret_fails_without_sending(
 
 
 def test_missing_extra_suggests_the_install_command(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "httpcore2", None)
+    monkeypatch.setitem(sys.modules, "aiohttp", None)
     result = Cli(queue).run("pump", "--as", "w")
     assert result.error == "2 configuration"
     assert "pip install 'shampoo_queue[pump]'" in result.err

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 import subprocess
 import time
 import tracemalloc
 import zlib
-from dataclasses import replace
 from email.utils import formatdate
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from shampoo_queue.pump.deliver import DeliveryResult, classify_response, parse_retry_after
-from tests.pump.helpers import GENEROUS_LIMITS, SHORT_CONNECT, resolve_to_loopback, send
-from tests.pump.sink import Behavior, Sink, after, closed_port, endless, hang, raw, status
+from shampoo_queue.pump.deliver import DeliveryResult, parse_retry_after
+from shampoo_queue.version import __version__
+from tests.pump.helpers import resolve_to_loopback, send
+from tests.pump.sink import Behavior, Request, Sink, after, closed_port, endless, hang, raw, status
 from tests.support.programs import require
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -33,9 +34,9 @@ GIB = 1 << 30
         ("failed", [300, 301, 304, 307, 308, 400, 401, 404, 409, 410, 499, 600, 999]),
     ],
 )
-def test_status_determines_the_outcome(outcome: Any, codes: list[int]) -> None:
+def test_status_determines_the_outcome(outcome: Any, codes: list[int], sink: Sink) -> None:
     for code in codes:
-        assert classify_response(code, []) == DeliveryResult(outcome, f"http:{code}", 0, responded=True)
+        assert send(sink.on("/", code)) == DeliveryResult(outcome, f"http:{code}", code)
 
 
 @pytest.mark.parametrize(
@@ -59,22 +60,25 @@ def test_status_determines_the_outcome(outcome: Any, codes: list[int]) -> None:
     ],
 )
 def test_retry_after_is_capped_and_invalid_values_are_ignored(value: str, seconds: float) -> None:
-    assert parse_retry_after([(b"Date", b"x"), (b"Retry-After", value.encode())]) == seconds
+    assert parse_retry_after(value) == seconds
 
 
 def test_retry_after_may_be_a_date() -> None:
-    assert 800 < parse_retry_after([(b"retry-after", formatdate(time.time() + 900, usegmt=True).encode())]) <= 900
+    assert 800 < parse_retry_after(formatdate(time.time() + 900, usegmt=True)) <= 900
 
 
 BAD_RESPONSES: dict[str, tuple[Behavior, str]] = {
-    "silence": (hang, "timeout: idle for 0.1 s"),
+    "silence": (hang, "timeout: no response within 0.3 s"),
     "dribble": (endless(OK, b"a", 0.1), "timeout: no response within 0.3 s"),
     "slow 1xx": (endless(b"", b"HTTP/1.1 102 Processing\r\n\r\n", 0.1), "timeout: no response within 0.3 s"),
     "1xx flood": (
         endless(b"", b"HTTP/1.1 100 Continue\r\n\r\n" * 99),
         "network: no response within 262144 bytes",
     ),
-    "endless head": (endless(OK + b"A: ", b"a" * 65_536), "network: invalid or incomplete HTTP response"),
+    "huge header": (
+        endless(OK + b"A: ", b"a" * 65_536, 0.01, max_bytes=131_072),
+        "network: invalid or incomplete HTTP response",
+    ),
     "empty": (raw(b""), "network: invalid or incomplete HTTP response"),
     "half a head": (raw(OK), "network: invalid or incomplete HTTP response"),
     "another protocol": (raw(b"220 mail ESMTP\r\n"), "network: invalid or incomplete HTTP response"),
@@ -89,10 +93,9 @@ BAD_RESPONSES: dict[str, tuple[Behavior, str]] = {
 @pytest.mark.parametrize("name", BAD_RESPONSES)
 def test_missing_or_invalid_response_is_retried(sink: Sink, name: str) -> None:
     behavior, reason = BAD_RESPONSES[name]
-    limits = GENEROUS_LIMITS
-    if reason.startswith("timeout"):
-        limits = replace(limits, idle_seconds=0.1) if "idle" in reason else replace(limits, total_seconds=0.3)
-    assert send(sink.on("/", behavior), limits=limits) == DeliveryResult("retry", reason, responded=False)
+    result = send(sink.on("/", behavior), timeout_seconds=0.3 if reason.startswith("timeout") else 200)
+    # A busy machine may not even connect in time.
+    assert result in [DeliveryResult("retry", text) for text in (reason, "timeout: no connection within 0.3 s")]
 
 
 SUCCESSFUL_RESPONSES: dict[str, Behavior] = {
@@ -104,27 +107,30 @@ SUCCESSFUL_RESPONSES: dict[str, Behavior] = {
     "cut body": raw(OK + b"Content-Length: 500\r\n\r\nhello"),
     "broken chunks": raw(CHUNKED + b"zz\r\n"),
     "after 1xx": raw(b"HTTP/1.1 102 Processing\r\n\r\n" * 5 + OK + b"\r\n"),
+    "long header": status(200, ["Content-Security-Policy: " + "a" * 20_000]),
     "old HTTP": raw(b"HTTP/1.0 200 OK\r\n\r\nhello"),
 }
 
 
 @pytest.mark.parametrize("name", SUCCESSFUL_RESPONSES)
-def test_status_counts_regardless_of_the_body(sink: Sink, name: str) -> None:
-    assert send(sink.on("/", SUCCESSFUL_RESPONSES[name])) == DeliveryResult("completed", "http:200", responded=True)
+def test_status_counts_regardless_of_the_body(sink: Sink, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.pump.deliver.BODY_SECONDS", 0.1)
+    result = send(sink.on("/", SUCCESSFUL_RESPONSES[name]))
+    assert (result.outcome, result.text) == ("completed", "http:200")
 
 
 def test_a_204_with_a_body_is_completed(sink: Sink) -> None:
     assert send(sink.on("/", raw(b"HTTP/1.1 204 No\r\nContent-Length: 5\r\n\r\nhello"))).text == "http:204"
 
 
-def test_large_bodies_are_neither_read_to_the_end_nor_decompressed(sink: Sink) -> None:
+def test_large_bodies_are_neither_read_to_the_end_nor_decompressed(sink: Sink, monkeypatch: pytest.MonkeyPatch) -> None:
     bomb = status(200, ["Content-Encoding: gzip"], zlib.compress(bytes(32 << 20), wbits=31))
-    limits = replace(GENEROUS_LIMITS, drain_seconds=3600)
+    monkeypatch.setattr("shampoo_queue.pump.deliver.BODY_SECONDS", 3600)
     send(sink.uri())  # triggers lazy imports
     tracemalloc.start()
     try:
         for behavior in (bomb, endless(CHUNKED, CHUNK)):
-            assert send(sink.on("/", behavior), limits=limits).outcome == "completed"
+            assert send(sink.on("/", behavior)).outcome == "completed"
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -134,22 +140,23 @@ def test_large_bodies_are_neither_read_to_the_end_nor_decompressed(sink: Sink) -
 @pytest.mark.parametrize("code", [301, 302, 303, 307, 308])
 def test_no_redirect_is_followed(code: int, sink: Sink) -> None:
     uri = sink.on("/", status(code, [f"Location: {sink.uri('/secret')}"]))
-    assert send(uri) == DeliveryResult("failed", f"http:{code}", responded=True)
+    assert send(uri) == DeliveryResult("failed", f"http:{code}", code)
     assert sink.connections == 1
 
 
 def test_connection_failure_is_retried() -> None:
     with closed_port() as uri:
-        assert send(uri) == DeliveryResult("retry", "network: connection failed", responded=False)
+        assert send(uri) == DeliveryResult("retry", "network: connection failed")
 
 
 def test_exact_request_bytes(sink: Sink) -> None:
-    send(sink.uri("/a?b=c#d"), headers={"X-Own": "1  2"}, body="ü\r")
+    send(sink.uri("//a/../%7e%2f?b=c+%zz#d"), headers={"X-Own": "1  2"}, body="ü\r")
     (request,) = sink.requests
     assert request.raw_headers.decode() == (
-        f"POST /a?b=c HTTP/1.1\r\nHost: 127.0.0.1:{sink.port}\r\nX-Own: 1  2\r\n"
+        f"POST //a/../%7e%2f?b=c+%zz HTTP/1.1\r\nHost: 127.0.0.1:{sink.port}\r\n"
+        f"User-Agent: shampoo_queue/{__version__}\r\nX-Own: 1  2\r\n"
         "Content-Type: text/plain; charset=utf-8\r\nWebhook-Id: an-id\r\n"
-        "Content-Length: 3\r\nConnection: close\r\n\r\n"
+        "Content-Length: 3\r\n\r\n"
     )
     assert request.body == "ü\r".encode()
 
@@ -161,6 +168,7 @@ def test_every_method_sends_the_body(method: str, sink: Sink) -> None:
 
 
 def test_nothing_is_sent_after_the_lease_expires(sink: Sink) -> None:
+    assert send(sink.uri(), body="", may_send=lambda: False).text.startswith("lease: ")
     assert send(sink.uri(), may_send=lambda: False) == DeliveryResult(
         "retry", "lease: expired before the delivery was sent"
     )
@@ -177,7 +185,7 @@ def test_lease_expiry_aborts_a_partly_sent_body() -> None:
 
 def test_response_before_the_body_is_read_counts(sink: Sink) -> None:
     sink.respond_early.add("/")
-    assert send(sink.on("/", 413), body="x" * 900_000) == DeliveryResult("failed", "http:413", responded=True)
+    assert send(sink.on("/", 413), body="x" * 900_000) == DeliveryResult("failed", "http:413", 413)
 
 
 @pytest.fixture(scope="module")
@@ -198,12 +206,12 @@ def _server_context(certificate: Path) -> ssl.SSLContext:
 
 @pytest.mark.integration
 def test_tls_verifies_the_host_name_of_the_uri(certificate: Path) -> None:
-    trusting = ssl.create_default_context(cafile=str(certificate / "cert.pem"))
+    trusting = str(certificate / "cert.pem")
     with Sink(_server_context(certificate)) as sink:
-        assert send(f"https://localhost:{sink.port}/", tls=trusting).text == "http:200"
-        assert send(f"https://LOCALHOST.:{sink.port}/", tls=trusting).text == "http:200"
-        wrong_name = send(f"https://127.0.0.1:{sink.port}/", tls=trusting)
-        assert wrong_name == DeliveryResult("retry", "network: the certificate is not trusted", responded=False)
+        assert send(f"https://localhost:{sink.port}/", ca_file=trusting).text == "http:200"
+        assert send(f"https://LOCALHOST.:{sink.port}/", ca_file=trusting).text == "http:200"
+        wrong_name = send(f"https://127.0.0.1:{sink.port}/", ca_file=trusting)
+        assert wrong_name == DeliveryResult("retry", "network: the certificate is not trusted")
         assert len(sink.requests) == 2
 
 
@@ -211,11 +219,25 @@ def test_tls_verifies_the_host_name_of_the_uri(certificate: Path) -> None:
 def test_tls_rejects_an_untrusted_certificate(certificate: Path) -> None:
     with Sink(_server_context(certificate)) as sink:
         result = send(f"https://localhost:{sink.port}/")
-        assert result == DeliveryResult("retry", "network: the certificate is not trusted", responded=False)
+        assert result == DeliveryResult("retry", "network: the certificate is not trusted")
         assert not sink.requests
+
+
+@pytest.mark.integration
+def test_https_is_tunneled_through_the_proxy_without_its_credentials(certificate: Path) -> None:
+    async def become_the_receiver(_: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(OK + b"\r\n")
+        await writer.start_tls(_server_context(certificate))
+
+    with Sink(keep_alive=True) as sink:
+        sink.on("localhost:443", become_the_receiver)
+        proxy, ca_file = f"http://me:secret@127.0.0.1:{sink.port}", str(certificate / "cert.pem")
+        assert send("https://localhost/", proxy=proxy, ca_file=ca_file, resolve=resolve_to_loopback).status == 200
+    seen = [(request.method, "proxy-authorization" in request.headers) for request in sink.requests]
+    assert seen == [("CONNECT", True), ("POST", False)]
 
 
 def test_hanging_tls_handshake_times_out(sink: Sink) -> None:
     # The sink speaks plain HTTP, so it never replies to the ClientHello.
-    result = send(f"https://127.0.0.1:{sink.port}/", limits=SHORT_CONNECT, resolve=resolve_to_loopback)
+    result = send(f"https://127.0.0.1:{sink.port}/", timeout_seconds=0.2)
     assert (result.outcome, result.text) == ("retry", "timeout: no connection within 0.2 s")

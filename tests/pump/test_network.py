@@ -6,15 +6,16 @@ import asyncio
 import ipaddress
 import socket
 import threading
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.pump.deliver import DeliveryResult
+from shampoo_queue.pump.deliver import DeliveryResult, Sender
 from shampoo_queue.pump.network import Address, ResolutionError, SystemResolver, blocked_reason, parse_networks
-from tests.pump.helpers import SHORT_CONNECT, send
+from tests.pump.helpers import LOOPBACK, in_event_loop, send, send_with
 from tests.pump.sink import Sink
 
 NON_PUBLIC = [
@@ -215,16 +216,35 @@ def test_next_address_is_tried_after_a_failure(sink: Sink) -> None:
 
 def test_unresolvable_name_is_retried() -> None:
     result = send("http://no-such-name.invalid/")
-    assert (result.outcome, result.text, result.responded) == ("retry", "network: the name does not resolve", False)
+    assert (result.outcome, result.text, result.status) == ("retry", "network: the name does not resolve", None)
 
 
-def test_dns_lookup_is_bounded_by_the_connect_timeout() -> None:
+def test_dns_lookup_is_bounded_by_the_timeout() -> None:
     async def silent(host: str, port: int) -> list[Address]:
         await asyncio.sleep(60)
         return []
 
-    result = send("http://example.com/", resolve=silent, limits=SHORT_CONNECT)
-    assert (result.outcome, result.text) == ("retry", "network: DNS lookup timed out")
+    result = send("http://example.com/", resolve=silent, timeout_seconds=0.05)
+    assert (result.outcome, result.text) == ("retry", "timeout: no connection within 0.05 s")
+
+
+@in_event_loop
+async def test_slow_names_delay_only_themselves(sink: Sink, monkeypatch: pytest.MonkeyPatch) -> None:
+    proceed, getaddrinfo = threading.Event(), socket.getaddrinfo
+
+    def look_up(host: str, port: int, **options: Any) -> Any:
+        if host.startswith("slow"):
+            proceed.wait(60)
+        return getaddrinfo("127.0.0.1", port, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    async with Sender(allowed=LOOPBACK) as sender:
+        slow = asyncio.gather(*(send_with(sender, f"http://slow-{n}.example:{sink.port}/") for n in range(40)))
+        await asyncio.sleep(0)
+        assert (await send_with(sender, f"http://fast.example:{sink.port}/")).status == 200
+        assert len(sink.requests) == 1
+        proceed.set()
+        assert {result.status for result in await slow} == {200}
 
 
 def test_concurrent_lookups_are_shared_and_survive_cancellation() -> None:

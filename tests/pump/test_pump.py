@@ -17,10 +17,10 @@ import pytest
 from standardwebhooks import Webhook
 
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.pump import HostPolicy, Signer
+from shampoo_queue.pump import HostPolicy, Sender, Signer
 from shampoo_queue.transport import scripts
 from shampoo_queue.worker import Job, Lost
-from tests.pump.helpers import Producer, run_pump
+from tests.pump.helpers import LOOPBACK, Producer, run_pump
 from tests.pump.sink import Behavior, Request, Sink, closed_port, hang, raw, status
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
@@ -121,7 +121,7 @@ def test_request_has_its_projects_signature_and_no_extra_headers(queue: Queue, p
             producer.wait(producer.create_raw(json.dumps({"uri": sink.uri()}), project))
             request = sink.requests[-1]
             Webhook(secret).verify(request.body, request.headers, json_parse=False)
-    standard = {"host", "content-type", "content-length", "connection", "user-agent"}
+    standard = {"host", "content-type", "content-length", "user-agent"}
     added = {"webhook-id", "webhook-timestamp", "webhook-signature", "shampoo-fence", "shampoo-attempt"}
     assert set(request.headers) == standard | added
 
@@ -187,11 +187,10 @@ def test_interrupted_delivery_closes_its_connection(queue: Queue, producer: Prod
     assert producer.reasons(job_id) == ["drained"]
 
 
-def test_request_times_out_before_its_lease(queue: Queue, producer: Producer, sink: Sink) -> None:
+def test_request_times_out(queue: Queue, sink: Sink, producer: Producer) -> None:
     job_id = producer.create(sink.on("/", hang))
-    with run_pump(queue, lease_seconds=2):
-        wait_until(lambda: any(producer.reasons(job_id)), "the request times out")
-    assert "timeout: no response within 1.6 s" in producer.reasons(job_id)
+    with run_pump(queue, sender=Sender(allowed=LOOPBACK, timeout_seconds=0.1)):
+        wait_until(lambda: any("within 0.1 s" in reason for reason in producer.reasons(job_id)), "a timeout")
 
 
 def test_queue_outage_does_not_cost_an_attempt(

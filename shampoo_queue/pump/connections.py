@@ -1,0 +1,125 @@
+"""Limits that aiohttp's connection pool lacks: on writing without a lease, on bytes read, and on idle connections."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, cast
+
+import aiohttp
+from aiohttp.abc import AbstractStreamWriter
+from aiohttp.connector import Connection
+
+CHUNK_BYTES = 65_536
+MAX_RESPONSE_BYTES = 262_144  # including headers and 1xx responses
+MAX_IDLE_CONNECTIONS = 256  # deliveries to thousands of hosts must not use up the file descriptors
+
+
+class Exchange(aiohttp.Payload):
+    """A request body that is written only while ``may_send`` returns True, and what became of the request.
+
+    Attributes:
+        guard: Watches the connection, once there is one.
+        reused: Whether the connection has carried an earlier request.
+        received_bytes: How much of the response has arrived.
+        lease_expired: Whether ``may_send`` stopped the request.
+    """
+
+    consumed = True  # or aiohttp would silently repeat a failed GET, PUT or DELETE
+
+    def __init__(self, body: bytes, may_send: Callable[[], bool]) -> None:
+        super().__init__(body)
+        self._body, self._may_send = body, may_send
+        self.guard: _Guard | None = None
+        self.reused = False
+        self.received_bytes = 0
+        self.lease_expired = False
+
+    def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
+        """Return the body as text."""
+        return self._body.decode(encoding, errors)
+
+    async def write(self, writer: AbstractStreamWriter) -> None:
+        """Send the body. aiohttp holds the headers back until the first chunk."""
+        # Check before every chunk: the process can be suspended past its lease at any point.
+        for start in range(0, len(self._body) or 1, CHUNK_BYTES):
+            if not self._may_send():
+                self.lease_expired = True
+                raise ConnectionAbortedError
+            await writer.write(self._body[start : start + CHUNK_BYTES])
+
+    def finish(self) -> None:
+        """Mark the connection as idle, unless the next request already has it."""
+        if self.guard and self.guard.exchange is self:
+            self.guard.set_idle()
+
+
+class GuardedConnector(aiohttp.TCPConnector):
+    """A connection pool for requests whose body is an `Exchange`."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._idle_guards: dict[_Guard, None] = {}  # oldest first
+
+    async def connect(self, req: aiohttp.ClientRequest, *args: Any, **kwargs: Any) -> Connection:
+        """Return an idle or new connection, whose bytes now count toward the request's exchange."""
+        connection = await super().connect(req, *args, **kwargs)
+        if connection.transport is None or connection.transport.is_closing():
+            connection.close()
+            raise ConnectionResetError
+        exchange, guard = cast("Exchange", req.body), connection.transport.get_protocol()
+        if isinstance(guard, _Guard):
+            exchange.reused = True
+            self._idle_guards.pop(guard, None)
+        else:
+            guard = _Guard(connection.transport, self._idle_guards)
+        exchange.guard, guard.exchange = guard, exchange
+        return connection
+
+
+class _Guard(asyncio.Protocol):
+    """Sits between a transport and aiohttp, which would buffer any number of responses that nobody asked for."""
+
+    def __init__(self, transport: asyncio.Transport, idle: dict[_Guard, None]) -> None:
+        self.exchange: Exchange | None = None
+        self._transport, self._idle = transport, idle
+        self._tls = transport.get_extra_info("ssl_object") is not None
+        self._http = cast("asyncio.Protocol", transport.get_protocol())
+        transport.set_protocol(self)
+
+    def set_idle(self) -> None:
+        self.exchange = None
+        if not self._transport.is_closing():
+            self._idle[self] = None
+        elif not self._tls and self._transport.get_write_buffer_size():
+            # Without TLS, closing waits forever for a receiver that has stopped reading.
+            self._transport.abort()
+        if len(self._idle) > MAX_IDLE_CONNECTIONS:
+            next(iter(self._idle)).abort()
+
+    def abort(self) -> None:
+        self._idle.pop(self, None)
+        if not self._transport.is_closing():
+            self._transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        if self.exchange is None or self.exchange.received_bytes > MAX_RESPONSE_BYTES:
+            self.abort()
+            return
+        self.exchange.received_bytes += len(data)
+        # Parsed together, a malformed body would discard the valid status before it.
+        head, separator, rest = data.partition(b"\r\n\r\n")
+        self._http.data_received(head + separator)
+        if rest:
+            self._http.data_received(rest)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.exchange = None
+        self._idle.pop(self, None)
+        self._http.connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        self._http.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._http.resume_writing()
