@@ -39,9 +39,10 @@ from shampoo_queue.worker.pools import Pool
 from shampoo_queue.worker.pools.processes import ProcessPool
 from shampoo_queue.worker.pools.tasks import TaskPool
 from shampoo_queue.worker.pools.threads import ThreadPool
-from shampoo_queue.worker.results import HandlerResult, ResultSender, require_claims
+from shampoo_queue.worker.results import DRAINED, HandlerResult, ResultSender, require_claims
 from shampoo_queue.worker.shutdown import Phase, Shutdown
 from shampoo_queue.worker.slots import KindState, Slots
+from shampoo_queue.worker.stuck import StuckMonitor, WorkerFailed
 from shampoo_queue.worker.telemetry import Stats, describe_lease, start_span
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -64,7 +65,6 @@ class RunOptions:
 
 class _UnconfirmedClaim(NamedTuple):
     error: Unavailable
-    kind: KindState
     sent_at: float
 
 
@@ -96,18 +96,18 @@ class Dispatcher:
         self._iterated_at = now()
         self._watchdog_seconds = systemd.watchdog_seconds()
         self._ready = self._warmed_up = False
-        self._abandoned = 0
 
         self._hooks = HookRunner(hooks)
         self._shutdown = Shutdown(options.grace_seconds)
         self._outage = OutageBackoff(on_recovery=lambda: self._inbox.put(self._clear_backoff))
         self._results = ResultSender(self._client, self._outage, self._hooks)
-        self._fetcher = Fetcher(self._client, self._on_wakeup, self._outage)
+        self._fetcher = Fetcher(self._client, self._on_wakeup, self._on_unconfirmed, self._outage)
         self._leases = LeaseSet()
         self._renewer = LeaseRenewer(self._leases, self._client, self._on_lost, self._outage)
         self._deadlines = DeadlineMonitor(self._leases, self._on_lost, self._on_timeout, self._ping_watchdog)
         kinds = [KindState(handler, self._create_pool(handler, loop)) for handler in handlers]
         self._slots = Slots(kinds, options.concurrency)
+        self._stuck = StuckMonitor(self._slots, loop, self._fail)
 
     def _create_pool(self, handler: Handler, loop: asyncio.AbstractEventLoop | None) -> Pool:
         if handler.runs_in == "async":
@@ -135,7 +135,7 @@ class Dispatcher:
         state = "stopping" if self._shutdown.requested else "reconnecting" if self._outage.active else "working"
         slots = {name: kind.handler.concurrency for name, kind in self._slots.kinds.items()}
         running = tuple(map(describe_lease, list(self._slots.running)))
-        return Stats(state, slots, running, abandoned=self._abandoned, **self._results.counts)
+        return Stats(state, slots, running, abandoned=len(self._stuck.abandoned), **self._results.counts)
 
     def _on_finished(self, lease: Lease, result: HandlerResult) -> None:
         self._finished.append((lease, result))
@@ -164,18 +164,19 @@ class Dispatcher:
                 self._inbox.put(partial(self._abort, error))
         self._inbox.put(self._fetcher.acknowledge)
 
+    def _on_unconfirmed(self, error: Unavailable) -> None:
+        self._inbox.put(partial(self._unconfirmed.append, _UnconfirmedClaim(error, now())))
+
     def _start_prefetched(self, claim: JobClaimResult, sent_at: float) -> None:
         """Start a job directly from the fetcher's thread where possible, saving a thread switch."""
         kind = self._slots.kinds[claim.kind]
         lease = Lease(claim, kind.handler, sent_at, self._deadlines.schedule)
-        if not self._warmed_up or not self._can_start(lease, kind):
+        if not self._warmed_up or claim.attempts > kind.handler.attempts or not self._can_start(lease, kind):
             self._inbox.put(partial(self._accept_claims, kind, [claim], sent_at))
             return
         self._create_job(lease, kind)
         self._prefetched.append((lease, kind))  # before the handler can finish
-        self._leases.update([lease])
-        kind.pool.start([lease])
-        self._schedule_timers(lease)
+        self._launch(kind, [lease])
         self._inbox.put(self._adopt_prefetched)
 
     def _can_start(self, lease: Lease, kind: KindState) -> bool:
@@ -197,9 +198,24 @@ class Dispatcher:
         start_span(lease)
         self._hooks.notify_claimed(lease.job)
 
-    def _schedule_timers(self, lease: Lease) -> None:
-        self._renewer.watch(lease)
-        self._deadlines.schedule(lease.expires_at)
+    def _launch(self, kind: KindState, batch: Sequence[Lease]) -> None:
+        # Timers come first, because starting many threads can outlast a short lease. A batch shares its deadlines.
+        self._leases.update(batch)
+        self._renewer.watch(batch[0])
+        self._deadlines.schedule(batch[0].expires_at)
+        try:
+            kind.pool.start(batch)
+        except RuntimeError as error:  # out of threads, or the event loop is closed
+            self._fail(WorkerFailed(f"cannot start handlers of kind {kind.handler.kind!r}: {error}"))
+            for lease in batch:
+                self._on_finished(lease, HandlerResult.from_error(error))
+
+    def _fail(self, error: Exception) -> None:
+        """Shut down gracefully, and end the run with an error."""
+        if not self._shutdown.requested:
+            log.error("stopping the worker: %s", error)
+            self.error = error
+            self.stop()
 
     def _interrupt(self, lease: Lease, reason: str) -> None:
         lease.stop_reason = lease.stop_reason or reason
@@ -219,6 +235,7 @@ class Dispatcher:
         try:
             while True:
                 self._iterated_at = now()
+                self._stuck.check()
                 self._recover_claims()
                 self._fill_slots()
                 self._results.flush()
@@ -260,8 +277,23 @@ class Dispatcher:
             lease, result = self._finished.popleft()
             if self._prefetched:  # the fetcher may have started this very job during the loop
                 self._adopt_prefetched()
-            if self._slots.release(lease) and self._leases.settle(lease):
-                self._results.add(lease, result)
+            if not self._slots.release(lease):
+                self._stuck.abandoned.discard(lease)
+            elif self._leases.settle(lease):
+                self._record_result(lease, result)
+
+    def _record_result(self, lease: Lease, result: HandlerResult) -> None:
+        """Queue a result. If the handler could not be started, the worker is at fault rather than the job."""
+        kind = self._slots.kinds[lease.handler.kind]
+        if lease.started or lease.draining:
+            kind.failed_starts = 0
+            self._results.add(lease, result)
+            return
+        log.error("could not start job %s: %s", lease.claim.job_id, result.traceback_text or result.reason)
+        self._results.defer(lease, "not started")
+        kind.failed_starts += 1
+        if kind.failed_starts > kind.handler.concurrency:  # one incident can hit every slot once
+            self._fail(WorkerFailed(f"cannot start handlers of kind {kind.handler.kind!r}: {result.reason}"))
 
     # Claiming
 
@@ -287,7 +319,7 @@ class Dispatcher:
             claims = self._results.flush_and_claim(count, kind.handler)
         except (Unavailable, Internal) as error:
             if isinstance(error, Unavailable) and error.outcome_unknown:
-                self._unconfirmed.append(_UnconfirmedClaim(error, kind, sent_at))
+                self._unconfirmed.append(_UnconfirmedClaim(error, sent_at))
             self._next_claim_at = now() + self._outage.record_failure(error)
             return
         self._outage.record_success()
@@ -302,12 +334,16 @@ class Dispatcher:
     def _recover_claims(self) -> None:
         """Resend claims whose reply was lost. Their jobs would otherwise sit idle until the leases expire."""
         while self._unconfirmed and now() >= self._next_claim_at:
-            original_error, kind, sent_at = self._unconfirmed[0]
+            original_error, sent_at = self._unconfirmed[0]
             resent_at = now()
             if resent_at < sent_at + self._recovery_seconds:
                 try:
-                    for claim in require_claims(*self._client.resume(original_error)):
-                        self._start_jobs(kind, [claim], sent_at if claim.replayed else resent_at)
+                    reply = self._client.resume(original_error)
+                    if not isinstance(reply, JobClaimResult):
+                        for claim in require_claims(*reply):
+                            self._start_jobs([claim], sent_at if claim.replayed else resent_at)
+                    elif reply.claimed:  # by the fetcher, at an unknown time
+                        self._start_jobs([reply], -inf)
                 except Unavailable as error:
                     self._next_claim_at = now() + self._outage.record_failure(error)
                     return
@@ -322,24 +358,26 @@ class Dispatcher:
             self._warmed_up = True
             with suppress(ToolError):
                 self._client.renew(claims[0])
-        self._start_jobs(kind, claims, sent_at)
+        self._start_jobs(claims, sent_at)
 
-    def _start_jobs(self, kind: KindState, claims: Sequence[JobClaimResult], sent_at: float) -> None:
-        """Pass claims to their pool, and release those that can no longer start."""
+    def _start_jobs(self, claims: Sequence[JobClaimResult], sent_at: float) -> None:
+        """Pass claims of one kind to its pool. Fail those without attempts left, and defer those that cannot start."""
+        kind = self._slots.kinds[claims[0].kind]
         batch = []
         for claim in claims:
             lease = Lease(claim, kind.handler, sent_at, self._deadlines.schedule)
-            if self._can_start(lease, kind):
+            if claim.attempts > kind.handler.attempts:
+                self._create_job(lease, kind)
+                reason = f"no attempts left: the handler allows {kind.handler.attempts}, and the last did not finish"
+                self._results.add(lease, HandlerResult("fail", reason=reason))
+            elif self._can_start(lease, kind):
                 self._create_job(lease, kind)
                 self._slots.acquire(lease, kind)
                 batch.append(lease)
             else:
-                self._results.release(lease, draining=self._shutdown.requested)
+                self._results.defer(lease, "not started")
         if batch:
-            # Timers come first, because starting many threads can outlast a short lease. A batch shares its deadlines.
-            self._leases.update(batch)
-            self._schedule_timers(batch[-1])
-            kind.pool.start(batch)
+            self._launch(kind, batch)
 
     def _adopt_prefetched(self) -> None:
         """Assign slots to the jobs that the fetcher has started."""
@@ -366,18 +404,25 @@ class Dispatcher:
                 self._fetcher.close()
                 self._fetcher.join(JOIN_SECONDS)
                 self._process_inbox()  # the fetcher may have claimed one last job
+                if self.error:  # a failed worker may never get to the jobs that wait in its pools
+                    self._drain([lease for lease in self._slots.running if not lease.started])
             case Phase.INTERRUPT:
-                for lease in self._slots.running:
-                    lease.draining = True
-                    self._interrupt(lease, "the worker is stopping")
+                self._drain(list(self._slots.running))
             case Phase.ABANDON:
                 for lease in list(self._slots.running):
-                    log.error("abandoning the handler of job %s, which did not stop", lease.claim.job_id)
-                    self._abandoned += 1
-                    self._slots.release(lease)
+                    self._stuck.abandon(lease)
                     if self._leases.settle(lease):
-                        self._results.release(lease, draining=True)
+                        self._results.add(lease, HandlerResult("retry"))
                 self._results.flush()
+
+    def _drain(self, leases: Iterable[Lease]) -> None:
+        """Interrupt handlers, and defer at once the jobs that have not started."""
+        for lease in leases:
+            lease.draining = True
+            self._interrupt(lease, "the worker is stopping")
+            if not lease.started and self._leases.settle(lease):
+                self._slots.release(lease)
+                self._results.defer(lease, DRAINED)
 
     def _abort(self, error: BaseException) -> None:
         """Interrupt all handlers after a fatal error. Their leases are left to expire."""
@@ -399,6 +444,10 @@ class Dispatcher:
             thread.close()
             thread.join(JOIN_SECONDS)
         self._fetcher.join(JOIN_SECONDS)
+        self._process_inbox()
+        if not self._outage.active:
+            with suppress(ToolError):
+                self._results.flush()  # defers a job whose prefetch arrived late
         self._results.close()
         self._hooks.close()
         self._on_exit()

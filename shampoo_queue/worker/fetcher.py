@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from math import inf
 from random import uniform
 
 from shampoo_queue.client import Client
@@ -29,13 +29,17 @@ class Fetcher(threading.Thread):
     """Blocks until a job of a watched kind may be available, then calls ``on_wakeup``.
 
     It can also prefetch: a claim pipelined behind the blocking read takes the first job without another round trip.
+    If the reply to that claim is lost, it calls ``on_unconfirmed``.
     After a wake-up it stays idle until the dispatcher has called `acknowledge` and then `watch`.
     """
 
-    def __init__(self, client: Client, on_wakeup: OnWakeup, outage: OutageBackoff) -> None:
+    def __init__(
+        self, client: Client, on_wakeup: OnWakeup, on_unconfirmed: Callable[[Unavailable], None], outage: OutageBackoff
+    ) -> None:
         super().__init__(name="shampoo-fetcher", daemon=True)
         self._client = client
         self._on_wakeup = on_wakeup
+        self._on_unconfirmed = on_unconfirmed
         self._outage = outage
         self._condition = threading.Condition()
         self._kinds: Kinds = ()
@@ -45,7 +49,6 @@ class Fetcher(threading.Thread):
         self._awaiting_ack = False
         self._closed = False
         self._sent_at = 0.0
-        self._unconfirmed: Unavailable | None = None
 
     def watch(self, kinds: Kinds, empty_wakeups: int, lease_seconds: int | None) -> None:
         """Set the kinds to wait for, restarting the long poll if they have changed.
@@ -103,7 +106,8 @@ class Fetcher(threading.Thread):
                 elif retry_delay and not self._closed:
                     self._condition.wait(retry_delay)
             if woken:
-                self._on_wakeup(kinds, claim, self._sent_at)
+                # A replayed lease began at an unknown time. Treated as expired, its job is deferred and claimed again.
+                self._on_wakeup(kinds, claim, -inf if claim and claim.replayed else self._sent_at)
 
     def _next_poll(self) -> tuple[str, Kinds, int | None] | None:
         """Block until there are kinds to watch, and return the arguments for `_poll`; None once closed."""
@@ -121,8 +125,6 @@ class Fetcher(threading.Thread):
 
     def _poll(self, waiter: str, kinds: Kinds, lease_seconds: int | None) -> tuple[bool, JobClaimResult | None]:
         """Wait once. Return whether a wake-up arrived, and the prefetched claim if there is one."""
-        if self._unconfirmed and (claim := self._recover(self._unconfirmed)):
-            return True, self._renew_if_replayed(claim)
         timeout = WAIT_SECONDS * uniform(0.8, 1.0)
         if not lease_seconds:
             return self._client.wait_for_work(waiter, kinds, timeout), None
@@ -130,28 +132,9 @@ class Fetcher(threading.Thread):
             result = self._client.wait_and_claim(waiter, kinds, timeout, lease_seconds, self._mark_sent)
         except Unavailable as error:
             if error.outcome_unknown and error.resume:
-                self._unconfirmed = error
+                self._on_unconfirmed(error)
             raise
-        return (True, self._renew_if_replayed(result)) if isinstance(result, JobClaimResult) else (result, None)
-
-    def _recover(self, unconfirmed: Unavailable) -> JobClaimResult:
-        """Resend a prefetch claim whose reply was lost."""
-        self._mark_sent()
-        self._unconfirmed = None
-        try:
-            claim: JobClaimResult = self._client.resume(unconfirmed)
-        except (Unavailable, Internal):
-            self._unconfirmed = unconfirmed
-            raise
-        return claim
-
-    def _renew_if_replayed(self, claim: JobClaimResult) -> JobClaimResult:
-        """Restart the lease of a replayed claim, because it began at an unknown earlier time."""
-        if claim.replayed:
-            self._mark_sent()
-            with suppress(NotDurable):  # the primary has applied the renewal
-                self._client.renew(claim)
-        return claim
+        return (True, result) if isinstance(result, JobClaimResult) else (result, None)
 
     def _mark_sent(self) -> None:
         self._sent_at = now()

@@ -43,6 +43,8 @@ class Lease:
         renew_at: When the next renewal is due.
         timeout_at: When the handler exceeds its time limit.
         job: The handler's view of the claim. None if the job was never started, and again once it is done.
+        thread_id: The thread that started the handler, or 0 if it has not started.
+        task: A weak reference to the task of an async handler.
         stop_reason: Why the handler must stop. Empty while it may continue.
         settled_at: When the outcome was decided. None while it is open.
         draining: Whether shutdown interrupted the handler.
@@ -56,6 +58,8 @@ class Lease:
         self.handler = handler
         self.job: Job | None = None
         self.span: Any = None
+        self.thread_id = 0
+        self.task: Callable[[], asyncio.Task[Any] | None] | None = None
         self.stop_reason = ""
         self.settled_at: float | None = None
         self.draining = False
@@ -65,6 +69,11 @@ class Lease:
         self._schedule_timeout = schedule_timeout
         self._started_at = now()
         self.extend(sent_at)
+
+    @property
+    def started(self) -> bool:
+        """Whether the handler may have been called."""
+        return self.thread_id != 0
 
     @property
     def elapsed_seconds(self) -> float:
@@ -77,12 +86,18 @@ class Lease:
         self.expires_at = max(self.expires_at, sent_at + seconds - min(MARGIN_SECONDS, seconds / 10))
         self.renew_at = sent_at + seconds / 3
 
-    def start_timer(self) -> None:
-        """Start measuring the handler's running time against its time limit."""
+    def begin(self) -> bool:
+        """Start the attempt and its time limit. Returns False if the handler must not be called any more."""
+        # Set before the check: whoever interrupts this lease and then finds it unstarted may safely defer the job.
+        self.thread_id = threading.get_ident()
+        if self.stop_reason:
+            self.thread_id = 0
+            return False
         self._started_at = now()
         if self.handler.time_limit is not None:
             self.timeout_at = self._started_at + self.handler.time_limit
             self._schedule_timeout(self.timeout_at)
+        return True
 
 
 class LeaseSet:

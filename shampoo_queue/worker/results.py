@@ -37,7 +37,7 @@ from shampoo_queue.worker.telemetry import quote, record_job_end
 
 log = logging.getLogger("shampoo_queue.worker")
 
-DRAINED = "drained"  # the reason of a release caused by shutdown
+DRAINED = "drained"  # the reason of a deferral caused by shutdown
 MAX_RESULTS_PER_CLAIM = 100
 MAX_TRACEBACK_CHARS = 50_000
 OWNERSHIP_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired)
@@ -124,7 +124,7 @@ class HandlerResult:
             case "retry":
                 return retry_or_fail(claim, self.reason, handler.attempts, handler.backoff)
             case "release":
-                outcome = release_or_fail(claim, self.reason, self.delay_seconds)
+                outcome = release_or_fail(claim, self.reason, handler.attempts, self.delay_seconds)
             case "defer":
                 outcome = JobOutcome(
                     claim, "deferred", None, self.reason, self.delay_seconds, self.group, self.group_limit
@@ -196,17 +196,22 @@ class ResultSender:
         return len(self._pending)
 
     def add(self, lease: Lease, result: HandlerResult) -> None:
-        """Queue a handler's result. An exception after a shutdown interrupt is not treated as a failure."""
+        """Queue a handler's result.
+
+        An exception after a shutdown interrupt defers the job, unless it has started and may start only once.
+        """
         if lease.draining and result.action == "retry":
-            self.release(lease, draining=True)
-            return
+            if not lease.started or min(lease.handler.attempts, lease.claim.meta.max_attempts) > 1:
+                self.defer(lease, DRAINED)
+                return
+            result = HandlerResult("fail", reason="interrupted by a worker shutdown during its only attempt")
         if result.action in ("retry", "fail"):
             _log_failure(lease.claim, result)
         self._pending.append((lease, result.to_outcome(lease.claim, lease.handler)))
 
-    def release(self, lease: Lease, *, draining: bool) -> None:
-        """Queue a release without delay, for a job that this worker will not finish."""
-        self._pending.append((lease, JobOutcome(lease.claim, "released", reason=DRAINED if draining else "")))
+    def defer(self, lease: Lease, reason: str) -> None:
+        """Queue a job's immediate return, which refunds its attempt."""
+        self._pending.append((lease, JobOutcome(lease.claim, "deferred", reason=reason)))
 
     def flush(self) -> None:
         """Send all pending outcomes. Raises `ToolError` if the queue rejects the principal."""

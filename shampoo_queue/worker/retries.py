@@ -23,9 +23,9 @@ def retry_or_fail(claim: JobClaimResult, reason: str, attempts: int, backoff: Se
     return JobOutcome(claim, "released", reason=reason, delay_seconds=backoff_seconds(backoff, claim.attempts))
 
 
-def release_or_fail(claim: JobClaimResult, reason: str, delay_seconds: float) -> JobOutcome:
-    """Decide the outcome of a `Release`. Only the job's own limit applies."""
-    if claim.attempts >= claim.meta.max_attempts:
+def release_or_fail(claim: JobClaimResult, reason: str, attempts: int, delay_seconds: float) -> JobOutcome:
+    """Decide the outcome of a `Release`. The same limits apply."""
+    if claim.attempts >= min(attempts, claim.meta.max_attempts):
         return JobOutcome(claim, "failed", reason=f"no attempts left: {reason}" if reason else "no attempts left")
     return JobOutcome(claim, "released", reason=reason, delay_seconds=delay_seconds)
 

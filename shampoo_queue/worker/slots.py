@@ -29,6 +29,7 @@ class KindState:
     busy: int = 0
     empty: bool = False
     recheck_at: float = 0.0
+    failed_starts: int = 0  # in a row
 
 
 class Slots:

@@ -42,7 +42,7 @@ class Stats:
         released: Jobs returned to the queue, including retries.
         deferred: Jobs returned to the queue without using an attempt.
         lost: Jobs that were cancelled, or whose lease expired, while this worker held them.
-        abandoned: Handlers that were still running when shutdown finished.
+        abandoned: Handlers that are still running although they were told to stop.
         unsent: Results that could not be sent before shutdown. Their leases will expire.
         interrupted: Whether a second SIGINT cut the shutdown short.
     """

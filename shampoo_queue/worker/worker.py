@@ -75,8 +75,9 @@ class Worker:
             concurrency: Maximum number of running jobs of this kind.
             lease_seconds: Lease duration. The lease is renewed for as long as the handler runs.
             time_limit: Seconds after which the handler counts as having raised, and is cancelled or killed. A thread,
-                or a task that ignores cancellation, sees `Job.lost` and keeps its slot until it returns.
-            attempts: The attempt on which an exception fails the job instead of retrying it.
+                or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
+            attempts: How often a job may start, counting crashes and `Release`. An attempt that a shutdown
+                interrupts is refunded, unless this is 1: then the job fails.
             backoff: Seconds before each retry, with 20% jitter. The last value repeats.
 
         Raises:
@@ -96,7 +97,7 @@ class Worker:
         return register
 
     def on_claim(self, hook: JobHook) -> JobHook:
-        """Register ``hook(job)`` for every job passed to a handler.
+        """Register ``hook(job)`` for every job that this worker accepts.
 
         All hooks are plain functions. They run in order on one background thread, and their exceptions are logged.
         """
@@ -144,6 +145,7 @@ class Worker:
         Raises:
             ConfigurationError: The worker has no handlers or is already running.
             ToolError: The queue rejects the principal.
+            WorkerFailed: Too many handlers are stuck, or they cannot be started. The worker has drained.
         """
         options = self._build_options(client_id, holder, concurrency, burst, grace_seconds)
         if any(handler.runs_in == "async" for handler in self._handlers.values()):
@@ -177,7 +179,7 @@ class Worker:
     def stop(self, *, now: bool = False) -> None:
         """Request a shutdown, from any thread, without waiting for it.
 
-        The worker stops claiming, and releases the jobs still running after the grace period. While Redis is
+        The worker stops claiming, and defers the jobs still running after the grace period. While Redis is
         unreachable this can take up to the client's ``retry_seconds`` longer. If the worker is not running, the
         request applies to its next run.
 

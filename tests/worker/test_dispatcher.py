@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker import Job, Worker, WorkerFailed
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate, handle
 from tests.worker.helpers import Harness, make_worker
@@ -223,6 +223,7 @@ def test_failure_to_start_a_handler_thread_ends_the_run(
         if prefetched:  # the first job is always started by the dispatcher
             harness.wait(harness.create(kind="other"))
             harness.await_idle()
-        harness.create()
-        with pytest.raises(RuntimeError, match="can't start new thread"):
+        job_id = harness.create()
+        with pytest.raises(WorkerFailed, match="can't start new thread"):
             run.join()
+    assert harness.events(job_id) == ["created", "claimed", "deferred"]

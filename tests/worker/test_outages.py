@@ -47,8 +47,8 @@ def test_claim_whose_reply_outlasts_its_lease_is_not_started(
         worker_clock.advance(300)
         fault.release()
         run.join()
-    assert attempts == [2]
-    assert harness.events(job_id) == ["created", "claimed", "released", "claimed", "completed"]
+    assert attempts == [1]
+    assert harness.events(job_id) == ["created", "claimed", "deferred", "claimed", "completed"]
 
 
 def test_check_raises_unavailable_when_the_reply_is_lost(harness: Harness, proxy: Proxy) -> None:
@@ -72,13 +72,13 @@ def test_claims_with_a_lost_reply_are_recovered(harness: Harness, proxy: Proxy) 
     assert {harness.job(job_id).attempts for job_id in jobs} == {1}
 
 
-def test_claims_with_a_lost_reply_are_released_at_shutdown(harness: Harness, proxy: Proxy) -> None:
+def test_claims_with_a_lost_reply_are_deferred_at_shutdown(harness: Harness, proxy: Proxy) -> None:
     jobs = harness.create_many(5)
     fault = proxy.plan(Kind.LOSE_REPLY)
     with harness.run(make_worker()) as run:
         fault.wait_triggered()
         run.stop()
-    assert {harness.job(job_id).state for job_id in jobs} <= {"queued", "completed"}
+    assert {(job.state, job.attempts) for job in map(harness.job, jobs)} <= {("queued", 0), ("completed", 1)}
 
 
 def test_prefetch_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy) -> None:
@@ -123,7 +123,7 @@ def test_claim_is_unconfirmed_if_only_the_last_result_has_no_reply() -> None:
     client.finish_and_claim.return_value = [JobReleaseResult(job_id="a", state="queued"), error], []
     sender = ResultSender(client, OutageBackoff(Mock()), Mock())
     for _ in range(2):
-        sender.release(Mock(job=None, outcome_unknown=False), draining=False)
+        sender.defer(Mock(job=None, outcome_unknown=False), "")
     with pytest.raises(Unavailable) as raised:
         sender.flush_and_claim(1, Mock())
     assert raised.value is error

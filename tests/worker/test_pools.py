@@ -8,7 +8,7 @@ from multiprocessing.context import SpawnProcess
 
 import pytest
 
-from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker import Job, Worker, WorkerFailed
 from tests.support.servers import wait_until
 from tests.worker import handlers
 from tests.worker.handlers import Gate
@@ -58,21 +58,23 @@ def test_child_process_is_reused_until_it_dies(harness: Harness) -> None:
     assert killed.reason == "the handler's process was killed by SIGKILL"
 
 
-def test_import_error_in_the_child_counts_as_an_exception(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_import_error_in_the_child_ends_the_run(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handlers.handle, "__qualname__", "missing")
     job_id = harness.create()
-    harness.burst(make_worker("process", attempts=1))
-    assert harness.job(job_id).reason.startswith("AttributeError: ")
+    with pytest.raises(WorkerFailed, match="AttributeError: "):
+        harness.burst(make_worker("process", attempts=1))
+    assert harness.job(job_id).attempts == 0
 
 
-def test_failure_to_spawn_counts_as_an_exception(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_to_spawn_ends_the_run(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_process: object) -> None:
         raise OSError("out of processes")
 
     monkeypatch.setattr(SpawnProcess, "start", fail)
     job_id = harness.create()
-    harness.burst(make_worker("process", attempts=1))
-    assert harness.job(job_id).reason == "OSError: out of processes"
+    with pytest.raises(WorkerFailed, match="OSError: out of processes"):
+        harness.burst(make_worker("process", attempts=1))
+    assert harness.job(job_id).attempts == 0
 
 
 def test_time_limit_kills_the_handlers_subprocesses(harness: Harness, gate: Gate, worker_clock: WorkerClock) -> None:

@@ -104,3 +104,19 @@ def test_job_fails_on_the_last_of_its_own_attempts(harness: Harness, action: str
     harness.conductor.enqueue(kind="k", project="p", payload=action, max_attempts=1)
     stats = harness.burst(make_worker())
     assert (stats.failed, stats.released) == (1, 0)
+
+
+@pytest.mark.parametrize("attempts, state", [(1, "failed"), (2, "completed")])
+def test_attempts_used_by_crashed_workers_count(harness: Harness, attempts: int, state: str) -> None:
+    clock = harness.queue.stop_clock()
+    job_id = harness.create()
+    harness.client.job_claim(lease_seconds=1)
+    clock.advance(1)
+    assert harness.burst(make_worker(attempts=attempts)).ended == 1
+    assert harness.job(job_id).state == state
+
+
+def test_release_counts_against_the_handlers_attempts(harness: Harness) -> None:
+    job_id = harness.create("release", 0, "busy")
+    harness.burst(make_worker(attempts=1))
+    assert harness.events(job_id) == ["created", "claimed", "failed"]

@@ -28,14 +28,23 @@ def test_stop_finishes_running_jobs_and_claims_no_more(harness: Harness, gate: G
 
 
 @pytest.mark.parametrize("force", [False, True])
-def test_jobs_are_released_when_the_grace_period_ends(harness: Harness, gate: Gate, force: bool) -> None:
+def test_jobs_are_deferred_when_the_grace_period_ends(harness: Harness, gate: Gate, force: bool) -> None:
     job_id = harness.create("wait", gate.path)
     with harness.run(make_worker(), grace_seconds=600 if force else 0.05) as run:
         gate.await_arrival()
         stats = run.stop(now=force)
-    assert (stats.released, stats.abandoned, stats.lost) == (1, 0, 0)
+    assert (stats.deferred, stats.abandoned, stats.lost) == (1, 0, 0)
     assert harness.last_reason(job_id) == "drained"
     assert harness.client.job_claim().job_id == job_id
+
+
+@pytest.mark.parametrize("pool", POOLS)
+def test_interrupting_the_only_attempt_fails_the_job(harness: Harness, gate: Gate, pool: str) -> None:
+    job_id = harness.create("wait", gate.path)
+    with harness.run(make_worker(pool, attempts=1)) as run:
+        gate.await_arrival()
+        assert run.stop(now=True).failed == 1
+    assert "interrupted by a worker shutdown" in harness.job(job_id).reason
 
 
 def test_stop_before_run_applies_to_the_next_run_only(harness: Harness) -> None:
@@ -59,7 +68,7 @@ def test_handler_that_returns_after_the_interrupt_completes_its_job(harness: Har
     assert harness.burst(worker).completed == 1
 
 
-def test_stuck_thread_is_abandoned_and_its_job_released(
+def test_stuck_thread_is_abandoned_and_its_job_deferred(
     harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shutdown, "INTERRUPT_SECONDS", 0.05)
@@ -67,7 +76,7 @@ def test_stuck_thread_is_abandoned_and_its_job_released(
     with harness.run(make_worker()) as run:
         gate.await_arrival()
         assert run.stop(now=True).abandoned == 1
-    assert harness.events(job_id) == ["created", "claimed", "released"]
+    assert harness.events(job_id) == ["created", "claimed", "deferred"]
 
 
 def test_stop_racing_with_a_prefetch_leaves_no_job_claimed(harness: Harness) -> None:
@@ -96,7 +105,7 @@ def test_sigterm_works_while_the_loop_is_blocked_and_handlers_are_restored(harne
     assert signal.getsignal(signal.SIGTERM) == original
 
 
-def test_second_sigint_releases_the_jobs_of_every_pool(harness: Harness, gate: Gate) -> None:
+def test_second_sigint_defers_the_jobs_of_every_pool(harness: Harness, gate: Gate) -> None:
     jobs = [harness.create("wait", gate.path, kind=pool) for pool in POOLS]
     with harness.spawn("--grace", "600") as process:
         gate.await_arrival(3)
@@ -117,7 +126,7 @@ def test_stuck_handler_does_not_prevent_exit(harness: Harness, gate: Gate, pool:
         gate.await_arrival()
         process.terminate()
         assert process.wait(TIMEOUT) == 1
-    assert harness.events(job_id) == ["created", "claimed", "released"]
+    assert harness.events(job_id) == ["created", "claimed", "deferred"]
 
 
 @pytest.mark.slow

@@ -117,4 +117,4 @@ def test_run_async_uses_the_current_loop_and_stops_when_cancelled(harness: Harne
             await task
 
     asyncio.run(main())
-    assert (harness.job(job_id).state, worker.stats().released) == ("queued", 1)
+    assert (harness.job(job_id).state, worker.stats().deferred) == ("queued", 1)

@@ -118,11 +118,10 @@ class _Supervisor:
             if import_failure := self._receive(child, lease):
                 self.reap()
                 return import_failure
-        if lease.stop_reason:  # interrupted before there was a process to kill
+        if not lease.begin():  # interrupted before there was a process to kill
             return HandlerResult("retry", reason=lease.stop_reason)
         job = lease.job
         assert job is not None
-        lease.start_timer()
         self._expires_at.value = lease.expires_at
         fields = ("job_id", "kind", "payload", "attempts", "max_attempts", "fence", "group", "group_limit")
         child.pipe.send({name: getattr(job, name) for name in fields})

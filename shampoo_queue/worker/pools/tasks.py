@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import weakref
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -28,8 +29,6 @@ class TaskPool:
         self._tasks: dict[Lease, asyncio.Task[HandlerResult]] = {}
 
     def start(self, leases: Sequence[Lease]) -> None:
-        for lease in leases:
-            lease.start_timer()
         self._loop.call_soon_threadsafe(self._create_tasks, leases)
 
     def interrupt(self, lease: Lease) -> None:
@@ -42,6 +41,7 @@ class TaskPool:
     def _create_tasks(self, leases: Sequence[Lease]) -> None:
         for lease in leases:
             task = self._tasks[lease] = self._loop.create_task(self._run(lease))
+            lease.task = weakref.ref(task)
             task.add_done_callback(partial(self._on_task_done, lease))
 
     def _cancel(self, lease: Lease) -> None:
@@ -49,7 +49,7 @@ class TaskPool:
             task.cancel()
 
     async def _run(self, lease: Lease) -> HandlerResult:
-        if lease.stop_reason:
+        if not lease.begin():
             return HandlerResult("retry", reason=lease.stop_reason)
         pid = os.getpid()
         try:

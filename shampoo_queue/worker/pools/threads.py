@@ -42,7 +42,7 @@ class ThreadPool:
             self._busy += len(leases)
             new_threads = [
                 threading.Thread(target=self._serve, name=f"{self._handler.kind}-{index}", daemon=True)
-                for index in range(len(self._threads), min(self._busy, self._handler.concurrency))
+                for index in range(len(self._threads), self._busy)
             ]
             self._threads += new_threads
         for thread in new_threads:
@@ -95,8 +95,7 @@ class ThreadPool:
         yield self._run
 
     def _run(self, lease: Lease) -> HandlerResult:
-        if lease.stop_reason:
+        if not lease.begin():
             return HandlerResult("retry", reason=lease.stop_reason)
-        lease.start_timer()
         with use_span(lease):
             return HandlerResult.from_value(self._handler.function(lease.job))

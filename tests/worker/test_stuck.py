@@ -1,0 +1,76 @@
+"""Handlers that hang are reported and replaced, up to a limit."""
+
+from __future__ import annotations
+
+import pytest
+
+from shampoo_queue.worker import WorkerFailed, dispatcher, stuck
+from tests.support.servers import wait_until
+from tests.worker.handlers import Gate
+from tests.worker.helpers import Harness, WorkerClock, make_worker
+
+
+@pytest.fixture(autouse=True)
+def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dispatcher, "TICK_SECONDS", 0.01)
+    monkeypatch.setattr(stuck, "CHECK_SECONDS", 0)
+    monkeypatch.setattr(stuck, "STUCK_SECONDS", 0)
+
+
+@pytest.mark.parametrize("cause", ["time limit", "lost lease"])
+@pytest.mark.parametrize("pool", ["thread", "async"])
+def test_stuck_handler_is_logged_and_replaced(
+    harness: Harness,
+    gate: Gate,
+    worker_clock: WorkerClock,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    pool: str,
+    cause: str,
+) -> None:
+    monkeypatch.setattr(stuck, "BLOCKED_LOOP_CHECKS", 10_000)
+    job_id = harness.create("block" if pool == "thread" else "ignore cancellation", gate.path)
+    worker = make_worker(pool, concurrency=1, attempts=1, time_limit=60 if cause == "time limit" else None)
+    with harness.run(worker):
+        gate.await_arrival()
+        if cause == "lost lease":
+            harness.shampoo.ops.cancel(job_id, "not needed")
+        worker_clock.advance(100)
+        assert harness.wait(harness.create()).state == "completed"
+        assert worker.stats().abandoned == 1
+        assert ", in handle" in caplog.text
+        gate.open()
+        wait_until(lambda: not worker.stats().abandoned, "the handler has returned")
+
+
+def test_too_many_stuck_threads_end_the_run(harness: Harness, gate: Gate) -> None:
+    jobs = harness.create_many(7, "block", gate.path)
+    with pytest.raises(WorkerFailed, match="6 handlers of kind 'k' are stuck"):
+        harness.burst(make_worker(concurrency=1, attempts=1, time_limit=0.01))
+    assert [harness.job(job_id).state for job_id in jobs] == ["failed"] * 6 + ["queued"]
+
+
+def test_blocked_loop_ends_the_run_and_defers_unstarted_jobs(
+    harness: Harness, gate: Gate, caplog: pytest.LogCaptureFixture
+) -> None:
+    harness.create("block", gate.path)
+    unstarted = harness.create()
+    with harness.run(make_worker("async", attempts=1, time_limit=0.01)) as run:
+        try:
+            wait_until(lambda: "deferred" in harness.events(unstarted), "the other job is deferred", 10)
+        finally:
+            gate.open()
+        with pytest.raises(WorkerFailed, match="blocking the event loop"):
+            run.join()
+    assert ", in _block" in caplog.text
+
+
+def test_slots_that_stay_busy_without_a_time_limit_are_reported(
+    harness: Harness, gate: Gate, worker_clock: WorkerClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    harness.create("wait", gate.path)
+    with harness.run(make_worker(concurrency=1, lease_seconds=3600)):
+        gate.await_arrival()
+        worker_clock.advance(300)
+        wait_until(lambda: "set time_limit" in caplog.text, "the stall is logged")
+    assert caplog.text.count("all slots of kind 'k'") == 1
