@@ -27,11 +27,11 @@ BASE_COMMANDS = {"evalsha", "fcall", "info", "script|load", "time"}
 # Listed individually, because @read would also allow SCAN, and @write MOVE, RENAME and FUNCTION LOAD.
 READ_COMMANDS = {
     *("exists", "get", "getrange", "strlen", "type", "scard", "srandmember", "xlen", "xrange", "xrevrange"),
-    *("hexists", "hget", "hgetall", "hkeys", "hlen", "hmget", "hrandfield"),
+    *("hexists", "hget", "hgetall", "hkeys", "hlen", "hmget", "hrandfield", "lrange"),
     *("zcard", "zcount", "zmscore", "zrange", "zrank", "zscore"),
 }
 WRITE_COMMANDS = {
-    *("blpop", "del", "hdel", "hincrby", "hset", "pexpire", "rpush", "sadd", "set", "setnx", "srem"),
+    *("blpop", "del", "hdel", "hincrby", "hset", "lpop", "pexpire", "rpush", "sadd", "set", "setnx", "srem"),
     *("xadd", "zadd", "zrem", "zremrangebyrank"),
 }
 RETENTION_COMMANDS = {"unlink", "xtrim"}

@@ -17,7 +17,7 @@ return Script.operator(Index.buffered(function(ctx, job_id, reason)
   if not job then return nil, 'JOB_NOT_FOUND' end
   if Records.is_finished(job) then return nil, 'JOB_ALREADY_TERMINAL' end
 
-  Transitions.finish(ctx, job, 'failed', '', reason ~= '' and reason or nil)
+  Transitions.finish(ctx, job, 'failed', '', { reason = reason ~= '' and reason or nil })
   Idempotency.store(ctx, '')
   return { 'written' }
 end))

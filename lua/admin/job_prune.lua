@@ -1,10 +1,11 @@
 -- Deletes finished jobs, except those that changed after they were selected.
 -- Flags:     allow-oom
 -- Arguments: the event up to which jobs are already pruned; the event up to which they are afterwards; job IDs
--- Reply:     effect, 'unchanged' if another process has pruned in the meantime; `<jobs deleted> <payload bytes>`
+-- Reply:     effect, 'unchanged' if another process has pruned in the meantime; `<jobs deleted> <their bytes>`
 -- Cost:      O(log N) per job
 -- Retry:     returns the first result
 local Counters = require('engine.counters')
+local Failures = require('engine.failures')
 local History = require('lib.history')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
@@ -29,7 +30,7 @@ local function delete(ctx, job)
   if lane_id then call('ZREM', ctx.prefix .. 'jobs_of:' .. lane_id, job.id) end
   if job.state == 'failed' then call('ZREM', Queues.key(ctx, 'failed', queue), job.id) end
   History.forget(ctx, 'job:' .. job.id)
-  call('UNLINK', job.key, ctx.prefix .. 'payload:' .. job.id)
+  call('UNLINK', job.key, ctx.prefix .. 'payload:' .. job.id, Failures.key(ctx, job.id))
   Counters.stored(queue, -1, job.bytes)
   Counters.finished(queue, -1, job.bytes, job.state)
 end

@@ -2,10 +2,11 @@
 -- Flags:     no-writes
 -- Arguments: 'finished' or ''; 'full' or ''; the event to start after; the number of events to look at
 -- Reply:     the time; the last event looked at; 1 if there may be more, or 0; per job: ID, last event, changed_at,
---            payload size, and for a full scan its row (see engine.views) and payload
+--            size, and for a full scan its row (see engine.views), payload and errors
 -- Errors:    DENIED
--- Cost:      O(log N) per event; stops after Limits.batch_bytes of payloads
+-- Cost:      O(log N) per event; stops after Limits.batch_bytes of payloads and errors
 -- Retry:     reads again
+local Failures = require('engine.failures')
 local History = require('lib.history')
 local Limits = require('limits')
 local Script = require('lib.script')
@@ -43,7 +44,9 @@ return Script.query(function(ctx, filter, detail, after, count)
     if job and detail == 'full' then
       local payload = redis.pcall('GET', ctx.prefix .. 'payload:' .. job_id)
       if type(payload) ~= 'string' then payload = '' end
-      job[#job + 1], job[#job + 2], bytes = Views.row(Views.job(ctx, job_id)), payload, bytes + #payload
+      local errors, error_bytes = Failures.read(ctx, job_id)
+      job[#job + 1], job[#job + 2], job[#job + 3] = Views.row(Views.job(ctx, job_id)), payload, errors
+      bytes = bytes + #payload + error_bytes
     end
     if job then jobs[#jobs + 1] = job end
     if remaining <= 0 or bytes >= Limits.batch_bytes then return { ctx.now_text, after, 1, jobs } end

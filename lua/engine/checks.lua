@@ -137,10 +137,11 @@ function Checks.entry(ctx, family, id, name, index_type, member)
   if not implied then expect(ctx, Findings[index_type:upper()], key, member, false) end
 end
 
-function Checks.payload(ctx, job_id)
-  local key = ctx.prefix .. 'payload:' .. job_id
+-- `family` is 'payload' or 'errors'.
+function Checks.job_data(ctx, family, job_id)
+  local key = ctx.prefix .. family .. ':' .. job_id
   if exists(ctx.prefix .. 'job:' .. job_id) or not exists(key) then return end
-  report(ctx, 'orphan_payload', key, 'has no job', 'UNLINK')
+  report(ctx, 'orphan_' .. family, key, 'has no job', 'UNLINK')
 end
 
 -- `carried` lists each snapshot in the checkpoint by its last event.

@@ -1,6 +1,6 @@
 -- The counts that no index provides, in the hash `counts:<project>`:
 --
---   jobs, bytes                 stored jobs in any state, and the size of their payloads
+--   jobs, bytes                 stored jobs in any state, and the size of their payloads and errors
 --   finished, finished_bytes    the completed and failed ones among them
 --   completed:<kind>            completed jobs
 --   grouped:<kind>              jobs that wait in a group's queue
@@ -24,6 +24,9 @@ function Counters.stored(queue, sign, bytes)
   queue.jobs, queue.bytes = (queue.jobs or 0) + sign, (queue.bytes or 0) + sign * bytes
 end
 
+-- Counts a change in the size of an unfinished job. Buffered until `flush`.
+function Counters.resized(queue, bytes) queue.jobs, queue.bytes = queue.jobs or 0, (queue.bytes or 0) + bytes end
+
 -- Counts a job as entering (1) or leaving (-1) a terminal state. Buffered until `flush`.
 function Counters.finished(queue, sign, bytes, state)
   queue.finished, queue.finished_bytes = (queue.finished or 0) + sign, (queue.finished_bytes or 0) + sign * bytes
@@ -46,7 +49,7 @@ function Counters.flush(ctx, queue)
   end
 end
 
--- Returns the number of unfinished jobs in a project, and the size of their payloads.
+-- Returns the number of unfinished jobs in a project, and their size.
 function Counters.backlog(ctx, project)
   local counts = redis.call('HMGET', ctx.prefix .. 'counts:' .. project, 'jobs', 'bytes', 'finished', 'finished_bytes')
   for n = 1, #counts do counts[n] = tonumber(counts[n]) or 0 end

@@ -2,6 +2,7 @@
 --
 -- Each function gets a record's fields, with its `id` and `key`, and calls add(collection, key, member, value) per
 -- entry (see engine.findings). If the record is unusable, it returns the reason instead.
+local Failures = require('engine.failures')
 local Findings = require('engine.findings')
 local Groups = require('engine.groups')
 local History = require('lib.history')
@@ -45,7 +46,9 @@ local function validate_job(ctx, job)
   if not (job.state == 'queued' or job.state == 'claimed' or Records.is_finished(job)) then return 'invalid state' end
   local payload = ctx.prefix .. 'payload:' .. job.id
   if call('EXISTS', payload) == 0 then return 'its payload is missing' end
-  if call('STRLEN', payload) ~= tonumber(job.bytes) then return 'its payload does not have the recorded size' end
+  local _, error_bytes = Failures.read(ctx, job.id)
+  local bytes = call('STRLEN', payload) + error_bytes
+  if bytes ~= tonumber(job.bytes) then return 'its payload and errors do not have the recorded size' end
 end
 
 -- If the hash and the index disagree about a live lease, the later end wins, so a repair never makes a second owner.

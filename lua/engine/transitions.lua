@@ -2,21 +2,23 @@
 local Codec = require('lib.codec')
 local Counters = require('engine.counters')
 local Events = require('lib.events')
+local Failures = require('engine.failures')
 local Index = require('engine.index')
 local Options = require('engine.options')
 local Queues = require('engine.queues')
 local Timers = require('engine.timers')
-local call, int, TEXT = redis.call, Codec.int, Codec.TEXT
+local call, int, TEXT, NONE = redis.call, Codec.int, Codec.TEXT, Options.NONE
 local FINISH_EVENTS = { completed = 'job.completed', failed = 'job.failed' }
 local Transitions = {}
 
--- These events normally start from 'claimed', so `from` is stored only if it differs.
-local function record(ctx, name, job, attempts, reason)
+-- Stores the event and the attempt's error. `from` is stored only if it is not the usual 'claimed'.
+local function record(ctx, name, queue, job, attempts, options)
   local claim = (attempts or '0') .. ' ' .. (job.fence or '')
   local from = job.state ~= 'claimed' and job.state
-  if not (from or reason) then return Events.append(ctx, name, job.id, job.project, job.last_event, claim) end
-  return Events.record(ctx, name, job.id,
-    { project = job.project, prev = job.last_event, claim = claim, from = from, reason = reason })
+  if options == NONE and not from then return Events.append(ctx, name, job.id, job.project, job.last_event, claim) end
+  local fields = { project = job.project, prev = job.last_event, claim = claim, from = from, reason = options.reason }
+  fields.growth = options.error and Failures.add(ctx, queue, job, options.error)
+  return Events.record(ctx, name, job.id, fields)
 end
 
 local function set_group(job, options)
@@ -55,12 +57,12 @@ function Transitions.create(ctx, job_id, project, kind, payload, options)
 end
 
 -- Moves an unfinished job to 'completed' or 'failed'. It keeps the fields of its last claim.
-function Transitions.finish(ctx, job, state, result_ref, reason)
+function Transitions.finish(ctx, job, state, result_ref, options)
   local queue = Queues.get(ctx, job.project, job.kind)
-  local event = record(ctx, FINISH_EVENTS[state], job, job.attempts, reason)
+  local event = record(ctx, FINISH_EVENTS[state], queue, job, job.attempts, options)
   call('HSET', job.key, 'state', state, 'last_event', event, 'changed_at', ctx.now_text)
   if result_ref ~= '' then call('HSET', job.key, 'result_ref', result_ref) end
-  if reason then call('HSET', job.key, 'reason', reason) end
+  if options.reason then call('HSET', job.key, 'reason', options.reason) end
   Counters.finished(queue, 1, job.bytes, state)
   Index.remove(ctx, queue, job)
   if state == 'failed' then call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id) end
@@ -68,7 +70,7 @@ end
 
 local function return_to_queue(ctx, job, event_name, attempts, options)
   local queue = Queues.get(ctx, job.project, job.kind)
-  local event = record(ctx, event_name, job, attempts, options.reason)
+  local event = record(ctx, event_name, queue, job, attempts, options)
   Index.remove(ctx, queue, job)
   Timers.promote(ctx) -- jobs that are already due go ahead of this one
   call('HSET', job.key, 'state', 'queued', 'last_event', event, 'changed_at', ctx.now_text, 'attempts', attempts)
@@ -90,7 +92,7 @@ end
 
 -- Queues a failed or exhausted job again, with all its attempts.
 function Transitions.requeue(ctx, job)
-  return_to_queue(ctx, job, 'job.requeued', '0', Options.NONE)
+  return_to_queue(ctx, job, 'job.requeued', '0', NONE)
   if job.state ~= 'failed' then return end
   local queue = Queues.get(ctx, job.project, job.kind)
   call('HDEL', job.key, 'result_ref', 'reason')

@@ -37,7 +37,7 @@ local function complete(ctx, job, fence, options, outcome, result_ref)
   if not same_fence then return nil, 'LEASE_EXPIRED' end
   if not allowed then return nil, 'JOB_NOT_CLAIMED' end
   if not (ctx.conductor or Records.has_live_lease(ctx, job)) then return nil, 'LEASE_EXPIRED' end
-  Transitions.finish(ctx, job, outcome, result_ref, options.reason)
+  Transitions.finish(ctx, job, outcome, result_ref, options)
   return 'ok'
 end
 

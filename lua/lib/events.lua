@@ -3,10 +3,11 @@
 -- The stream numbers its entries 0-1, 0-2 and so on. An entity stores the number of its last event, and each event
 -- that of the entity's previous one. Every event starts with the same seven fields, so the stream stores their names
 -- once. `caller` is actor, request ID and holder, separated by tabs. `claim` is a job's attempts and fence.
--- `from`, `to` and `reason` follow only if they are not empty and not implied by the event's name.
+-- OPTIONAL_FIELDS follow only if they are not empty and not implied by the event's name.
 local Context = require('lib.context')
 local Limits = require('limits')
 local call, sub = redis.call, string.sub
+local OPTIONAL_FIELDS = { 'from', 'to', 'reason', 'growth' }
 local Events = {}
 
 -- Appends an event and returns its number as text. Further arguments are field names and values.
@@ -27,10 +28,10 @@ function Events.newest(ctx)
   return ctx.newest_event
 end
 
--- Like `append`, with a table of optional fields: project, prev, claim, from, to and reason.
+-- Like `append`, with a table that may have project, prev, claim and OPTIONAL_FIELDS.
 function Events.record(ctx, name, entity_id, fields)
   local extra = {}
-  for _, field in ipairs({ 'from', 'to', 'reason' }) do
+  for _, field in ipairs(OPTIONAL_FIELDS) do
     if (fields[field] or '') ~= '' then extra[#extra + 1], extra[#extra + 2] = field, fields[field] end
   end
   local number =

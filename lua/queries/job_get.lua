@@ -1,9 +1,10 @@
--- Returns a job and the start of its payload.
+-- Returns a job, its errors and the start of its payload.
 -- Flags:     no-writes
 -- Arguments: job ID, number of payload bytes
--- Reply:     time, the job's row (see engine.views), the start of its payload, the payload's size
+-- Reply:     time, the job's row (see engine.views), the start of its payload, the payload's size, its errors
 -- Errors:    JOB_NOT_FOUND
 -- Cost:      O(bytes returned)
+local Failures = require('engine.failures')
 local Script = require('lib.script')
 local Views = require('engine.views')
 
@@ -13,5 +14,6 @@ return Script.query(function(ctx, job_id, bytes)
   local key = ctx.prefix .. 'payload:' .. job_id
   local size = tonumber(redis.pcall('STRLEN', key)) or 0
   local payload = size > 0 and bytes ~= '0' and redis.call('GETRANGE', key, 0, bytes - 1) or ''
-  return { ctx.now_text, Views.row(job), payload, size }
+  local errors = Failures.read(ctx, job_id)
+  return { ctx.now_text, Views.row(job), payload, size, errors }
 end)

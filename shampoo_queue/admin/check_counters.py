@@ -62,20 +62,21 @@ def recount(scanner: Scanner) -> bool:
 def _count_job(count: JobCount, name: str) -> Check:
     """Add a job to the recount, in the state it had when its project's counters were read."""
     (job,) = yield [("HMGET", name, "state", "last_event", "project", "kind", "bytes")]
-    state, last_event, project, kind, size = (value or "" for value in job)
-    counters, number = key("counts", project), to_int(last_event)
+    state, last_event, project, kind, stored_size = (value or "" for value in job)
+    counters, number, size = key("counts", project), to_int(last_event), to_int(stored_size)
     while number > count.as_of.get(counters, count.start):  # undo the events written since the counters were read
         (entries,) = yield [event_read(number)]
         event = parse_event(entries[0]) if entries else None
         if event is None or to_int(event["prev"]) >= number:
             break
         state, number = event["from"] or state, to_int(event["prev"])
+        size -= _to_signed(event["growth"])
     chunk, bit = divmod(number, _BITMAP_CHUNK)
     if number and not count.seen_jobs.get(chunk, 0) >> bit & 1:
         count.seen_jobs[chunk] = count.seen_jobs.get(chunk, 0) | 1 << bit
-        count.add(counters, {"jobs": 1, "bytes": to_int(size), f"completed:{kind}": state == "completed"})
+        count.add(counters, {"jobs": 1, "bytes": size, f"completed:{kind}": state == "completed"})
         if state in FINISHED_STATES:
-            count.add(counters, {"finished": 1, "finished_bytes": to_int(size)})
+            count.add(counters, {"finished": 1, "finished_bytes": size})
     return []
 
 
@@ -102,4 +103,8 @@ def _differences(scanner: Scanner, *, idle: bool) -> Iterator[tuple[str, str, st
             if of_groups and not (idle and scanner.read(("HGET", name, field)) == [stored.get(field)]):
                 scanner.state.inconclusive += 1
             else:
-                yield name, field, str(expected - (int(actual) if re.fullmatch("[-0-9]?[0-9]{1,14}", actual) else 0))
+                yield name, field, str(expected - _to_signed(actual))
+
+
+def _to_signed(text: str) -> int:
+    return int(text) if re.fullmatch("[-0-9]?[0-9]{1,14}", text) else 0

@@ -60,8 +60,8 @@ def scan_indexes(scanner: Scanner) -> bool:
 def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
     if parts and family in FAMILIES:
         yield IndexCheck(("record", family, *parts), Entity(family, *parts).key)
-    elif family == "payload":
-        yield IndexCheck(("payload", *parts), Entity("job", *parts).key)
+    elif family in ("payload", "errors"):
+        yield IndexCheck(("job_data", family, *parts), Entity("job", *parts).key)
     elif family == "grouped":
         yield IndexCheck(("group", *parts))
     elif family == "running":

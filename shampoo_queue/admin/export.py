@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from shampoo_queue.client import Shampoo
@@ -84,13 +84,15 @@ def parse_cursor(cursor: Any) -> tuple[str, int]:
 
 
 def job_line(job: ScannedJob) -> Line:
-    """Format a job with all its fields and its payload."""
+    """Format a job with all its fields, its errors and its payload."""
     line: Line = {"cursor": f"jobs:{job.event}", "job_id": job.job_id, "attempts": 0, "bytes": job.bytes}
     for name, value in job.fields.items():
         if name in _TIMESTAMP_FIELDS:
             line[name] = decode_timestamp(value) or value
         else:
             line[name] = int(value) if name in _INTEGER_FIELDS and re.fullmatch("-?[0-9]{1,18}", value) else value
+    if job.errors:
+        line["errors"] = [asdict(error) for error in job.errors]
     return line | {"payload": job.payload}
 
 

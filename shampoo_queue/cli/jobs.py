@@ -12,15 +12,15 @@ import click
 from rich.console import RenderableType
 from rich.text import Text
 
-from shampoo_queue import Shampoo
+from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.history import iter_events, print_event
 from shampoo_queue.cli.options import Command, Group, current, reject_empty
 from shampoo_queue.cli.output import ExitStatus, emit, is_interactive, progress
-from shampoo_queue.contract.errors import JobNotFound, UnknownLane
+from shampoo_queue.contract.errors import UnknownLane
 from shampoo_queue.operations.controls import BulkResult
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation
-from shampoo_queue.operations.queries import STATUSES, Page
+from shampoo_queue.operations.queries import STATUSES, Page, get_job
 
 PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
@@ -74,15 +74,16 @@ def job_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any
 @click.option("--payload", is_flag=True, help="Include the payload.")
 @_history_option
 def job_show(job_id: str, payload: bool, history: bool) -> None:
-    """Show a job.
+    """Show a job and the errors of its failed attempts.
 
     'state' is the stored value. 'status' also reflects time and attempts, for example 'expired' or 'exhausted'.
     """
     with current().connect() as queue:
-        record = queue.ops.job(job_id)
-        if record is None:
-            raise JobNotFound
-        _print_record(queue, job_id, {**record, "payload": queue.ops.payload(job_id)} if payload else record, history)
+        detail = queue.execute(
+            get_job(queue.operator, job_id, payload_bytes=contract.limit("payload") if payload else 0)
+        )
+        record = {**detail.job, "errors": [asdict(error) for error in detail.errors]}
+        _print_record(queue, job_id, {**record, "payload": detail.payload} if payload else record, history)
 
 
 @job.command("requeue")
@@ -253,11 +254,25 @@ def _print_record(queue: Shampoo, entity_id: str, record: Mapping[str, Any], his
     if not is_interactive():
         streams.write_json({**record, "history": events} if history else record)
         return
-    render.show(render.fields({name: value for name, value in record.items() if value != ""}))
+    render.show(render.fields({name: value for name, value in record.items() if value != "" and name != "errors"}))
+    for error in record.get("errors", ()):
+        _print_error(error)
     if events:
         render.show("")
     for event in events:
         print_event(event)
+
+
+def _print_error(error: Mapping[str, Any]) -> None:
+    heading = f"attempt {error['attempt']} failed at {error['at']}"
+    if error["duration_ms"] is not None:
+        heading += f" after {error['duration_ms']:,} ms"
+    if error["status"] is not None:
+        heading += f" with status {error['status']}"
+    lines = f"{error['type']}: {error['message']}\n{error['detail']}".expandtabs().splitlines()
+    render.show(
+        "", Text(streams.escape(heading), "bold red"), *(f"  {streams.escape(line)}" for line in lines), wrap=False
+    )
 
 
 @click.command(cls=Command)

@@ -2,7 +2,7 @@
 
 from shampoo_queue.contract.arguments import KIND, Arguments
 from shampoo_queue.contract.events import EVENT_FIELDS, FIELDS_BY_EVENT
-from shampoo_queue.contract.failures import AttemptError
+from shampoo_queue.contract.failures import AttemptError, FailedAttempt
 from shampoo_queue.contract.limits import LIMITS, limit
 from shampoo_queue.contract.results import (
     JobClaimResult,
@@ -42,6 +42,7 @@ __all__ = [
     "TOOLS",
     "Arguments",
     "AttemptError",
+    "FailedAttempt",
     "JobClaimResult",
     "JobCompleteResult",
     "JobCreateResult",

@@ -14,6 +14,7 @@ EVENT_FIELDS = (
     "request_id",
     "reason",
     "prev",
+    "growth",
 )
 
 # The fields that each event always has, even when empty, in addition to event, entity_id, actor and at.

@@ -22,3 +22,16 @@ class AttemptError:
     detail: str = ""
     status: int | None = None
     duration_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailedAttempt(AttemptError):
+    """A stored error.
+
+    Attributes:
+        attempt: The attempt's number, which starts from 1 again after a requeue.
+        at: When the error was stored, by the server's clock.
+    """
+
+    attempt: int
+    at: str

@@ -7,6 +7,7 @@ from typing import Any, Literal, NamedTuple
 from pydantic import BaseModel, ConfigDict, Field, SkipValidation
 from pydantic.json_schema import SkipJsonSchema
 
+from shampoo_queue.contract.failures import FailedAttempt
 from shampoo_queue.contract.limits import limit
 from shampoo_queue.contract.states import ExplainReason, JobStatus
 
@@ -180,6 +181,7 @@ class JobInfo(Result):
     Attributes:
         reason: Why the job failed.
         due_at: When a delayed job becomes claimable.
+        errors: The last five errors recorded for its attempts, oldest first.
     """
 
     job_id: str
@@ -193,6 +195,7 @@ class JobInfo(Result):
     created_at: str
     changed_at: str
     due_at: str
+    errors: list[FailedAttempt]
 
     @property
     def ended(self) -> bool:

@@ -274,7 +274,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
         name="job_get",
         extension=True,
         access="Read · Basic",
-        summary="Return a job's current state.",
+        summary="Return a job's current state and the errors of its failed attempts.",
         arguments=arguments.JobGetArguments,
         result=results.JobInfo,
         boundaries=_WITHIN_GRANTS,
@@ -294,6 +294,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
             "created_at": _TIMESTAMP,
             "changed_at": _TIMESTAMP,
             "due_at": "",
+            "errors": [],
         },
     ),
     Tool(

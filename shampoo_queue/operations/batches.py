@@ -39,7 +39,7 @@ def create_many(caller: Caller, new_jobs: Iterable[Fields]) -> Operation[list[Jo
     # Copy the input first: if iterating it raises, nothing must have been sent.
     copies = [dict(job) if isinstance(job, (dict, Mapping)) else job for job in new_jobs]
     results: list[Any] = [None] * len(copies)
-    chunks = split_batches(_encode_items(copies, _encode_job, results), _payload_size, MAX_JOBS_PER_SCRIPT)
+    chunks = split_batches(_encode_items(copies, _encode_job, results), _item_size, MAX_JOBS_PER_SCRIPT)
     return _create((_Request(caller, jobs.CREATE.script, (), items) for items in chunks), results)
 
 
@@ -232,8 +232,7 @@ def _prepare_outcomes(
     """Return the calls for the valid outcomes, and a result list that holds the errors of the others."""
     outcomes = list(outcomes)
     results: list[Any] = [None] * len(outcomes)
-    items = list(_encode_items(outcomes, encode, results))
-    chunks = (items[start : start + MAX_JOBS_PER_SCRIPT] for start in range(0, len(items), MAX_JOBS_PER_SCRIPT))
+    chunks = split_batches(_encode_items(outcomes, encode, results), _item_size, MAX_JOBS_PER_SCRIPT)
     return [_Request(caller, jobs.COMPLETE.script, jobs.NO_CLAIM, chunk) for chunk in chunks], results
 
 
@@ -259,9 +258,10 @@ def _decode_job(_encoded: ScriptArgs, job_id: str, meta: Meta) -> JobCreateResul
     return JobCreateResult(meta=meta, job_id=job_id, state="queued")
 
 
-def _payload_size(item: _Item) -> int:
-    _position, (_job_id, _project, _kind, payload, _options) = item
-    return len(payload) if payload.isascii() else len(payload.encode())
+def _item_size(item: _Item) -> int:
+    _position, (_, _, _, payload_or_result_ref, options) = item
+    text = payload_or_result_ref + options
+    return len(text) if text.isascii() else len(text.encode())
 
 
 def _encode_completion(pair: Any) -> ScriptArgs:

@@ -87,7 +87,7 @@ def read_event(entry: Any) -> Event:
     required = (*_REQUIRED_FIELDS, *contract.FIELDS_BY_EVENT.get(stored["event"], ()))
     event = Event(id=event_id(entry))
     for name, value in stored.items():
-        if name != "prev" and (value or name in required):
+        if name not in ("prev", "growth") and (value or name in required):
             event[name] = decode_int(value) if name in _INTEGER_FIELDS else value
     event["at"] = decode_timestamp(event["at"])
     return event

@@ -31,6 +31,7 @@ from shampoo_queue.operations.arguments import (
     new_id,
 )
 from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.failures import encode_error
 from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.commands import Operation
@@ -157,16 +158,20 @@ def _outcome_options(item: JobOutcome) -> Fields | None:
         case "completed":
             return encode_options(group_delay=item.group_delay) if item.group_delay else None
         case "failed":
-            return encode_options(reason=item.reason, group_delay=item.group_delay)
+            options = encode_options(reason=item.reason, group_delay=item.group_delay)
         case "released" | "deferred":
-            return encode_options(
+            options = encode_options(
                 reason=item.reason,
                 delay_seconds=item.delay_seconds,
                 group=item.group,
                 group_limit=item.group_limit,
                 group_delay=item.group_delay,
             )
-    raise InvalidArgument("outcome must be 'completed', 'failed', 'released' or 'deferred'")
+        case _:
+            raise InvalidArgument("outcome must be 'completed', 'failed', 'released' or 'deferred'")
+    if item.error is not None and item.outcome != "deferred":
+        options["error"] = encode_error(item.error)
+    return options
 
 
 def _pack_outcome(job_id: str, outcome: str, fence: str, result_ref: str, options: Fields | None) -> ScriptArgs:
@@ -272,7 +277,8 @@ def renew_lease(caller: Caller, job_id: str, fence: int, lease_seconds: int) -> 
 
 def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
     """Return a job's current state."""
-    job: Fields = (yield from queries.get_job(caller, job_id)).job
+    detail = yield from queries.get_job(caller, job_id)
+    job: Fields = {**detail.job, "errors": detail.errors}
     if job["state"] not in JOB_STATES:
         raise Internal("the job's record is corrupt")
     return JobInfo.model_validate({name: job[name] for name in JobInfo.model_fields if name in job})

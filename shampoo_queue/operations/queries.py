@@ -25,6 +25,7 @@ from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownL
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.arguments import encode_id, is_integer, is_unicode
 from shampoo_queue.operations.caller import Caller, CallHeader, Operator
+from shampoo_queue.operations.failures import decode_errors
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
@@ -133,9 +134,10 @@ class Page(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class JobDetail:
-    """A job and the start of its payload. ``payload_bytes`` is the size of the whole payload."""
+    """A job, its errors and the start of its payload. ``payload_bytes`` is the size of the whole payload."""
 
     job: JobRecord
+    errors: list[contract.FailedAttempt]
     payload: str
     payload_bytes: int
     truncated: bool
@@ -185,11 +187,12 @@ def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[J
         JobNotFound: The job is missing or outside the scope.
     """
     size = clamp("payload_bytes", payload_bytes, contract.limit("payload"), minimum=0)
-    now, row, prefix, length = yield from run_query(scope, "job_get", encode_id(job_id), str(size))
+    now, row, prefix, length, errors = yield from run_query(scope, "job_get", encode_id(job_id), str(size))
     payload = prefix if isinstance(prefix, bytes) else prefix.encode()
     truncated = len(payload) < int(length)
     return JobDetail(
         job=parse_row(JobRecord, row),
+        errors=decode_errors(errors),
         payload=payload.decode("utf-8", "ignore" if truncated else "replace"),  # A cut can split a character.
         payload_bytes=int(length),
         truncated=truncated,

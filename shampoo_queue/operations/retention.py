@@ -12,8 +12,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from shampoo_queue.contract import FailedAttempt
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.failures import decode_errors
 from shampoo_queue.operations.queries import JobRecord, run_query
 from shampoo_queue.operations.replay import (
     FINISHED_STATES,
@@ -73,7 +75,7 @@ class Usage:
 
 @dataclass(frozen=True, slots=True)
 class ScannedJob:
-    """A job found by `scan_jobs`. ``fields`` and ``payload`` are filled in only by a full scan.
+    """A job found by `scan_jobs`. ``fields``, ``payload`` and ``errors`` are filled in only by a full scan.
 
     Attributes:
         event: The ID of the job's last event.
@@ -85,6 +87,7 @@ class ScannedJob:
     bytes: int
     fields: dict[str, str]
     payload: str
+    errors: list[FailedAttempt]
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +140,7 @@ class EventBatch(Batch):
 
 @dataclass(frozen=True, slots=True)
 class Pruned:
-    """How many jobs were deleted, and the size of their payloads."""
+    """How many jobs were deleted, and the size of their payloads and errors."""
 
     jobs: int
     bytes: int
@@ -178,7 +181,7 @@ class Retention:
         )
 
     def count_finished(self) -> Operation[tuple[int, int]]:
-        """Return the number of finished jobs in all projects, and the size of their payloads."""
+        """Return the number of finished jobs in all projects, and the size of their payloads and errors."""
         count, size, start, queues = 0, 0, "-", build_key(self._profile, "queues")
         while names := (yield Command(("ZRANGE", queues, start, "+", "BYLEX", "LIMIT", 0, BATCH_SIZE))):
             projects = [decode_text(name).partition(":")[0] for name in names]
@@ -307,9 +310,8 @@ def scan_jobs(
     return JobScan(tuple(_parse_job(*row) for row in rows), int(upto), bool(more), int(now))
 
 
-def _parse_job(
-    job_id: bytes, event: bytes, changed_at: bytes, size: bytes, row: Sequence[bytes] = (), payload: bytes = b""
-) -> ScannedJob:
+def _parse_job(job_id: bytes, event: bytes, changed_at: bytes, size: bytes, *details: Any) -> ScannedJob:
+    row, payload, errors = details or ((), b"", ())
     return ScannedJob(
         job_id=decode_text(job_id),
         event=int(event),
@@ -317,6 +319,7 @@ def _parse_job(
         bytes=decode_int(decode_text(size)),
         fields={name: decode_text(value) for name, value in zip(_ROW_FIELDS, row, strict=False) if value},
         payload=decode_text(payload),
+        errors=decode_errors(errors),
     )
 
 

@@ -282,7 +282,7 @@ def _inspect_server(operator: Operator, profile: str) -> Operation[tuple[dict[st
     jobs = (yield from list_jobs(operator, limit=_MEMORY_SAMPLE_SIZE)).entries if has_memory_usage else ()
     if not jobs:
         return info, None
-    keys = [build_key(profile, family, job["job_id"]) for job in jobs for family in ("job", "payload")]
+    keys = [build_key(profile, family, job["job_id"]) for job in jobs for family in ("job", "payload", "errors")]
     replies = yield [Command(("MEMORY", "USAGE", key)) for key in keys]
     sizes = [reply for reply in replies if isinstance(reply, int)]
     return info, round(sum(sizes) / len(jobs)) if sizes else None

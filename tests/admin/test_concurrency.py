@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shampoo_queue import Shampoo, admin
+from shampoo_queue import AttemptError, Shampoo, admin
 from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage.commands import Operation
@@ -77,6 +77,19 @@ def test_counters_are_repaired_exactly_on_a_busy_queue(sample: SampleProfile) ->
     with interleaved(sample, lambda: work(sample, rng)) as shampoo:
         findings = admin.doctor(shampoo, repair=True)
     assert [finding.repaired for finding in findings] == [True] * 3
+    assert sample.queue.problems() == []
+
+
+def test_recount_allows_for_errors_stored_meanwhile(sample: SampleProfile) -> None:
+    job_id = sample.boss.enqueue(kind="flaky", project="p").job_id
+    lengths = iter(range(1_000, 0, -1))
+
+    def fail_again() -> None:
+        sample.star.fail(sample.star.job_claim(kind="flaky"), error=AttemptError("E", "x" * next(lengths)))
+        sample.shampoo.ops.requeue(job_id)
+
+    with interleaved(sample, fail_again) as shampoo:
+        assert admin.doctor(shampoo, repair=True) == []
     assert sample.queue.problems() == []
 
 

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from shampoo_queue.client import Ops
-from shampoo_queue.contract import limit
+from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.operations.controls import BulkResult
 from shampoo_queue.operations.explain import CLAIM_REASONS
 from tests.cli.helpers import add_exhausted_job, add_jobs, json_lines
@@ -47,6 +47,20 @@ def test_job_list_fits_80_columns(cli: Cli) -> None:
     output = plain(on_terminal(cli, "job", "list", columns=80))
     assert job_id in output and "render" in output and "queued" in output
     assert max(map(len, output.splitlines())) <= 80
+
+
+def test_job_show_prints_errors_without_terminal_escapes(cli: Cli) -> None:
+    (job_id,) = add_jobs(cli)
+    worker, detail = cli.queue.shampoo.client("w"), "[bold]one\r\n\x1b]0;two\x9b"
+    worker.release(worker.job_claim(), error=AttemptError("HTTPError", "busy\x1b[2J", detail, 503, 12))
+    (error,) = cli.done("job", "show", job_id)["errors"]
+    assert error["detail"] == detail
+    assert plain(on_terminal(cli, "job", "show", job_id)).splitlines()[-4:] == [
+        f"attempt 1 failed at {error['at']} after 12 ms with status 503",
+        r"  HTTPError: busy\x1b[2J",
+        "  [bold]one",
+        r"  \x1b]0;two\x9b",
+    ]
 
 
 def test_job_show(cli: Cli) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue import AttemptError
 from shampoo_queue.storage.keys import BY_NAME
 from tests.support import audit
 from tests.support.retention import set_retention, trim_history
@@ -42,6 +43,8 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
     if family in ("carried", "checkpoint"):
         set_retention(sample.queue, keep_history=60)
         trim_history(sample.queue)
+    if family == "errors":
+        sample.star.fail(sample.star.job_claim(), error=AttemptError("E", "x"))
     profile, snapshot = sample.queue.profile, sample.queue.snapshot()
     assert audit.problems(profile, snapshot) == []
     key = min(key for key in snapshot if key.split(":")[2] == family)

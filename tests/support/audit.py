@@ -114,7 +114,7 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
 
 def _decode_event(fields: list[str]) -> Fields | None:
     event = dict(zip(fields[::2], fields[1::2], strict=True))
-    names = tuple(name for name in event if name not in ("from", "to", "reason"))
+    names = tuple(name for name in event if name not in ("from", "to", "reason", "growth"))
     if names != STORED_EVENT_FIELDS or event["event"] not in FIELDS_BY_EVENT or event["caller"].count("\t") < 2:
         return None
     event["actor"], _, event["holder"] = event["caller"].split("\t", 2)
@@ -414,10 +414,12 @@ def _is_pruned(job: Mapping[str, str], pruned: int) -> bool:
 def _check_payloads(keys: ProfileKeys) -> Iterator[str]:
     for job_id, job in keys["job"].items():
         payload = keys["payload"].get(job_id)
-        if payload is None or job.get("bytes") != str(len(payload.encode())):
+        errors = "".join(keys["errors"].get(job_id, ()))
+        if payload is None or job.get("bytes") != str(len((payload + errors).encode())):
             yield f"job {job_id} records {job.get('bytes')} bytes, its payload is {payload!r:.50}"
-    for job_id in keys["payload"].keys() - keys["job"].keys():
-        yield f"payload {job_id} has no job"
+    for family in ("payload", "errors"):
+        for job_id in keys[family].keys() - keys["job"].keys():
+            yield f"{family} {job_id} has no job"
 
 
 # Indexes

@@ -61,12 +61,12 @@ DIRECTORIES = words("token-directory profile-directory")
 CLIENT_WRITES = words(
     "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
     "exhausted failed damaged grouped group_leases group_slots group_blocked unblocking counts running "
-    "waiting waiter wake sleepers lane lanes newest replay"
+    "errors waiting waiter wake sleepers lane lanes newest replay"
 )
 CLIENT_COMMANDS = words(
-    "exists get getrange hexists hget hgetall hkeys hlen hmget hrandfield scard srandmember strlen type "
+    "exists get getrange hexists hget hgetall hkeys hlen hmget hrandfield lrange scard srandmember strlen type "
     "xlen xrange xrevrange zcard zcount zmscore zrange zrank zscore "
-    "blpop del hdel hincrby hset pexpire rpush sadd set setnx srem xadd zadd zrem zremrangebyrank "
+    "blpop del hdel hincrby hset lpop pexpire rpush sadd set setnx srem xadd zadd zrem zremrangebyrank "
     "evalsha fcall info script|load time"
 )
 READER_COMMANDS = words("@read evalsha fcall info script|load time")
