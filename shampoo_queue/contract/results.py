@@ -179,6 +179,7 @@ class JobInfo(Result):
     """A job's current state. Unset fields are empty strings.
 
     Attributes:
+        status: The `state`, refined by time and attempts: also `delayed`, `expired`, `exhausted` or `damaged`.
         reason: Why the job failed.
         due_at: When a delayed job becomes claimable.
         errors: The last five errors recorded for its attempts, oldest first.
@@ -189,7 +190,9 @@ class JobInfo(Result):
     project: str
     lane_id: str
     state: Literal["queued", "claimed", "completed", "failed"]
+    status: JobStatus
     attempts: int
+    max_attempts: int
     result_ref: str
     reason: str
     created_at: str
@@ -199,8 +202,8 @@ class JobInfo(Result):
 
     @property
     def ended(self) -> bool:
-        """Whether the job is completed or failed."""
-        return self.state in ("completed", "failed")
+        """Whether the job can no longer be claimed, unless an operator requeues or repairs it."""
+        return self.status in ("completed", "failed", "exhausted", "damaged")
 
 
 class JobEntry(_Model):

@@ -116,7 +116,7 @@ def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
 
 
 def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> Operation[JobInfo]:
-    """Poll a job until it is completed or failed. Raise `TimeoutError` after `timeout` seconds."""
+    """Poll a job until it has ended. Raise `TimeoutError` after `timeout` seconds."""
     deadline = _deadline_after(timeout)
     backoff = _MIN_BACKOFF_SECONDS
     while True:

@@ -34,7 +34,9 @@ def test_job_info_follows_the_lifecycle(queue: Queue, clock: Clock) -> None:
         "project": PROJECT,
         "lane_id": "",
         "state": "queued",
+        "status": "delayed",
         "attempts": 0,
+        "max_attempts": 5,
         "result_ref": "",
         "reason": "",
         "created_at": format_timestamp(start),
@@ -105,6 +107,30 @@ def test_wait_returns_the_finished_job(queue: Queue) -> None:
     assert (info.state, info.result_ref) == ("completed", "r")
     assert conductor.wait(job_id, timeout=0).ended
     assert conductor.wait(job_id).ended
+
+
+@pytest.mark.parametrize("attempts", [1, 5])
+@pytest.mark.parametrize("cause", ["release", "expiry"])
+def test_wait_returns_at_exhaustion(queue: Queue, clock: Clock, cause: str, attempts: int) -> None:
+    client = queue.principal("c", PROJECT, conductor=True)
+    job_id = client.enqueue(kind="k", project=PROJECT, max_attempts=attempts).job_id
+    for _ in range(attempts):
+        assert not client.job(job_id).ended
+        claim = client.job_claim(lease_seconds=1)
+        assert not client.job(job_id).ended
+        if cause == "release":
+            client.release(claim, delay_seconds=60 if claim.attempts == attempts else 0)
+        else:
+            clock.advance(1)
+    assert client.wait(job_id, timeout=0).status == "exhausted"
+
+
+def test_wait_returns_a_damaged_job(queue: Queue) -> None:
+    client = queue.principal("c", PROJECT, conductor=True)
+    (job_id,) = queue.create(client, project=PROJECT)
+    queue.command("HSET", queue.key("job", job_id), "attempts", "x")
+    assert client.wait(job_id, timeout=0).status == "damaged"
+    queue.command("HDEL", queue.key("job", job_id), "attempts")
 
 
 def test_wait_times_out_and_validates_its_arguments(queue: Queue) -> None:
