@@ -3,7 +3,7 @@ local Auth = require('lib.auth')
 local Index = require('engine.index')
 local Limits = require('limits')
 local Records = require('engine.records')
--- A row has the job's ID, its status and these fields, in the order of JobRecord in operations/queries.py.
+-- A row has the job's ID, its status and these fields, in the order of JobRecord in contract/results.py.
 local FIELDS = {
   'kind', 'project', 'lane_id', 'state', 'owner', 'holder', 'attempts', 'max_attempts', 'priority', 'group',
   'group_limit', 'fence', 'lease_until', 'due_at', 'created_at', 'changed_at', 'result_ref', 'reason', 'last_event',

@@ -294,7 +294,7 @@ def explain(job_id: str | None, client_id: str | None, kind: str | None, holder:
             queue.ops.explain(str(job_id)) if client_id is None else queue.ops.explain_claim(client_id, kind, holder)
         )
     if not is_interactive():
-        streams.write_json(asdict(result))
+        streams.write_json(result.model_dump() if isinstance(result, JobExplanation) else asdict(result))
         return
     heading = "claimable" if result.claimable else f"not claimable: {result.reason}"
     render.show(Text(heading, "bold green" if result.claimable else "bold yellow"), result.message)

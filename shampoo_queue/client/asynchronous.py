@@ -26,6 +26,7 @@ from shampoo_queue.contract import (
     ToolResult,
 )
 from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import batches, jobs, lanes, queries, stats, waiting
 from shampoo_queue.operations.arguments import encode_options
 from shampoo_queue.operations.caller import Caller
@@ -679,7 +680,7 @@ class AsyncOps(Namespace[AsyncExecute]):
     change_project_setting = bind_async(Settings, Settings.change_project_setting)
     reset_project_setting = bind_async(Settings, Settings.reset_project_setting)
 
-    async def job(self, job_id: str) -> queries.JobRecord | None:
+    async def job(self, job_id: str) -> JobRecord | None:
         """Return a job without its payload, or `None` if it does not exist."""
         detail = await self.execute(queries.or_none(queries.get_job(self.operator, job_id)))
         return detail.job if detail else None
@@ -705,7 +706,7 @@ class AsyncOps(Namespace[AsyncExecute]):
         owner: str | None = None,
         limit: int = 100,
         cursor: str | None = None,
-    ) -> queries.Page[queries.JobRecord]:
+    ) -> queries.Page[JobRecord]:
         """Return one page of jobs, most recently changed first.
 
         Args:

@@ -26,6 +26,7 @@ from shampoo_queue.contract import (
     ToolResult,
 )
 from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import batches, jobs, lanes, queries, stats, waiting
 from shampoo_queue.operations.arguments import encode_options
 from shampoo_queue.operations.caller import Caller
@@ -665,7 +666,7 @@ class Ops(Namespace[SyncExecute]):
     change_project_setting = bind_sync(Settings, Settings.change_project_setting)
     reset_project_setting = bind_sync(Settings, Settings.reset_project_setting)
 
-    def job(self, job_id: str) -> queries.JobRecord | None:
+    def job(self, job_id: str) -> JobRecord | None:
         """Return a job without its payload, or `None` if it does not exist."""
         detail = self.execute(queries.or_none(queries.get_job(self.operator, job_id)))
         return detail.job if detail else None
@@ -691,7 +692,7 @@ class Ops(Namespace[SyncExecute]):
         owner: str | None = None,
         limit: int = 100,
         cursor: str | None = None,
-    ) -> queries.Page[queries.JobRecord]:
+    ) -> queries.Page[JobRecord]:
         """Return one page of jobs, most recently changed first.
 
         Args:

@@ -1,20 +1,12 @@
 """The events in the history and their fields."""
 
+from shampoo_queue.contract.results import EventEntry
+
+# Stored for consistency checks: the entity's previous event, and the change in a job's size in bytes.
+INTERNAL_FIELDS = ("prev", "growth")
 EVENT_FIELDS = (
-    "event",
-    "entity_id",
-    "project",
-    "actor",
-    "holder",
-    "at",
-    "from",
-    "to",
-    "attempts",
-    "fence",
-    "request_id",
-    "reason",
-    "prev",
-    "growth",
+    *(field.alias or name for name, field in EventEntry.model_fields.items() if name != "id"),
+    *INTERNAL_FIELDS,
 )
 
 # The fields that each event always has, even when empty, in addition to event, entity_id, actor and at.

@@ -6,6 +6,7 @@ from typing import Any, Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, SkipValidation
 from pydantic.json_schema import SkipJsonSchema
+from typing_extensions import TypedDict  # pydantic rejects typing.TypedDict before Python 3.12
 
 from shampoo_queue.contract.failures import FailedAttempt
 from shampoo_queue.contract.limits import limit
@@ -206,8 +207,11 @@ class JobInfo(Result):
         return self.status in ("completed", "failed", "exhausted", "damaged")
 
 
-class JobEntry(_Model):
-    """A job in a listing. Unset fields are empty strings."""
+class JobRecord(TypedDict):
+    """A job without its payload, in the order of the fields in `views.lua`. Unset text fields are empty strings.
+
+    `event` is the ID of its latest event, and `group_limit` is 0 without a group.
+    """
 
     job_id: str
     status: JobStatus
@@ -233,15 +237,15 @@ class JobEntry(_Model):
 
 
 class EventEntry(_Model):
-    """An event in a job's history. Unset fields are omitted."""
+    """An event in the history. Unset fields are omitted."""
 
     id: int
     event: str
     entity_id: str
-    actor: str
-    at: str
     project: str | None = None
+    actor: str
     holder: str | None = None
+    at: str
     from_: str | None = Field(None, alias="from")
     to: str | None = None
     attempts: int | None = None
@@ -250,12 +254,12 @@ class EventEntry(_Model):
     reason: str | None = None
 
 
-class Counts(_Model):
-    """The number of stored jobs in each status."""
+class Counts(TypedDict):
+    """Stored jobs by status, and how long the oldest claimable job has waited."""
 
     queued: int
-    claimed: int
     delayed: int
+    claimed: int
     expired: int
     exhausted: int
     completed: int
@@ -273,7 +277,7 @@ class KindCounts(Counts):
 
 
 class ProjectCounts(Counts):
-    """The counts for one project, with the number of its unfinished `jobs` and the `bytes` of their payloads."""
+    """The counts for one project, with the number of its unfinished `jobs` and their size in `bytes`."""
 
     project: str
     jobs: int
@@ -283,7 +287,7 @@ class ProjectCounts(Counts):
 class JobListResult(Result):
     """A page of jobs. `cursor` is empty on the last page."""
 
-    jobs: list[JobEntry]
+    jobs: list[JobRecord]
     cursor: str
     now: str
 
@@ -297,7 +301,12 @@ class JobHistoryResult(Result):
 
 
 class QueueStatusResult(Result):
-    """Job counts. If `partial` is set, they may be too low."""
+    """Jobs by kind and by project, most unfinished jobs first.
+
+    Attributes:
+        partial: A scan limit was reached, so the counts may be too low.
+        damaged: The number of quarantined jobs, or None unless the caller covers all projects.
+    """
 
     kinds: list[KindCounts]
     projects: list[ProjectCounts]
@@ -308,7 +317,14 @@ class QueueStatusResult(Result):
 
 
 class JobExplainResult(Result):
-    """Whether the caller could claim a job, and why."""
+    """Whether the caller could claim a job, and why.
+
+    Attributes:
+        until: When the reason stops applying, if waiting is enough.
+        since: When the job became due.
+        jobs_ahead: Jobs of the same project and kind that would be claimed first. Another group counts as one job.
+        deferred: The last holder deferred the job, which did not use an attempt.
+    """
 
     job_id: str
     claimable: bool

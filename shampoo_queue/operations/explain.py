@@ -6,11 +6,13 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import starmap
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, NamedTuple, TypedDict, cast
 
+from shampoo_queue.contract.results import JobExplainResult, JobRecord
+from shampoo_queue.contract.states import ExplainReason
 from shampoo_queue.operations.arguments import check_name, encode_id
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import JobRecord, Scope, encode_filter, parse_row, parse_time, run_query
+from shampoo_queue.operations.queries import Scope, encode_filter, parse_row, parse_time, run_query
 from shampoo_queue.operations.stats import QueueCounts
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation
@@ -60,43 +62,21 @@ CLAIM_REASONS = {
 """The reason codes of `explain_claim` and their messages."""
 
 
-@dataclass(frozen=True, slots=True)
-class JobExplanation:
-    """Whether a job can be claimed now and, if not, why.
+class JobExplanation(JobExplainResult):
+    """The result of ``job_explain``, with details for operators.
 
     Attributes:
-        reason: A key of `JOB_REASONS`.
-        until: When the reason stops applying, if waiting is enough.
-        since: When the job became due.
         other_reasons: Further reason codes that also block the job.
-        jobs_ahead: Jobs of the same project and kind that would be claimed first. Another group counts as one job.
-        deferred: The last holder deferred the job, which did not use an attempt.
         claimable_by: One principal that may claim the job. Set for operators only.
         partial: Only the first 1,000 principals were considered.
     """
 
-    job_id: str
-    claimable: bool
-    reason: str
-    message: str
-    until: str
-    since: str
     other_reasons: tuple[str, ...]
-    jobs_ahead: int
-    kind: str
-    kind_limit: int | None
     project: str
-    attempts: int
-    attempts_max: int
-    priority: int
-    group: str
-    group_limit: int
-    deferred: bool
     owner: str
     holder: str
     claimable_by: str
     partial: bool
-    now: str
 
 
 class PairExplanation(TypedDict):
@@ -171,7 +151,7 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         JobNotFound: The job is missing or outside the scope.
     """
     reply = _JobReply(*(yield from run_query(scope, "job_explain", encode_id(job_id))))
-    job, reason = parse_row(JobRecord, reply.job), decode_text(reply.reason)
+    job, reason = parse_row(JobRecord, reply.job), cast(ExplainReason, decode_text(reply.reason))
     return JobExplanation(
         job_id=job_id,
         claimable=reason == "claimable",

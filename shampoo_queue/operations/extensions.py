@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import asdict
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
@@ -40,13 +39,11 @@ def _read_history(caller: Caller, arguments: Fields, fence: int | None) -> Opera
 
 
 def _count_jobs(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:
-    counts = yield from stats.count_jobs(caller)
-    return {**asdict(counts), "kinds": list(counts.kinds), "projects": list(counts.projects)}
+    return (yield from stats.count_jobs(caller)).model_dump()
 
 
 def _explain_job(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:
-    fields = asdict((yield from explain.explain_job(caller, **arguments)))
-    return {name: value for name, value in fields.items() if name in JobExplainResult.model_fields}
+    return (yield from explain.explain_job(caller, **arguments)).model_dump(include=set(JobExplainResult.model_fields))
 
 
 # A handler takes the caller, the validated arguments and the fence, and returns the fields of the result.

@@ -14,6 +14,7 @@ from typing import Any
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.events import INTERNAL_FIELDS
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import encode_id, is_unicode
 from shampoo_queue.operations.caller import Operator
@@ -87,7 +88,7 @@ def read_event(entry: Any) -> Event:
     required = (*_REQUIRED_FIELDS, *contract.FIELDS_BY_EVENT.get(stored["event"], ()))
     event = Event(id=event_id(entry))
     for name, value in stored.items():
-        if name not in ("prev", "growth") and (value or name in required):
+        if name not in INTERNAL_FIELDS and (value or name in required):
             event[name] = decode_int(value) if name in _INTEGER_FIELDS else value
     event["at"] = decode_timestamp(event["at"])
     return event

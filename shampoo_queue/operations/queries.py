@@ -22,6 +22,7 @@ from typing import Any, Generic, NamedTuple, TypedDict, TypeVar, cast, get_args
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
+from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.arguments import encode_id, is_integer, is_unicode
 from shampoo_queue.operations.caller import Caller, CallHeader, Operator
@@ -53,36 +54,7 @@ _DECODERS: dict[str, Callable[[str], object]] = {
 }
 
 
-# The fields of the next three types are declared in the order the scripts return them.
-
-
-class JobRecord(TypedDict):
-    """A job without its payload.
-
-    ``status`` is one of `STATUSES`, ``event`` is the ID of its latest event, and ``group_limit`` is 0 without a group.
-    """
-
-    job_id: str
-    status: str
-    kind: str
-    project: str
-    lane_id: str
-    state: str
-    owner: str
-    holder: str
-    attempts: int
-    max_attempts: int
-    priority: int
-    group: str
-    group_limit: int
-    fence: int
-    lease_until: str
-    due_at: str
-    created_at: str
-    changed_at: str
-    result_ref: str
-    reason: str
-    event: int
+# The fields of the next two types are declared in the order the scripts return them.
 
 
 class LaneSummary(TypedDict):

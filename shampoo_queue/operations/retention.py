@@ -14,9 +14,10 @@ from typing import Any
 
 from shampoo_queue.contract import FailedAttempt
 from shampoo_queue.contract.errors import ShampooError
+from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.failures import decode_errors
-from shampoo_queue.operations.queries import JobRecord, run_query
+from shampoo_queue.operations.queries import run_query
 from shampoo_queue.operations.replay import (
     FINISHED_STATES,
     Fields,

@@ -6,9 +6,10 @@ import itertools
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, NamedTuple
 
 from shampoo_queue.contract.errors import ShampooError
+from shampoo_queue.contract.results import Counts, KindCounts, ProjectCounts, QueueStatusResult
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import DRAINABLE, Controls
 from shampoo_queue.operations.history import event_id
@@ -29,53 +30,6 @@ _MAX_ROWS = 1_000
 _MEMORY_SAMPLE_SIZE = 20
 _QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 _THROUGHPUT_FIELDS = ("events", "created", "claimed", "completed", "failed")
-
-
-class Counts(TypedDict):
-    """Stored jobs by status, and how long the oldest claimable job has waited."""
-
-    queued: int
-    delayed: int
-    claimed: int
-    expired: int
-    exhausted: int
-    completed: int
-    failed: int
-    oldest_since: str
-    oldest_seconds: float
-
-
-class KindCounts(Counts):
-    """The counts for one kind. ``limit`` is its concurrency limit, if it has one."""
-
-    kind: str
-    limit: int | None
-    paused: bool
-
-
-class ProjectCounts(Counts):
-    """The counts for one project, with the number of its unfinished ``jobs`` and the ``bytes`` of their payloads."""
-
-    project: str
-    jobs: int
-    bytes: int
-
-
-@dataclass(frozen=True, slots=True)
-class JobCounts:
-    """Jobs by kind and by project, most unfinished jobs first.
-
-    Attributes:
-        partial: `MAX_QUEUE_PAGES` was reached, so some jobs are not counted.
-        damaged: The number of quarantined jobs, or None unless the scope covers all projects.
-    """
-
-    kinds: tuple[KindCounts, ...]
-    projects: tuple[ProjectCounts, ...]
-    total: Counts
-    partial: bool
-    damaged: int | None
-    now: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +93,7 @@ class QueueCounts(NamedTuple):
         return cls(decode_text(project), decode_text(kind), *numbers)
 
 
-def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[JobCounts]:
+def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatusResult]:
     """Count the jobs in up to 5,000 combinations of project and kind, or with ``thorough`` in all.
 
     The cost does not depend on the number of jobs or events.
@@ -168,9 +122,9 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[JobCounts]:
         )
         for project, queues in sorted(by_project.items())
     ]
-    return JobCounts(
-        kinds=tuple(sorted(kinds, key=count_unfinished, reverse=True)),
-        projects=tuple(sorted(projects, key=count_unfinished, reverse=True)),
+    return QueueStatusResult(
+        kinds=sorted(kinds, key=count_unfinished, reverse=True),
+        projects=sorted(projects, key=count_unfinished, reverse=True),
         total=_sum_counts([queue for queues in by_kind.values() for queue in queues], int(now)),
         partial=bool(cursor),
         damaged=None if damaged < 0 else damaged,
@@ -226,7 +180,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         partial=counts.partial or max(len(counts.kinds), len(counts.projects)) > _MAX_ROWS,
         oldest_since=counts.total["oldest_since"],
         oldest_seconds=counts.total["oldest_seconds"],
-        kinds=counts.kinds[:_MAX_ROWS],
+        kinds=tuple(counts.kinds[:_MAX_ROWS]),
         projects=tuple({**row, "drained": row["project"] in drained_projects} for row in counts.projects[:_MAX_ROWS]),
         throughput=_describe_throughput(rates),
         controls=controls,

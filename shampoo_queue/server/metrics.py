@@ -20,8 +20,9 @@ from prometheus_client.registry import Collector
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import ShampooError
+from shampoo_queue.contract.results import QueueStatusResult
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.stats import FINISHED_STATUSES, UNFINISHED_STATUSES, JobCounts, count_jobs
+from shampoo_queue.operations.stats import FINISHED_STATUSES, UNFINISHED_STATUSES, count_jobs
 from shampoo_queue.server.backend import MAX_PROFILES, read_redis_info
 from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.version import __version__
@@ -44,7 +45,7 @@ _REDIS_GAUGES = (
 
 @dataclass(frozen=True, slots=True)
 class _Snapshot:
-    counts: JobCounts
+    counts: QueueStatusResult
     redis_info: dict[str, str]
 
 

@@ -4,8 +4,9 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, TypeVar
 
+from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.queries import JobRecord, Page, list_jobs
+from shampoo_queue.operations.queries import Page, list_jobs
 from shampoo_queue.storage.commands import Operation
 from tests.support.queue import Queue
 

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.history import job_history, lane_history, list_events
 from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.operations.queries import (
     STATUSES,
-    JobRecord,
     get_job,
     list_claims,
     list_jobs,
