@@ -17,6 +17,9 @@ local function record(ctx, name, queue, job, attempts, options)
   local from = job.state ~= 'claimed' and job.state
   if options == NONE and not from then return Events.append(ctx, name, job.id, job.project, job.last_event, claim) end
   local fields = { project = job.project, prev = job.last_event, claim = claim, from = from, reason = options.reason }
+  if name == 'job.deferred' then
+    fields.delay_ms, fields.group = options.delay_ms and int(options.delay_ms), options.group
+  end
   fields.growth = options.error and Failures.add(ctx, queue, job, options.error)
   return Events.record(ctx, name, job.id, fields)
 end

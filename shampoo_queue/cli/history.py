@@ -90,7 +90,11 @@ def print_event(event: Event) -> None:
     if event.to:
         parts.append(f"{event.from_ or ''} -> {event.to}".lstrip())
     parts.append(f"by {render.format_caller(event.actor, event.holder)}")
-    parts += [f"{name} {event[name]}" for name in ("project", "attempts", "fence", "reason") if event.get(name)]
+    parts += [
+        f"{name} {event[name]}"
+        for name in ("project", "attempts", "fence", "delay_ms", "group", "reason")
+        if event.get(name)
+    ]
     line = Text(streams.escape(" ".join(parts)))
     line.highlight_words([event.event], EVENT_COLORS.get(event.event.partition(".")[2], "bold"))
     render.show(line)

@@ -252,6 +252,8 @@ class EventEntry(_Model):
     fence: int | None = None
     request_id: str | None = None
     reason: str | None = None
+    delay_ms: int | None = None
+    group: str | None = None
 
 
 class Counts(TypedDict):

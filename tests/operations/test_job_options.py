@@ -182,6 +182,12 @@ def test_defer_refunds_the_attempt_and_the_fence_still_rises(queue: Queue, clien
     assert last_event(queue, claim.job_id).items() >= expected.items()
 
 
+def test_history_shows_the_delay_and_group_of_a_deferral(queue: Queue, client: Client) -> None:
+    enqueue(client, "a")
+    job_id = client.defer(client.job_claim(), delay_seconds=1.5, group="g").job_id
+    assert last_event(queue, job_id).items() >= {"delay_ms": 1_500, "group": "g"}.items()
+
+
 def test_defer_needs_the_live_lease(queue: Queue, client: Client, clock: Clock) -> None:
     enqueue(client, "a")
     worker = queue.principal("w", "p")

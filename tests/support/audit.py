@@ -114,7 +114,7 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
 
 def _decode_event(fields: list[str]) -> Fields | None:
     event = dict(zip(fields[::2], fields[1::2], strict=True))
-    names = tuple(name for name in event if name not in ("from", "to", "reason", "growth"))
+    names = tuple(name for name in event if name not in ("from", "to", "reason", "growth", "delay_ms", "group"))
     if names != STORED_EVENT_FIELDS or event["event"] not in FIELDS_BY_EVENT or event["caller"].count("\t") < 2:
         return None
     event["actor"], _, event["holder"] = event["caller"].split("\t", 2)
