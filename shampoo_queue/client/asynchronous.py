@@ -462,6 +462,10 @@ class AsyncClient:
 
     # Reading and waiting
 
+    async def grants(self) -> list[str]:
+        """Return the sorted projects that this principal has grants for, including `*` for star scope."""
+        return await self.execute(queries.list_grants(self.caller))
+
     async def job(self, job_id: str) -> JobInfo:
         """Return a job's current state.
 

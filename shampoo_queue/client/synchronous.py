@@ -454,6 +454,10 @@ class Client:
 
     # Reading and waiting
 
+    def grants(self) -> list[str]:
+        """Return the sorted projects that this principal has grants for, including `*` for star scope."""
+        return self.execute(queries.list_grants(self.caller))
+
     def job(self, job_id: str) -> JobInfo:
         """Return a job's current state.
 

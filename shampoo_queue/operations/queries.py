@@ -149,6 +149,11 @@ def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
     return (yield from scope.run_script(script, "", *arguments))
 
 
+def list_grants(caller: Caller) -> Operation[list[str]]:
+    """Return the caller's own grants, sorted."""
+    return sorted((yield from run_query(caller, "grant_list")))
+
+
 # Jobs
 
 

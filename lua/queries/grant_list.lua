@@ -1,0 +1,9 @@
+-- Returns the caller's own grants.
+-- Flags:     no-writes
+-- Arguments: none
+-- Reply:     project names, including '*' for star scope
+-- Cost:      O(grants)
+local Auth = require('lib.auth')
+local Script = require('lib.script')
+
+return Script.query(function(ctx) return ctx.operator and { '*' } or Auth.projects(ctx) end)
