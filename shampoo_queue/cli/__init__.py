@@ -3,11 +3,18 @@
 `app` maps each command to its module. `options`, `output`, `render` and `streams` are shared by all commands.
 """
 
+import os
+import signal
 import sys
+
+from shampoo_queue.signals import fork_init
 
 
 def main() -> int:
     """Run the command in `sys.argv` and return its exit status."""
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it was inherited as ignored, exit statuses would be lost
+    if os.getpid() == 1:
+        fork_init()
     try:
         # Imported here so that Ctrl-C during the import does not print a traceback.
         from shampoo_queue.cli.app import run

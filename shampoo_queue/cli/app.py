@@ -72,7 +72,7 @@ def shampoo() -> None:
 
 def run(arguments: list[str]) -> int:
     """Run one command line and return its exit status. Errors are printed without a traceback."""
-    invocation = Invocation()
+    invocation = Invocation(argv=arguments.copy())
     logger, handler = logging.getLogger("shampoo_queue"), _LibraryLogHandler()
     logger.addHandler(handler)
     try:

@@ -27,6 +27,7 @@ T = TypeVar("T")
 class Invocation:
     """The state of one command line: the value of each `SharedOption`, and any deferred error."""
 
+    argv: list[str] = field(default_factory=list)
     url: str = DEFAULT_URL
     url_file: str | None = None
     profile: str = "default"

@@ -5,7 +5,6 @@ rich is imported on demand, because scripts that only read JSON should not pay f
 
 from __future__ import annotations
 
-import logging
 import os
 import sys
 import time
@@ -32,7 +31,7 @@ class ExitStatus(IntEnum):
     INTERRUPTED = 130
 
 
-def exit_now(status: ExitStatus) -> NoReturn:
+def exit_now(status: int) -> NoReturn:
     """Exit from any thread, without waiting for the other threads."""
     streams.flush()
     os._exit(status)
@@ -77,31 +76,3 @@ def progress() -> Iterator[ProgressCallback]:
             streams.log(f"{label}: {completed:,}" + (f" of {max(completed, total):,}" if total else ""))
 
     yield log_progress
-
-
-class LineHandler(logging.Handler):
-    """Formats each record as a timestamped line plus an indented traceback, and calls `write(*lines)`."""
-
-    def __init__(self, write: Callable[..., None], level: int = logging.NOTSET) -> None:
-        super().__init__(level)
-        self._write = write
-
-    def emit(self, record: logging.LogRecord) -> None:
-        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(record.created))
-        lines = [f"{timestamp} {record.levelname} {record.getMessage()}"]
-        if record.exc_info:
-            lines += [f"  {line}" for line in logging.Formatter().formatException(record.exc_info).splitlines() if line]
-        self._write(*lines)
-
-
-@contextmanager
-def redirect_logger(logger: logging.Logger, level: int, *handlers: logging.Handler) -> Iterator[None]:
-    """Temporarily send a logger's records to `handlers` and nowhere else."""
-    old_handlers, old_level, old_propagate = logger.handlers, logger.level, logger.propagate
-    logger.handlers, logger.propagate = list(handlers), False
-    logger.setLevel(level)
-    try:
-        yield
-    finally:
-        logger.handlers, logger.propagate = old_handlers, old_propagate
-        logger.setLevel(old_level)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import threading
+from collections.abc import Callable
+from typing import Any
 
 import click
 
-from shampoo_queue.cli.options import Command, current, require_extra
-from shampoo_queue.cli.output import ExitStatus
-from shampoo_queue.cli.work import EPILOG, finish, monitor, worker_options
+from shampoo_queue.cli.options import Command, require_extra
+from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract import limit
+from shampoo_queue.worker import Stats, Worker
 
 
 class _CommaSeparated(click.types.StringParamType):
@@ -57,10 +58,8 @@ def pump(
     timeout: float,
     ca_file: str | None,
     proxy: str | None,
-    burst: bool,
-    no_maintenance: bool,
-    grace: float | None,
-) -> ExitStatus:
+    **options: Any,
+) -> int:
     """Deliver jobs as HTTP requests.
 
     A payload is a JSON object with "uri" and optional "method", "headers" and "body". Without "body", the payload
@@ -72,16 +71,19 @@ def pump(
     The secrets file is a JSON object that maps each project to a base64 secret (the whsec_ prefix is optional), a list
     of two secrets during rotation, or null for unsigned requests. "*" is the fallback. It is reloaded when it changes.
     """
-    existing_threads = set(threading.enumerate())
-    client_id = current().require_caller()
     require_extra("pump", "aiohttp", "standardwebhooks")
     from shampoo_queue.pump import Pump, Sender, Signer, parse_networks
 
-    signer = Signer.read(secrets) if secrets else Signer.none()
-    sender = Sender(allowed=parse_networks(networks), timeout_seconds=timeout, ca_file=ca_file, proxy=proxy)
-    service = Pump(
-        signer, sender=sender, kind=kind, concurrency=concurrency, lease_seconds=lease, maintenance=not no_maintenance
-    )
-    with monitor(service.worker, "pump") as queue:
-        stats = service.run(queue, client_id, holder=current().holder, burst=burst, grace_seconds=grace)
-    return finish(stats, existing_threads)
+    def load() -> tuple[Worker, Callable[..., Stats]]:
+        signer = Signer.read(secrets) if secrets else Signer.none()
+        sender = Sender(allowed=parse_networks(networks), timeout_seconds=timeout, ca_file=ca_file, proxy=proxy)
+        service = Pump(
+            signer,
+            sender=sender,
+            kind=kind,
+            concurrency=concurrency,
+            lease_seconds=lease,
+        )
+        return service.worker, service.run
+
+    return Runner("pump", **options).run(load)

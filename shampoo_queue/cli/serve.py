@@ -9,23 +9,24 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from shampoo_queue.cli import streams
+from shampoo_queue.cli.logs import log_options, service_logging
 from shampoo_queue.cli.options import Command, current, require_extra
-from shampoo_queue.cli.output import ExitStatus, LineHandler, exit_now, redirect_logger
+from shampoo_queue.cli.output import exit_now
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.server.logs import redact_tokens
+from shampoo_queue.server.logs import log
 
 if TYPE_CHECKING:  # the server's dependencies are optional and slow to import
     from shampoo_queue.server.auth import Verifier
 
 _EXIT_STATUSES = """\b
 Exit status:
-  0    stopped gracefully
-  2    invalid usage or configuration
-  3    Redis was unavailable at startup
-  130  aborted by a second signal"""
+  0      stopped gracefully
+  2      invalid usage or configuration
+  3      Redis was unavailable at startup
+  128+N  aborted by a second signal N: 130 for Ctrl-C, 143 for SIGTERM"""
 
 
-@click.command(cls=Command, epilog=_EXIT_STATUSES, context_settings={"show_default": True})
+@click.command(cls=Command, params=log_options(), epilog=_EXIT_STATUSES, context_settings={"show_default": True})
 @click.option("--host", default="127.0.0.1", help="Address to listen on.")
 @click.option("--port", type=click.IntRange(0, 65535), default=8080, help="Port to listen on; 0 picks a free one.")
 @click.option("--tls-cert", metavar="FILE", help="Serve HTTPS with this certificate chain (PEM).")
@@ -57,12 +58,6 @@ Exit status:
 )
 @click.option("--grace", type=click.FloatRange(min=0), metavar="SECONDS", default=20, help="Shutdown grace period.")
 @click.option("--no-maintenance", is_flag=True, help="Leave pruning of old jobs and history to another process.")
-@click.option(
-    "--log-level",
-    type=click.Choice(("debug", "info", "warning", "error")),
-    default="info",
-    help="Minimum level to log to stderr; info logs every request.",
-)
 def serve(
     host: str,
     port: int,
@@ -78,7 +73,8 @@ def serve(
     limit_concurrency: int,
     grace: float,
     no_maintenance: bool,
-    log_level: str,
+    log_level: str | None,
+    log_format: str,
     **jwt_options: Any,
 ) -> None:
     """Serve the HTTP API, MCP, metrics and dashboard.
@@ -101,14 +97,8 @@ def serve(
     config = ServerConfig(host, port, tls_cert, tls_key, behind_proxy, grace, maintenance=not no_maintenance)
     own_host = f"[{host}]" if ":" in host else host
     policy = RequestPolicy((own_host, *hosts), origins, behind_proxy, limit_concurrency, open_metrics)
-    handler = LineHandler(lambda *lines: streams.log(*map(redact_tokens, lines)))
-    level = logging.getLevelNamesMapping()[log_level.upper()]
-    with (
-        bind(config) as listener,
-        redirect_logger(logging.getLogger("shampoo_queue"), level, handler),
-        # uvicorn's warnings are only about malformed requests.
-        redirect_logger(logging.getLogger("uvicorn.error"), logging.ERROR, handler),
-    ):
+    logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # its warnings are only about malformed requests
+    with bind(config) as listener, service_logging(log_level or "info", log_format):
         service = ToolService(
             current().resolve_url(),
             extensions=with_extensions,
@@ -123,8 +113,8 @@ def serve(
             create_app(service, policy),
             service,
             config,
-            on_ready=lambda: _announce(url),
-            on_abort=lambda: exit_now(ExitStatus.INTERRUPTED),
+            on_ready=lambda: _announce(url, log_format),
+            on_abort=exit_now,
         )
         server.run_as_main(listener)
 
@@ -142,7 +132,8 @@ def _create_verifier(
     return JwtVerifier(jwt_issuer, jwt_audience, jwt_keys, profile=jwt_profile, client_claim=jwt_client_claim)
 
 
-def _announce(url: str) -> None:
-    streams.log(f"serving {url}")
+def _announce(url: str, log_format: str) -> None:
+    write = log.info if log_format == "json" else streams.log
+    write(f"serving {url}")
     if current().json:
         streams.write_json({"url": url, "pid": os.getpid()})

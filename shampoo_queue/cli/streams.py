@@ -119,9 +119,17 @@ def write_text(text: str, *, committed: bool = False, failed: bool = False) -> N
 
 def log(*lines: str) -> None:
     """Write lines to stderr, escaping control characters and redacting secrets in URLs."""
-    text = "".join(escape(line) + "\n" for line in lines)
+    write_stderr(redact_urls("".join(escape(line) + "\n" for line in lines)))
+
+
+def redact_urls(text: str) -> str:
+    """Replace the credentials and secret options of every URL with asterisks."""
     text = _URL_CREDENTIALS.sub("://***@", text)
-    text = _URL_OPTION.sub(lambda match: match[0] if match[2] in PUBLIC_OPTIONS else f"{match[1]}{match[2]}=***", text)
+    return _URL_OPTION.sub(lambda match: match[0] if match[2] in PUBLIC_OPTIONS else f"{match[1]}{match[2]}=***", text)
+
+
+def write_stderr(text: str) -> None:
+    """Write text that is already escaped and redacted, ignoring errors."""
     with suppress(OSError):
         _write(sys.stderr.buffer, text.encode(sys.stderr.encoding, "backslashreplace"))
 

@@ -6,13 +6,11 @@ import asyncio
 import gc
 import logging
 import resource
-import signal
 import socket
 import ssl
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from types import FrameType
 from typing import Any
 
 import h11
@@ -27,6 +25,7 @@ from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.server.http import is_loopback
 from shampoo_queue.server.middleware import MAX_HEADER_BYTES
 from shampoo_queue.server.service import ToolService
+from shampoo_queue.signals import stop_on_signals
 
 log = logging.getLogger("shampoo_queue.server")
 
@@ -96,7 +95,7 @@ def format_url(config: ServerConfig, listener: socket.socket) -> str:
 class Server(uvicorn.Server):
     """A uvicorn server that drains before it stops, so probes keep working while open requests finish.
 
-    ``on_ready`` is called once it accepts connections, and ``on_abort`` on a second stop signal.
+    ``on_ready`` is called once it accepts connections, and ``on_abort`` with an exit status on a second stop signal.
     """
 
     def __init__(
@@ -105,7 +104,7 @@ class Server(uvicorn.Server):
         service: ToolService,
         config: ServerConfig,
         on_ready: Callable[[], None],
-        on_abort: Callable[[], None] = lambda: None,
+        on_abort: Callable[[int], None] = lambda _status: None,
     ) -> None:
         super().__init__(
             uvicorn.Config(
@@ -134,11 +133,7 @@ class Server(uvicorn.Server):
         """Tune this process and serve until a stop signal. Raises `EngineError` if Redis is unusable at startup."""
         _raise_open_file_limit()
         gc.freeze()  # keeps full collections short by excluding everything imported so far
-        previous = signal.signal(signal.SIGHUP, self.handle_exit)
-        try:
-            self.run([listener])
-        finally:
-            signal.signal(signal.SIGHUP, previous)
+        self.run([listener])
 
     async def serve(self, sockets: list[socket.socket] | None = None) -> None:
         """Open the service and serve until stopped."""
@@ -161,14 +156,19 @@ class Server(uvicorn.Server):
         self._on_ready()
         systemd.notify("READY=1")
 
-    def handle_exit(self, sig: int, frame: FrameType | None) -> None:
-        """Drain on the first signal and abort on the second. Safe to call from any thread."""
-        self.loop.call_soon_threadsafe(self._stop)
+    @contextmanager
+    def capture_signals(self) -> Generator[None, None, None]:
+        """Replace uvicorn's signal handling."""
+        with stop_on_signals(self.stop, exiting=True) as self._stop_request:
+            yield
 
-    def _stop(self) -> None:
-        if self._service.draining.is_set():
-            self._on_abort()
-            return
+    def stop(self, force: bool = False) -> None:
+        """Drain, or abort if ``force`` is set. Safe to call from any thread."""
+        self.loop.call_soon_threadsafe(self._stop, force)
+
+    def _stop(self, force: bool) -> None:
+        if force:
+            self._on_abort(self._stop_request.exit_status)
         log.info("stopping: waiting for %d open requests", self._service.open_requests)
         systemd.notify("STOPPING=1")
         self._service.draining.set()

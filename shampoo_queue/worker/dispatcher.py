@@ -43,7 +43,7 @@ from shampoo_queue.worker.results import DRAINED, HandlerResult, ResultSender, r
 from shampoo_queue.worker.shutdown import Phase, Shutdown
 from shampoo_queue.worker.slots import KindState, Slots
 from shampoo_queue.worker.stuck import StuckMonitor, WorkerFailed
-from shampoo_queue.worker.telemetry import Stats, describe_lease, start_span
+from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log_start, start_span
 
 log = logging.getLogger("shampoo_queue.worker")
 
@@ -84,6 +84,7 @@ class Dispatcher:
         self._burst = options.burst
         self._on_exit = on_exit
         self._client = shampoo.client(options.client_id, holder=options.holder)
+        self._log_start = partial(log_start, shampoo, self._client, concurrency=options.concurrency)
 
         self._inbox: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._finished: deque[tuple[Lease, HandlerResult]] = deque()
@@ -135,7 +136,10 @@ class Dispatcher:
         state = "stopping" if self._shutdown.requested else "reconnecting" if self._outage.active else "working"
         slots = {name: kind.handler.concurrency for name, kind in self._slots.kinds.items()}
         running = tuple(map(describe_lease, list(self._slots.running)))
-        return Stats(state, slots, running, abandoned=len(self._stuck.abandoned), **self._results.counts)
+        responsive = self._outage.active or now() - self._iterated_at < HUNG_SECONDS
+        return Stats(
+            state, slots, running, responsive=responsive, abandoned=len(self._stuck.abandoned), **self._results.counts
+        )
 
     def _on_finished(self, lease: Lease, result: HandlerResult) -> None:
         self._finished.append((lease, result))
@@ -233,6 +237,7 @@ class Dispatcher:
 
     def _run(self) -> None:
         try:
+            self._log_start(self.stats().slots)
             while True:
                 self._iterated_at = now()
                 self._stuck.check()
@@ -400,6 +405,7 @@ class Dispatcher:
     def _advance_shutdown(self) -> None:
         match self._shutdown.advance():
             case Phase.DRAIN:
+                lifecycle_log.info("stopping: waiting for %d running jobs", len(self._slots.running))
                 systemd.notify("STOPPING=1")
                 self._fetcher.close()
                 self._fetcher.join(JOIN_SECONDS)

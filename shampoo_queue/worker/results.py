@@ -33,7 +33,7 @@ from shampoo_queue.worker.job import Defer, Fail, Release
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.retries import release_or_fail, retry_or_fail
-from shampoo_queue.worker.telemetry import quote, record_job_end
+from shampoo_queue.worker.telemetry import enable_loggers, quote, record_job_end
 
 log = logging.getLogger("shampoo_queue.worker")
 
@@ -163,6 +163,8 @@ def _log_failure(claim: JobClaimResult, result: HandlerResult) -> None:
     error = result.error if sanitized == text else None
     if error is None and sanitized:
         error = HandlerTraceback(f"\n{sanitized}")
+    if log.disabled:  # a handler configured logging after the start
+        enable_loggers()
     log.warning("job %s, attempt %d: %s", claim.job_id, claim.attempts, quote(result.reason), exc_info=error)
 
 

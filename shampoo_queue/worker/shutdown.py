@@ -1,22 +1,14 @@
-"""The phases of a graceful shutdown, and the signals that start one."""
+"""The phases of a graceful shutdown."""
 
 from __future__ import annotations
 
-import os
-import signal
-import threading
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
 from enum import Enum, auto
 from math import inf
-from types import FrameType
-from typing import Any
 
 from shampoo_queue.clock import now
 
 INTERRUPT_SECONDS = 2.0  # for interrupted handlers to return before they are abandoned
 FLUSH_SECONDS = 5.0  # for sending the last results during an outage
-STOP_SIGNALS = tuple(getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGHUP") if hasattr(signal, name))
 
 
 class Phase(Enum):
@@ -64,35 +56,3 @@ class Shutdown:
         """Return whether the time for sending the last results is up. The first call starts the timer."""
         self._flushing_since = min(self._flushing_since, now())
         return self._forced or now() >= self._flushing_since + FLUSH_SECONDS
-
-
-def install_signal_handlers(signals: Iterable[int], callback: Callable[[int], None]) -> dict[int, Any]:
-    """Handle signals in this process only, and return the previous handlers. Forks get the default action."""
-    pid = os.getpid()
-
-    def handle(signum: int, _frame: FrameType | None) -> None:
-        if os.getpid() == pid:
-            callback(signum)
-        else:
-            signal.signal(signum, signal.SIG_DFL)
-            os.kill(os.getpid(), signum)
-
-    return {signum: signal.signal(signum, handle) for signum in signals}
-
-
-@contextmanager
-def stop_on_signals(stop: Callable[[bool], None], *, enabled: bool) -> Iterator[list[int]]:
-    """Call ``stop(force)`` on each stop signal, forcing from the second one. Yields the list of signals received."""
-    received: list[int] = []
-
-    def on_signal(signum: int) -> None:
-        received.append(signum)
-        stop(len(received) > 1)
-
-    in_main_thread = threading.current_thread() is threading.main_thread()
-    previous = install_signal_handlers(STOP_SIGNALS, on_signal) if enabled and in_main_thread else {}
-    try:
-        yield received
-    finally:
-        for signum, handler in previous.items():
-            signal.signal(signum, handler)

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import json
 import logging
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any
 
+from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.trace import find_api
 from shampoo_queue.worker.leases import Lease
 
 log = logging.getLogger("shampoo_queue.worker")
+lifecycle_log = log.getChild("lifecycle")  # start-up and shutdown, shown even where job lines are not
 
 _NO_SPAN = nullcontext()
 
@@ -44,7 +48,7 @@ class Stats:
         lost: Jobs that were cancelled, or whose lease expired, while this worker held them.
         abandoned: Handlers that are still running although they were told to stop.
         unsent: Results that could not be sent before shutdown. Their leases will expire.
-        interrupted: Whether a second SIGINT cut the shutdown short.
+        responsive: False if the main loop has hung. An outage of the queue does not count.
     """
 
     state: str = "not running"
@@ -57,12 +61,38 @@ class Stats:
     lost: int = 0
     abandoned: int = 0
     unsent: int = 0
-    interrupted: bool = False
+    responsive: bool = True
 
     @property
     def ended(self) -> int:
         """The number of finished attempts, with any outcome."""
         return self.completed + self.failed + self.released + self.lost
+
+
+def enable_loggers() -> None:
+    """Undo ``disable_existing_loggers``, the default of `dictConfig` and `fileConfig`, for this package."""
+    for name, logger in logging.root.manager.loggerDict.copy().items():
+        if name.partition(".")[0] == "shampoo_queue" and isinstance(logger, logging.Logger):
+            logger.disabled = False
+
+
+def log_start(shampoo: Shampoo, client: Client, slots: dict[str, int], concurrency: int | None) -> None:
+    """Log what a worker is about to do, and warn if it can never get a job."""
+    enable_loggers()
+    fields = {
+        "server": shampoo.url,
+        "profile": shampoo.profile,
+        "principal": client.client_id,
+        "kinds": ",".join(slots),
+        "concurrency": min(concurrency or inf, sum(slots.values())),
+    }
+    lifecycle_log.info("started %s", " ".join(f"{name}={quote(value)}" for name, value in fields.items()), extra=fields)
+    with suppress(ToolError):  # the first claim reports it
+        if not client.grants():
+            lifecycle_log.warning(
+                "principal %s has no grants and will get no jobs; see 'shampoo principal grant --help'",
+                quote(client.client_id),
+            )
 
 
 def describe_lease(lease: Lease) -> RunningJob:

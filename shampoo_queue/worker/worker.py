@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import signal
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -14,13 +13,13 @@ from typing import Any, TypeVar
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
 from shampoo_queue.worker.handlers import Handler, RunsIn
 from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.leases import short_switch_interval
 from shampoo_queue.worker.pools.tasks import event_loop
-from shampoo_queue.worker.shutdown import stop_on_signals
 from shampoo_queue.worker.telemetry import Stats
 
 HandlerFunction = TypeVar("HandlerFunction", bound=Callable[..., Any])
@@ -138,7 +137,8 @@ class Worker:
             concurrency: Overrides the constructor's value.
             burst: Return as soon as no job is running or claimable.
             grace_seconds: Overrides the constructor's value.
-            signals: In the main thread, stop on SIGTERM, SIGINT or SIGHUP. A second signal skips the grace period.
+            signals: In the main thread, stop on SIGTERM, SIGINT or SIGHUP. Another signal, at least a second
+                later, skips the grace period.
             on_stuck: Called from another thread if the worker has stopped but this method cannot return, because an
                 async handler is blocking the event loop.
 
@@ -248,13 +248,12 @@ class Worker:
             if self._stop_pending:
                 self._stop_pending = False
                 dispatcher.stop()
-        with stop_on_signals(dispatcher.stop, enabled=signals) as received, short_switch_interval:
+        with stop_on_signals(dispatcher.stop, enabled=signals), short_switch_interval:
             dispatcher.start()
             try:
                 yield dispatcher
             finally:
-                interrupted = len(received) > 1 and received[-1] == signal.SIGINT
-                self._last_stats = replace(dispatcher.stats(), state="stopped", interrupted=interrupted)
+                self._last_stats = replace(dispatcher.stats(), state="stopped")
                 self._dispatcher = None
         if dispatcher.error is not None:
             raise dispatcher.error

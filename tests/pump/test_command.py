@@ -63,11 +63,13 @@ def test_options_can_come_from_the_environment(queue: Queue, tmp_path: Path, sin
     assert "webhook-signature" in sink.requests[0].headers
 
 
-def test_defaults_block_loopback_and_warn_about_missing_secrets(queue: Queue, sink: Sink, producer: Producer) -> None:
+def test_defaults_block_loopback_and_warn_about_missing_secrets(
+    queue: Queue, sink: Sink, producer: Producer, caplog: pytest.LogCaptureFixture
+) -> None:
     job_id = producer.create(sink.uri())
     result = Cli(queue).run("pump", "--as", "w", "--burst")
     assert result.status == 0
-    assert result.err.count("deliveries are unsigned") == 1
+    assert caplog.text.count("deliveries are unsigned") == 1
     assert producer.client.job(job_id).reason == "blocked: the address is not public (loopback)"
     assert not sink.connections
 

@@ -20,7 +20,7 @@ from tests.server.helpers import (
     CREATE,
     write_certificate,
 )
-from tests.support.cli import PROGRAM, Cli
+from tests.support.cli import PROGRAM, Cli, signal_until_exit
 from tests.support.http_server import TIMEOUT_SECONDS
 from tests.support.queue import Queue
 
@@ -69,7 +69,7 @@ def test_second_signal_aborts_the_drain(queue: Queue, worker: str) -> None:
         )
         assert b"100 Continue" in connection.recv(100)
         process.send_signal(signal.SIGHUP)
-        process.send_signal(signal.SIGINT)
+        signal_until_exit(process, signal.SIGINT)
         _, log = process.communicate(timeout=TIMEOUT_SECONDS)
     assert (process.returncode, log) == (130, f"serving {url}\n")
 

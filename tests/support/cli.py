@@ -16,6 +16,7 @@ import pytest
 
 from shampoo_queue.cli.app import run
 from tests.support.queue import Queue
+from tests.support.servers import wait_until
 
 PROGRAM = [sys.executable, "-m", "shampoo_queue.cli"]
 TERMINAL_ESCAPES = "\x1b]0;owned\x07\x1b[2J\x9b31m\r\n\u202eevil"
@@ -120,6 +121,16 @@ def on_terminal(
     result = cli.run(*arguments, env={**terminal, **(env or {})}, tty=True)
     assert result.status == status, result.err
     return result.out.decode()
+
+
+def signal_until_exit(process: subprocess.Popen[Any], signum: int) -> None:
+    """Repeat a signal until the process exits. The first repetitions count as duplicates."""
+
+    def has_exited() -> bool:
+        process.send_signal(signum)
+        return process.poll() is not None
+
+    wait_until(has_exited, "the process exits")
 
 
 def plain(text: str) -> str:

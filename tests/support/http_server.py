@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 import socket
 import threading
 from collections.abc import Mapping
@@ -91,7 +90,7 @@ class RunningServer:
 
     def stop(self) -> None:
         """Begin a graceful shutdown, as SIGTERM does."""
-        self.uvicorn.handle_exit(signal.SIGTERM, None)
+        self.uvicorn.stop()
 
     def join(self) -> None:
         """Wait for the server to exit."""

@@ -11,6 +11,7 @@ import time
 import pytest
 
 from shampoo_queue.worker import Job, Worker, shutdown
+from tests.support.cli import signal_until_exit
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate
 from tests.worker.helpers import POOLS, TIMEOUT, Harness, make_worker
@@ -110,10 +111,7 @@ def test_second_sigint_defers_the_jobs_of_every_pool(harness: Harness, gate: Gat
     with harness.spawn("--grace", "600") as process:
         gate.await_arrival(3)
         harness.await_idle()
-        process.send_signal(signal.SIGINT)
-        # Pending signals coalesce, so wait until the first one has cancelled the long poll.
-        wait_until(lambda: b"blocked_clients:0" in harness.queue.command("INFO", "clients").split(), "it is draining")
-        process.send_signal(signal.SIGINT)
+        signal_until_exit(process, signal.SIGINT)
         assert process.wait(TIMEOUT) == 130
     assert {(harness.job(job_id).state, harness.last_reason(job_id)) for job_id in jobs} == {("queued", "drained")}
 

@@ -19,10 +19,10 @@ from multiprocessing.connection import Connection, wait
 from typing import Any
 
 from shampoo_queue.clock import now
+from shampoo_queue.signals import install_signal_handlers
 from shampoo_queue.worker.job import DetachedLink, Job, Lost
 from shampoo_queue.worker.pools import exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
-from shampoo_queue.worker.shutdown import install_signal_handlers
 
 POLL_SECONDS = 0.2
 
@@ -47,7 +47,7 @@ def run_child(pipe: Connection[Any, Any], module: str, qualname: str, expires_at
     """Run jobs until the pipe closes. ``expires_at`` is the lease's end in shared memory, or infinity while idle."""
     # A separate session keeps Ctrl-C away from handlers, and lets one signal kill all of their subprocesses.
     os.setsid()
-    install_signal_handlers((signal.SIGINT, signal.SIGTERM), lambda _signum: None)
+    install_signal_handlers(lambda _signum: None)
     threading.Thread(target=_watch_parent, args=(os.getppid(), expires_at), daemon=True).start()
     try:
         function: Any = import_module(module)

@@ -1,0 +1,130 @@
+"""`--processes`: run a command line several times, and restart the processes that die.
+
+Each child sends its `Stats` through a pipe, or None if a restart would not help. It stops when the pipe breaks, so
+it does not outlive a supervisor that was killed.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from dataclasses import replace
+from multiprocessing import Pipe
+from multiprocessing.connection import Connection
+
+from shampoo_queue import systemd
+from shampoo_queue.clock import now
+from shampoo_queue.signals import STOP_SIGNALS, stop_on_signals
+from shampoo_queue.worker import Stats, Worker
+from shampoo_queue.worker.dispatcher import HUNG_SECONDS
+from shampoo_queue.worker.telemetry import lifecycle_log
+
+PIPE_VARIABLE = "_SHAMPOO_SUPERVISOR_FD"
+POLL_SECONDS = 0.1
+REPORT_SECONDS = 0.5
+RESTART_SECONDS = (0.5, 1, 2, 4, 8, 16, 30)
+STABLE_SECONDS = 60.0  # a process that ran this long resets the backoff
+MAX_BURST_RESTARTS = 5
+
+
+def open_supervisor_pipe() -> Connection[Stats | None, None] | None:
+    """Return the pipe to this process's supervisor, if it has one, and hide it from subprocesses."""
+    if not (descriptor := os.environ.pop(PIPE_VARIABLE, "")):
+        return None
+    os.set_inheritable(int(descriptor), False)
+    return Connection(int(descriptor), readable=False)
+
+
+def report_stats(pipe: Connection[Stats | None, None], worker: Worker) -> None:
+    """Send statistics until the supervisor is gone, then stop the worker."""
+    with suppress(OSError):
+        while True:
+            pipe.send(worker.stats())
+            time.sleep(REPORT_SECONDS)
+    worker.stop()
+
+
+class _Child:
+    def __init__(self, arguments: list[str], restarts: int = 0) -> None:
+        self.restarts, self.restartable = restarts, True
+        self.stats = Stats()
+        self.started_at = self._reported_at = now()
+        self._pipe, writer = Pipe(duplex=False)
+        with writer:
+            env = os.environ | {PIPE_VARIABLE: str(writer.fileno()), "NOTIFY_SOCKET": ""}
+            command = [sys.executable, "-P", "-m", "shampoo_queue.cli", *arguments]
+            self.process = subprocess.Popen(command, env=env, pass_fds=[writer.fileno()])
+
+    def poll(self) -> int | None:
+        """Read the pending reports, and return the exit code if the process has ended."""
+        code = self.process.poll()
+        with suppress(EOFError, OSError):
+            while self._pipe.poll():
+                if stats := self._pipe.recv():
+                    self.stats, self._reported_at = stats, now()
+                else:
+                    self.restartable = False
+        if code is not None:
+            self.stats = Stats()
+            self._pipe.close()
+        elif now() - self._reported_at > HUNG_SECONDS:
+            self.stats = replace(self.stats, responsive=False)
+        return code
+
+
+class Supervisor:
+    """Keeps ``count`` copies of a `shampoo` command running; with ``burst``, until each has succeeded."""
+
+    def __init__(self, arguments: list[str], count: int, burst: bool) -> None:
+        self._arguments, self._count, self._burst = arguments, count, burst
+        self._children: list[_Child] = []
+        self._restart_at: dict[_Child, float] = {}
+
+    def stats(self) -> list[Stats]:
+        """Return the latest statistics of each process."""
+        return [child.stats for child in self._children]
+
+    def run(self) -> int:
+        """Supervise until a stop signal, a permanent failure or the end of the burst. Returns the exit status."""
+        with stop_on_signals(lambda _force: None, exiting=True) as request:
+            self._children = [_Child(self._arguments) for _ in range(self._count)]
+            while request.received_at is None and self._restart_exited():
+                if any(stats.state == "working" for stats in self.stats()):
+                    systemd.notify("READY=1")
+                if all(stats.responsive for stats in self.stats()):
+                    systemd.notify("WATCHDOG=1")
+                time.sleep(POLL_SECONDS)
+            systemd.notify("STOPPING=1")
+            self._terminate()
+            while None in (codes := [child.poll() for child in self._children if child not in self._restart_at]):
+                if request.exit_status:  # repeated, because a child may take one signal for a duplicate
+                    self._terminate()
+                time.sleep(POLL_SECONDS)
+        # A stop signal kills only a child that is still starting, which is no failure.
+        failures = [max(code, 1) for code in codes if code and -code not in STOP_SIGNALS]
+        return request.exit_status or max(failures, default=0)
+
+    def _terminate(self) -> None:
+        for child in self._children:
+            child.process.terminate()
+
+    def _restart_exited(self) -> bool:
+        """Replace exited processes after a delay, and return whether to keep supervising."""
+        for index, child in enumerate(self._children):
+            if (code := child.poll()) is None or (self._burst and code == 0):
+                continue
+            if child not in self._restart_at:
+                if now() - child.started_at > STABLE_SECONDS:
+                    child.restarts = 0
+                if not child.restartable or (self._burst and child.restarts >= MAX_BURST_RESTARTS):
+                    return False
+                delay = RESTART_SECONDS[min(child.restarts, len(RESTART_SECONDS) - 1)]
+                lifecycle_log.warning("process %d exited with %d; restarting in %g s", child.process.pid, code, delay)
+                self._restart_at[child] = now() + delay
+            elif now() >= self._restart_at[child]:
+                del self._restart_at[child]
+                self._children[index] = _Child(self._arguments, child.restarts + 1)
+        return not self._burst or any(child.process.returncode != 0 for child in self._children)

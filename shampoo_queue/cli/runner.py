@@ -1,0 +1,213 @@
+"""Run `shampoo work` or `shampoo pump`: their shared options, signals, health port, exit status and live view."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+import click
+from rich.console import Group, RenderableType
+from rich.live import Live
+from rich.text import Text
+
+from shampoo_queue import Shampoo
+from shampoo_queue.cli import render, streams
+from shampoo_queue.cli.logs import LogHandler, log_options, service_logging
+from shampoo_queue.cli.options import caller_options, current, require_extra
+from shampoo_queue.cli.output import ExitStatus, exit_now, is_interactive
+from shampoo_queue.cli.processes import Supervisor, open_supervisor_pipe, report_stats
+from shampoo_queue.client.maintenance import maintenance_thread
+from shampoo_queue.contract import safe_name
+from shampoo_queue.contract.errors import ConfigurationError, Unauthenticated
+from shampoo_queue.signals import stop_on_signals
+from shampoo_queue.worker import RunningJob, Stats, Worker, WorkerFailed
+from shampoo_queue.worker.telemetry import enable_loggers, lifecycle_log, log
+
+THREAD_JOIN_SECONDS = 2.0
+THROUGHPUT_WINDOW_SECONDS = 10.0
+BAR_WIDTH = 20
+
+EPILOG = """\b
+Exit status:
+  0      clean shutdown, or --burst ran out of work
+  1      handlers were stuck, a result was not recorded, or the principal was rejected
+  2      usage or configuration error
+  3      queue unavailable at start-up
+  128+N  shutdown forced by a second signal N: 130 for Ctrl-C, 143 for SIGTERM
+
+See 'shampoo --help' for global options."""
+
+# Returns a worker, and a function like `Worker.run` that runs it.
+Loader = Callable[[], tuple[Worker, Callable[..., Stats]]]
+
+
+def worker_options() -> list[click.Parameter]:
+    """Build the options for a `Runner`."""
+    return [
+        *caller_options(),
+        click.Option(["--burst"], is_flag=True, help="Exit when no claimable jobs remain."),
+        click.Option(["--no-maintenance"], is_flag=True, help="Do not prune the profile in the background."),
+        click.Option(["--grace"], type=click.FloatRange(min=0), metavar="SECONDS", help="Shutdown grace period."),
+        click.Option(["--processes"], type=click.IntRange(min=1), help="Run and supervise this many processes."),
+        click.Option(["--health-port"], type=click.IntRange(0, 65535), help="Serve /livez, /readyz and /metrics."),
+        click.Option(["--health-host"], default="127.0.0.1", show_default=True, help="Address for --health-port."),
+        *log_options(),
+    ]
+
+
+@dataclass
+class Runner:
+    """Runs a worker as a service, according to the values of `worker_options`."""
+
+    title: str
+    burst: bool
+    no_maintenance: bool
+    grace: float | None
+    processes: int | None
+    health_port: int | None
+    health_host: str
+    log_level: str | None
+    log_format: str
+
+    def run(self, load: Loader) -> int:
+        """Run until stopped and return the exit status. A supervisor leaves it to its children to call ``load``."""
+        caller, pipe = safe_name(current().require_caller()), open_supervisor_pipe()
+        with service_logging(self.log_level, self.log_format) as handler, ExitStack() as stack:
+            if self.processes and not pipe:
+                return self._supervise(self.processes, handler, stack)
+            try:
+                existing_threads = set(threading.enumerate())
+                worker, run = load()
+                live_view = is_interactive() and self.log_format == "text" and not pipe
+                self._configure_logging(handler, logging.WARNING if live_view else logging.INFO)
+                queue = stack.enter_context(current().connect(defer_durability_errors=False))
+                if pipe:
+                    threading.Thread(target=report_stats, args=(pipe, worker), daemon=True).start()
+                else:
+                    self._serve_health(queue, lambda: [worker.stats()], stack)
+                if live_view:
+                    stack.enter_context(WorkerView(worker.stats, self.title).show(handler))
+                status = self._work(queue, worker, run, stack)
+            except (ConfigurationError, Unauthenticated) as error:
+                if isinstance(error, Unauthenticated):  # this reveals nothing to a user with Redis access
+                    error.message += f": principal {caller} is unknown or disabled; see 'shampoo principal list'"
+                if pipe:
+                    pipe.send(None)
+                raise
+            stack.close()
+            if worker.stats().abandoned or not _join_new_threads(existing_threads):
+                log.warning("handlers or their threads are still running; exiting without them")
+                exit_now(status or ExitStatus.FAILED)
+            return status
+
+    def _work(self, queue: Shampoo, worker: Worker, run: Callable[..., Stats], stack: ExitStack) -> int:
+        caller, holder = current().require_caller(), current().holder
+        if holder and self.processes:
+            holder += f"+{os.getpid()}"
+        if not self.no_maintenance:
+            stack.enter_context(maintenance_thread(queue))
+        with stop_on_signals(lambda force: worker.stop(now=force), exiting=True) as request:
+            try:
+                stats = run(queue, caller, holder=holder, burst=self.burst, grace_seconds=self.grace, signals=False)
+            except WorkerFailed as error:
+                log.critical("%s", error)
+                return ExitStatus.FAILED
+        return request.exit_status or (ExitStatus.FAILED if stats.unsent else ExitStatus.OK)
+
+    def _supervise(self, count: int, handler: LogHandler, stack: ExitStack) -> int:
+        self._configure_logging(handler, logging.INFO)
+        # Connecting first also ties an embedded server to this process, so that it survives any child.
+        queue = stack.enter_context(current().connect(defer_durability_errors=False))
+        if queue.in_memory:
+            raise ConfigurationError("processes cannot share an in-memory queue: use a server or omit --processes")
+        supervisor = Supervisor(current().argv, count, self.burst)
+        self._serve_health(queue, supervisor.stats, stack)
+        return supervisor.run()
+
+    def _configure_logging(self, handler: LogHandler, default_level: int) -> None:
+        """Apply the options on top of whatever the application configured while it was imported."""
+        enable_loggers()
+        logger, level = logging.getLogger("shampoo_queue"), (self.log_level or "").upper()
+        if level or not (logger.level or logger.hasHandlers()):
+            logger.setLevel(level or default_level)
+        lifecycle_log.setLevel(level or logging.INFO)
+        if self.log_format == "json":
+            handler.replace_console_handlers()
+
+    def _serve_health(self, queue: Shampoo, stats: Callable[[], list[Stats]], stack: ExitStack) -> None:
+        if self.health_port is not None:
+            require_extra("metrics", "prometheus_client")
+            from shampoo_queue.worker.health import HealthServer
+
+            server = HealthServer(self.health_host, self.health_port, queue.client(current().require_caller()), stats)
+            stack.enter_context(server.running())
+            lifecycle_log.info("serving health and metrics on %s port %d", *server.server_address[:2])
+
+
+def _join_new_threads(existing: set[threading.Thread]) -> bool:
+    """Wait briefly for new non-daemon threads, and return whether they all finished."""
+    deadline = time.monotonic() + THREAD_JOIN_SECONDS
+    threads = [thread for thread in threading.enumerate() if not thread.daemon and thread not in existing]
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
+    return not any(thread.is_alive() for thread in threads)
+
+
+class WorkerView:
+    """Shows a worker's throughput, slot usage and longest-running jobs."""
+
+    def __init__(self, stats: Callable[[], Stats], title: str, clock: Callable[[], float] = time.monotonic) -> None:
+        self._stats = stats
+        self._title = streams.escape(title)
+        self._clock = clock
+        self._samples: deque[tuple[float, int]] = deque()
+
+    def show(self, handler: LogHandler) -> Live:
+        """Return the live display, and print the handler's lines above it."""
+        console = render.make_console()
+        handler.write = lambda *lines: console.print(*map(streams.escape, lines), sep="\n")
+        return Live(console=console, get_renderable=self.render, redirect_stdout=False, redirect_stderr=False)
+
+    def render(self) -> RenderableType:
+        """Draw the current state."""
+        stats = self._stats()
+        header = Text.assemble((self._title, "bold"), f"  {stats.state}  {self.throughput(stats.ended):.1f} jobs/s")
+        for name, color in (("completed", "green"), ("released", "yellow"), ("failed", "red"), ("lost", "red")):
+            count = getattr(stats, name)
+            header.append(f"  {count:,} {name}", style=color if count else "dim")
+        parts: list[RenderableType] = [header]
+        for kind, slots in sorted(stats.slots.items()):
+            busy = sum(job.kind == kind for job in stats.running)
+            bar = render.bar(busy / slots, BAR_WIDTH, "cyan")
+            bar.append("." * (BAR_WIDTH - len(bar)), style="dim")
+            parts.append(Text.assemble(f"  {streams.escape(kind):<16.16} ", bar, f" {busy}/{slots}"))
+        if stats.running:
+            parts.append(_running_table(stats.running))
+        return Group(*parts)
+
+    def throughput(self, finished: int) -> float:
+        """Record the total of finished jobs, and return the recent rate in jobs per second."""
+        now = self._clock()
+        self._samples.append((now, finished))
+        while len(self._samples) > 2 and now - self._samples[0][0] > THROUGHPUT_WINDOW_SECONDS:
+            self._samples.popleft()
+        since, finished_then = self._samples[0]
+        return (finished - finished_then) / (now - since) if now > since else 0.0
+
+
+def _running_table(jobs: tuple[RunningJob, ...]) -> RenderableType:
+    rows = []
+    for job in sorted(jobs, key=lambda job: -job.seconds)[: render.MAX_ROWS]:
+        lease_age = f"{max(0.0, job.lease_seconds - job.lease_seconds_left):.0f} of {job.lease_seconds} s"
+        rows.append((job.job_id[:13], job.kind, job.attempt, f"{job.seconds:.1f} s", lease_age))
+    numeric = ("attempt", "elapsed", "lease age")
+    table = render.table(("job", "kind", *numeric), rows, numeric=numeric, flexible={"kind"})
+    if len(jobs) > len(rows):
+        table.caption = f"and {len(jobs) - len(rows)} more"
+    return table

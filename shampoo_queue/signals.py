@@ -1,0 +1,98 @@
+"""Stop signals, handled the same way by workers, pumps and servers."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from types import FrameType
+from typing import Any
+
+from shampoo_queue.clock import now
+
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+# One request often arrives twice: sent to the whole process group, and forwarded by a wrapper.
+DUPLICATE_SECONDS = 1.0
+
+
+@dataclass
+class StopRequest:
+    """When the first stop signal arrived, and 128 plus the number of the signal that forced the stop, or 0."""
+
+    received_at: float | None = None
+    exit_status: int = 0
+
+
+def install_signal_handlers(callback: Callable[[int], None]) -> dict[signal.Signals, Any]:
+    """Handle and unblock the stop signals, and return the previous handlers. Forks get the default action."""
+    pid = os.getpid()
+
+    def handle(signum: int, _frame: FrameType | None) -> None:
+        if os.getpid() == pid:
+            callback(signum)
+        else:
+            signal.signal(signum, signal.SIG_DFL)
+            os.kill(os.getpid(), signum)
+
+    previous = {
+        signum: signal.signal(signum, handle) or signal.SIG_DFL
+        for signum in STOP_SIGNALS
+        # nohup ignores SIGHUP on purpose, as a shell does SIGINT for a background job.
+        if signum == signal.SIGTERM or signal.getsignal(signum) != signal.SIG_IGN
+    }
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+    return previous
+
+
+@contextmanager
+def stop_on_signals(
+    stop: Callable[[bool], None], *, enabled: bool = True, exiting: bool = False
+) -> Iterator[StopRequest]:
+    """In the main thread, call ``stop(False)`` on the first stop signal and ``stop(True)`` on later requests.
+
+    A duplicate must not kill the process while it cleans up after the block. The previous handlers are therefore
+    restored only once `DUPLICATE_SECONDS` have passed. A process that is ``exiting`` ignores further signals instead.
+    """
+    request = StopRequest()
+
+    def on_signal(signum: int) -> None:
+        if request.received_at is None:
+            request.received_at = now()
+            stop(False)
+        elif now() - request.received_at >= DUPLICATE_SECONDS:
+            request.exit_status = 128 + signum
+            stop(True)
+
+    in_main_thread = threading.current_thread() is threading.main_thread()
+    previous = install_signal_handlers(on_signal) if enabled and in_main_thread else {}
+    try:
+        yield request
+    finally:
+        if request.received_at is not None:
+            if exiting:
+                previous = dict.fromkeys(previous, signal.SIG_IGN)
+            else:
+                time.sleep(max(0.0, request.received_at + DUPLICATE_SECONDS - now()))
+        for signum, handler in previous.items():
+            signal.signal(signum, handler)
+
+
+def fork_init() -> None:
+    """Return in a child process, while this one forwards signals, reaps orphans and exits with the child's status.
+
+    This is for PID 1, which inherits every orphan of a container and gets no default action for signals.
+    """
+    watched = {*STOP_SIGNALS, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGCHLD}
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, watched)
+    child = os.fork()
+    while child:
+        if (signum := signal.sigwait(watched)) != signal.SIGCHLD:
+            os.kill(child, signum)
+        while exited := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG):
+            if exited.si_pid == child:
+                os._exit(exited.si_status if exited.si_code == os.CLD_EXITED else 128 + exited.si_status)
+    signal.pthread_sigmask(signal.SIG_SETMASK, mask)

@@ -1,0 +1,101 @@
+"""The health port of workers and pumps: ``/livez``, ``/readyz`` and ``/metrics``."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler
+from math import inf
+from socketserver import ThreadingTCPServer
+
+from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from shampoo_queue.client import Client
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError
+from shampoo_queue.worker.telemetry import Stats
+
+PROBE_SECONDS = 1.0
+STALE_SECONDS = 3.0
+
+
+class HealthServer(ThreadingTCPServer):
+    """Reports on the processes whose statistics ``stats`` returns. Raises `ConfigurationError` if it cannot bind."""
+
+    allow_reuse_address = daemon_threads = True
+
+    def __init__(self, host: str, port: int, client: Client, stats: Callable[[], list[Stats]]) -> None:
+        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self.stats = stats
+        self.reached_at = -inf
+        self._client = client
+        self._closed = threading.Event()
+        try:
+            super().__init__((host, port), _RequestHandler)
+        except OSError as error:
+            raise ConfigurationError(f"cannot listen on health port {port}: {error.strerror}") from None
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Serve in the background for the duration of the block."""
+        for target in (self._probe, self.serve_forever):
+            threading.Thread(target=target, name="shampoo-health", daemon=True).start()
+        try:
+            yield
+        finally:
+            self._closed.set()
+            self.shutdown()
+            self.server_close()
+
+    def _probe(self) -> None:
+        """Keep calling the queue, because a worker with long jobs may not notice an outage for minutes."""
+        while not self._closed.is_set():
+            with suppress(CallError, EngineError):
+                self._client.grants()
+                self.reached_at = now()
+            self._closed.wait(PROBE_SECONDS)
+
+    def collect(self) -> list[Metric]:
+        """Return the current metrics."""
+        attempts = CounterMetricFamily("shampoo_worker_attempts", "Finished attempts.", labels=["process", "outcome"])
+        running = GaugeMetricFamily("shampoo_worker_running_jobs", "Jobs in progress.", labels=["process", "kind"])
+        slots = GaugeMetricFamily("shampoo_worker_slots", "Concurrency limit.", labels=["process", "kind"])
+        for index, stats in enumerate(self.stats()):
+            for outcome in ("completed", "failed", "released", "lost"):
+                attempts.add_metric([str(index), outcome], getattr(stats, outcome))
+            for kind, limit in stats.slots.items():
+                running.add_metric([str(index), kind], sum(job.kind == kind for job in stats.running))
+                slots.add_metric([str(index), kind], limit)
+        return [attempts, running, slots]
+
+    def handle_error(self, *_: object) -> None:
+        """Print no traceback when a client disconnects early."""
+
+
+class _RequestHandler(BaseHTTPRequestHandler):
+    server: HealthServer
+    timeout = 10
+
+    def do_GET(self) -> None:
+        path, processes = self.path.partition("?")[0], self.server.stats()
+        reachable = now() - self.server.reached_at < STALE_SECONDS
+        checks = {
+            "/livez": all(stats.responsive for stats in processes),
+            "/readyz": reachable and any(stats.state == "working" for stats in processes),
+        }
+        if path == "/metrics":
+            status, body = 200, generate_latest(self.server)
+        elif path in checks:
+            status, body = (200, b"ok\n") if checks[path] else (503, b"failing\n")
+        else:
+            status, body = 404, b"use /livez, /readyz or /metrics\n"
+        self.send_response(status)
+        self.send_header("Content-Type", CONTENT_TYPE_LATEST)
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_: object) -> None:
+        """Keep probes out of the log."""
