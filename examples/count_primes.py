@@ -49,8 +49,8 @@ def main(arguments: list[str]) -> int:
             if isinstance(result, ToolError):
                 raise result
             job = conductor.wait(result.job_id, timeout=300)
-            if job.state == "failed":
-                print(f"job {job.job_id} failed: {job.reason}", file=sys.stderr)
+            if job.status != "completed":
+                print(f"job {job.job_id} {job.status}: {job.reason}", file=sys.stderr)
                 return 1
             total += int(job.result_ref)
     print(f"{total:,} primes below {below:,}, counted in {len(chunks)} jobs")

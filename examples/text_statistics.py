@@ -42,8 +42,8 @@ def main(paths: list[str]) -> int:
             if isinstance(created, ToolError):
                 raise created
             job = conductor.wait(created.job_id, timeout=60)
-            print(f"{path}: {job.result_ref if job.state == 'completed' else job.reason}")
-            failed += job.state == "failed"
+            print(f"{path}: {job.result_ref if job.state == 'completed' else job.reason or job.status}")
+            failed += job.status != "completed"
     return 1 if failed else 0
 
 
