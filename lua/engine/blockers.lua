@@ -69,7 +69,10 @@ function Blockers.job(ctx, job)
   if call('TYPE', ctx.prefix .. 'payload:' .. job.id).ok ~= 'string' then return 'damaged' end
   local queue = Queues.get(ctx, job.project, job.kind)
   if not is_indexed(ctx, queue, job) then return 'unindexed' end
-  if job.group then return group_full(ctx, queue, job) end
+  if not job.group then return end
+  local delay_end = Groups.delayed_until(ctx, job.project, job.group)
+  if delay_end and delay_end > ctx.now then return 'group_delayed', delay_end end
+  return group_full(ctx, queue, job)
 end
 
 -- Returns a list of the pauses and drains that apply to the caller and, if given, to a queue; the broadest first.

@@ -55,8 +55,11 @@ function Checks.profile(ctx)
   expect(ctx, HASH, key, 'quotas', quotas and '1')
   expect(ctx, HASH, key, 'controls', (profile.paused or drained or limited or quotas) and '1')
   if exists(ctx.history_key) and not profile.schema then expect(ctx, HASH, key, 'schema', Limits.schema) end
-  local due = exists(ctx.prefix .. 'unblocking') and 0 or first_score(ctx.prefix .. 'timers')
-  if due then Findings.expect_bound(ctx, HASH, key, 'next_due', math.max(due, ctx.now)) end
+  local due = exists(ctx.prefix .. 'unblocking') and 0 or math.huge
+  for _, index in ipairs({ 'timers', 'group_delays' }) do
+    due = math.min(due, first_score(ctx.prefix .. index) or due)
+  end
+  if due < math.huge then Findings.expect_bound(ctx, HASH, key, 'next_due', math.max(due, ctx.now)) end
 end
 
 -- A repair gives each project a position of its own, because a claim's cursor would skip projects that share one.
@@ -112,7 +115,8 @@ local function end_quarantine(ctx, job_id)
   if problem then return end
   expect(ctx, ZSET, ctx.prefix .. 'damaged', job_id, false)
   if ctx.repair and job and job.group and job.position then
-    Groups.push(ctx, Queues.get(ctx, job.project, job.kind), job.group, job_id, tonumber(job.priority or 0))
+    local score = Queues.next_score(ctx, tonumber(job.priority or 0))
+    Groups.push(ctx, Queues.get(ctx, job.project, job.kind), job.group, job_id, score)
   end
 end
 

@@ -40,10 +40,16 @@ function Index.set_timer(ctx, queue, at, at_text)
   if at < ctx.next_due then Index.set_next_due(ctx, at) end
 end
 
-local function read_priority(job) return job.priority or tonumber(call('HGET', job.key, 'priority')) end
+-- Holds back a job's whole group until engine.timers ends the delay.
+function Index.delay_group(ctx, job, delay_ms)
+  local ends_at = ctx.now + delay_ms
+  Groups.delay(ctx, job.project, job.group, ends_at)
+  if ends_at < ctx.next_due then Index.set_next_due(ctx, ends_at) end
+end
 
 -- Indexes an unfinished job that has no live lease. It is not claimable before `due_at`, if that is given.
-function Index.add(ctx, queue, job, due_at)
+-- It goes to the back of its priority, unless it has a group and a `score`.
+function Index.add(ctx, queue, job, due_at, score)
   if not Index.has_attempts_left(job.attempts, job.max_attempts) then
     call('ZADD', Queues.key(ctx, 'exhausted', queue), job.lease_until or ctx.now_text, job.id)
   elseif due_at and due_at > ctx.now then
@@ -53,24 +59,27 @@ function Index.add(ctx, queue, job, due_at)
     Index.set_timer(ctx, queue, due_at, due_text)
     Queues.register(ctx, queue)
   elseif job.group then
-    Groups.push(ctx, queue, job.group, job.id, read_priority(job))
+    Groups.push(ctx, queue, job.group, job.id, score or Queues.next_score(ctx, job.priority))
   else
-    Queues.push(queue, job.id, Queues.next_score(ctx, read_priority(job)))
+    Queues.push(queue, job.id, Queues.next_score(ctx, job.priority))
   end
 end
 
--- Removes a job from its lease index, buffered until `flush`, and frees its group slot.
-local function remove_lease(ctx, queue, job)
+-- Removes a job from its lease index and frees its group slot, both buffered until `flush`.
+local function remove_lease(queue, job)
   local index = Index.for_lease(job.attempts, job.max_attempts)
   local ended = queue[index]
   if ended then ended[#ended + 1] = job.id else queue[index] = { job.id } end
-  if job.group and Groups.free_slot(ctx, queue.project, job.group, job.id) then Index.set_next_due(ctx, 0) end
+  if not job.group then return end
+  local groups = queue.ended_by_group or {}
+  queue.ended_by_group, groups[job.group] = groups, groups[job.group] or {}
+  table.insert(groups[job.group], job.id)
 end
 
 -- Removes an unfinished job from its indexes.
 function Index.remove(ctx, queue, job)
-  if job.state == 'claimed' and job.lease_until then return remove_lease(ctx, queue, job) end
-  if job.group then Groups.remove(ctx, queue, job.group, job.id) else Queues.remove(ctx, queue, job.id) end
+  if job.state == 'claimed' and job.lease_until then return remove_lease(queue, job) end
+  if job.group then Groups.remove(ctx, queue, job.group, { job.id }) else Queues.remove(ctx, queue, job.id) end
   for _, index in ipairs({ 'delayed', 'expired', 'exhausted' }) do
     call('ZREM', Queues.key(ctx, index, queue), job.id)
   end
@@ -98,12 +107,22 @@ local function flush_ended_leases(ctx, queue, index)
   if ctx.controls then Controls.recount(ctx, queue) end
 end
 
+local function flush_group_slots(ctx, queue)
+  local groups = queue.ended_by_group
+  queue.ended_by_group = nil
+  for group, job_ids in pairs(groups) do
+    if Groups.free_slots(ctx, queue.project, group, job_ids) then Index.set_next_due(ctx, 0) end
+  end
+end
+
 local function flush_queue(ctx, queue)
   if queue.jobs or queue.finished then Counters.flush(ctx, queue) end
   if queue.pushed then Queues.flush(ctx, queue) end
   if queue.leases then flush_ended_leases(ctx, queue, 'leases') end
   if queue.last_leases then flush_ended_leases(ctx, queue, 'last_leases') end
+  if queue.ended_by_group then flush_group_slots(ctx, queue) end
 end
+Index.flush_queue = flush_queue
 
 -- Writes the buffered changes, with one command per index.
 function Index.flush(ctx)

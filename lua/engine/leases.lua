@@ -6,12 +6,17 @@ local Events = require('lib.events')
 local Groups = require('engine.groups')
 local Index = require('engine.index')
 local Limits = require('limits')
+local Memo = require('lib.memo')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
 local int, TEXT = Codec.int, Codec.TEXT
 local byte, call, try_call, type, unpack = string.byte, redis.call, redis.pcall, type, unpack
 local MARKER_BYTE = byte(Groups.MARKER)
 local LARGE_BATCH, LONG_MEMBER = 24, string.rep('-', 65) -- over the default of zset-max-listpack-value
+local MAX_MERGED_GROUPS = 8
+local ENCODED = Memo.new(function(name)
+  return (name:gsub('[%% ,\n]', function(character) return ('%%%02X'):format(byte(character)) end))
+end)
 local Leases = {}
 
 local function is_count(text) return not text or #text < 16 and text:find('^%d+$') end
@@ -23,18 +28,17 @@ local function checked(reply)
   return reply
 end
 
-local function add_to_batch(batch, job_id, fence, attempts, lease_until, max_attempts, kind, payload)
-  local size = #batch.claims + 1
-  batch.claims[size] = job_id .. ' ' .. fence .. ' ' .. attempts .. ' ' .. lease_until
-  if max_attempts and is_count(max_attempts) then batch.claims[size] = batch.claims[size] .. ' ' .. max_attempts end
-  batch.contents[2 * size - 1], batch.contents[2 * size] = kind, payload
-  batch.bytes = batch.bytes + #payload
+local function encode_options(max_attempts, group, group_limit)
+  local text = ' ' .. (is_count(max_attempts) and max_attempts or TEXT[Limits.attempts])
+  return group and text .. ' ' .. int(group_limit or 1) .. ' ' .. ENCODED[group] or text
 end
 
-local function add_group_to_batch(ctx, batch, job_id, group)
-  local max_attempts, limit = unpack(call('HMGET', ctx.prefix .. 'job:' .. job_id, 'max_attempts', 'group_limit'))
-  batch.claims[#batch.claims] = batch.claims[#batch.claims] .. (max_attempts and ' ' or ' ' .. Limits.attempts .. ' ')
-    .. int(tonumber(limit) or 1) .. ' ' .. group:gsub('[%% ,]', { ['%'] = '%25', [' '] = '%20', [','] = '%2C' })
+local function add_to_batch(batch, queue, job_id, fence, attempts, lease_until, options, payload)
+  local size = #batch.claims + 1
+  batch.claims[size] =
+    job_id .. ' ' .. fence .. ' ' .. attempts .. ' ' .. lease_until .. ' ' .. ENCODED[queue.project] .. options
+  batch.contents[2 * size - 1], batch.contents[2 * size] = queue.kind, payload
+  batch.bytes = batch.bytes + #payload
 end
 
 -- Records the takeover of an expired lease, and returns the number of the claim's event.
@@ -49,12 +53,12 @@ end
 local function restore_lease(ctx, queue, job)
   call('ZADD', Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue), job.lease_until, job.id)
   Index.set_timer(ctx, queue, tonumber(job.lease_until), job.lease_until)
-  if job.group then Groups.take_slot(ctx, queue.project, job.group, job.id) end
+  if job.group then Groups.take_slots(ctx, queue.project, job.group, { job.id }) end
   Controls.recount(ctx, queue)
 end
 
 -- Claims one job. Returns the index for its lease, or nil if the job is corrupt or should not have been in the queue.
-local function lease(ctx, batch, queue, job_id)
+local function lease(ctx, batch, queue, job_id, group, group_limit)
   local key = ctx.prefix .. 'job:' .. job_id
   local state, prev, attempts, max_attempts =
     unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'max_attempts')))
@@ -79,21 +83,57 @@ local function lease(ctx, batch, queue, job_id)
     or Events.append(ctx, 'job.claimed', job_id, queue.project, prev, claim)
   call('HSET', key, 'state', 'claimed', 'last_event', event, 'owner', ctx.actor, 'fence', fence,
     'lease_until', batch.lease_until_text, 'attempts', attempts, 'holder', ctx.holder, 'changed_at', ctx.now_text)
-  add_to_batch(batch, job_id, fence, attempts, batch.lease_until_text, max_attempts, queue.kind, payload)
+  local options = (max_attempts or group) and encode_options(max_attempts, group, group_limit) or ''
+  add_to_batch(batch, queue, job_id, fence, attempts, batch.lease_until_text, options, payload)
   if queue.wakeups > 0 then queue.wakeups = queue.wakeups - 1 end
   return Index.for_lease(attempts, max_attempts)
 end
 
-local function lease_from_group(ctx, batch, queue, group)
-  local job_id, _, has_slot = Groups.head(ctx, queue, group)
-  if not has_slot then return Groups.update_marker(ctx, queue, group) end
-  local index = lease(ctx, batch, queue, job_id)
-  if index then
-    call('ZADD', Queues.key(ctx, index, queue), batch.lease_until_text, job_id)
-    Groups.take_slot(ctx, queue.project, group, job_id)
-    add_group_to_batch(ctx, batch, job_id, group)
+-- Moves on to a group's next job. Its score is infinite if there is none, or no slot for it.
+local function advance(ctx, group)
+  local job_id, score, limit = Groups.peek(ctx, group.key, #group.taken)
+  local has_slot = job_id and group.used + #group.taken < limit
+  group.job_id, group.limit, group.score = job_id, limit, has_slot and tonumber(score) or math.huge
+end
+
+-- Returns the groups whose markers lead the entries, and the score of the entry that follows them.
+local function open_groups(ctx, queue, entries, count)
+  local groups = {}
+  for n, entry in ipairs(entries) do
+    if n > math.min(count, MAX_MERGED_GROUPS) or byte(entry) ~= MARKER_BYTE then
+      return groups, call('ZSCORE', Queues.key(ctx, 'ready', queue), entry)
+    end
+    local name = entry:sub(2)
+    groups[n] = {
+      name = name, key = Groups.queue_key(ctx, queue, name), used = Groups.used_slots(ctx, queue.project, name),
+      taken = {},
+    }
+    advance(ctx, groups[n])
   end
-  Groups.remove(ctx, queue, group, job_id)
+  return groups
+end
+
+-- Leases the jobs of the leading groups in order, and then updates each group's indexes once.
+local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
+  local groups, next_score = open_groups(ctx, queue, entries, count)
+  local bound, skipped = tonumber(next_score or max_score) or 2 ^ 53, nil
+  for _ = 1, count do
+    local first = groups[1]
+    for _, group in ipairs(groups) do first = group.score < first.score and group or first end
+    if first.score > bound or batch.bytes >= Limits.batch_bytes then break end
+    local index = lease(ctx, batch, queue, first.job_id, first.name, first.limit)
+    skipped = not index and first
+    if skipped then break end
+    call('ZADD', Queues.key(ctx, index, queue), batch.lease_until_text, first.job_id)
+    table.insert(first.taken, first.job_id)
+    advance(ctx, first)
+  end
+  for _, group in ipairs(groups) do
+    if group.taken[1] then Groups.take_slots(ctx, queue.project, group.name, group.taken) end
+    if group == skipped then table.insert(group.taken, group.job_id) end
+    Groups.remove(ctx, queue, group.name, group.taken)
+  end
+  batch.steps = batch.steps - #groups
 end
 
 -- Redis stores a small sorted set as a list, which a large batch takes quadratic time to fill and to empty.
@@ -128,11 +168,11 @@ end
 function Leases.take(ctx, batch, queue, count, max_score)
   local key, size_before, empty = Queues.key(ctx, 'ready', queue), #batch.claims, false
   -- Reading one entry too many shows whether the queue becomes empty.
-  local entries = max_score and call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', '0', TEXT[count])
+  local entries = max_score and call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', '0', TEXT[count + 1])
     or call('ZRANGE', key, '0', TEXT[count])
   local used = lease_entries(ctx, batch, queue, entries, count)
   if used == 0 and entries[1] and byte(entries[1]) == MARKER_BYTE then
-    lease_from_group(ctx, batch, queue, entries[1]:sub(2))
+    lease_from_groups(ctx, batch, queue, entries, count, max_score)
   else
     if used > 0 then call('ZREMRANGEBYRANK', key, '0', TEXT[used - 1]) end
     batch.steps, empty = batch.steps - used, not max_score and used == #entries
@@ -148,13 +188,13 @@ end
 -- Returns a batch with those of the stored claims that are still live, current and within the caller's grants.
 function Leases.replay(ctx, stored_claims)
   local batch = { claims = {}, contents = {}, bytes = 0 }
-  for job_id, fence in stored_claims:gmatch('([^ ,]+) (%d+) %d+ %d+') do
+  for job_id, fence in stored_claims:gmatch('([^ ,]+) (%d+) [^,]*') do
     local job = Records.read(ctx, job_id)
     if job and job.fence == fence and Records.has_live_lease(ctx, job) and Auth.covers(ctx, job.project) then
       local payload = call('GET', ctx.prefix .. 'payload:' .. job_id)
       if payload then
-        add_to_batch(batch, job_id, fence, job.attempts, job.lease_until, job.max_attempts, job.kind, payload)
-        if job.group then add_group_to_batch(ctx, batch, job_id, job.group) end
+        local options = encode_options(job.max_attempts, job.group, job.group_limit)
+        add_to_batch(batch, job, job_id, fence, job.attempts, job.lease_until, options, payload)
       end
     end
   end

@@ -1,21 +1,31 @@
 -- Reads the hash `job:<job ID>`. A field is stored only once it has a value.
+--
+-- `extended` marks a job that has any of the optional fields, so that plain jobs do not pay for reading them.
 local Auth = require('lib.auth')
 local NUMBER = require('lib.codec').NUMBER
 local tonumber, try_call, unpack = tonumber, redis.pcall, unpack
 local Records = {}
 
--- Returns the fields that a state change needs; unset ones are false. Returns nil for a missing or unreadable job.
+local function read_optional_fields(job)
+  local priority, max_attempts, group, group_limit =
+    unpack(redis.call('HMGET', job.key, 'priority', 'max_attempts', 'group', 'group_limit'))
+  job.priority, job.max_attempts = NUMBER[priority], max_attempts
+  job.group, job.group_limit = group, NUMBER[group_limit]
+end
+
+-- Returns the fields that a state change needs; unset ones are falsy. Returns nil for a missing or unreadable job.
 function Records.read(ctx, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
-  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, max_attempts, group =
+  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, extended =
     unpack(try_call('HMGET', key, 'state', 'project', 'kind', 'last_event', 'bytes', 'owner', 'fence', 'lease_until',
-      'attempts', 'max_attempts', 'group'))
+      'attempts', 'extended'))
   if not (state and project and kind) then return nil end
-  return {
+  local job = {
     id = job_id, key = key, state = state, project = project, kind = kind, last_event = last_event or '',
     bytes = NUMBER[bytes] or 0, owner = owner, fence = fence, lease_until = lease_until, attempts = attempts,
-    max_attempts = max_attempts, group = group,
   }
+  if extended then read_optional_fields(job) end
+  return job
 end
 
 -- Like `read`, but also returns nil for a job outside the caller's grants.

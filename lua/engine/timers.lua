@@ -41,7 +41,7 @@ end
 local function discard(ctx, timer, job)
   local project = timer.queue.project
   local group = timer.index ~= 'delayed' and call('HGET', Groups.slots_key(ctx, project), timer.job_id)
-  if group then Groups.free_slot(ctx, project, group, timer.job_id) end
+  if group then Groups.free_slots(ctx, project, group, { timer.job_id }) end
   if not job then Index.quarantine(ctx, timer.job_id) end
 end
 
@@ -86,15 +86,16 @@ function Timers.promote(ctx)
   for _, timer in ipairs(due) do
     promote(ctx, timer)
     -- Projects join the rotation in the order in which they get work.
-    if queues[2] then Queues.flush(ctx, timer.queue) end
+    if queues[2] then Index.flush_queue(ctx, timer.queue) end
   end
-  local unblocking = Groups.continue_unblocking(ctx)
   Index.flush(ctx)
+  local next_delay_end = Groups.end_delays(ctx)
+  local unblocking = Groups.continue_unblocking(ctx)
   for _, queue in ipairs(queues) do
     reschedule(ctx, queue)
     Controls.recount(ctx, queue)
   end
-  Index.set_next_due(ctx, unblocking and 0 or first_score(ctx.prefix .. 'timers'))
+  Index.set_next_due(ctx, unblocking and 0 or math.min(next_delay_end, first_score(ctx.prefix .. 'timers')))
   return #due
 end
 

@@ -3,6 +3,7 @@ local Codec = require('lib.codec')
 local Counters = require('engine.counters')
 local Events = require('lib.events')
 local Failures = require('engine.failures')
+local Groups = require('engine.groups')
 local Index = require('engine.index')
 local Options = require('engine.options')
 local Queues = require('engine.queues')
@@ -24,14 +25,16 @@ local function record(ctx, name, queue, job, attempts, options)
   return Events.record(ctx, name, job.id, fields)
 end
 
+local function set_optional(job, ...) call('HSET', job.key, 'extended', '1', ...) end
+
 local function set_group(job, options)
-  call('HSET', job.key, 'group', options.group, 'group_limit', int(options.group_limit or 1))
+  set_optional(job, 'group', options.group, 'group_limit', int(options.group_limit or 1))
   job.group = options.group
 end
 
 local function index_with_options(ctx, queue, job, event, options)
-  if job.priority ~= 0 then call('HSET', job.key, 'priority', int(job.priority)) end
-  if options.max_attempts then call('HSET', job.key, 'max_attempts', int(options.max_attempts)) end
+  if job.priority ~= 0 then set_optional(job, 'priority', int(job.priority)) end
+  if options.max_attempts then set_optional(job, 'max_attempts', int(options.max_attempts)) end
   if options.group then set_group(job, options) end
   Index.add(ctx, queue, job, options.due_at)
   if options.lane_id then
@@ -71,6 +74,13 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   if state == 'failed' then call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id) end
 end
 
+-- A job that only changes its group or limit does not wait for a second turn. Returns nil for any other job.
+local function score_after_regrouping(ctx, queue, job, options)
+  local priority = job.priority or 0
+  if options.group ~= job.group then return Groups.score_after_move(ctx, queue, options.group, priority) end
+  if (options.group_limit or 1) ~= job.group_limit then return 1 - priority * Queues.PRIORITY_STEP end
+end
+
 local function return_to_queue(ctx, job, event_name, attempts, options)
   local queue = Queues.get(ctx, job.project, job.kind)
   local event = record(ctx, event_name, queue, job, attempts, options)
@@ -79,8 +89,9 @@ local function return_to_queue(ctx, job, event_name, attempts, options)
   call('HSET', job.key, 'state', 'queued', 'last_event', event, 'changed_at', ctx.now_text, 'attempts', attempts)
   call('HDEL', job.key, 'owner', 'holder', 'lease_until', 'ready_at')
   job.attempts, job.lease_until = attempts, false
+  local score = options.group and score_after_regrouping(ctx, queue, job, options)
   if options.group then set_group(job, options) end
-  Index.add(ctx, queue, job, options.due_at)
+  Index.add(ctx, queue, job, options.due_at, score)
 end
 
 -- Returns a claimed job to the queue. The attempt stays used.

@@ -64,7 +64,11 @@ local function finish(ctx, job_id, outcome, fence, result_ref, encoded_options)
   if not HANDLERS[outcome] or #result_ref > Limits.result_ref then return nil, 'INVALID_ARGUMENT outcome' end
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
-  return HANDLERS[outcome](ctx, job, fence, options, outcome, result_ref)
+  local result, rejection = HANDLERS[outcome](ctx, job, fence, options, outcome, result_ref)
+  if options.group_delay_ms and result == 'ok' and job.group then
+    Index.delay_group(ctx, job, options.group_delay_ms)
+  end
+  return result, rejection
 end
 
 -- Returns the effect, the results, and whether a retry needs them stored: only completing is idempotent by itself.

@@ -27,17 +27,21 @@ local function first_members(key, max_score, count)
   return ipairs(call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', 0, count))
 end
 
--- Returns jobs whose leases the next claim will expire, which may unblock their groups.
+-- Returns the project and group of leases that the next claim will expire, and of group delays.
 local function find_expiring(ctx)
-  local jobs = {}
+  local found = {}
   for _, name in first_members(ctx.prefix .. 'timers', ctx.now_text, MAX_CHECKED) do
     for _, index in ipairs(Auth.covers(ctx, (Codec.split(name))) and { 'leases:', 'last_leases:' } or {}) do
-      for _, job_id in first_members(ctx.prefix .. index .. name, ctx.now_text, MAX_CHECKED - #jobs) do
-        jobs[#jobs + 1] = Views.job(ctx, job_id) or {}
+      for _, job_id in first_members(ctx.prefix .. index .. name, ctx.now_text, MAX_CHECKED - #found) do
+        found[#found + 1] = Views.job(ctx, job_id) or {}
       end
     end
   end
-  return jobs
+  for _, name in first_members(ctx.prefix .. 'group_delays', '+inf', MAX_CHECKED) do
+    local project, group = Codec.split(name)
+    found[#found + 1] = { project = project, group = group }
+  end
+  return found
 end
 
 -- Returns job IDs and group markers that are in the ready queue, or will be after the next promotion.
@@ -50,8 +54,8 @@ local function find_candidates(ctx, search, queue, grouped)
     end
   end
   search.expiring = search.expiring or grouped > 0 and find_expiring(ctx)
-  for _, job in ipairs(grouped > 0 and search.expiring or {}) do
-    if job.group and job.project == queue.project then entries[#entries + 1] = Groups.MARKER .. job.group end
+  for _, item in ipairs(grouped > 0 and search.expiring or {}) do
+    if item.group and item.project == queue.project then entries[#entries + 1] = Groups.MARKER .. item.group end
   end
   return entries
 end
@@ -68,13 +72,19 @@ local function explain_queue(ctx, search, queue, grouped)
     search.budget = search.budget - 1
     local job_id = Stats.resolve(ctx, queue, entry)
     local job = job_id and Views.job(ctx, job_id)
-    if job then reason = Blockers.job(ctx, job) or 'claimable' elseif job_id then reason = 'damaged' end
+    if job then
+      local blocker, blocked_until = Blockers.job(ctx, job)
+      reason = blocker or 'claimable'
+      if reason == 'group_delayed' then ends_at = math.min(ends_at or blocked_until, blocked_until) end
+    elseif job_id then
+      reason = 'damaged'
+    end
     if reason == 'claimable' then
       search.job_id = job_id
       break
     end
   end
-  return reason or grouped > 0 and 'group_full' or 'unindexed'
+  return reason or grouped > 0 and 'group_full' or 'unindexed', reason == 'group_delayed' and ends_at
 end
 
 local function count_damaged(ctx, kind)

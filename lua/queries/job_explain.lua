@@ -44,7 +44,7 @@ return Script.query(function(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
   local queue, others, claimer, partial = Queues.get(ctx, job.project or '', job.kind or ''), {}, nil, nil
   local reason, ends_at = Blockers.job(ctx, job)
-  local is_due = not reason or reason == 'group_full'
+  local is_due = not reason or reason == 'group_full' or reason == 'group_delayed'
   if reason ~= 'terminal' and reason ~= 'damaged' then
     others = Blockers.controls(ctx, queue)
     if ctx.operator then claimer, others[#others + 1], partial = find_claimer(ctx, job.project) end

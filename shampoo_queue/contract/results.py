@@ -25,6 +25,7 @@ class Meta(NamedTuple):
         max_attempts: How many attempts the claimed job has in total.
         more: False if the claim took the last available job.
         damaged: The IDs of corrupt jobs that the claim quarantined.
+        project: The claimed job's project.
         group: The claimed job's concurrency group, if it has one.
         group_limit: The job's limit for that group.
     """
@@ -37,6 +38,7 @@ class Meta(NamedTuple):
     max_attempts: int = limit("attempts")
     more: bool = True
     damaged: tuple[str, ...] = ()
+    project: str = ""
     group: str | None = None
     group_limit: int | None = None
 

@@ -19,6 +19,7 @@ ExplainReason = Literal[
     "exhausted",
     "terminal",
     "group_full",
+    "group_delayed",
     "kind_full",
     "kind_paused",
     "project_drained",

@@ -94,18 +94,18 @@ class ClaimReply(NamedTuple):
         claims = []
         previous_ms = lease_until = ""
         for entry, kind, payload in zip(entries, contents, contents, strict=True):
-            job_id, fence, attempts, lease_until_ms, *options = entry.split(" ")
+            job_id, fence, attempts, lease_until_ms, project, *options = entry.split(" ")
             if lease_until_ms != previous_ms:  # Usually the same for the whole batch, and slow to format.
                 previous_ms, lease_until = lease_until_ms, format_timestamp(int(lease_until_ms))
             max_attempts = int(options[0]) if options else _MAX_ATTEMPTS
             more = self.more == 1 or entry is not entries[-1]
-            meta = Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, damaged)
-            if len(options) > 1:
-                _, group_limit, group = options
-                meta = meta._replace(group=unquote(group), group_limit=int(group_limit))
+            group, group_limit = (unquote(options[2]), int(options[1])) if len(options) > 1 else (None, None)
+            scope = unquote(project), group, group_limit
             claims.append(
                 JobClaimResult(
-                    meta=meta,
+                    meta=Meta(
+                        request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, damaged, *scope
+                    ),
                     claimed=True,
                     job_id=job_id,
                     kind=kind.decode("utf-8", "replace"),

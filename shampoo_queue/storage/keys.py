@@ -65,6 +65,7 @@ KEYS = (
     Key("group_leases", "set", ("project", "group"), "the jobs that hold a group's slots"),
     Key("group_slots", "hash", ("project",), "the group of each job that holds a slot"),
     Key("group_blocked", "zset", ("project", "group"), "kinds that have no marker in `ready` while the group is full"),
+    Key("group_delays", "zset", (), "`<project>:<group>` of delayed groups, scored by when the delay ends"),
     Key("unblocking", "hash", (), "`<project>:<group>` to a cursor in `group_blocked`, while markers are restored"),
     Key(
         "counts",

@@ -191,6 +191,7 @@ class Dispatcher:
         lease.job = Job(
             claim.job_id,
             kind=claim.kind,
+            project=claim.meta.project,
             payload=claim.payload,
             attempts=claim.attempts,
             max_attempts=claim.meta.max_attempts,

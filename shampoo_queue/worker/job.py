@@ -136,6 +136,7 @@ class Job:
     Attributes:
         job_id: The job's ID.
         kind: The job's kind.
+        project: The job's project.
         payload: The payload, exactly as submitted.
         attempts: How often the job has been claimed, including this time.
         max_attempts: How often the queue allows it to be claimed. The handler's ``attempts`` may end retries sooner.
@@ -145,13 +146,25 @@ class Job:
         group_limit: The job's limit for that group.
     """
 
-    __slots__ = ("_link", "attempts", "fence", "group", "group_limit", "job_id", "kind", "max_attempts", "payload")
+    __slots__ = (
+        "_link",
+        "attempts",
+        "fence",
+        "group",
+        "group_limit",
+        "job_id",
+        "kind",
+        "max_attempts",
+        "payload",
+        "project",
+    )
 
     def __init__(
         self,
         job_id: str = "",
         *,
         kind: str = "",
+        project: str = "",
         payload: str = "",
         attempts: int = 1,
         max_attempts: int = limit("attempts"),
@@ -162,6 +175,7 @@ class Job:
     ) -> None:
         self.job_id = job_id
         self.kind = kind
+        self.project = project
         self.payload = payload
         self.attempts = attempts
         self.max_attempts = max_attempts

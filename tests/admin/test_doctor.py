@@ -29,6 +29,7 @@ REPAIRABLE = {
         "DEL grouped:p:fetch:full; DEL grouped:p:fetch:free",
         "DEL group_leases:p:full",
         "DEL group_slots:p",
+        "HDEL job:{blocked} extended",
         "DEL group_blocked:p:full",
         "HDEL profile next_due",
         "HDEL profile limited controls",

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import admin
+from shampoo_queue import JobOutcome, admin
 from shampoo_queue.contract.errors import InvalidArgument, Unauthenticated, Unavailable
 from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.operations.explain import explain_claim, explain_job
@@ -222,6 +222,16 @@ def test_full_group_waits_until_a_lease_expires(scenario: Scenario, kind: str, m
     scenario.clock.advance(10)
     scenario.check_job("claimable")
     scenario.check_claim("claimable", kinds=["k"])
+
+
+def test_delayed_group_waits_until_the_delay_ends(scenario: Scenario) -> None:
+    scenario.worker.finish_many([JobOutcome(scenario.worker.job_claim(), "deferred", group="g", group_delay=10)])
+    for _ in range(2):  # Before and after a claim has met the delayed group.
+        scenario.check_job("group_delayed", wait=10)
+        scenario.check_claim("group_delayed", wait=10)
+    scenario.clock.advance(10)
+    scenario.check_job("claimable")
+    scenario.check_claim("claimable")
 
 
 def test_deferral_does_not_use_the_last_attempt(scenario: Scenario) -> None:

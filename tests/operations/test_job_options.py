@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client, JobOutcome
+from shampoo_queue import Client, JobOutcome, admin
 from shampoo_queue.contract.errors import InvalidArgument
 from tests.contract.helpers import last_event, rejected
 from tests.support.queue import Clock, Queue
@@ -213,3 +213,81 @@ def test_defer_moves_jobs_to_another_group_after_a_delay(client: Client, clock: 
     assert claim_all(client) == "b"
     clock.advance(1)
     assert claim_all(client) == "aa"
+
+
+@pytest.mark.parametrize("engine", ["embedded", "memory"], indirect=True)
+def test_claim_and_its_replay_name_the_project_and_group(queue: Queue) -> None:
+    name = "1 2,é%20;"
+    client = queue.principal("c", name, conductor=True)
+    enqueue(client, "a", project=name, max_attempts=2)
+    client.defer(client.job_claim(), group=name, group_limit=3)
+    for _ in range(2):
+        meta = client.job_claim(request_id="r").meta
+        assert (meta.project, meta.group, meta.group_limit, meta.max_attempts) == (name, name, 3, 2)
+
+
+@pytest.mark.parametrize("priority", [-100, 0, 100])
+def test_job_that_moves_to_a_group_does_not_wait_for_a_second_turn(client: Client, priority: int) -> None:
+    enqueue(client, "abcdef", priority=priority)
+    enqueue(client, "g", group="g", group_limit=9, priority=priority)
+    first, *others = client.claim_many(4)
+    client.defer(first, group="g", group_limit=9)
+    client.finish_many(JobOutcome(claim, "deferred", group="g", group_limit=9) for claim in others)
+    assert claim_all(client) == "abcdefg"
+
+
+def test_job_that_moves_to_a_group_stays_behind_its_older_jobs(client: Client) -> None:
+    enqueue(client, "ab", group="g")
+    enqueue(client, "cd")
+    running, moved = client.claim_many(2)
+    client.defer(moved, group="g")
+    client.complete(running)
+    assert claim_all(client) == "bd"
+
+
+@pytest.mark.parametrize(("group_limit", "expected"), [(9, "bca"), (8, "abc")])
+def test_deferral_within_a_group_keeps_its_turn_only_for_a_new_limit(
+    client: Client, group_limit: int, expected: str
+) -> None:
+    enqueue(client, "abc", group="g", group_limit=9)
+    client.defer(client.job_claim(), group="g", group_limit=group_limit)
+    assert claim_all(client) == expected
+
+
+def test_freed_slot_reaches_every_kind_of_moved_jobs(client: Client) -> None:
+    client.create_many(JOB | {"kind": f"k{n:02}"} for n in range(40))
+    enqueue(client, "a", group="g")
+    *others, running = client.claim_many(41)
+    client.finish_many(JobOutcome(claim, "deferred", group="g") for claim in others)
+    client.complete(running)
+    assert client.job_claim(kind="k39")
+
+
+def test_batch_takes_interleaved_groups_in_order(client: Client) -> None:
+    client.create_many(JOB | {"payload": str(n), "group": f"g{n % 11}", "group_limit": 3} for n in range(50))
+    assert [int(claim.payload) for claim in client.claim_many(50)] == list(range(33))
+
+
+@pytest.mark.parametrize("outcome", ["completed", "failed", "released", "deferred"])
+def test_group_delay_holds_back_only_that_group(queue: Queue, client: Client, clock: Clock, outcome: Any) -> None:
+    enqueue(client, "--a", group="g", group_limit=2)
+    first, second = client.claim_many(2)
+    client.finish_many([JobOutcome(first, outcome, delay_seconds=60, group_delay=5)])
+    client.finish_many([JobOutcome(second, "completed", group_delay=1)])  # does not shorten it
+    client.finish_many([JobOutcome(second, "released", group_delay=60)])  # rejected
+    enqueue(client, "b", group="g", group_limit=2, kind="other")
+    enqueue(client, "x", group="h")
+    enqueue(client, "x", group="g", project="q")
+    clock.advance(4)
+    assert claim_all(client) == "xx"
+    assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
+    clock.advance(1)
+    assert claim_all(client) == "ab"
+
+
+def test_many_group_delays_end_together(client: Client, clock: Clock) -> None:
+    client.create_many(JOB | {"group": f"g{n}", "payload": "a"} for n in range(40))
+    client.finish_many(JobOutcome(claim, "released", group_delay=1) for claim in client.claim_many(40))
+    assert not client.job_claim()
+    clock.advance(1)
+    assert claim_all(client) == "a" * 40

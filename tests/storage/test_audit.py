@@ -16,7 +16,7 @@ from tests.support.sample_profile import SampleProfile, sample, sample_cache
 __all__ = ["sample", "sample_cache"]
 
 # A consistent profile at rest has none of these.
-TRANSIENT = {"damaged", "operators", "unblocking", *audit.TEMPORARY_FAMILIES}
+TRANSIENT = {"damaged", "group_delays", "operators", "unblocking", *audit.TEMPORARY_FAMILIES}
 # Fields with no second source to compare against.
 UNVERIFIABLE_FIELDS = {"result_ref", "result_commit", "expires_at", "group_limit", "checkpoint", *audit.LANE_LINKS}
 

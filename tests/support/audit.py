@@ -28,7 +28,7 @@ PRIORITY_STEP = 2**45
 TEMPORARY_FAMILIES = ("replay", "maintenance", "waiting", "waiter", "wake", "sleepers")
 QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
-JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit")
+JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit", "extended")
 # Record fields that cannot be derived from events. Indexes cover most of them.
 NOT_IN_HISTORY = {
     "job": {"kind", "lane_id", "result_ref", "lease_until", "due_at", "ready_at", "bytes", *JOB_OPTIONS},
@@ -473,6 +473,8 @@ def _check_jobs(keys: ProfileKeys) -> Iterator[str]:
     for job_id, job in keys["job"].items():
         if (misplaced := "lease_until" if job.get("state") == "queued" else "due_at") in job:
             yield f"job {job_id} ({job.get('state')}) has {misplaced}"
+        if job.get("extended") != ("1" if job.keys() & {"priority", "max_attempts", "group"} else None):
+            yield f"job {job_id} is wrongly marked as extended or plain"
         for family, rest, entry in _index_entries(job_id, job):
             expected[family][rest].add(entry)
     for family in (*TIMER_INDEXES, "expired", "exhausted", "failed", "damaged", "group_leases", "queues"):
@@ -525,7 +527,8 @@ def _check_timers(keys: ProfileKeys) -> Iterator[str]:
         for rest, zset in keys[family].items():
             if bounds.get(rest, math.inf) > max(keys.now, min(score for _, score in zset)):
                 yield f"timers has no lower bound for {family} {rest}"
-    earliest = 0 if keys["unblocking"] else min(bounds.values(), default=math.inf)
+    delays = dict(keys.single("group_delays", []))
+    earliest = 0 if keys["unblocking"] else min((*bounds.values(), *delays.values()), default=math.inf)
     if _number(keys.single("profile", {}).get("next_due"), math.inf) > max(keys.now, earliest):
         yield f"the profile's next_due is after {earliest}"
 
@@ -540,6 +543,7 @@ def _check_groups(keys: ProfileKeys) -> Iterator[str]:
         name = _join(project, group)
         job_id, score = min(zset, key=lambda entry: entry[1])
         full = len(keys["group_leases"].get(name, ())) >= _number(keys["job"].get(job_id, {}).get("group_limit"), 1)
+        full = full or name in dict(keys.single("group_delays", []))
         if kind in stored_blocked.get(name, ()) and (full or name in keys.single("unblocking", {})):
             blocked[name].add((kind, score))
         else:  # a full group keeps a marker until a claim meets it

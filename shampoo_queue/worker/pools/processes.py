@@ -123,7 +123,7 @@ class _Supervisor:
         job = lease.job
         assert job is not None
         self._expires_at.value = lease.expires_at
-        fields = ("job_id", "kind", "payload", "attempts", "max_attempts", "fence", "group", "group_limit")
+        fields = ("job_id", "kind", "project", "payload", "attempts", "max_attempts", "fence", "group", "group_limit")
         child.pipe.send({name: getattr(job, name) for name in fields})
         while (result := self._receive(child, lease)) is None:
             try:

@@ -86,6 +86,7 @@ class Jobs(ClaimOrder):
         require(is_conductor or is_owner, "job_not_claimed")
         require(is_conductor or job.is_running(), "lease_expired")
         self._finish(job, outcome, fields.get("reason", ""))
+        self._delay_group(job, fields)
         job.result_ref = fields.get("result_ref", "")
         self._record_job_event(job, f"job.{outcome}", "claimed", reason=job.reason)
         return result
@@ -101,11 +102,19 @@ class Jobs(ClaimOrder):
 
     def _enqueue(self, job: Job, fields: Fields) -> None:
         job.state, job.lease_until, job.owner, job.holder, job.reason = "queued", 0, "", "", ""
+        previous = job.group, job.group_limit
         if "group" in fields:
             job.group, job.group_limit = fields["group"], fields.get("group_limit", 1)
         job.timer = fields.get("run_at", self.now + fields.get("delay", 0))
         if job.timer <= self.now or job.attempts >= job.max_attempts:
             self.make_ready(job)
+            job.regrouped = job.fence > 0 and previous != (job.group, job.group_limit)
+        self._delay_group(job, fields)
+
+    def _delay_group(self, job: Job, fields: Fields) -> None:
+        if job.group and "group_delay" in fields:
+            name, ends_at = (job.project, job.group), self.now + fields["group_delay"] * 1000
+            self.group_delays[name] = max(ends_at, self.group_delays.get(name, 0))
 
     def _finish(self, job: Job, state: str, reason: str) -> None:
         job.state, job.lease_until, job.timer, job.reason = state, 0, 0, reason

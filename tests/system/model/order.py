@@ -30,11 +30,17 @@ class Job:
     timer: int = 0  # when its delay or lease ends; 0 once that has happened, whatever the clock does later
     ready_tick: int = 0
     ready_order: int = 0  # among the jobs of one batch
+    regrouped: bool = False
 
     @property
     def rank(self) -> tuple[int, int, int]:
         """Within a project, lower ranks go first."""
         return -self.priority, self.ready_tick, self.ready_order
+
+    @property
+    def best_rank(self) -> tuple[int, int, int]:
+        """A job that changed its group may go ahead of any other of its priority."""
+        return (-self.priority, 0, 0) if self.regrouped else self.rank
 
     @property
     def due_at(self) -> int:
@@ -61,6 +67,7 @@ class ClaimOrder(Lanes):
         super().__init__(now)
         self.jobs: dict[str, Job] = {}
         self.limits: dict[str, int] = {}
+        self.group_delays: dict[tuple[str, str], int] = {}  # when they end, by project and group
         self.tick = 0
         self.rotation: dict[tuple[str, str], int] = {}  # when a (kind filter, project) last got work or was served
         self.last_change: dict[str, int] = {}  # by project
@@ -72,10 +79,14 @@ class ClaimOrder(Lanes):
             if job.timer != previous:
                 self.tick, previous = self.tick + 1, job.timer
             self.make_ready(job)
+        for project, group in [name for name, ends_at in self.group_delays.items() if ends_at <= now]:
+            del self.group_delays[project, group]
+            self.last_change[project] = self.tick + 1
 
     def make_ready(self, job: Job) -> None:
         """Put a job at the back of its priority, and its project at the back of each rotation that it is not in."""
         job.timer, job.ready_tick, job.ready_order = 0, self.tick, len(self.events)
+        job.regrouped = False
         self.last_change[job.project] = self.tick
         for kind in ("", job.kind):
             if [other for other in self._find_ready(kind) if other.project == job.project] == [job]:
@@ -93,7 +104,7 @@ class ClaimOrder(Lanes):
             if sum(job.project == last for job in batch[-share:]) < share:
                 projects.add(last)
         legal = [
-            job for job in allowed if job.project in projects and job.rank <= first_rank.get(job.project, job.rank)
+            job for job in allowed if job.project in projects and job.best_rank <= first_rank.get(job.project, job.rank)
         ]
         return [*legal] if required else [None, *legal]
 
@@ -108,10 +119,11 @@ class ClaimOrder(Lanes):
         running = [job for job in self.jobs.values() if job.is_running()]
         by_kind, by_group = Counter(job.kind for job in running), Counter((job.project, job.group) for job in running)
         blocked = [job for job in ready if job.group and by_group[job.project, job.group] >= job.group_limit]
+        blocked += [job for job in ready if (job.project, job.group) in self.group_delays]
         allowed = [job for job in ready if job not in blocked and by_kind[job.kind] < self.limits.get(job.kind, inf)]
 
         def is_behind(job: Job, other: Job) -> bool:
-            return (job.project, job.group) == (other.project, other.group) and other.rank <= job.rank
+            return (job.project, job.group) == (other.project, other.group) and other.best_rank <= job.rank
 
         return allowed, [job for job in allowed if not any(is_behind(job, other) for other in blocked)]
 

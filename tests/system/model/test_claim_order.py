@@ -65,7 +65,7 @@ class Workload:
         outcome = self.rng.choice(list(OPERATIONS))
         options = {"released": [{"delay": 500}], "deferred": [{"delay": 500}, self.rng.choice(GROUPS)]}
         return {"job_id": job.job_id, "outcome": outcome, "fence": job.fence} | self._pick_some(
-            *options.get(outcome, [])
+            *options.get(outcome, []), {"group_delay": self.rng.choice((1, 2))}
         )
 
     def _pick_some(self, *options: Fields) -> Fields:
