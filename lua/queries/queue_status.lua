@@ -2,8 +2,10 @@
 -- Flags:     no-writes
 -- Arguments: cursor
 -- Reply:     time, next cursor ('' at the end), number of damaged jobs (-1 without star scope); per queue: its counts
---            (see engine.stats), its kind's concurrency limit (0 for none), whether the kind is paused (1 or 0)
+--            (see engine.stats), its kind's concurrency limit (0 for none), whether the kind is paused, and
+--            whether any pause or drain keeps the caller from claiming (each 1 or 0)
 -- Cost:      O(grants), and O(log N) per queue
+local Blockers = require('engine.blockers')
 local Controls = require('engine.controls')
 local Script = require('lib.script')
 local Stats = require('engine.stats')
@@ -16,7 +18,8 @@ return Script.query(function(ctx, cursor)
     local limit = Controls.limit(ctx, queue.kind)
     local paused = limit == 0
     if paused then limit = tonumber(call('HGET', ctx.prefix .. 'kind:' .. queue.kind, 'limit')) end
-    rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0 }
+    local stopped = Blockers.controls(ctx, queue)[1]
+    rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0, stopped and 1 or 0 }
   end
   return { ctx.now_text, next_cursor, ctx.star and call('ZCARD', ctx.prefix .. 'damaged') or -1, rows }
 end)

@@ -51,7 +51,7 @@ def worker_options() -> list[click.Parameter]:
     """Build the options for a `Runner`."""
     return [
         *caller_options(),
-        click.Option(["--burst"], is_flag=True, help="Exit when no claimable jobs remain."),
+        click.Option(["--burst"], is_flag=True, help="Exit when every due job has been tried."),
         click.Option(["--no-maintenance"], is_flag=True, help="Do not prune the profile in the background."),
         click.Option(["--grace"], type=click.FloatRange(min=0), metavar="SECONDS", help="Shutdown grace period."),
         click.Option(["--processes"], type=click.IntRange(min=1), help="Run and supervise this many processes."),

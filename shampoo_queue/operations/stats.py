@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -105,7 +105,7 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
     cursor = b""
     for _ in itertools.count() if thorough else range(MAX_QUEUE_PAGES):
         now, cursor, damaged, rows = yield from run_query(scope, "queue_status", decode_text(cursor))
-        for row, limit, is_paused in rows:
+        for row, limit, is_paused, _ in rows:
             queue = QueueCounts.parse(row)
             by_kind[queue.kind].append(queue)
             by_project[queue.project].append(queue)
@@ -130,6 +130,18 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
         damaged=None if damaged < 0 else damaged,
         now=parse_time(now),
     )
+
+
+def has_due_jobs(scope: Scope, kinds: Container[str]) -> Operation[bool]:
+    """Return whether jobs of these kinds are claimable, or will be once a slot is free or their group's delay ends."""
+    cursor = b""
+    while True:
+        _, cursor, _, rows = yield from run_query(scope, "queue_status", decode_text(cursor))
+        queues = (QueueCounts.parse(row) for row, _, _, stopped in rows if not stopped)
+        if any(queue.kind in kinds and queue.queued + queue.expired for queue in queues):
+            return True
+        if not cursor:
+            return False
 
 
 def _sum_counts(queues: Sequence[QueueCounts], now_ms: int) -> Counts:

@@ -29,6 +29,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import Internal, ToolError, Unavailable
 from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
+from shampoo_queue.operations.stats import has_due_jobs
 from shampoo_queue.worker.fetcher import Fetcher, Kinds
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner, Hooks
@@ -82,6 +83,7 @@ class Dispatcher:
     ) -> None:
         self.error: BaseException | None = None
         self._burst = options.burst
+        self._logged_blocked = False
         self._on_exit = on_exit
         self._client = shampoo.client(options.client_id, holder=options.holder)
         self._log_start = partial(log_start, shampoo, self._client, concurrency=options.concurrency)
@@ -264,8 +266,6 @@ class Dispatcher:
 
     def _idle_seconds(self) -> float:
         """Return how long the loop may sleep if nothing is posted."""
-        if self._burst and not self._slots.running and not self._outage.active:
-            return 0.0
         wake_at = min(now() + TICK_SECONDS, self._shutdown.next_phase_at)
         if self._results:
             wake_at = min(wake_at, self._results.retry_at)
@@ -281,6 +281,8 @@ class Dispatcher:
         self._collect_posted = False  # cleared first, so a handler that this pass misses posts again
         while self._finished:
             lease, result = self._finished.popleft()
+            if lease.claim.meta.group or result.group:  # the outcome itself can make a job claimable
+                self._slots.kinds[lease.handler.kind].empty = False
             if self._prefetched:  # the fetcher may have started this very job during the loop
                 self._adopt_prefetched()
             if not self._slots.release(lease):
@@ -398,10 +400,22 @@ class Dispatcher:
         if self._slots.running:
             return False
         if not self._shutdown.requested:
-            return self._burst and not self._results and self._slots.confirm_drained()
+            return self._burst and not self._results and self._slots.confirm_drained() and not self._has_blocked_jobs()
         if self._results or self._unconfirmed:
             return self._shutdown.flush_timed_out() and self._outage.active
         return True
+
+    def _has_blocked_jobs(self) -> bool:
+        """Return whether a burst run that found nothing to claim must wait, because jobs are or may be due."""
+        try:
+            blocked = self._client.execute(has_due_jobs(self._client.caller, self._slots.kinds))
+        except (Unavailable, Internal) as error:
+            self._outage.record_failure(error)
+            return True
+        if blocked and not self._logged_blocked:
+            self._logged_blocked = True
+            log.info("waiting for due jobs that are held back by a concurrency limit or a group delay")
+        return blocked
 
     def _advance_shutdown(self) -> None:
         match self._shutdown.advance():

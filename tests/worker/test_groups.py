@@ -1,0 +1,79 @@
+"""Handlers that defer jobs and use concurrency groups."""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from shampoo_queue import Client
+from shampoo_queue.worker import Defer, Fail, Job, Release, Worker
+from tests.support.servers import wait_until
+from tests.worker.helpers import Harness, make_worker
+
+
+def join_group(job: Job) -> str:
+    if job.group is None:
+        raise Defer(group="g", group_limit=2)
+    return f"{job.project} {job.group} {job.group_limit} {job.attempts}"
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_deferral_is_no_failure(harness: Harness, pool: Any, caplog: pytest.LogCaptureFixture) -> None:
+    job_id, worker = harness.create(), Worker()
+    worker.handles("k", runs_in=pool, attempts=1, concurrency=1)(join_group)
+    stats = harness.burst(worker)
+    assert (stats.deferred, stats.completed, stats.ended) == (1, 1, 1)
+    assert harness.job(job_id).result_ref == "p g 2 1"
+    assert not [record for record in caplog.records if record.levelno >= logging.WARNING and job_id in record.message]
+
+
+@pytest.mark.parametrize("arguments", [{"delay": -1}, {"group": ""}, {"group_limit": 2}, {"group_delay": "1"}])
+def test_invalid_deferral_is_rejected_in_the_handler(arguments: dict[str, Any]) -> None:
+    with pytest.raises(ValueError, match=next(iter(arguments))):
+        Defer(**arguments)
+
+
+def test_freed_slot_is_reused_in_the_same_round_trip(harness: Harness) -> None:
+    harness.create_many(10)
+    worker = Worker()
+    worker.handles("k", concurrency=20)(join_group)
+    with patch.object(Client, "finish_many", side_effect=AssertionError("sent results without claiming")):
+        assert harness.burst(worker).completed == 10
+
+
+@pytest.mark.parametrize("exception", [Release, Fail, Defer])
+def test_burst_outlasts_a_group_delay(harness: Harness, exception: Any) -> None:
+    worker, claimed_at_ms = Worker(), []
+
+    @worker.handles("k")
+    def handle(job: Job) -> None:
+        claimed_at_ms.append(job.fence or 0)  # a first claim's fence is the server's time
+        if len(claimed_at_ms) == 1:
+            raise exception(group_delay=0.1)
+
+    harness.conductor.create_many([{"kind": "k", "project": "p", "group": "g"}] * 2)
+    harness.burst(worker)
+    assert claimed_at_ms[1] >= claimed_at_ms[0] + 100
+
+
+def test_burst_waits_for_a_slot_held_elsewhere(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "shampoo_queue.worker")
+    harness.conductor.create_many([{"kind": "k", "project": "p", "payload": "[]", "group": "g"}] * 2)
+    claim = harness.conductor.job_claim()
+    with harness.run(make_worker(), burst=True) as run:
+        wait_until(lambda: "waiting for due jobs" in caplog.text, "the worker waits")
+        harness.conductor.complete(claim)
+        assert run.join().completed == 1
+
+
+def test_burst_does_not_wait_for_jobs_that_it_may_not_claim(harness: Harness) -> None:
+    harness.create(kind="other")
+    harness.queue.principal("stranger", "q", conductor=True).job_create(kind="k", project="q")
+    harness.conductor.enqueue(kind="k", project="p", group="g", delay_seconds=3600)
+    assert harness.burst(make_worker()).ended == 0
+    harness.create()
+    harness.shampoo.ops.drain("project", "p")
+    assert harness.burst(make_worker()).ended == 0
