@@ -13,12 +13,11 @@ from shampoo_queue.admin.findings import RESTORE, Finding
 from shampoo_queue.admin.reads import WRONG_TYPE, Check, Read, decode
 from shampoo_queue.admin.state import ScanState
 from shampoo_queue.client import Shampoo
-from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.operations.arguments import is_unicode
 from shampoo_queue.operations.caller import CallHeader
 from shampoo_queue.operations.replay import Fields
+from shampoo_queue.operations.stats import read_info
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_info
 from shampoo_queue.storage.commands import Command, ScriptCall, run_step
 
 SCAN_COUNT = 300
@@ -72,14 +71,7 @@ class Scanner:
 
     def server_id(self) -> str:
         """Return the server's run ID, or "" if INFO is unavailable. A new ID invalidates SCAN cursors."""
-        if self.queue.in_memory:
-            return ""
-        try:
-            return decode_info(self.queue.execute(run_step(Command(("INFO", "server"))))).get("run_id", "")
-        except ToolError as error:
-            if error.retryable:
-                raise
-            return ""
+        return self.queue.execute(read_info("server")).get("run_id", "")
 
     @property
     def has_more_keys(self) -> bool:

@@ -8,7 +8,6 @@ from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.contract.results import Counts, KindCounts, ProjectCounts, QueueStatusResult
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import DRAINABLE, Controls
@@ -223,6 +222,11 @@ def measure_history(profile: str) -> Operation[dict[str, int]]:
     return {"events": events, "newest": event_id(sample[0]), "bytes": sample_bytes * events // len(sample)}
 
 
+def read_info(*sections: str) -> Operation[dict[str, str]]:
+    """Return the server's INFO fields, or none if it lacks or denies the command."""
+    return decode_info((yield Command(("INFO", *sections), optional=True)))
+
+
 def _read_controls(controls: Controls, stored: Mapping[str, str]) -> Operation[dict[str, Any]]:
     drained: dict[str, list[str]] = {f"{target}s": [] for target in DRAINABLE}
     for target, name in (yield from controls.drained()):
@@ -238,28 +242,13 @@ def _read_controls(controls: Controls, stored: Mapping[str, str]) -> Operation[d
 
 def _inspect_server(operator: Operator, profile: str) -> Operation[tuple[dict[str, str], int | None]]:
     """Return INFO merged with the relevant configuration, and the mean size of recent jobs, where permitted."""
-    supported = yield from _try_command("COMMAND", "INFO", "info", "config|get", "memory|usage")
-    has_info, has_config, has_memory_usage = supported or (False, False, False)
-    info: dict[str, str] = {}
-    if has_info:
-        info |= decode_info((yield from _try_command("INFO")) or b"")
-    if has_config:
-        info |= decode_hash((yield from _try_command("CONFIG", "GET", "save", "appendfsync", "maxmemory-policy")) or [])
-    jobs = (yield from list_jobs(operator, limit=_MEMORY_SAMPLE_SIZE)).entries if has_memory_usage else ()
-    if not jobs:
-        return info, None
+    info = yield from read_info()
+    info |= decode_hash((yield Command(("CONFIG", "GET", "save", "appendfsync", "maxmemory-policy"), optional=True)))
+    jobs = (yield from list_jobs(operator, limit=_MEMORY_SAMPLE_SIZE)).entries
     keys = [build_key(profile, family, job["job_id"]) for job in jobs for family in ("job", "payload", "errors")]
-    replies = yield [Command(("MEMORY", "USAGE", key)) for key in keys]
+    replies = yield [Command(("MEMORY", "USAGE", key), optional=True) for key in keys]
     sizes = [reply for reply in replies if isinstance(reply, int)]
     return info, round(sum(sizes) / len(jobs)) if sizes else None
-
-
-def _try_command(*arguments: str) -> Operation[Any]:
-    """Run a command that an ACL or a managed service may forbid, returning None if it fails."""
-    try:
-        return (yield Command(arguments))
-    except ShampooError:
-        return None
 
 
 def _describe_throughput(rates: Rates) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from cachetools import LRUCache
 
 from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_info, decode_text
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, ScriptCall, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
@@ -68,8 +68,3 @@ class Backend:
     async def probe(self, call: ScriptCall) -> None:
         """Run a script outside any profile, without retries."""
         await self._global.once(call)
-
-
-async def read_redis_info(queue: AsyncShampoo, *sections: str) -> dict[str, str]:
-    """Return the INFO fields of a profile's Redis server. The in-memory backend has none."""
-    return {} if queue.in_memory else decode_info(await queue.execute(run_step(Command(("INFO", *sections)))))

@@ -22,8 +22,8 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.contract.results import QueueStatusResult
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.stats import FINISHED_STATUSES, UNFINISHED_STATUSES, count_jobs
-from shampoo_queue.server.backend import MAX_PROFILES, read_redis_info
+from shampoo_queue.operations.stats import FINISHED_STATUSES, UNFINISHED_STATUSES, count_jobs, read_info
+from shampoo_queue.server.backend import MAX_PROFILES
 from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.version import __version__
 
@@ -95,7 +95,7 @@ class Metrics:
         with suppress(ShampooError, TimeoutError):
             async with self._read_slots, asyncio.timeout(_READ_TIMEOUT_SECONDS):
                 counts = await queue.execute(count_jobs(Operator("metrics")))
-                snapshot = _Snapshot(counts, await read_redis_info(queue, "memory", "clients", "commandstats"))
+                snapshot = _Snapshot(counts, await queue.execute(read_info("memory", "clients", "commandstats")))
         self._cache[profile] = snapshot
         return snapshot
 

@@ -35,8 +35,10 @@ def decode_text(value: Any) -> str:
 
 
 def decode_hash(reply: Any) -> dict[str, str]:
-    """Decode field-value pairs, which arrive as a flat list in RESP2 and as a map in RESP3."""
-    flat = list(reply) if isinstance(reply, list) else [part for pair in reply.items() for part in pair]
+    """Decode field-value pairs: a flat list in RESP2, a map in RESP3. An error or None has no fields."""
+    if not isinstance(reply, list | dict):
+        return {}
+    flat = reply if isinstance(reply, list) else [part for pair in reply.items() for part in pair]
     return {decode_text(name): decode_text(value) for name, value in zip(flat[::2], flat[1::2], strict=True)}
 
 
@@ -45,6 +47,7 @@ def decode_counter(reply: Any) -> int:
     return decode_int(decode_text(reply[0])) if isinstance(reply, list) else 0
 
 
-def decode_info(reply: bytes) -> dict[str, str]:
-    """Decode the reply to INFO into its fields."""
-    return dict(line.split(":", 1) for line in decode_text(reply).splitlines() if ":" in line)
+def decode_info(reply: Any) -> dict[str, str]:
+    """Decode the reply to INFO into its fields. An error or None has no fields."""
+    lines = decode_text(reply).splitlines() if isinstance(reply, bytes | str) else []
+    return dict(line.split(":", 1) for line in lines if ":" in line)

@@ -51,11 +51,13 @@ class Command:
     """Run a plain Redis command that is safe to retry.
 
     Set ``outside`` when its key is global, outside every profile: a cluster may store it on another node.
+    Set ``optional`` when a provider or an ACL may deny it: the reply is then None.
     """
 
     arguments: tuple[str | bytes | int, ...]
     request_id: str | None = None
     outside: bool = False
+    optional: bool = False
 
 
 @dataclass(slots=True)

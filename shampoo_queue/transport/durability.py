@@ -14,13 +14,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from redis.exceptions import ConnectionError as RedisConnectionError
-from redis.exceptions import ResponseError
 
 from shampoo_queue.contract.errors import ConfigurationError, EngineError, NotDurable
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.storage.commands import DurableReply, Operation, T
-from shampoo_queue.transport.retry import TRANSIENT_ERRORS, Call, error_code
+from shampoo_queue.transport.retry import Call, is_rejection
 
 MAX_REPLICAS = 100
 _FSYNC_SETTINGS = {"appendonly": "yes", "appendfsync": "always", "no-appendfsync-on-rewrite": "no"}
@@ -77,11 +76,11 @@ class DurabilityCheck:
         """Return warnings about the server, or raise `EngineError` if it can never confirm this level."""
         level = self._level
         if not level.replicas:
-            _check_fsync(name, info, {} if isinstance(probe_reply, Exception) else decode_hash(probe_reply))
+            _check_fsync(name, info, decode_hash(probe_reply))
             return []
-        if isinstance(probe_reply, Exception) and error_code(probe_reply) == "NOPERM":
-            raise EngineError(f"{name}: durability {level.name!r} needs WAIT, which this Redis user may not run")
-        connected = info.get("connected_slaves", "0")
+        if _is_denied(probe_reply):
+            raise EngineError(f"{name}: durability {level.name!r} needs WAIT, which is disabled or denied to this user")
+        connected = info.get("connected_slaves", "")
         if not connected.isdigit() or int(connected) >= level.replicas:
             return []
         return [
@@ -99,7 +98,7 @@ class DurabilityCheck:
         error = next((reply for reply in replies if isinstance(reply, Exception)), None)
         if error is None:
             problem = self._find_problem(replies[-1])
-        elif not isinstance(error, ResponseError) or error_code(error) in TRANSIENT_ERRORS or "replica" in str(error):
+        elif not _is_denied(error):
             # The server is changing roles and may lose the write, so the outcome is unknown.
             return RedisConnectionError("the server changed during a durability check")
         else:
@@ -122,12 +121,19 @@ class DurabilityCheck:
         return None
 
 
+def _is_denied(reply: Any) -> bool:
+    # A replica rejects WAIT with a plain ERR, but only until the failover is over.
+    return is_rejection(reply) and "with replica instances" not in str(reply)
+
+
 def _check_fsync(name: str, info: Mapping[str, str], settings: Mapping[str, str]) -> None:
     if info.get("aof_enabled") == "0" or settings.get("appendonly") == "no":
         raise EngineError(f"{name} keeps no append-only file, so nothing is fsynced: CONFIG SET appendonly yes")
     for setting, required in _FSYNC_SETTINGS.items():
         if setting not in settings:
-            raise EngineError(f"{name}: durability 'fsynced' needs CONFIG GET: grant this Redis user +config|get")
+            raise EngineError(
+                f"{name}: durability 'fsynced' needs CONFIG GET: grant +config|get, or use 'replicated:N'"
+            )
         if settings[setting] != required:
             raise EngineError(
                 f"{name} has {setting} {settings[setting]!r}, so it may reply before a write is on disk: "

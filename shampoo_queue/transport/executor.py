@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -15,7 +14,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable
 from shampoo_queue.contract.script_errors import log_internal_error
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_counter, decode_hash, decode_info
+from shampoo_queue.storage.codec import decode_counter, decode_hash
 from shampoo_queue.storage.commands import (
     BlockingPop,
     Command,
@@ -31,14 +30,12 @@ from shampoo_queue.storage.commands import (
 from shampoo_queue.trace import find_api, span
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.durability import MEMORY, DurabilityCheck, DurabilityLevel
-from shampoo_queue.transport.handshake import READ_SETTINGS, check_schema, check_server
+from shampoo_queue.transport.handshake import DESCRIBE_SERVER, check_schema, check_server, decode_server, warn_once
 from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command, pack_command
-from shampoo_queue.transport.retry import Call
+from shampoo_queue.transport.retry import Call, is_rejection
 from shampoo_queue.transport.rollback import Rollback, RollbackDetector
 from shampoo_queue.transport.scripting import Scripting
 from shampoo_queue.transport.topology import Node, Route
-
-log = logging.getLogger("shampoo_queue")
 
 
 @dataclass(slots=True)
@@ -125,27 +122,27 @@ class Executor:
             if self._durability:
                 raise EngineError(f"{name} has neither disk nor replicas: use durability 'memory'")
             return
-        commands = [("INFO",), READ_SETTINGS, ("HMGET", keys.build_key(self.profile, "profile"), "schema")]
+        commands = [*DESCRIBE_SERVER, ("HMGET", keys.build_key(self.profile, "profile"), "schema")]
         if self._durability:
             commands.append(self._durability.probe)
         pipeline = self.create_pipeline([self._prepare(Command(command), 0) for command in commands])
         pipeline.handshake = True
         yield pipeline
-        info, config, schema, *_ = replies = [call.reply for call in pipeline.calls]
+        info, hello, config, schema, *_ = replies = [call.reply for call in pipeline.calls]
         for reply in replies:
-            # Only INFO is required: managed servers and restricted users often reject the rest.
-            if isinstance(reply, Exception) and (reply is info or not isinstance(reply, ResponseError)):
+            # Any command may be denied. INFO has no key, so another error from it concerns the whole server.
+            tolerated = is_rejection(reply) if reply is info else isinstance(reply, ResponseError)
+            if isinstance(reply, Exception) and not tolerated:
                 raise reply
-        info = decode_info(info)
-        settings = {} if isinstance(config, Exception) else decode_hash(config)
-        warnings = check_server(name, info, settings)
+        info = decode_server(info, hello)
+        warnings = check_server(name, info, decode_hash(config))
         self.schema = decode_counter(schema)
         check_schema(name, self.profile, self.schema)
         if self._durability:
             warnings += self._durability.check_server(name, info, replies[-1])
         self.warnings = warnings
         for warning in warnings:
-            log.warning(warning)
+            warn_once(warning)
 
     def cancel(self, operation: Operation[Any]) -> Pipeline | None:
         """Cancel an operation. Return its cleanup call, if it has one, to be sent once on a best-effort basis."""
@@ -200,9 +197,9 @@ class Executor:
         """Decide which failed calls to retry, then wait and look for the server again if it was unavailable."""
         outage, longest_delay = None, 0.0
         for call in failed:
-            if call.script and isinstance(call.request, ScriptCall) and self.scripting.fall_back(call):
-                call.as_function = call.load_script = call.sent = False
-                call.data = self._encode_script(call.request, call.script, as_function=False)
+            if isinstance(call.request, ScriptCall) and (command := self.scripting.fall_back(call)):
+                call.as_function = call.load_script = call.load_denied = call.sent = False
+                call.data = self._encode_script(call.request, command)
                 continue
             error = call.reply
             delay = call.next_delay() or 0.0
@@ -220,15 +217,14 @@ class Executor:
             return Call(request, None, self._encode(request), deadline)
         script = scripts.script(request.script, scripts.folder_overrides.get(self.profile))
         as_function = self.scripting.uses_functions
-        data = self._encode_script(request, script, as_function)
+        data = self._encode_script(request, ("FCALL", script.function) if as_function else ("EVALSHA", script.sha))
         return Call(request, script, data, deadline, outcome_unknown=request.unanswered, as_function=as_function)
 
-    def _encode_script(self, request: ScriptCall, script: scripts.Script, as_function: bool) -> bytes:
-        command = ("FCALL", script.function) if as_function else ("EVALSHA", script.sha)
+    def _encode_script(self, request: ScriptCall, command: tuple[str, str]) -> bytes:
         try:
             return pack_command((*command, *self._script_keys, *request.arguments))
         except (TypeError, UnicodeError) as error:
-            raise log_internal_error(script.name, str(error), request.request_id) from error
+            raise log_internal_error(request.script, str(error), request.request_id) from error
 
     def _encode(self, request: Command | BlockingPop) -> bytes:
         if isinstance(request, Command):

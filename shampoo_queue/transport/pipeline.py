@@ -12,7 +12,7 @@ from redis.exceptions import ResponseError
 
 from shampoo_queue.storage.commands import Effect, effect_of
 from shampoo_queue.transport.durability import DurabilityCheck
-from shampoo_queue.transport.retry import TRANSIENT_ERRORS, Call, error_code
+from shampoo_queue.transport.retry import TRANSIENT_ERRORS, Call, error_code, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
 
 log = logging.getLogger("shampoo_queue")
@@ -62,19 +62,21 @@ class Pipeline:
     def steps(self, connection: Any) -> Iterator[bytes | None]:
         """Yield the writes and reads of this attempt."""
         if self._detector.needs_check(connection) and (self.handshake or any(call.writes for call in self.calls)):
-            check = self._detector.begin_check(connection)
-            self._detector.finish_check(check, (yield from self._round_trip(check.commands)))
+            yield from self._detector.check(connection, self._round_trip)
         loads = self._prepare_first_batch()
         if self._awaiting:
             # One write, so that a client that keeps flushing the script cache cannot get between load and call.
-            yield _join_and_mark_sent(loads, self._awaiting)
-            for _ in loads:
+            yield b"".join(map(encode_command, loads)) + _join_and_mark_sent(self._awaiting)
+            for callers in loads.values():
                 yield READ
                 if isinstance(self._reply, ResponseError) and "Error compiling" in str(self._reply):
                     log.error("cannot load the Lua scripts: %s", self._reply)
+                elif is_rejection(self._reply):
+                    for call in callers:
+                        call.load_denied = True
         while self._awaiting:
             if self.more and len(self._awaiting) < MAX_IN_FLIGHT and (batch := self._take_batch(self.more)):
-                yield _join_and_mark_sent([], batch)
+                yield _join_and_mark_sent(batch)
             else:
                 yield READ
                 self._accept(self._awaiting[0], self._reply)
@@ -100,9 +102,9 @@ class Pipeline:
         self._unconfirmed.clear()
         self._awaiting.clear()
 
-    def _prepare_first_batch(self) -> list[bytes]:
-        """Drop calls that were cancelled or expired while connecting. Return the commands that load missing code."""
-        loads = set()
+    def _prepare_first_batch(self) -> dict[tuple[str, ...], list[Call]]:
+        """Drop calls that were cancelled or expired while connecting. Return each load command with its calls."""
+        loads: dict[tuple[str, ...], list[Call]] = {}
         for call in self.calls:
             if call.cancelled or (call.failures and not call.check_deadline()):
                 self._awaiting.remove(call)
@@ -110,8 +112,9 @@ class Pipeline:
             elif call.load_script and call.script:
                 script = call.script
                 # Without REPLACE: if another client was first, the server rejects the library before compiling it.
-                loads.add(("FUNCTION", script.library.text) if call.as_function else ("SCRIPT", script.text))
-        return [encode_command((command, "LOAD", text)) for command, text in loads]
+                command, text = ("FUNCTION", script.library.text) if call.as_function else ("SCRIPT", script.text)
+                loads.setdefault((command, "LOAD", text), []).append(call)
+        return loads
 
     def _take_batch(self, batches: Iterator[list[Call]]) -> list[Call]:
         batch = next(batches, []) if len(self.calls) < MAX_CALLS else []
@@ -153,8 +156,8 @@ class Pipeline:
             self.on_reply(call)
 
 
-def _join_and_mark_sent(loads: list[bytes], calls: Iterable[Call]) -> bytes:
-    commands = [*loads]
+def _join_and_mark_sent(calls: Iterable[Call]) -> bytes:
+    commands = []
     for call in calls:
         call.sent = True
         commands.append(call.data)

@@ -16,7 +16,7 @@ from redis.exceptions import RedisError, ResponseError
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ShampooError, Unavailable
 from shampoo_queue.contract.script_errors import log_internal_error, parse_script_error
-from shampoo_queue.storage.commands import RedisRequest, ScriptCall
+from shampoo_queue.storage.commands import Command, RedisRequest, ScriptCall
 from shampoo_queue.transport.scripts import Script
 
 FIRST_DELAY_SECONDS = 0.02
@@ -46,9 +46,10 @@ PERSISTENT_ERRORS = {
     "WRONGPASS": "it rejected the user name or password",
     "NOPERM": "the Redis user lacks a permission; see ACL LOG",
     "NOFCALL": "it lacks FCALL or denies it to this Redis user; see SHAMPOO_SCRIPTING",
+    "NOCOMMAND": "a command that this call needs is disabled on the server",
     "CLOSED": "the client was closed",
 }
-ACCESS_ERRORS = ("NOAUTH", "WRONGPASS", "NOPERM", "NOFCALL")
+ACCESS_ERRORS = ("NOAUTH", "WRONGPASS", "NOPERM", "NOFCALL", "NOCOMMAND")
 _REASONS = TRANSIENT_ERRORS | PERSISTENT_ERRORS
 
 # Errors that are complete replies. redis-py files the last two under connection errors.
@@ -78,7 +79,8 @@ _CODES_BY_CLASS: dict[type[BaseException], str] = {
 _CODES_BY_MESSAGE = re.compile(
     r"(?P<NOPERM>The user executing the script can't|ACL failure in script)"
     r"|(?P<NOFUNCTION>Function not found)"
-    r"|(?P<NOFCALL>(unknown command|unsupported command|.*no permissions to run the) \W?fcall)",
+    r"|(?P<NOFCALL>(unknown command|unsupported command|.*no permissions to run the) \W?fcall)"
+    r"|(?P<NOCOMMAND>(unknown|unsupported) (sub)?command)",
     re.IGNORECASE,
 )
 
@@ -88,6 +90,11 @@ def error_code(error: BaseException) -> str:
     if match := _CODES_BY_MESSAGE.match(str(error)):
         return str(match.lastgroup)
     return _CODES_BY_CLASS.get(type(error)) or str(error).partition(" ")[0]
+
+
+def is_rejection(reply: Any) -> bool:
+    """Return whether a reply is an error that a retry would get again. Providers word a denied command in many ways."""
+    return isinstance(reply, ResponseError) and error_code(reply) not in TRANSIENT_ERRORS
 
 
 def redis_error_code(error: Exception) -> str:
@@ -110,6 +117,7 @@ class Call:
         outcome_unknown: Whether any attempt may have run without its reply being received.
         as_function: Whether ``data`` is an FCALL.
         load_script: Whether to send FUNCTION LOAD or SCRIPT LOAD first.
+        load_denied: Whether the server denied that command.
         failures: The number of attempts that failed because the server was unavailable.
         timed_out: Whether the call failed for good because the deadline passed.
         cancelled: Whether the caller has stopped waiting, so that the call must not be sent.
@@ -124,6 +132,7 @@ class Call:
     outcome_unknown: bool = False
     as_function: bool = False
     load_script: bool = False
+    load_denied: bool = False
     failures: int = 0
     timed_out: bool = False
     cancelled: bool = False
@@ -139,7 +148,10 @@ class Call:
         return self.script is not None and self.script.writes
 
     def next_delay(self) -> float | None:
-        """Record a failed attempt. Return the seconds until the retry, or None after making the error final."""
+        """Record a failed attempt. Return the seconds until the retry, or None after making the reply final."""
+        if isinstance(self.request, Command) and self.request.optional and is_rejection(self.reply):
+            self.reply = None
+            return None
         code = error_code(self.reply)
         sent, self.sent = self.sent, False
         if code in ("NOSCRIPT", "NOFUNCTION") and not self.load_script:

@@ -12,14 +12,17 @@ import os
 import threading
 import time
 import weakref
+from collections.abc import Callable, Generator
 from dataclasses import dataclass, replace
 from typing import Any
 
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_info
+from shampoo_queue.transport.handshake import decode_server
 from shampoo_queue.transport.retry import error_code
 
 log = logging.getLogger("shampoo_queue")
+
+RoundTrip = Callable[[list[tuple[str, ...]]], Generator[bytes | None, None, list[Any]]]
 
 _lock = threading.RLock()
 if hasattr(os, "register_at_fork"):  # a child must not inherit the lock while another thread holds it
@@ -35,7 +38,7 @@ class Rollback:
         seen: The newest event number that this client had seen.
         found: The newest event number on the server.
         lost: The difference, a lower bound on the loss. None if new events have reused all the numbers.
-        epoch_before: The server's replication ID before the loss.
+        epoch_before: The server's replication ID before the loss; empty where INFO is denied.
         epoch_after: Its replication ID afterwards.
         noticed_at: This machine's Unix time, in seconds.
     """
@@ -59,19 +62,6 @@ class Position:
     generation: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class Check:
-    """A check in progress.
-
-    Its replies are compared only with ``known``, the position before it was sent. Other threads or tasks may learn a
-    newer position while those replies are in transit.
-    """
-
-    connection: Any
-    known: Position
-    commands: list[tuple[str, ...]]
-
-
 class RollbackDetector:
     """Track a profile's position in its history. Safe to share between threads, event loops and forks."""
 
@@ -89,29 +79,26 @@ class RollbackDetector:
         """Return whether a connection has not been checked since it last connected."""
         return self._enabled and connection not in self._checked
 
-    def begin_check(self, connection: Any) -> Check:
-        """Return a check whose commands are to be sent on this connection."""
+    def check(self, connection: Any, round_trip: RoundTrip) -> Generator[bytes | None, None, None]:
+        """Yield the pipeline steps that check a connection. An inconclusive check is repeated before its next write."""
+        # Compare only with this position: other threads or tasks may learn a newer one while replies are in transit.
         known = self.position
         entry_id = f"0-{known.sequence}"
-        commands = [self.read_newest, ("XRANGE", self._history, entry_id, entry_id), ("INFO", "replication")]
-        return Check(connection, known, commands)
-
-    def finish_check(self, check: Check, replies: list[Any]) -> None:
-        """Evaluate a check's replies. An inconclusive check is repeated before the connection's next write."""
-        if errors := [reply for reply in replies if isinstance(reply, Exception)]:
+        newest_entry, known_entry, info, hello = yield from round_trip(
+            [self.read_newest, ("XRANGE", self._history, entry_id, entry_id), ("INFO", "replication"), ("HELLO",)]
+        )
+        if errors := [reply for reply in (newest_entry, known_entry) if isinstance(reply, Exception)]:
             if "NOPERM" in map(error_code, errors):
                 self._enabled = False
                 log.warning("profile %s: rollback detection is off: this Redis user lacks a permission", self._profile)
             return
-        newest_entry, known_entry, info = replies
-        replication = decode_info(info)
+        replication = decode_server(info, hello)
         if replication.get("role") in ("slave", "replica"):  # it may simply be lagging
             return
-        self._checked.add(check.connection)
-        check.connection.register_connect_callback(self._forget)
+        self._checked.add(connection)
+        connection.register_connect_callback(self._forget)
 
-        known, epoch = check.known, replication.get("master_replid", "")
-        current = Position(*_decode_entry(newest_entry), epoch, known.generation)
+        current = Position(*_decode_entry(newest_entry), replication.get("master_replid", ""), known.generation)
         _, fields = _decode_entry(known_entry)
         rewritten = fields is not None and fields != known.entry_fields  # a missing entry may have been trimmed
         with _lock:

@@ -2,7 +2,8 @@
 
 ``auto``, the default, uses Functions, which cost the server less. It falls back to EVALSHA if the server lacks them,
 the Redis user may not call them, or the library cannot be loaded: a replica and a full server reject FUNCTION LOAD, but
-accept SCRIPT LOAD. ``functions`` and ``evalsha`` force one mode.
+accept SCRIPT LOAD. ``functions`` and ``evalsha`` force one mode. Where SCRIPT LOAD is denied too, a missing script is
+sent with EVAL, which also caches it.
 """
 
 from __future__ import annotations
@@ -36,16 +37,17 @@ class Scripting:
         """Whether new calls are sent with FCALL."""
         return now() >= self._evalsha_until
 
-    def fall_back(self, call: Call) -> bool:
-        """Switch to EVALSHA if a failed call shows that Functions are unusable. Return whether to resend the call."""
-        if self._mode != "auto" or not call.as_function:
-            return False
+    def fall_back(self, call: Call) -> tuple[str, str] | None:
+        """Return the command and first argument to resend a failed call with, if its own command is unusable."""
         code = error_code(call.reply)
-        if code != "NOFCALL" and not (code == "NOFUNCTION" and call.load_script):
-            return False
+        if call.script and code == "NOSCRIPT" and call.load_denied:
+            return "EVAL", call.script.text
+        unusable = code == "NOFCALL" or (code == "NOFUNCTION" and call.load_script)
+        if not (call.script and unusable and self._mode == "auto"):
+            return None
         if self.uses_functions:
             reason = "FCALL is unknown or denied" if code == "NOFCALL" else "the function library could not be loaded"
             log.info("using EVALSHA, because %s", reason)
         # A failed load is worth another try: memory may be freed, or a user with more rights may load the library.
         self._evalsha_until = math.inf if code == "NOFCALL" else now() + FALLBACK_SECONDS
-        return True
+        return "EVALSHA", call.script.sha

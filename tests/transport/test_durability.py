@@ -87,6 +87,13 @@ def test_missing_permission_fails_writes_and_new_clients(
         private_queue.connect(durability=level)
 
 
+@pytest.mark.parametrize(("level", "command"), [("fsynced", "CONFIG"), ("replicated:1", "WAIT")])
+def test_disabled_command_fails_on_connect(start_server: StartServer, level: str, command: str) -> None:
+    server = start_server("--appendonly", "yes", "--rename-command", command, "")
+    with pytest.raises(EngineError, match=f"needs {command}"):
+        Shampoo.connect(server.url, durability=level)
+
+
 def test_missing_replica_is_a_warning_on_connect(unreplicated: Shampoo) -> None:
     (warning,) = unreplicated.warnings
     assert "has 0 of the 1 replicas" in warning

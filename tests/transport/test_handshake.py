@@ -17,9 +17,7 @@ from tests.transport.helpers import (
 )
 
 
-@pytest.mark.parametrize(
-    "info", [{}, {"redis_version": "6.2.14"}, {"redis_version": "7.2.4", "valkey_version": "7.2.8"}]
-)
+@pytest.mark.parametrize("info", [{"redis_version": "6.2.14"}, {"redis_version": "7.2.4", "valkey_version": "7.2.8"}])
 def test_old_server_is_rejected(info: dict[str, str]) -> None:
     with pytest.raises(EngineError, match=r"too old: Redis 7\.0 or Valkey 8"):
         check_server("server", info, {})
@@ -40,7 +38,7 @@ def test_old_server_is_rejected(info: dict[str, str]) -> None:
     ],
 )
 def test_warnings(info: dict[str, str], settings: dict[str, str], expected: str | None) -> None:
-    warnings = check_server("server", {"redis_version": "7.0.0"} | info, settings)
+    warnings = check_server("server", {"redis_version": "7.0.0"} | info, {"maxmemory-policy": "noeviction"} | settings)
     if expected:
         (warning,) = warnings
         assert expected in warning
@@ -53,11 +51,24 @@ def test_warnings_of_a_real_server_are_logged_once(
     start_server: StartServer, caplog: pytest.LogCaptureFixture, protocol: int
 ) -> None:
     server = start_server("--maxmemory-policy", "allkeys-lfu")
-    with Shampoo.connect(f"{server.url}?protocol={protocol}") as shampoo:
-        eviction, persistence = shampoo.warnings
+    for profile in ("p", "q"):
+        with Shampoo.connect(f"{server.url}?protocol={protocol}", profile=profile) as shampoo:
+            eviction, persistence = shampoo.warnings
     assert "allkeys-lfu" in eviction
     assert "nothing on disk" in persistence
     assert caplog.messages == [eviction, persistence]
+
+
+@pytest.mark.parametrize(
+    ("denied", "expected"),
+    [("-config", "allkeys-lru"), ("-info", "allkeys-lru"), ("-@dangerous", "cannot check the eviction policy")],
+)
+def test_eviction_policy_is_read_from_any_source(server: Server, denied: str, expected: str) -> None:
+    server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    server.call("ACL", "SETUSER", "default", denied)
+    with Shampoo.connect(server.url) as shampoo:
+        (warning,) = shampoo.warnings
+    assert expected in warning
 
 
 def test_failed_handshake_closes_its_connection(server: Server, mode: ClientMode) -> None:

@@ -79,7 +79,9 @@ def test_restore_is_reported_once(
     assert caplog.text.count("rollback detected") == 1
 
 
-def test_durability_checks_advance_the_known_position(private_queue: Queue, server: Server) -> None:
+@pytest.mark.parametrize("rule", ["+info", "-info"])
+def test_durability_checks_advance_the_known_position(private_queue: Queue, server: Server, rule: str) -> None:
+    server.call("ACL", "SETUSER", "default", rule)
     restore = take_backup(server)
     with private_queue.connect(durability="fsynced") as shampoo:
         shampoo.client("c").job_create(kind="k")
@@ -129,7 +131,9 @@ def test_fork_is_not_a_rollback(private_queue: Queue, server: Server) -> None:
     assert private_queue.events().count("job.created") == 20
 
 
-def test_lagging_replica_is_not_a_rollback(private_queue: Queue, server: Server) -> None:
+@pytest.mark.parametrize("rule", ["+info", "-info"])
+def test_lagging_replica_is_not_a_rollback(private_queue: Queue, server: Server, rule: str) -> None:
+    server.call("ACL", "SETUSER", "default", rule)
     with private_queue.connect(retry_seconds=0) as shampoo:
         server.call("FLUSHALL")
         server.call("REPLICAOF", HOST, 1)

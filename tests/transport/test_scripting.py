@@ -60,9 +60,20 @@ def test_fallback_if_a_command_is_denied(server: Server, mode: ClientMode, rule:
     assert server.call("INFO", "errorstats")["errorstat_NOPERM"] == {"count": 1}
 
 
-def test_fallback_keeps_a_pipeline_in_order(server: Server, shampoo: Shampoo) -> None:
+def test_eval_caches_a_script_that_cannot_be_loaded(server: Server, mode: ClientMode) -> None:
+    server.call("ACL", "SETUSER", "default", "-function", "-script")
+    shampoo = mode.connect(server.url, retry_seconds=0)
     run_one_job(shampoo)
-    server.call("ACL", "SETUSER", "default", "-fcall")
+    server.call("ACL", "SETUSER", "default", "-eval")
+    run_one_job(shampoo)
+    with pytest.raises(Unavailable, match="lacks a permission"):
+        shampoo.client("c").lane_list()
+
+
+@pytest.mark.parametrize("rule", ["+script", "-script"])
+def test_fallback_keeps_a_pipeline_in_order(server: Server, shampoo: Shampoo, rule: str) -> None:
+    run_one_job(shampoo)
+    server.call("ACL", "SETUSER", "default", "-fcall", rule)
     client, payloads = shampoo.client("c"), [str(number) for number in range(300)]
     client.create_many([{"kind": "k", "payload": payload} for payload in payloads])
     assert [claim.payload for _ in range(4) for claim in client.claim_many(100)] == payloads
