@@ -222,9 +222,16 @@ class _Coalescer:
     def _flush(self) -> None:
         while self._backlog and len(self._tasks) < MAX_SHARED_PIPELINES:
             pipeline = self._take_pipeline()
-            task = asyncio.create_task(self._driver.exchange(pipeline))
+            task = asyncio.create_task(self._exchange(pipeline))
             self._tasks.add(task)
             task.add_done_callback(partial(self._finish, pipeline))
+
+    async def _exchange(self, pipeline: Pipeline) -> None:
+        await self._driver.exchange(pipeline)
+        # Callers with a shorter timeout than the socket's never see the error, and would keep using a dead node.
+        last = pipeline.calls[-1]
+        if last.cancelled and last.unresolved and self._executor.route.in_cluster:
+            await asyncio.to_thread(self._executor.route.recover, last.reply)
 
     def _take_pipeline(self) -> Pipeline:
         calls = next(split_calls(self._backlog))

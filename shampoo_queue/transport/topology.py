@@ -13,7 +13,7 @@ import redis
 import redis.asyncio
 from redis.backoff import NoBackoff
 from redis.crc import key_slot
-from redis.exceptions import AuthenticationError, MovedError, RedisError, ResponseError
+from redis.exceptions import AuthenticationError, ClusterDownError, MovedError, RedisError, ResponseError
 
 from shampoo_queue.contract.errors import ConfigurationError, EngineError
 from shampoo_queue.storage import keys
@@ -317,7 +317,9 @@ class ClusterRoute(Route):
     def _recover(self, error: Exception) -> None:
         if isinstance(error, MovedError):
             self._assign_slots(error.slot_id, error.slot_id, (error.host or self.node[0], error.port))
-        elif not isinstance(error, ResponseError):
+        elif isinstance(error, ClusterDownError) or not isinstance(error, ResponseError):
+            # Ask the failed node last: it may not reply, or be cut off and still believe that it owns the slot.
+            self._seeds = sorted(self._seeds, key=lambda seed: seed == self.node)
             self.start()
 
     def _read_slots(self, host: str, port: int) -> bool:

@@ -1,17 +1,20 @@
-"""Cluster routing, on a single node."""
+"""Cluster routing, on single nodes."""
 
 from __future__ import annotations
+
+import asyncio
 
 import pytest
 import redis
 import redis.asyncio
-from redis.exceptions import AskError, MovedError
+from redis.exceptions import AskError, ClusterDownError, MovedError
 
-from shampoo_queue import EngineError, Shampoo
+from shampoo_queue import AsyncShampoo, EngineError, Shampoo
 from shampoo_queue.transport import topology
-from tests.support.servers import HOST
+from tests.support.servers import HOST, Server, wait_until
 from tests.transport.helpers import (
     StartServer,
+    spin,
 )
 
 
@@ -27,6 +30,39 @@ def test_moved_is_followed_and_ask_is_not(start_server: StartServer) -> None:
     assert (route.node, route.global_node) == (("other", 2), (HOST, server.port))
     route.recover(redis.ConnectionError())
     assert route.node == (HOST, server.port)
+
+
+@pytest.fixture
+def nodes(start_server: StartServer) -> list[Server]:
+    """Two nodes that each claim every slot, like an old and a new primary on two sides of a partition."""
+    nodes = [start_server("--cluster-enabled", "yes") for _ in range(2)]
+    for node in nodes:
+        node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    return nodes
+
+
+def test_isolated_node_is_left(nodes: list[Server]) -> None:
+    old, new = nodes
+    route = topology.resolve_route(f"redis+cluster://{HOST}:{old.port},{HOST}:{new.port}", "p")
+    route.start()
+    route.recover(ClusterDownError("The cluster is down"))
+    assert route.node == (HOST, new.port)
+
+
+def test_silent_node_is_left_although_the_caller_gave_up(nodes: list[Server]) -> None:
+    old, new = nodes
+
+    async def run() -> None:
+        async with AsyncShampoo.connect(f"redis+cluster://{HOST}:{old.port},{HOST}:{new.port}") as shampoo:
+            old.pause()
+            call = asyncio.create_task(shampoo.client("c").lane_list())
+            await spin()
+            call.cancel()
+            old.kill()  # Quicker than waiting for the socket to time out.
+            route = shampoo.transport.route
+            await asyncio.to_thread(wait_until, lambda: route.node == (HOST, new.port), "the route changes", 10)
+
+    asyncio.run(run())
 
 
 def test_unassigned_slot_is_reported(start_server: StartServer) -> None:
