@@ -15,7 +15,7 @@ from tests.support.writes import JOB, Session, call_every_tool
 from tests.system.faults import injection
 from tests.system.faults.helpers import OpenScenario, no_leaked_connections, replicate, wait_for_replication
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -52,7 +52,6 @@ def test_existing_clients_follow_a_failover(
         call_every_tool(session, scenario)
 
 
-@pytest.mark.slow
 def test_close_leaves_no_connection_to_servers_or_sentinels(
     sentinel: SentinelTrio, open_scenario: OpenScenario
 ) -> None:
@@ -62,7 +61,6 @@ def test_close_leaves_no_connection_to_servers_or_sentinels(
             mode.open(queue).client("c").lane_list()
 
 
-@pytest.mark.slow
 def test_replicated_writes_survive_a_frozen_primary(sentinel: SentinelTrio, open_scenario: OpenScenario) -> None:
     queue = open_scenario(sentinel.url).queue
     with RetryingLoad(f"{sentinel.url}?socket_timeout=1", queue.profile, durability="replicated:1") as load:
@@ -73,7 +71,6 @@ def test_replicated_writes_survive_a_frozen_primary(sentinel: SentinelTrio, open
     load.drain_and_check(queue)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("binary", ["redis"], indirect=True)
 def test_replicated_writes_survive_a_split_brain(sentinel: SentinelTrio, open_scenario: OpenScenario) -> None:
     queue = open_scenario(sentinel.url).queue
