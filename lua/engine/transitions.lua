@@ -74,11 +74,12 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   if state == 'failed' then call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id) end
 end
 
--- A job that only changes its group or limit does not wait for a second turn. Returns nil for any other job.
+-- A job that changes its group or lowers its limit does not wait for a second turn. Returns nil for any other job.
+-- A higher limit goes to the back, because it has no effect while jobs with the old limit lead the group.
 local function score_after_regrouping(ctx, queue, job, options)
   local priority = job.priority or 0
   if options.group ~= job.group then return Groups.score_after_move(ctx, queue, options.group, priority) end
-  if (options.group_limit or 1) ~= job.group_limit then return 1 - priority * Queues.PRIORITY_STEP end
+  if (options.group_limit or 1) < (job.group_limit or 1) then return 1 - priority * Queues.PRIORITY_STEP end
 end
 
 local function return_to_queue(ctx, job, event_name, attempts, options)

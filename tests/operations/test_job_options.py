@@ -245,8 +245,8 @@ def test_job_that_moves_to_a_group_stays_behind_its_older_jobs(client: Client) -
     assert claim_all(client) == "bd"
 
 
-@pytest.mark.parametrize(("group_limit", "expected"), [(9, "bca"), (8, "abc")])
-def test_deferral_within_a_group_keeps_its_turn_only_for_a_new_limit(
+@pytest.mark.parametrize(("group_limit", "expected"), [(10, "bca"), (9, "bca"), (8, "abc")])
+def test_deferral_within_a_group_keeps_its_turn_only_for_a_lower_limit(
     client: Client, group_limit: int, expected: str
 ) -> None:
     enqueue(client, "abc", group="g", group_limit=9)

@@ -102,13 +102,13 @@ class Jobs(ClaimOrder):
 
     def _enqueue(self, job: Job, fields: Fields) -> None:
         job.state, job.lease_until, job.owner, job.holder, job.reason = "queued", 0, "", "", ""
-        previous = job.group, job.group_limit
+        group, group_limit = job.group, job.group_limit
         if "group" in fields:
             job.group, job.group_limit = fields["group"], fields.get("group_limit", 1)
         job.timer = fields.get("run_at", self.now + fields.get("delay", 0))
         if job.timer <= self.now or job.attempts >= job.max_attempts:
             self.make_ready(job)
-            job.regrouped = job.fence > 0 and previous != (job.group, job.group_limit)
+            job.regrouped = job.fence > 0 and (job.group != group or job.group_limit < group_limit)
         self._delay_group(job, fields)
 
     def _delay_group(self, job: Job, fields: Fields) -> None:
