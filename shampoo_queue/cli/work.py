@@ -19,6 +19,7 @@ from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Stats, Worker
+from shampoo_queue.worker.pools import require_native_threads
 from shampoo_queue.worker.telemetry import log
 
 
@@ -64,6 +65,7 @@ def load_worker(target: str) -> Worker:
         value: object = import_module(module)
     except (Exception, SystemExit) as error:
         raise ConfigurationError(f"module {safe_name(module)} cannot be imported: {_describe(error)}") from None
+    require_native_threads()
     for name in attribute.split("."):
         value = getattr(value, name, None)
     if not isinstance(value, Worker):

@@ -41,15 +41,16 @@ from shampoo_queue.worker.pools.processes import ProcessPool
 from shampoo_queue.worker.pools.tasks import TaskPool
 from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.results import DRAINED, HandlerResult, ResultSender, require_claims
-from shampoo_queue.worker.shutdown import Phase, Shutdown
+from shampoo_queue.worker.shutdown import Phase, Shutdown, WorkerFailed
 from shampoo_queue.worker.slots import KindState, Slots
-from shampoo_queue.worker.stuck import StuckMonitor, WorkerFailed
+from shampoo_queue.worker.stuck import StuckMonitor
 from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log_start, start_span
 
 log = logging.getLogger("shampoo_queue.worker")
 
 TICK_SECONDS = 1.0
 JOIN_SECONDS = 1.0
+HOOK_BACKLOG_SECONDS = 0.01
 HUNG_SECONDS = 60.0  # longer than the 45 seconds for which a single call may be retried
 
 
@@ -108,16 +109,16 @@ class Dispatcher:
         self._leases = LeaseSet()
         self._renewer = LeaseRenewer(self._leases, self._client, self._on_lost, self._outage)
         self._deadlines = DeadlineMonitor(self._leases, self._on_lost, self._on_timeout, self._ping_watchdog)
-        kinds = [KindState(handler, self._create_pool(handler, loop)) for handler in handlers]
+        kinds = [KindState(handler, self._create_pool(handler, hooks, loop)) for handler in handlers]
         self._slots = Slots(kinds, options.concurrency)
         self._stuck = StuckMonitor(self._slots, loop, self._fail)
 
-    def _create_pool(self, handler: Handler, loop: asyncio.AbstractEventLoop | None) -> Pool:
+    def _create_pool(self, handler: Handler, hooks: Hooks, loop: asyncio.AbstractEventLoop | None) -> Pool:
         if handler.runs_in == "async":
             assert loop is not None
-            return TaskPool(handler, self._on_finished, loop)
+            return TaskPool(handler, hooks, self._on_finished, loop)
         pool_class = ProcessPool if handler.runs_in == "process" else ThreadPool
-        return pool_class(handler, self._on_finished)
+        return pool_class(handler, hooks, self._on_finished)
 
     # Called from any thread
 
@@ -309,6 +310,8 @@ class Dispatcher:
         return not self._shutdown.requested and now() >= self._next_claim_at
 
     def _fill_slots(self) -> None:
+        if self._hooks.is_backlogged():
+            self._next_claim_at = max(self._next_claim_at, now() + HOOK_BACKLOG_SECONDS)
         for kind, count in self._slots.plan_claims():
             if not self._may_claim():
                 return

@@ -108,6 +108,7 @@ class Fetcher(threading.Thread):
             if woken:
                 # A replayed lease began at an unknown time. Treated as expired, its job is deferred and claimed again.
                 self._on_wakeup(kinds, claim, -inf if claim and claim.replayed else self._sent_at)
+            del claim  # free the payload before waiting
 
     def _next_poll(self) -> tuple[str, Kinds, int | None] | None:
         """Block until there are kinds to watch, and return the arguments for `_poll`; None once closed."""

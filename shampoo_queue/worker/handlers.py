@@ -14,6 +14,7 @@ from shampoo_queue.worker.retries import MAX_BACKOFF_SECONDS
 RunsIn = Literal["async", "thread", "process"]
 
 MAX_CONCURRENCY = 10_000
+MAX_RECYCLE_LIMIT = 10_000_000
 
 
 @dataclass(slots=True, eq=False)
@@ -28,6 +29,8 @@ class Handler:
     time_limit: float | None
     attempts: int
     backoff: Sequence[float]
+    max_jobs_per_child: int | None = None
+    max_memory_mb: int | None = None
 
     def __post_init__(self) -> None:
         try:
@@ -46,6 +49,11 @@ class Handler:
         _check_count("attempts", self.attempts, contract.limit("attempts"))
         if self.time_limit is not None and not (_is_duration(self.time_limit) and self.time_limit > 0):
             raise InvalidArgument("time_limit must be a positive number of seconds")
+        for name in ("max_jobs_per_child", "max_memory_mb"):
+            if (value := getattr(self, name)) is not None:
+                _check_count(name, value, MAX_RECYCLE_LIMIT)
+                if self.runs_in != "process":
+                    raise InvalidArgument(f"{name} needs runs_in='process'")
         backoff: object = self.backoff
         if isinstance(backoff, str) or not isinstance(backoff, Sequence) or not all(map(_is_duration, backoff)):
             raise InvalidArgument(f"backoff must be a list of seconds from 0 to {MAX_BACKOFF_SECONDS:,}")
@@ -58,7 +66,7 @@ class Handler:
         needs_async = self.runs_in == "async"
         if inspect.iscoroutinefunction(self.function) != needs_async:
             raise InvalidArgument(f"runs_in={self.runs_in!r} needs {'async def' if needs_async else 'def'}")
-        if self.runs_in == "process" and not _is_importable(self.function):
+        if self.runs_in == "process" and not is_importable(self.function):
             raise InvalidArgument("runs_in='process' needs a function at the top level of a module")
 
 
@@ -71,6 +79,9 @@ def _is_duration(value: object) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value <= MAX_BACKOFF_SECONDS
 
 
-def _is_importable(function: object) -> bool:
+def is_importable(function: object) -> bool:
+    """Return whether a child process can find a function by its name."""
+    if inspect.ismethod(function) and not inspect.isclass(function.__self__):
+        return False
     name = getattr(function, "__qualname__", "<unnamed>")  # "<" also marks <lambda> and <locals>
     return "<" not in name and bool(getattr(function, "__module__", None))

@@ -1,10 +1,14 @@
-"""User callbacks for job events."""
+"""User callbacks for job events and for the start and end of a process."""
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager
+from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from queue import SimpleQueue
@@ -12,10 +16,14 @@ from typing import Any
 
 from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.shutdown import WorkerFailed
 
 log = logging.getLogger("shampoo_queue.worker")
 
 FLUSH_SECONDS = 5.0
+MAX_PENDING_CALLS = 1000
+
+Middleware = Callable[[Job], Iterator[None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +50,59 @@ class Hooks:
     on_claim: list[Callable[[Job], Any]] = field(default_factory=list)
     on_done: list[Callable[[Job, JobResult], Any]] = field(default_factory=list)
     on_lost: list[Callable[[Job], Any]] = field(default_factory=list)
+    on_startup: list[Callable[[], Any]] = field(default_factory=list)
+    on_shutdown: list[Callable[[], Any]] = field(default_factory=list)
+    middleware: list[Middleware] = field(default_factory=list)
+
+    def for_child(self) -> Hooks:
+        """Return the callbacks that also run in handler processes."""
+        return Hooks(on_startup=self.on_startup, on_shutdown=self.on_shutdown, middleware=self.middleware)
+
+    @contextmanager
+    def lifespan(self, loop: asyncio.AbstractEventLoop | None = None) -> Iterator[None]:
+        """Run the startup and shutdown hooks around a block. Async ones run on ``loop``, or on a private loop."""
+
+        def call(hook: Callable[[], Any], *, fatal: bool) -> None:
+            with _log_errors(hook, fatal=fatal):
+                if inspect.isawaitable(value := hook()):
+                    (loop or runner.get_loop()).run_until_complete(value)
+
+        with closing(asyncio.Runner()) as runner:
+            for hook in self.on_startup:
+                call(hook, fatal=True)
+            try:
+                yield
+            finally:
+                for hook in reversed(self.on_shutdown):
+                    call(hook, fatal=False)
+
+    @asynccontextmanager
+    async def async_lifespan(self) -> AsyncIterator[None]:
+        """Like `lifespan`, on the running loop."""
+
+        async def call(hook: Callable[[], Any], *, fatal: bool) -> None:
+            with _log_errors(hook, fatal=fatal):
+                if inspect.isawaitable(value := hook()):
+                    await value
+
+        for hook in self.on_startup:
+            await call(hook, fatal=True)
+        try:
+            yield
+        finally:
+            for hook in reversed(self.on_shutdown):
+                await call(hook, fatal=False)
+
+
+@contextmanager
+def _log_errors(hook: Callable[[], Any], *, fatal: bool) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        name = getattr(hook, "__qualname__", "?")
+        log.exception("hook %s failed", name)
+        if fatal:
+            raise WorkerFailed(f"could not start: hook {name} raised {type(error).__name__}") from error
 
 
 class HookRunner(threading.Thread):
@@ -51,6 +112,15 @@ class HookRunner(threading.Thread):
         super().__init__(name="shampoo-hooks", daemon=True)
         self._hooks = hooks
         self._calls: SimpleQueue[partial[Any] | None] = SimpleQueue()
+        self._warned = False
+
+    def is_backlogged(self) -> bool:
+        """Return whether claiming should pause. Each pending call keeps a payload in memory."""
+        backlogged = self._calls.qsize() >= MAX_PENDING_CALLS
+        if backlogged and not self._warned:
+            self._warned = True
+            log.warning("job hooks are %d calls behind; claims wait for them to catch up", MAX_PENDING_CALLS)
+        return backlogged
 
     def notify_claimed(self, job: Job) -> None:
         for hook in self._hooks.on_claim:
@@ -67,9 +137,10 @@ class HookRunner(threading.Thread):
     def run(self) -> None:
         while call := self._calls.get():
             try:
-                call()
+                Context().run(call)
             except BaseException:
                 log.exception("hook %s failed", getattr(call.func, "__qualname__", "?"))
+            del call  # free the job before waiting
 
     def close(self) -> None:
         """Wait up to `FLUSH_SECONDS` for pending hooks."""

@@ -245,6 +245,7 @@ class ResultSender:
             self.counts["lost"] += 1
             record_job_end(lease, "lost", logging.WARNING, reason)
             self._hooks.notify_lost(lease.job)
+            lease.job = None
 
     def close(self) -> None:
         """Report the outcomes that will never be sent."""
@@ -300,5 +301,4 @@ class ResultSender:
             self.counts[outcome.outcome] += 1
             record_job_end(lease, outcome.outcome, logging.DEBUG if outcome.outcome == "deferred" else logging.INFO)
             self._hooks.notify_done(lease.job, outcome, lease.elapsed_seconds)
-            if not lease.stop_reason:  # the handler has returned
-                lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection
+            lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection

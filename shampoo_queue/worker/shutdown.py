@@ -6,9 +6,14 @@ from enum import Enum, auto
 from math import inf
 
 from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import ShampooError
 
 INTERRUPT_SECONDS = 2.0  # for interrupted handlers to return before they are abandoned
 FLUSH_SECONDS = 5.0  # for sending the last results during an outage
+
+
+class WorkerFailed(ShampooError):
+    """The worker stopped itself: a startup hook failed, or handlers hang or cannot be started. Restart the process."""
 
 
 class Phase(Enum):

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Any
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.shutdown import WorkerFailed
 from shampoo_queue.worker.slots import Slots
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -21,10 +21,6 @@ STUCK_SECONDS = 2.0  # for an interrupted handler to return
 BLOCKED_LOOP_CHECKS = 10  # counted rather than timed, so that a suspended process does not look blocked
 STALLED_SECONDS = 300.0
 MIN_STUCK_LIMIT = 5  # so that one job that hangs on each of its default attempts does not stop a worker
-
-
-class WorkerFailed(ShampooError):
-    """The worker stopped itself, because its handlers hang or cannot be started. Restart the process."""
 
 
 class StuckMonitor:

@@ -15,14 +15,16 @@ from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
-from shampoo_queue.worker.handlers import Handler, RunsIn
-from shampoo_queue.worker.hooks import Hooks, JobResult
+from shampoo_queue.worker.handlers import Handler, RunsIn, is_importable
+from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.leases import short_switch_interval
+from shampoo_queue.worker.pools import require_native_threads
 from shampoo_queue.worker.pools.tasks import event_loop
 from shampoo_queue.worker.telemetry import Stats
 
 HandlerFunction = TypeVar("HandlerFunction", bound=Callable[..., Any])
+ProcessHook = TypeVar("ProcessHook", bound=Callable[[], Any])
 JobHook = TypeVar("JobHook", bound=Callable[[Job], Any])
 ResultHook = TypeVar("ResultHook", bound=Callable[[Job, JobResult], Any])
 
@@ -61,6 +63,8 @@ class Worker:
         time_limit: float | None = None,
         attempts: int = limit("attempts"),
         backoff: Sequence[float] = (1.0, 2.0, 4.0, 8.0),
+        max_jobs_per_child: int | None = None,
+        max_memory_mb: int | None = None,
     ) -> Callable[[HandlerFunction], HandlerFunction]:
         """Return a decorator that registers a function, unchanged, as the handler for a job kind.
 
@@ -78,6 +82,8 @@ class Worker:
             attempts: How often a job may start, counting crashes and `Release`. An attempt that a shutdown
                 interrupts is refunded, unless this is 1: then the job fails.
             backoff: Seconds before each retry, with 20% jitter. The last value repeats.
+            max_jobs_per_child: Replace a child process after this many jobs.
+            max_memory_mb: Replace a child process whose resident memory exceeds this many MiB after a job.
 
         Raises:
             ConfigurationError: An argument is invalid, or the kind already has a handler.
@@ -87,7 +93,18 @@ class Worker:
             pool = runs_in
             if pool is None:
                 pool = "async" if inspect.iscoroutinefunction(function) else "thread"
-            handler = Handler(kind, function, pool, concurrency, lease_seconds, time_limit, attempts, backoff)
+            handler = Handler(
+                kind,
+                function,
+                pool,
+                concurrency,
+                lease_seconds,
+                time_limit,
+                attempts,
+                backoff,
+                max_jobs_per_child,
+                max_memory_mb,
+            )
             if kind in self._handlers:
                 raise ConfigurationError(f"kind {safe_name(kind)} already has a handler")
             self._handlers[kind] = handler
@@ -95,10 +112,40 @@ class Worker:
 
         return register
 
+    def middleware(self, function: Middleware) -> Middleware:
+        """Register a generator ``function(job)`` that wraps every handler, in the handler's thread, task or process.
+
+        The handler runs at the single ``yield``, which raises its exception. Suppressing that completes the job.
+        The first middleware registered is the outermost.
+
+        Raises:
+            ConfigurationError: The function is not a plain generator function.
+        """
+        if not inspect.isgeneratorfunction(function):
+            raise ConfigurationError("middleware must be a plain 'def' that yields once, without @contextmanager")
+        self._hooks.middleware.append(function)
+        return function
+
+    def on_startup(self, hook: ProcessHook) -> ProcessHook:
+        """Register ``hook()``, sync or async, to run before the first claim and in each new child process.
+
+        An async hook shares the event loop of the async handlers. If a hook raises, the run ends with `WorkerFailed`.
+        """
+        self._hooks.on_startup.append(hook)
+        return hook
+
+    def on_shutdown(self, hook: ProcessHook) -> ProcessHook:
+        """Register ``hook()``, sync or async, to run when the worker or a child process has finished its last job.
+
+        These hooks run in reverse order, and their exceptions are logged. A child process has ten seconds for them.
+        """
+        self._hooks.on_shutdown.append(hook)
+        return hook
+
     def on_claim(self, hook: JobHook) -> JobHook:
         """Register ``hook(job)`` for every job that this worker accepts.
 
-        All hooks are plain functions. They run in order on one background thread, and their exceptions are logged.
+        Job hooks are plain functions. They run in order on one background thread, and their exceptions are logged.
         """
         self._hooks.on_claim.append(_require_sync(hook))
         return hook
@@ -144,16 +191,17 @@ class Worker:
                 async handler is blocking the event loop.
 
         Raises:
-            ConfigurationError: The worker has no handlers or is already running.
+            ConfigurationError: The worker has no handlers, is already running, or runs under gevent or eventlet.
             ToolError: The queue rejects the principal.
             WorkerFailed: Too many handlers are stuck, or they cannot be started. The worker has drained.
         """
         options = self._build_options(client_id, holder, concurrency, burst, grace_seconds)
-        if any(handler.runs_in == "async" for handler in self._handlers.values()):
-            with event_loop() as loop:
+        functions = [*self._hooks.on_startup, *(handler.function for handler in self._handlers.values())]
+        if any(map(inspect.iscoroutinefunction, functions)):
+            with event_loop() as loop, self._hooks.lifespan(loop):
                 return loop.run_until_complete(self._run_on_loop(shampoo, options, signals, on_stuck))
         exited = threading.Event()
-        with self._running(shampoo, options, signals, None, exited.set) as dispatcher:
+        with self._hooks.lifespan(), self._running(shampoo, options, signals, None, exited.set) as dispatcher:
             try:
                 exited.wait()
             except BaseException:
@@ -175,7 +223,8 @@ class Worker:
     ) -> Stats:
         """Like `run`, with async handlers on the current event loop. Cancellation stops without a grace period."""
         options = self._build_options(client_id, holder, concurrency, burst, grace_seconds)
-        return await self._run_on_loop(shampoo, options, signals, None)
+        async with self._hooks.async_lifespan():
+            return await self._run_on_loop(shampoo, options, signals, None)
 
     def stop(self, *, now: bool = False) -> None:
         """Request a shutdown, from any thread, without waiting for it.
@@ -229,7 +278,18 @@ class Worker:
         _check_limits(concurrency, grace_seconds)
         if not self._handlers:
             raise ConfigurationError("this worker has no handlers: decorate a function with @worker.handles(kind)")
+        if any(handler.runs_in == "process" for handler in self._handlers.values()):
+            for hook in (*self._hooks.middleware, *self._hooks.on_startup, *self._hooks.on_shutdown):
+                if not is_importable(hook):
+                    name = getattr(hook, "__qualname__", type(hook).__name__)
+                    raise ConfigurationError(f"{name} also runs in child processes: make it a top-level function")
+        self._check_can_start()
         return RunOptions(client_id, holder, concurrency, burst, grace_seconds)
+
+    def _check_can_start(self) -> None:
+        require_native_threads()
+        if self._dispatcher is not None:
+            raise ConfigurationError("this worker is already running")
 
     @contextmanager
     def _running(
@@ -242,8 +302,7 @@ class Worker:
     ) -> Iterator[Dispatcher]:
         """Start a dispatcher for the block to wait on. Afterwards save its statistics and raise its error, if any."""
         with self._lock:
-            if self._dispatcher is not None:
-                raise ConfigurationError("this worker is already running")
+            self._check_can_start()  # again, because startup hooks have run since
             dispatcher = Dispatcher(shampoo, self._handlers.values(), self._hooks, options, loop, on_exit)
             self._dispatcher = dispatcher
             if self._stop_pending:

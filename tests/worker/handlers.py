@@ -93,8 +93,10 @@ def _compute(seconds: float) -> None:
 
 
 def _run_subprocess(path: str) -> None:
-    with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(100)"]) as process:
-        Gate(path).arrive(process.pid)
+    command = [sys.executable, "-c", "import time; time.sleep(100)"]
+    with subprocess.Popen(command) as attached, subprocess.Popen(command, start_new_session=True) as detached:
+        Gate(path).arrive(attached.pid)
+        Gate(path).arrive(detached.pid)
 
 
 def _fork(job: Job, child_action: str) -> str:

@@ -80,9 +80,9 @@ def test_failure_to_spawn_ends_the_run(harness: Harness, monkeypatch: pytest.Mon
 def test_time_limit_kills_the_handlers_subprocesses(harness: Harness, gate: Gate, worker_clock: WorkerClock) -> None:
     harness.create("subprocess", gate.path)
     with harness.run(make_worker("process", time_limit=60, attempts=1)):
-        (pid,) = gate.await_arrival()
+        pids = gate.await_arrival(2)
         worker_clock.advance(60)
-        wait_until(lambda: not is_alive(pid), "the subprocess is killed")
+        wait_until(lambda: not any(map(is_alive, pids)), "the subprocesses are killed")
 
 
 def test_fork_in_a_handler_does_not_act_as_the_worker(harness: Harness) -> None:

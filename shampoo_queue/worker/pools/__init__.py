@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.results import HandlerResult
 
@@ -23,6 +25,16 @@ class Pool(Protocol):
 
     def close(self) -> None:
         """Shut down idle threads and processes."""
+
+
+def require_native_threads() -> None:
+    """Raise `ConfigurationError` if gevent or eventlet has patched the standard library."""
+    for library, module, attribute in (("gevent", "monkey", "saved"), ("eventlet", "patcher", "already_patched")):
+        if getattr(sys.modules.get(f"{library}.{module}"), attribute, None):
+            raise ConfigurationError(
+                f"{library} has monkey-patched this process, but a worker needs native threads and sockets to renew "
+                "leases while handlers run: do not patch in the worker; use thread or async handlers for concurrency"
+            )
 
 
 def exit_if_forked(pid: int) -> None:

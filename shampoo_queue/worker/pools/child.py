@@ -2,7 +2,7 @@
 
 The protocol on the pipe to the parent:
 
-1. The child sends ``"ready"``, or a `HandlerResult` if the handler cannot be imported.
+1. The parent sends the `Hooks`. The child replies ``"ready"``, or a `HandlerResult` if an import or a hook fails.
 2. For each job the parent sends the `Job` fields, and the child replies with a `HandlerResult`.
 3. During a job the child may send ``"check"``. The parent replies with None or with an exception to raise.
 """
@@ -13,13 +13,20 @@ import multiprocessing
 import os
 import signal
 import threading
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from contextvars import Context
 from ctypes import c_double
-from importlib import import_module
 from multiprocessing.connection import Connection, wait
+from pkgutil import resolve_name
 from typing import Any
+
+import psutil
 
 from shampoo_queue.clock import now
 from shampoo_queue.signals import install_signal_handlers
+from shampoo_queue.worker.hooks import Hooks
+from shampoo_queue.worker.invoke import invoke
 from shampoo_queue.worker.job import DetachedLink, Job, Lost
 from shampoo_queue.worker.pools import exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
@@ -34,8 +41,15 @@ class _ParentLink(DetachedLink):
         self._pipe = pipe
         self._lock = threading.Lock()
 
+    def close(self) -> None:
+        """Keep threads that the handler left behind off the pipe, where they would receive the next job."""
+        with self._lock:
+            self.lost = True
+
     def check(self) -> None:
         with self._lock:
+            if self.lost:
+                raise Lost("the job has ended")
             self._pipe.send("check")
             error: BaseException | None = self._pipe.recv()
         if error is not None:
@@ -43,35 +57,50 @@ class _ParentLink(DetachedLink):
             raise error
 
 
-def run_child(pipe: Connection[Any, Any], module: str, qualname: str, expires_at: c_double) -> None:
+def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_double) -> None:
     """Run jobs until the pipe closes. ``expires_at`` is the lease's end in shared memory, or infinity while idle."""
     # A separate session keeps Ctrl-C away from handlers, and lets one signal kill all of their subprocesses.
     os.setsid()
     install_signal_handlers(lambda _signum: None)
     threading.Thread(target=_watch_parent, args=(os.getppid(), expires_at), daemon=True).start()
-    try:
-        function: Any = import_module(module)
-        for name in qualname.split("."):
-            function = getattr(function, name)
-    except BaseException as error:
-        pipe.send(HandlerResult.from_error(error).to_picklable())
-        return
-    pipe.send("ready")
-    pid = os.getpid()
-    while True:
+    with ExitStack() as stack:
         try:
-            job = Job(link=_ParentLink(pipe), **pipe.recv())
-        except EOFError:
-            return
-        try:
-            result = HandlerResult.from_value(function(job))
+            hooks = pipe.recv()
+            function = resolve_name(handler_name)
+            stack.enter_context(hooks.lifespan())
         except BaseException as error:
-            result = HandlerResult.from_error(error)
-        exit_if_forked(pid)
+            pipe.send(HandlerResult.from_error(error).to_picklable())
+            return
+        with suppress(EOFError, OSError):  # the parent has closed the pipe
+            pipe.send("ready")
+            while True:
+                pipe.send(Context().run(_run_next_job, pipe, function, hooks))
+
+
+def _run_next_job(pipe: Connection[Any, Any], function: Callable[[Job], Any], hooks: Hooks) -> HandlerResult:
+    pid = os.getpid()
+    with closing(_ParentLink(pipe)) as link:
+        job = Job(link=link, **pipe.recv())
         try:
-            pipe.send(result.to_picklable())
-        except OSError:  # the parent has exited
-            os._exit(0)
+            return HandlerResult.from_value(invoke(function, hooks.middleware, job))
+        except BaseException as error:
+            return HandlerResult.from_error(error).to_picklable()
+        finally:
+            exit_if_forked(pid)
+
+
+def kill_tree(pid: int) -> None:
+    """Kill a handler process, its process group, and descendants that have left the group, as browsers do."""
+    groups = set()
+    with suppress(psutil.Error, OSError):
+        for descendant in psutil.Process(pid).children(recursive=True):
+            with suppress(ProcessLookupError):
+                groups.add(os.getpgid(descendant.pid))
+    # The handler goes first, so that it cannot react to the death of a subprocess, unless it is the caller.
+    others = groups - {pid, os.getpgrp()}
+    for group in (*others, pid) if pid == os.getpid() else (pid, *others):
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(group, signal.SIGKILL)
 
 
 def _watch_parent(parent_pid: int, expires_at: c_double) -> None:
@@ -82,4 +111,4 @@ def _watch_parent(parent_pid: int, expires_at: c_double) -> None:
     while os.getppid() == parent_pid and (remaining := expires_at.value - now()) > 0:
         if wait([parent.sentinel], min(POLL_SECONDS, remaining)):
             break
-    os.killpg(0, signal.SIGKILL)
+    kill_tree(os.getpid())

@@ -16,12 +16,15 @@ from multiprocessing.connection import Connection, wait
 from multiprocessing.context import SpawnProcess
 from typing import Any, NamedTuple
 
+import psutil
+
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.job import Lost
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.pools import OnFinished
-from shampoo_queue.worker.pools.child import run_child
+from shampoo_queue.worker.pools.child import kill_tree, run_child
 from shampoo_queue.worker.pools.threads import Runner, ThreadPool
 from shampoo_queue.worker.results import HandlerResult
 
@@ -29,6 +32,7 @@ log = logging.getLogger("shampoo_queue.worker")
 
 POLL_SECONDS = 0.2
 EXIT_SECONDS = 2.0
+SHUTDOWN_HOOK_SECONDS = 10.0
 
 _spawn = multiprocessing.get_context("spawn")  # a fork would inherit our Redis connections
 _spawn_lock = threading.Lock()
@@ -39,8 +43,8 @@ _parent_pid = os.getpid()
 class ProcessPool(ThreadPool):
     """A thread pool in which each thread supervises one child process. Leases are renewed in the parent."""
 
-    def __init__(self, handler: Handler, on_finished: OnFinished) -> None:
-        super().__init__(handler, on_finished)
+    def __init__(self, handler: Handler, hooks: Hooks, on_finished: OnFinished) -> None:
+        super().__init__(handler, hooks, on_finished)
         self._supervisors: list[_Supervisor] = []
 
     def interrupt(self, lease: Lease) -> None:
@@ -49,7 +53,7 @@ class ProcessPool(ThreadPool):
 
     @contextmanager
     def _open_runner(self) -> Iterator[Runner]:
-        supervisor = _Supervisor(self._handler)
+        supervisor = _Supervisor(self._handler, self._hooks)
         self._supervisors.append(supervisor)
         try:
             yield supervisor.run
@@ -65,11 +69,13 @@ class _Child(NamedTuple):
 class _Supervisor:
     """Runs jobs in one child process and replaces it when it dies. Only `kill` is called from other threads."""
 
-    def __init__(self, handler: Handler) -> None:
+    def __init__(self, handler: Handler, hooks: Hooks) -> None:
         self._handler = handler
+        self._hooks = hooks
         self._lock = threading.Lock()
         self._lease: Lease | None = None
         self._child: _Child | None = None
+        self._jobs_in_child = 0
         self._expires_at = _spawn.RawValue(c_double, inf)
 
     def run(self, lease: Lease) -> HandlerResult:
@@ -87,6 +93,8 @@ class _Supervisor:
             self._expires_at.value = inf
             with self._lock:
                 self._lease = None
+            if lease.stop_reason:  # a child that was killed just after replying must not get the next job
+                self.reap()
 
     def kill(self, lease: Lease) -> None:
         """Kill the child if it is running this job."""
@@ -99,8 +107,10 @@ class _Supervisor:
         if self._child is None:
             return None
         process, pipe = self._child
+        self._expires_at.value = inf
+        self._jobs_in_child = 0
         pipe.close()
-        process.join(EXIT_SECONDS)
+        process.join(SHUTDOWN_HOOK_SECONDS if self._hooks.on_shutdown else EXIT_SECONDS)
         with self._lock:
             self._child = None
         _kill_group(process)
@@ -118,10 +128,8 @@ class _Supervisor:
             if import_failure := self._receive(child, lease):
                 self.reap()
                 return import_failure
-        if not lease.begin():  # interrupted before there was a process to kill
+        if (job := lease.job) is None or not lease.begin():  # interrupted before there was a process to kill
             return HandlerResult("retry", reason=lease.stop_reason)
-        job = lease.job
-        assert job is not None
         self._expires_at.value = lease.expires_at
         fields = ("job_id", "kind", "project", "payload", "attempts", "max_attempts", "fence", "group", "group_limit")
         child.pipe.send({name: getattr(job, name) for name in fields})
@@ -132,12 +140,26 @@ class _Supervisor:
                 child.pipe.send(error)
             else:
                 child.pipe.send(None)
+        self._jobs_in_child += 1
+        if self._needs_recycling(child):
+            lease.timeout_at = inf  # the handler has returned
+            self.reap()
         return result
+
+    def _needs_recycling(self, child: _Child) -> bool:
+        if self._jobs_in_child == self._handler.max_jobs_per_child:
+            return True
+        max_mb = self._handler.max_memory_mb
+        try:
+            return max_mb is not None and psutil.Process(child.process.pid).memory_info().rss > max_mb * 2**20
+        except psutil.NoSuchProcess:
+            return True
 
     def _start_child(self) -> _Child:
         parent_end, child_end = _spawn.Pipe()
         function = self._handler.function
-        args = (child_end, function.__module__, function.__qualname__, self._expires_at)
+        parent_end.send(self._hooks.for_child())  # not an argument, so that the child can report an import error
+        args = (child_end, f"{function.__module__}:{function.__qualname__}", self._expires_at)
         process = _spawn.Process(target=run_child, args=args, name=self._handler.kind)
         with child_end, _spawn_lock:
             process.start()
@@ -170,10 +192,12 @@ def _describe_exit(exit_code: int | None) -> str:
 def _kill_group(process: SpawnProcess) -> None:
     """Kill a child and its subprocesses."""
     assert process.pid is not None
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(process.pid, signal.SIGKILL)
-    if process.is_alive():  # it may not have created its group yet
-        process.kill()
+    if process.is_alive():
+        kill_tree(process.pid)
+        process.kill()  # it may not have created its group yet
+    else:
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(process.pid, signal.SIGKILL)
 
 
 @atexit.register

@@ -8,9 +8,12 @@ import weakref
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from contextvars import Context
 from functools import partial
 
 from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.hooks import Hooks
+from shampoo_queue.worker.invoke import invoke_async
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.pools import OnFinished, exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
@@ -22,8 +25,11 @@ CANCEL_SECONDS = 2.0
 class TaskPool:
     """Runs one task per job on an event loop that belongs to another thread."""
 
-    def __init__(self, handler: Handler, on_finished: OnFinished, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, handler: Handler, hooks: Hooks, on_finished: OnFinished, loop: asyncio.AbstractEventLoop
+    ) -> None:
         self._handler = handler
+        self._hooks = hooks
         self._on_finished = on_finished
         self._loop = loop
         self._tasks: dict[Lease, asyncio.Task[HandlerResult]] = {}
@@ -40,7 +46,7 @@ class TaskPool:
 
     def _create_tasks(self, leases: Sequence[Lease]) -> None:
         for lease in leases:
-            task = self._tasks[lease] = self._loop.create_task(self._run(lease))
+            task = self._tasks[lease] = self._loop.create_task(self._run(lease), context=Context())
             lease.task = weakref.ref(task)
             task.add_done_callback(partial(self._on_task_done, lease))
 
@@ -49,12 +55,12 @@ class TaskPool:
             task.cancel()
 
     async def _run(self, lease: Lease) -> HandlerResult:
-        if not lease.begin():
+        if (job := lease.job) is None or not lease.begin():
             return HandlerResult("retry", reason=lease.stop_reason)
         pid = os.getpid()
         try:
             with use_span(lease):
-                return HandlerResult.from_value(await self._handler.function(lease.job))
+                return HandlerResult.from_value(await invoke_async(self._handler.function, self._hooks.middleware, job))
         except BaseException as error:
             return HandlerResult.from_error(error)
         finally:

@@ -7,15 +7,18 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import Context
 from queue import SimpleQueue
 
 from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.hooks import Hooks
+from shampoo_queue.worker.invoke import invoke
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.pools import OnFinished, exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.telemetry import use_span
 
-JOIN_SECONDS = 5.0
+JOIN_SECONDS = 15.0  # an idle thread may wait for the shutdown hooks of its child process
 
 Runner = Callable[[Lease], HandlerResult]
 
@@ -27,8 +30,9 @@ class ThreadPool:
     and a slow one does not block the jobs behind it.
     """
 
-    def __init__(self, handler: Handler, on_finished: OnFinished) -> None:
+    def __init__(self, handler: Handler, hooks: Hooks, on_finished: OnFinished) -> None:
         self._handler = handler
+        self._hooks = hooks
         self._on_finished = on_finished
         self._backlog: deque[Lease] = deque()
         self._wakeups: SimpleQueue[bool] = SimpleQueue()  # False makes a thread exit
@@ -81,13 +85,14 @@ class ThreadPool:
             if self._backlog:
                 self._wake_one()
             try:
-                result = run(lease)
+                result = Context().run(run, lease)
             except BaseException as error:  # even SystemExit must not end the thread
                 result = HandlerResult.from_error(error)
             exit_if_forked(pid)
             with self._lock:
                 self._busy -= 1
             self._on_finished(lease, result)
+            del result  # its traceback refers to this frame, a cycle that would keep the handler's locals alive
 
     @contextmanager
     def _open_runner(self) -> Iterator[Runner]:
@@ -95,7 +100,7 @@ class ThreadPool:
         yield self._run
 
     def _run(self, lease: Lease) -> HandlerResult:
-        if not lease.begin():
+        if (job := lease.job) is None or not lease.begin():
             return HandlerResult("retry", reason=lease.stop_reason)
         with use_span(lease):
-            return HandlerResult.from_value(self._handler.function(lease.job))
+            return HandlerResult.from_value(invoke(self._handler.function, self._hooks.middleware, job))

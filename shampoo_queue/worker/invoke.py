@@ -1,0 +1,65 @@
+"""Call a handler, with its middleware and Django's connection cleanup around it. Every pool goes through here."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+from typing import Any
+
+from shampoo_queue.worker.hooks import Middleware
+from shampoo_queue.worker.job import Job
+
+log = logging.getLogger("shampoo_queue.worker")
+
+
+def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job) -> Any:
+    """Return the handler's value, or None if middleware suppressed its exception."""
+    uses_django = _uses_django()
+    if not middleware and not uses_django:
+        return function(job)
+    with ExitStack() as stack:
+        if uses_django:
+            _clean_up_django()  # a connection may have aged out while the thread was idle
+            stack.callback(_clean_up_django)
+        for wrap in middleware:
+            stack.enter_context(contextmanager(wrap)(job))
+        return function(job)
+
+
+async def invoke_async(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job) -> Any:
+    """Like `invoke`, for async handlers."""
+    uses_django = _uses_django()
+    if not middleware and not uses_django:
+        return await function(job)
+    async with AsyncExitStack() as stack:
+        if uses_django:
+            from asgiref.sync import ThreadSensitiveContext, sync_to_async
+
+            # As for an ASGI request, the job's ORM calls get their own thread, and so their own connections.
+            await stack.enter_async_context(ThreadSensitiveContext())
+            stack.push_async_callback(sync_to_async(_clean_up_django), close_all=True)
+        for wrap in middleware:
+            stack.enter_context(contextmanager(wrap)(job))
+        return await function(job)
+
+
+def _uses_django() -> bool:
+    # Another thread may be halfway through importing the module.
+    settings = getattr(sys.modules["django.conf"], "settings", None) if "django.conf" in sys.modules else None
+    return settings is not None and settings.configured
+
+
+def _clean_up_django(*, close_all: bool = False) -> None:
+    """Close this thread's broken and expired connections, as Django does around a request."""
+    from django import db
+
+    try:
+        db.reset_queries()
+        if close_all:
+            db.connections.close_all()
+        else:
+            db.close_old_connections()
+    except Exception:  # must not change the job's outcome
+        log.exception("could not close Django's database connections")

@@ -1,0 +1,217 @@
+"""What surrounds a job, and that nothing of it outlives it."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import subprocess
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.worker import Job, Stats, Worker, WorkerFailed, hooks
+from tests.support.cli import PROGRAM, Cli
+from tests.support.servers import wait_until
+from tests.worker import handlers, hooked
+from tests.worker.handlers import Gate
+from tests.worker.helpers import POOLS, TIMEOUT, Harness, WorkerClock, each_pool, make_worker
+
+DJANGO_APP = """
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import connection
+from shampoo_queue.worker import Worker
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
+worker = Worker()
+
+@worker.handles("thread", concurrency=1, attempts=1)
+@worker.handles("process", concurrency=1, attempts=1, runs_in="process")
+def query_and_drop_connection(job):
+    connection.cursor().execute("select 1")
+    connection.connection.close()
+
+@worker.handles("async", concurrency=1, attempts=1)
+async def handle(job):
+    await sync_to_async(query_and_drop_connection)(job)
+"""
+
+GEVENT_APP = """
+from gevent import monkey
+monkey.patch_all()
+from shampoo_queue.worker import Worker
+
+worker = Worker()
+worker.handles("k")(print)
+"""
+
+Burst = Callable[[Worker], Stats]
+
+
+@pytest.fixture(params=["run", "run_async"])
+def burst(request: pytest.FixtureRequest, harness: Harness) -> Burst:
+    if request.param == "run":
+        return harness.burst
+    return lambda worker: asyncio.run(worker.run_async(harness.shampoo, "w", burst=True))
+
+
+@pytest.fixture
+def without_gc() -> Iterator[None]:
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def run_app(harness: Harness, folder: Path, source: str) -> subprocess.CompletedProcess[str]:
+    (folder / "app.py").write_text(source)
+    command = [*PROGRAM, "work", "app", "--as", "w", "--burst"]
+    env = Cli(harness.queue).environment({})
+    return subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+
+
+@each_pool
+def test_hooks_and_middleware_surround_jobs_that_share_no_context(
+    harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pool: Any
+) -> None:
+    trace = tmp_path / "trace"
+    monkeypatch.setenv("TEST_TRACE", str(trace))
+    worker = Worker()
+    worker.handles("k", runs_in=pool, concurrency=1)(hooked.handle_async if pool == "async" else hooked.handle)
+    worker.middleware(hooked.set_tenant)
+    worker.middleware(hooked.translate_errors)
+    worker.on_startup(hooked.start)
+    worker.on_shutdown(hooked.stop)
+    known, unknown = harness.create("ann"), harness.create("bob")
+    harness.burst(worker)
+    assert harness.job(known).result_ref == "welcome"
+    assert harness.job(unknown).reason == "unknown tenant 'bob'"
+    processes = 2 if pool == "process" else 1
+    jobs = ["found nobody", "serving ann", "found nobody", "serving bob"]
+    assert trace.read_text().splitlines() == ["start"] * processes + jobs + ["stop"] * processes
+
+
+def test_async_hooks_share_the_handlers_loop_and_outlast_a_failing_one(harness: Harness, burst: Burst) -> None:
+    worker, loops = Worker(), []
+
+    @worker.on_startup
+    @worker.on_shutdown
+    @worker.handles("k")
+    async def record_loop(*_: Job) -> None:
+        loops.append(asyncio.get_running_loop())
+
+    worker.on_shutdown(lambda: 1 / 0)
+    harness.create()
+    burst(worker)
+    assert loops == [loops[0]] * 3
+
+
+def test_failing_startup_hook_stops_before_any_claim(harness: Harness, burst: Burst) -> None:
+    worker, job_id = make_worker(), harness.create()
+    worker.on_startup(lambda: 1 / 0)
+    with pytest.raises(WorkerFailed, match="ZeroDivisionError"):
+        burst(worker)
+    assert harness.events(job_id) == ["created"]
+
+
+def test_invalid_middleware_hooks_and_recycling_are_rejected(harness: Harness) -> None:
+    with pytest.raises(ConfigurationError, match="needs runs_in='process'"):
+        make_worker(max_memory_mb=100)
+    with pytest.raises(ConfigurationError, match="max_jobs_per_child must be"):
+        make_worker("process", max_jobs_per_child=0)
+    worker = make_worker("process")
+    with pytest.raises(ConfigurationError, match="yields once"):
+        worker.middleware(handlers.handle)
+    worker.on_shutdown(threading.Event().set)
+    with pytest.raises(ConfigurationError, match="top-level function"):
+        harness.burst(worker)
+
+
+@pytest.mark.usefixtures("without_gc")
+@pytest.mark.parametrize("pool", ["thread", "async"])
+@pytest.mark.parametrize("outcome", ["returned", "raised", "timed out", "lost"])
+def test_idle_worker_keeps_nothing_of_a_job(
+    harness: Harness, gate: Gate, worker_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch, pool: str, outcome: str
+) -> None:
+    monkeypatch.setattr(hooks.log, "filters", [lambda _: False])  # pytest would keep the logged tracebacks
+    worker = make_worker(pool, lease_seconds=3000, time_limit=60, attempts=1)
+    worker.on_done(lambda _job, _result: None)
+    local_variables: weakref.WeakSet[Gate] = weakref.WeakSet()
+
+    @worker.middleware
+    def allocate(_job: Job) -> Iterator[None]:
+        local_variables.add(_variable := Gate(""))
+        yield
+
+    def is_freed() -> bool:
+        jobs = [one.job_id for one in gc.get_objects() if type(one) in (Job, JobClaimResult)]
+        return job_id not in jobs and not local_variables
+
+    with harness.run(worker):
+        harness.await_idle()
+        job_id = harness.create(*{"returned": (), "raised": ("unknown",)}.get(outcome, ("wait", gate.path)))
+        if outcome in ("timed out", "lost"):
+            gate.await_arrival()
+            if outcome == "lost":
+                harness.shampoo.ops.cancel(job_id, "not needed")
+            worker_clock.advance(60)
+        wait_until(lambda: worker.stats().ended == 1, "the job has ended")
+        wait_until(is_freed, "the job is freed", 10)
+
+
+def test_claims_wait_for_backlogged_hooks(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(hooks, "MAX_PENDING_CALLS", 3)
+    worker, proceed = make_worker(concurrency=1), threading.Event()
+    worker.on_claim(lambda _job: proceed.wait(TIMEOUT))
+    harness.create_many(20)
+    with harness.run(worker, burst=True) as run:
+        wait_until(lambda: "calls behind" in caplog.text and not worker.stats().running, "claiming has paused")
+        assert worker.stats().completed <= 4
+        proceed.set()
+        assert run.join().completed == 20
+
+
+@pytest.mark.parametrize(
+    ("options", "jobs_per_child"), [({"max_jobs_per_child": 2, "max_memory_mb": 10_000}, 2), ({"max_memory_mb": 1}, 1)]
+)
+def test_child_is_recycled(harness: Harness, options: dict[str, int], jobs_per_child: int) -> None:
+    jobs = harness.create_many(jobs_per_child + 1, "pid")
+    assert harness.burst(make_worker("process", **options)).completed == len(jobs)
+    pids = [harness.job(job_id).result_ref for job_id in jobs]
+    assert pids.count(pids[0]) == jobs_per_child
+
+
+def test_finished_job_cannot_check_the_next_jobs_lease(harness: Harness) -> None:
+    worker = Worker()
+    worker.handles("k", runs_in="process", concurrency=1, attempts=1)(hooked.check_first_job)
+    _, second = harness.create_many(2)
+    assert harness.burst(worker).completed == 1
+    assert harness.job(second).reason == "Lost: the job has ended"
+
+
+def test_dropped_django_connection_does_not_reach_the_next_job(harness: Harness, tmp_path: Path) -> None:
+    jobs = [job_id for pool in POOLS for job_id in harness.create_many(2, kind=pool)]
+    process = run_app(harness, tmp_path, DJANGO_APP)
+    assert {harness.job(job_id).state for job_id in jobs} == {"completed"}, process.stderr
+
+
+def test_worker_refuses_to_start_under_gevent(harness: Harness, tmp_path: Path) -> None:
+    process = run_app(harness, tmp_path, GEVENT_APP)
+    assert process.returncode == 2
+    assert "gevent has monkey-patched" in process.stderr
+
+
+def test_worker_refuses_to_start_if_a_hook_applies_eventlet(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    worker, patcher = make_worker(), SimpleNamespace(already_patched={"thread": True})
+    worker.on_startup(lambda: monkeypatch.setitem(sys.modules, "eventlet.patcher", patcher))
+    with pytest.raises(ConfigurationError, match="eventlet has monkey-patched"):
+        harness.burst(worker)
