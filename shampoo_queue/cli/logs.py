@@ -44,8 +44,9 @@ class LogHandler(logging.Handler):
                 entry = {**fields, "pid": record.process, "message": message, "traceback": traceback or None, **extras}
                 streams.write_stderr(json.dumps({name: _redact(value) for name, value in entry.items()}) + "\n")
             else:
-                lines = [f"{created.astimezone():%Y-%m-%dT%H:%M:%S} {record.levelname} {message}"]
-                lines += [f"  {line}" for line in traceback.splitlines() if line]
+                first, *rest = f"{message}\n{traceback}".split("\n")
+                lines = [f"{created.astimezone():%Y-%m-%dT%H:%M:%S} {record.levelname} {first}"]
+                lines += [f"  {line}" for line in rest if line]
                 self.write(*map(_redact, lines))
         except Exception:
             self.handleError(record)

@@ -156,7 +156,7 @@ def _format_traceback(error: BaseException | None) -> str:
         return ""
 
 
-def _log_failure(claim: JobClaimResult, result: HandlerResult) -> None:
+def _log_failure(claim: JobClaimResult, result: HandlerResult, level: int) -> None:
     """Log a failure with its exception, or with a sanitized traceback if that is remote, huge or not encodable."""
     text = result.traceback_text or _format_traceback(result.error)
     sanitized = text.encode(errors="backslashreplace").decode()[:MAX_TRACEBACK_CHARS]
@@ -165,7 +165,10 @@ def _log_failure(claim: JobClaimResult, result: HandlerResult) -> None:
         error = HandlerTraceback(f"\n{sanitized}")
     if log.disabled:  # a handler configured logging after the start
         enable_loggers()
-    log.warning("job %s, attempt %d: %s", claim.job_id, claim.attempts, quote(result.reason), exc_info=error)
+    extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.attempts}
+    log.log(
+        level, "job %s, attempt %d: %s", claim.job_id, claim.attempts, quote(result.reason), exc_info=error, extra=extra
+    )
 
 
 def require_claims(replies: Sequence[Reply], claims: Sequence[JobClaimResult]) -> Sequence[JobClaimResult]:
@@ -207,9 +210,10 @@ class ResultSender:
                 self.defer(lease, DRAINED)
                 return
             result = HandlerResult("fail", reason="interrupted by a worker shutdown during its only attempt")
-        if result.action in ("retry", "fail"):
-            _log_failure(lease.claim, result)
-        self._pending.append((lease, result.to_outcome(lease.claim, lease.handler)))
+        outcome = result.to_outcome(lease.claim, lease.handler)
+        if outcome.outcome == "failed" or result.action == "retry":
+            _log_failure(lease.claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
+        self._pending.append((lease, outcome))
 
     def defer(self, lease: Lease, reason: str) -> None:
         """Queue a job's immediate return, which refunds its attempt."""
