@@ -32,11 +32,27 @@ spec:
       containers:
         - name: pump
           image: shampoo_queue
-          args: [pump, --as, pump-1, --secrets, /run/secrets/pump/pump-secrets.json, --grace, "30"]
+          args: [pump, --as, pump-1, --secrets, /run/secrets/pump/pump-secrets.json, --grace, "30",
+                 --log-format, json, --health-host, 0.0.0.0, --health-port, "8080"]
+          ports:
+            - {name: health, containerPort: 8080}
           env:
             - name: SHAMPOO_URL
               valueFrom: {secretKeyRef: {name: shampoo, key: url}}
             - {name: SHAMPOO_PROFILE, value: default}
+          startupProbe:
+            httpGet: {path: /livez, port: health}
+            periodSeconds: 1
+            failureThreshold: 120
+          # Liveness ignores Redis, because restarting this pod would not fix an outage.
+          livenessProbe:
+            httpGet: {path: /livez, port: health}
+            periodSeconds: 20
+            timeoutSeconds: 10
+          readinessProbe:
+            httpGet: {path: /readyz, port: health}
+            periodSeconds: 5
+            timeoutSeconds: 4
           resources:
             requests: {cpu: 100m, memory: 128Mi}
             limits: {memory: 512Mi}

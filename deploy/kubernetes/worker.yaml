@@ -1,5 +1,4 @@
-# Set your own image and worker module. Workers have no port to probe: if one hangs, its leases expire and other
-# workers claim the jobs.
+# Set your own image and worker module.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -33,11 +32,27 @@ spec:
       containers:
         - name: worker
           image: shampoo_queue
-          args: [work, "examples.count_primes:worker", --as, worker-1, --no-maintenance, --grace, "30"]
+          args: [work, "examples.count_primes:worker", --as, worker-1, --no-maintenance, --grace, "30",
+                 --log-format, json, --health-host, 0.0.0.0, --health-port, "8080"]
+          ports:
+            - {name: health, containerPort: 8080}
           env:
             - name: SHAMPOO_URL
               valueFrom: {secretKeyRef: {name: shampoo, key: url}}
             - {name: SHAMPOO_PROFILE, value: default}
+          startupProbe:
+            httpGet: {path: /livez, port: health}
+            periodSeconds: 1
+            failureThreshold: 120
+          # Liveness ignores Redis, because restarting this pod would not fix an outage.
+          livenessProbe:
+            httpGet: {path: /livez, port: health}
+            periodSeconds: 20
+            timeoutSeconds: 10
+          readinessProbe:
+            httpGet: {path: /readyz, port: health}
+            periodSeconds: 5
+            timeoutSeconds: 4
           resources:
             requests: {cpu: 500m, memory: 256Mi}
             limits: {memory: 1Gi}

@@ -41,7 +41,7 @@ class HealthServer(ThreadingTCPServer):
     @contextmanager
     def running(self) -> Iterator[None]:
         """Serve in the background for the duration of the block."""
-        for target in (self._probe, self.serve_forever):
+        for target in (self._probe, lambda: self.serve_forever(poll_interval=0.1)):
             threading.Thread(target=target, name="shampoo-health", daemon=True).start()
         try:
             yield
@@ -64,7 +64,7 @@ class HealthServer(ThreadingTCPServer):
         running = GaugeMetricFamily("shampoo_worker_running_jobs", "Jobs in progress.", labels=["process", "kind"])
         slots = GaugeMetricFamily("shampoo_worker_slots", "Concurrency limit.", labels=["process", "kind"])
         for index, stats in enumerate(self.stats()):
-            for outcome in ("completed", "failed", "released", "lost"):
+            for outcome in ("completed", "failed", "released", "deferred", "lost"):
                 attempts.add_metric([str(index), outcome], getattr(stats, outcome))
             for kind, limit in stats.slots.items():
                 running.add_metric([str(index), kind], sum(job.kind == kind for job in stats.running))

@@ -20,3 +20,14 @@ spec:
         credentials:
           name: metrics
           key: token
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: workers
+  namespace: shampoo
+spec:
+  selector:
+    matchExpressions: [{key: app.kubernetes.io/name, operator: In, values: [worker, pump]}]
+  podMetricsEndpoints:
+    - {port: health, path: /metrics, interval: 15s}

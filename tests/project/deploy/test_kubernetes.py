@@ -17,7 +17,7 @@ MANIFESTS = DEPLOY / "kubernetes"
 FILES = {path.name for path in MANIFESTS.glob("*.yaml")} - {"kustomization.yaml", "secrets.yaml"}
 OBJECTS = read_yaml(*(f"kubernetes/{name}" for name in sorted(FILES)))
 (KUSTOMIZATION,) = read_yaml("kubernetes/kustomization.yaml")
-SCALER, POD_MONITOR = read_yaml("kubernetes/optional/keda.yaml", "kubernetes/optional/podmonitor.yaml")
+SCALER, POD_MONITOR, WORKER_MONITOR = read_yaml("kubernetes/optional/keda.yaml", "kubernetes/optional/podmonitor.yaml")
 
 
 def find_objects(*kinds: str) -> dict[str, Any]:
@@ -118,14 +118,15 @@ def test_pod_command_parses_and_has_time_to_stop(name: str, command: str) -> Non
     assert name in find_objects("PodDisruptionBudget")
 
 
-def test_only_the_readiness_probe_depends_on_redis() -> None:
-    (container,) = PODS["serve"]["spec"]["containers"]
+@pytest.mark.parametrize("name", ["serve", "worker", "pump"])
+def test_only_the_readiness_probe_depends_on_redis(name: str) -> None:
+    (container,) = PODS[name]["spec"]["containers"]
     paths = [container[f"{probe}Probe"]["httpGet"]["path"] for probe in ("startup", "liveness", "readiness")]
     assert paths == ["/livez", "/livez", "/readyz"]
 
 
 def test_selectors_match_a_pod() -> None:
-    for item in (*OBJECTS, POD_MONITOR):
+    for item in (*OBJECTS, POD_MONITOR, WORKER_MONITOR):
         spec = item.get("spec", {})
         selector = spec.get("selector") or spec.get("podSelector", {})
         labels = selector if item["kind"] == "Service" else selector.get("matchLabels", {})
