@@ -112,11 +112,16 @@ class Runner:
             holder += f"+{os.getpid()}"
         if not self.no_maintenance:
             stack.enter_context(maintenance_thread(queue))
-        with stop_on_signals(lambda force: worker.stop(now=force), exiting=True) as request:
+
+        def stop(force: bool) -> None:
+            if force and worker.stats().state in ("not running", "stopped"):  # in a startup or shutdown hook
+                os._exit(request.exit_status)
+            worker.stop(now=force)
+
+        with stop_on_signals(stop, exiting=True) as request:
             try:
                 stats = run(queue, caller, holder=holder, burst=self.burst, grace_seconds=self.grace, signals=False)
-            except WorkerFailed as error:
-                log.critical("%s", error)
+            except WorkerFailed:  # already logged
                 return ExitStatus.FAILED
         return request.exit_status or (ExitStatus.FAILED if stats.unsent else ExitStatus.OK)
 

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from ctypes import c_double
 from math import inf
+from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from multiprocessing.context import SpawnProcess
 from typing import Any, NamedTuple
@@ -19,6 +20,7 @@ from typing import Any, NamedTuple
 import psutil
 
 from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.signals import STOP_SIGNALS
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.job import Lost
@@ -162,6 +164,9 @@ class _Supervisor:
         args = (child_end, f"{function.__module__}:{function.__qualname__}", self._expires_at)
         process = _spawn.Process(target=run_child, args=args, name=self._handler.kind)
         with child_end, _spawn_lock:
+            # The child inherits this thread's mask, so a signal to our group cannot kill it before it has handlers.
+            resource_tracker.ensure_running()  # starting it later would reset the mask
+            signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
             process.start()
         _live_processes.add(process)
         with self._lock:
