@@ -86,6 +86,7 @@ nav:
   - Guides:
       - how-to/connect.md
       - how-to/workers.md
+      - how-to/run-workers.md
       - how-to/job-options.md
       - how-to/webhooks.md
       - how-to/http-and-mcp.md
