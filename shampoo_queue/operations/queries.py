@@ -151,7 +151,8 @@ def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
 
 def list_grants(caller: Caller) -> Operation[list[str]]:
     """Return the caller's own grants, sorted."""
-    return sorted((yield from run_query(caller, "grant_list")))
+    projects = yield from run_query(caller, "grant_list")
+    return sorted(project.decode(errors="replace") for project in projects)
 
 
 # Jobs
