@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+import resource
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from importlib.util import find_spec
@@ -176,6 +177,15 @@ def reject_empty(_context: click.Context, option: click.Parameter, value: str | 
     if value == "":
         raise InvalidArgument(f"{option.opts[0]} must not be empty; omit it instead")
     return value
+
+
+def raise_open_file_limit(wanted: int = 65_536) -> None:
+    """Allow more connections than the usual soft limit of 1,024 files, as far as the hard limit permits."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    target = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
+    if soft != resource.RLIM_INFINITY and soft < target:
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
 
 
 def require_extra(extra: str, *modules: str) -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any
 
 import click
 
-from shampoo_queue.cli.options import Command, require_extra
+from shampoo_queue.cli.options import Command, raise_open_file_limit, require_extra
+from shampoo_queue.cli.registry import UNIT_SECONDS
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract import limit
 from shampoo_queue.worker import Stats, Worker
@@ -16,6 +18,16 @@ from shampoo_queue.worker import Stats, Worker
 class _CommaSeparated(click.types.StringParamType):
     def split_envvar_value(self, rv: str) -> list[str]:
         return rv.replace(",", " ").split()
+
+
+def _parse_schedule(_context: click.Context, _option: click.Parameter, text: str) -> list[float]:
+    """Convert a list such as "5s,1.5m" to seconds."""
+    delays = []
+    for delay in text.replace(",", " ").split():
+        if not (match := re.fullmatch(r"([0-9]*\.?[0-9]+)([smhd]?)", delay)):
+            raise click.BadParameter("expected durations separated by commas, such as 5s,5m,1h,1d")
+        delays.append(float(match[1]) * UNIT_SECONDS[match[2]])
+    return delays
 
 
 @click.command(cls=Command, params=worker_options(), epilog=EPILOG)
@@ -31,14 +43,35 @@ class _CommaSeparated(click.types.StringParamType):
     help="Allow deliveries to this private network. Repeatable; comma-separated in the environment.",
 )
 @click.option("--secrets", metavar="FILE", envvar="SHAMPOO_PUMP_SECRETS", show_envvar=True, help="Signing secrets.")
-@click.option("--concurrency", type=click.IntRange(1, 5000), default=64, show_default=True, help="Parallel deliveries.")
+@click.option(
+    "--per-host",
+    type=click.IntRange(1, limit("group_limit")),
+    default=4,
+    show_default=True,
+    help="Parallel deliveries per project and host, across all pumps.",
+)
+@click.option(
+    "--concurrency",
+    type=click.IntRange(1, 10_000),
+    default=1000,
+    show_default=True,
+    help="Parallel deliveries in total.",
+)
+@click.option(
+    "--retry-schedule",
+    metavar="DELAYS",
+    default="5s,5m,1h,12h",
+    show_default=True,
+    callback=_parse_schedule,
+    help="One delay per retry, up to four. The job fails after the last retry.",
+)
 @click.option(
     "--lease",
     type=click.IntRange(limit("lease_min"), limit("lease_max")),
     metavar="SECONDS",
-    default=60,
+    default=15,
     show_default=True,
-    help="Lease duration.",
+    help="How long a crashed pump keeps its jobs.",
 )
 @click.option("--timeout", default=30.0, metavar="SECONDS", show_default=True, help="Time limit of one attempt.")
 @click.option("--ca-file", metavar="FILE", help="Also trust the certificate authorities in this PEM file.")
@@ -53,7 +86,9 @@ def pump(
     kind: str,
     networks: tuple[str, ...],
     secrets: str | None,
+    per_host: int,
     concurrency: int,
+    retry_schedule: list[float],
     lease: int,
     timeout: float,
     ca_file: str | None,
@@ -81,9 +116,12 @@ def pump(
             signer,
             sender=sender,
             kind=kind,
+            per_host=per_host,
             concurrency=concurrency,
+            retry_schedule=retry_schedule,
             lease_seconds=lease,
         )
         return service.worker, service.run
 
+    raise_open_file_limit()
     return Runner("pump", **options).run(load)

@@ -10,7 +10,7 @@ import click
 
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.logs import log_options, service_logging
-from shampoo_queue.cli.options import Command, current, require_extra
+from shampoo_queue.cli.options import Command, current, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import exit_now
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.server.logs import log
@@ -94,6 +94,7 @@ def serve(
     from shampoo_queue.server.service import ToolService
 
     verifier = _create_verifier(**jwt_options)
+    raise_open_file_limit()
     config = ServerConfig(host, port, tls_cert, tls_key, behind_proxy, grace, maintenance=not no_maintenance)
     own_host = f"[{host}]" if ":" in host else host
     policy = RequestPolicy((own_host, *hosts), origins, behind_proxy, limit_concurrency, open_metrics)

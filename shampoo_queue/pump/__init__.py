@@ -6,10 +6,9 @@
 ``shampoo pump --as CLIENT`` does the same from the command line. Requires ``pip install 'shampoo_queue[pump]'``.
 """
 
-from shampoo_queue.pump.breaker import HostPolicy
 from shampoo_queue.pump.deliver import Sender
 from shampoo_queue.pump.network import parse_networks
 from shampoo_queue.pump.pump import Pump
 from shampoo_queue.pump.signing import Signer
 
-__all__ = ["HostPolicy", "Pump", "Sender", "Signer", "parse_networks"]
+__all__ = ["Pump", "Sender", "Signer", "parse_networks"]

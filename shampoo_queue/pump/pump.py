@@ -1,32 +1,31 @@
-"""The pump: a `Worker` with a single handler that sends each job as an HTTP request."""
+"""The pump: a `Worker` with a single handler that sends each job as an HTTP request.
+
+Each host has a concurrency group. A job's first claim moves it there without using an attempt, and the queue hands it
+out again once the host has a free slot. Jobs therefore wait in Redis, and the limit holds across all pumps.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import nullcontext
-from typing import Any, TypeVar
+from collections.abc import Sequence
+from typing import Any
 
 from shampoo_queue.client import Shampoo
-from shampoo_queue.client.maintenance import maintenance_thread
-from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.pump.breaker import Evicted, HostPolicy, HostScheduler, Stopping
+from shampoo_queue.contract import AttemptError, limit
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.deliver import DeliveryResult, Sender
+from shampoo_queue.pump.network import canonical_origin
 from shampoo_queue.pump.payload import BadPayload, Delivery, parse
 from shampoo_queue.pump.signing import MissingSecret, Signer
-from shampoo_queue.worker import Fail, Job, Release, Stats, Worker
+from shampoo_queue.worker import Defer, Fail, Job, Release, Stats, Worker
 
-KIND = "delivery"
-CONCURRENCY = 64
-LEASE_SECONDS = 60
-BACKOFF_SECONDS = (5.0, 300.0, 1_800.0, 7_200.0)
-LEASE_SHARE = 0.8  # fraction of a fresh lease during which a delivery may send
-POLL_SECONDS = 0.2
-
-T = TypeVar("T")
+MAX_RETRIES = limit("attempts") - 1
+MAX_RETRY_SECONDS = 30 * 86_400
+MAX_TRACKED_JOBS = 20_000
+OVERLOAD_STATUSES = (429, 503)
+UNRESPONSIVE_PAUSE_FACTOR = 4
 
 log = logging.getLogger("shampoo_queue.pump")
 
@@ -36,13 +35,12 @@ class Pump:
 
     Args:
         signer: Signs the requests. By default they are unsigned.
+        sender: Sends the requests. By default it reaches only public addresses.
         kind: The job kind to claim.
-        sender: Makes the requests. By default it reaches only public addresses.
-        concurrency: Maximum number of requests in flight.
-        lease_seconds: Lease duration.
-        host_policy: Per-host limits and circuit breaker settings.
-        backoff_seconds: Minimum delay after each failed attempt. The last value repeats.
-        maintenance: Also apply the profile's retention policy in the background.
+        per_host: Maximum number of requests in flight per project and host, across all pumps.
+        concurrency: Maximum number of requests in flight in this pump.
+        lease_seconds: How long a crashed pump keeps its jobs and their slots. Leases are renewed during a request.
+        retry_schedule: Minimum seconds before each retry, for up to four retries. The job fails after the last.
 
     Raises:
         ConfigurationError: An argument is invalid.
@@ -52,115 +50,95 @@ class Pump:
         self,
         signer: Signer | None = None,
         *,
-        kind: str = KIND,
         sender: Sender | None = None,
-        concurrency: int = CONCURRENCY,
-        lease_seconds: int = LEASE_SECONDS,
-        host_policy: HostPolicy | None = None,
-        backoff_seconds: Sequence[float] = BACKOFF_SECONDS,
-        maintenance: bool = False,
+        kind: str = "delivery",
+        per_host: int = 4,
+        concurrency: int = 1_000,
+        lease_seconds: int = 15,
+        retry_schedule: Sequence[float] = (5, 300, 3_600, 43_200),
     ) -> None:
+        if not (isinstance(per_host, int) and 1 <= per_host <= limit("group_limit")):
+            raise ConfigurationError(f"per_host must be an integer from 1 to {limit('group_limit'):,}")
+        if len(retry_schedule) > MAX_RETRIES or not all(0 <= delay <= MAX_RETRY_SECONDS for delay in retry_schedule):
+            raise ConfigurationError(
+                f"invalid retry schedule: a job has {limit('attempts')} attempts, "
+                f"so give at most {MAX_RETRIES} delays, each from 0 seconds to 30 days"
+            )
         self._signer = signer or Signer.none()
-        self._lease_seconds = lease_seconds
-        self._backoff = tuple(backoff_seconds) or (0.0,)
         self._sender = sender or Sender()
-        self._host_policy = host_policy or HostPolicy()
-        self._concurrency, self._maintenance = concurrency, maintenance
-        self._hosts = HostScheduler(self._host_policy, self._concurrency)
+        self._per_host = per_host
+        self._retry_schedule = tuple(retry_schedule)
+        self._concurrency = concurrency
+        self._in_flight = 0
+        self._raised: set[str] = set()  # jobs whose limit this pump has raised
         self.worker = Worker()
-        # Waiting jobs occupy worker slots. The extra slots keep jobs for healthy hosts flowing.
-        slots = concurrency + self._host_policy.max_waiting
-        self.worker.handles(kind, lease_seconds=lease_seconds, concurrency=slots, backoff=self._backoff)(self._handle)
+        self.worker.handles(kind, lease_seconds=lease_seconds, concurrency=concurrency)(self._handle)
 
     def run(self, shampoo: Shampoo, client_id: str, **options: Any) -> Stats:
-        """Deliver jobs until stopped and return the final statistics. See `Worker.run` for options and errors."""
+        """Like `run_async`, on a new event loop. Stops gracefully on a signal, as `Worker.run` does."""
         return asyncio.run(self.run_async(shampoo, client_id, **{"signals": True} | options))
 
     async def run_async(self, shampoo: Shampoo, client_id: str, **options: Any) -> Stats:
-        """Like `run`, on the current event loop. See `Worker.run_async` for options and errors."""
+        """Deliver jobs until stopped and return the final statistics. See `Worker.run_async` for options and errors."""
         if self._signer.disabled:
             log.warning("no secret is configured: deliveries are unsigned")
-        self._hosts = HostScheduler(self._host_policy, self._concurrency)
-        watcher = asyncio.create_task(self._evict_on_shutdown())
-        try:
-            with maintenance_thread(shampoo) if self._maintenance else nullcontext():
-                async with self._sender:
-                    return await self.worker.run_async(shampoo, client_id, **options)
-        finally:
-            watcher.cancel()
-
-    async def _evict_on_shutdown(self) -> None:
-        """Release waiting jobs as soon as shutdown begins, without using up the grace period."""
-        while self.worker.stats().state != "stopping":
-            await asyncio.sleep(POLL_SECONDS)
-        self._hosts.stop()
+        async with self._sender:
+            return await self.worker.run_async(shampoo, client_id, **options)
 
     async def _handle(self, job: Job) -> str:
-        """Deliver a job and return its ``result_ref``. Raises `Fail`, `Release` or `Lost`."""
+        """Deliver a job and return its ``result_ref``. Raises `Defer`, `Release` or `Fail` otherwise."""
         try:
             delivery = parse(job.payload)
         except BadPayload as error:
             raise Fail(f"payload: {error}") from None
-        project = await self._fetch_project(job)
-        attempts_left = job.max_attempts - job.attempts
+        host = canonical_origin(delivery.origin).authority
+        group = f"host:{host}"
+        # The job's creator can choose any group and limit, so every claim is checked.
+        if job.group != group or not self._accept_limit(job):
+            raise Defer(group=group, group_limit=self._per_host)
+        result = await self._send(job, delivery)
+        level = logging.DEBUG if result.outcome == "completed" else logging.WARNING
+        log.log(level, "delivery of job %s to %s, attempt %d: %s", job.job_id, host, job.attempts, result.text)
+        if result.outcome != "completed":
+            raise self._retry_or_fail(job, result)
+        return result.text
+
+    def _accept_limit(self, job: Job) -> bool:
+        """Return whether to send the job under the limit it was claimed with, instead of giving it this pump's.
+
+        A lower limit is raised only once, so that pumps with different settings do not pass a job back and forth.
+        """
+        if (job.group_limit or 0) >= self._per_host:
+            return job.group_limit == self._per_host
+        if job.job_id in self._raised:
+            return True
+        if len(self._raised) >= MAX_TRACKED_JOBS:
+            self._raised.pop()
+        self._raised.add(job.job_id)
+        return False
+
+    async def _send(self, job: Job, delivery: Delivery) -> DeliveryResult:
         try:
-            async with self._hosts.acquire(delivery.origin, attempts_left, len(job.payload)) as permit:
-                result = await self._send(job, delivery, project)
-                permit.responded = not result.text.startswith(("network:", "timeout:"))
-            log.info("delivery of job %s, attempt %d: %s", job.job_id, job.attempts, result.text)
-        except Stopping as stopping:
-            raise Release(delay=stopping.delay_seconds, reason=f"drained: {stopping}") from None
-        except Evicted as eviction:
-            raise self._retry_later(job, f"host: {eviction}", eviction.delay_seconds) from None
+            signature = self._signer.headers(job.project, job.job_id, delivery.body)
         except MissingSecret:
             raise Fail("signing: no secret is configured for the project of this job") from None
-        if result.outcome == "completed":
-            return result.text
-        if result.outcome == "failed":
-            raise Fail(result.text)
-        raise self._retry_later(job, result.text, result.retry_after_seconds)
-
-    async def _fetch_project(self, job: Job) -> str:
-        """Look up the job's project, which a claim does not include, if the signer needs it."""
-        if not self._signer.needs_project:
-            return ""
-        return (await _retry_until_available(lambda: asyncio.to_thread(job.client.job, job.job_id))).project
-
-    async def _send(self, job: Job, delivery: Delivery, project: str) -> DeliveryResult:
-        """Renew the lease, then make one attempt that finishes within it."""
-
-        async def renew() -> float:
-            deadline = now() + self._lease_seconds * LEASE_SHARE
-            await job.acheck()
-            return deadline
-
-        deadline = await _retry_until_available(renew)
-        headers = [
-            *self._signer.headers(project, job.job_id, delivery.body),
-            ("Shampoo-Fence", str(job.fence)),
-            ("Shampoo-Attempt", str(job.attempts)),
-        ]
-
-        def may_send() -> bool:
-            # Right after the process resumes from a suspension, `job.lost` may not be set yet.
-            return not job.lost and now() < deadline
-
-        return await self._sender.send(delivery, headers, may_send)
-
-    def _retry_later(self, job: Job, reason: str, retry_after_seconds: float) -> Release:
-        """Build the release for a retry. The worker turns it into a failure after the last attempt."""
-        delay = max(self._backoff[min(job.attempts, len(self._backoff)) - 1], retry_after_seconds)
-        # Jitter only lengthens the delay, so Retry-After is always honored.
-        return Release(delay=delay * random.uniform(1.0, 1.25), reason=reason)
-
-
-async def _retry_until_available(call: Callable[[], Awaitable[T]]) -> T:
-    """Retry a queue call through an outage, so that the outage does not cost the job an attempt.
-
-    The worker cancels the handler if the lease expires first.
-    """
-    while True:
+        headers = [*signature, ("Shampoo-Fence", str(job.fence)), ("Shampoo-Attempt", str(job.attempts))]
+        self._in_flight += 1
         try:
-            return await call()
-        except Unavailable:
-            await asyncio.sleep(POLL_SECONDS)
+            return await self._sender.send(delivery, headers, lambda: not job.lost)
+        finally:
+            self._in_flight -= 1
+
+    def _retry_or_fail(self, job: Job, result: DeliveryResult) -> Release | Fail:
+        error = AttemptError("DeliveryError", result.text, result.body, result.status, result.duration_ms)
+        if result.outcome == "failed":
+            return Fail(result.text, error=error)
+        host_delay = result.retry_after_seconds if result.status in OVERLOAD_STATUSES else 0.0
+        if result.status is None and self._in_flight >= self._concurrency // 2:
+            # Slots are scarce and go to the oldest jobs, which would be this unresponsive host's again.
+            host_delay = result.duration_ms / 1000 * UNRESPONSIVE_PAUSE_FACTOR
+        if job.attempts > len(self._retry_schedule):
+            return Fail(f"no attempts left: {result.text}", error=error, group_delay=host_delay)
+        delay = max(self._retry_schedule[job.attempts - 1], result.retry_after_seconds)
+        # Jitter only lengthens the delay, so Retry-After is always honored.
+        return Release(delay * random.uniform(1.0, 1.25), result.text, error=error, group_delay=host_delay)

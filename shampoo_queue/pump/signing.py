@@ -72,11 +72,6 @@ class Signer:
         """Whether every configured project is sent unsigned."""
         return bool(self._webhooks) and not any(self._webhooks.values())
 
-    @property
-    def needs_project(self) -> bool:
-        """Whether the signature depends on the job's project, now or after a reload."""
-        return self._file is not None or bool(self._webhooks.keys() - {WILDCARD})
-
     def headers(self, project: str, delivery_id: str, body: bytes) -> list[tuple[str, str]]:
         """Return the ``Webhook-*`` headers for one attempt, or raise `MissingSecret`."""
         self._refresh()

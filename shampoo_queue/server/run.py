@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-import resource
 import socket
 import ssl
 from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -34,7 +33,6 @@ CLIENT_TIMEOUTS = {"headers": 10.0, "body": 60.0, "response": 60.0}
 WATCHDOG_SECONDS = 1.0
 _KEEP_ALIVE_SECONDS = 75
 _CLOSE_SECONDS = 2
-_MAX_OPEN_FILES = 65_536
 
 
 @dataclass(frozen=True)
@@ -131,7 +129,6 @@ class Server(uvicorn.Server):
 
     def run_as_main(self, listener: socket.socket) -> None:
         """Tune this process and serve until a stop signal. Raises `EngineError` if Redis is unusable at startup."""
-        _raise_open_file_limit()
         gc.freeze()  # keeps full collections short by excluding everything imported so far
         self.run([listener])
 
@@ -208,11 +205,3 @@ def _ignore_protocol_errors(loop: asyncio.AbstractEventLoop, context: dict[str, 
     """Suppress the traceback that any client can cause by sending a malformed body after an early response."""
     if not isinstance(context.get("exception"), h11.LocalProtocolError):
         loop.default_exception_handler(context)
-
-
-def _raise_open_file_limit() -> None:
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    target = _MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _MAX_OPEN_FILES)
-    if soft != resource.RLIM_INFINITY and soft < target:
-        with suppress(ValueError, OSError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))

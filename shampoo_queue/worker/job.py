@@ -201,7 +201,7 @@ class Job:
 
     @property
     def lost(self) -> bool:
-        """Whether the handler should stop. This reads a local flag, so it is cheap to poll."""
+        """Whether the handler should stop. This does not call Redis, so it is cheap to poll."""
         return self._link.lost
 
     def check(self) -> None:

@@ -187,6 +187,13 @@ class LeaseRenewer(_TimerThread):
         self._shortest_lease = min(self._shortest_lease, lease.handler.lease_seconds)
         self.schedule(lease.renew_at)
 
+    def is_lost(self, lease: Lease) -> bool:
+        """Implement `Job.lost`. It reads the clock, because after a suspension a handler can run before any timer."""
+        expired = lease.expires_at <= now()
+        if expired:
+            self._on_lost(lease, "the lease expired before it could be renewed")
+        return expired or bool(lease.stop_reason)
+
     def check(self, lease: Lease) -> None:
         """Renew one lease now, in the calling thread. Implements `Job.check`."""
         if lease.stop_reason or lease.settled_at is not None:
@@ -280,7 +287,7 @@ class LeaseLink:
 
     @property
     def lost(self) -> bool:
-        return bool(self._lease.stop_reason)
+        return self._renewer.is_lost(self._lease)
 
     def check(self) -> None:
         try:

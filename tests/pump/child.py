@@ -13,7 +13,7 @@ from typing import Any
 from unittest.mock import patch
 
 from shampoo_queue import Shampoo
-from shampoo_queue.pump import HostPolicy, Pump, Sender
+from shampoo_queue.pump import Pump, Sender
 from shampoo_queue.pump.connections import GuardedConnector
 from tests.pump.helpers import LOOPBACK, resolve_to_loopback
 
@@ -36,8 +36,7 @@ def main(url: str, profile: str, holder: str, freeze_at: str) -> None:
         sender=Sender(allowed=LOOPBACK, resolve=with_freeze("resolve", resolve_to_loopback)),
         concurrency=8,
         lease_seconds=LEASE_SECONDS,
-        host_policy=HostPolicy(first_pause_seconds=0.1, max_pause_seconds=0.2),
-        backoff_seconds=(0.01,),
+        retry_schedule=[0.01] * 4,
     )
     with (
         patch.object(GuardedConnector, "connect", with_freeze("connect", GuardedConnector.connect)),

@@ -6,6 +6,7 @@ import asyncio
 import functools
 import ipaddress
 import json
+import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -13,10 +14,11 @@ from dataclasses import replace
 from typing import Any
 
 from shampoo_queue.contract import JobInfo
-from shampoo_queue.pump import HostPolicy, Pump, Sender, Signer, parse_networks
+from shampoo_queue.pump import Pump, Sender, Signer, parse_networks
 from shampoo_queue.pump.deliver import DeliveryResult
 from shampoo_queue.pump.network import Address, Network, Resolver
 from shampoo_queue.pump.payload import parse
+from tests.pump.sink import Behavior, Request, status
 from tests.support.queue import Queue
 
 LOOPBACK = parse_networks(["127.0.0.0/8"])
@@ -29,6 +31,14 @@ def in_event_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..
 
 async def resolve_to_loopback(host: str, port: int) -> list[Address]:
     return [ipaddress.ip_address("127.0.0.1")]
+
+
+def respond_when(event: threading.Event) -> Behavior:
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        await asyncio.to_thread(event.wait, 60)
+        await status(200)(request, writer)
+
+    return respond
 
 
 def send(
@@ -64,8 +74,7 @@ def run_pump(queue: Queue, signer: Signer | None = None, **options: Any) -> Iter
     defaults: dict[str, Any] = {
         "sender": Sender(allowed=LOOPBACK, timeout_seconds=200),
         "lease_seconds": 300,
-        "host_policy": HostPolicy(first_pause_seconds=0.05, max_pause_seconds=0.1),
-        "backoff_seconds": [0],
+        "retry_schedule": [0] * 4,
     }
     pump = Pump(signer, **defaults | options)
     with queue.connect() as shampoo, ThreadPoolExecutor(1) as executor:
@@ -95,8 +104,8 @@ class Producer:
         return self.client.wait(job_id, timeout=60)
 
     def fences(self, job_id: str) -> list[int]:
-        """Return the fence of each claim, oldest first."""
-        return [int(event["fence"]) for event in self.events(job_id) if event["event"] == "job.claimed"]
+        """Return the fence of each claim after the one that assigned the job's group, oldest first."""
+        return [int(event["fence"]) for event in self.events(job_id) if event["event"] == "job.claimed"][1:]
 
     def reasons(self, job_id: str) -> list[str]:
         """Return the reason of each release or failure, oldest first."""

@@ -63,6 +63,14 @@ def test_options_can_come_from_the_environment(queue: Queue, tmp_path: Path, sin
     assert "webhook-signature" in sink.requests[0].headers
 
 
+def test_retry_schedule_and_per_host_are_applied(queue: Queue, sink: Sink, producer: Producer) -> None:
+    producer.create(sink.on("/", 500))
+    options = ["--allow-network", "127.0.0.0/8", "--per-host", "7", "--retry-schedule", "0, 0s,1.5h"]
+    assert Cli(queue).run("pump", "--as", "w", "--burst", *options).status == 0
+    (job,) = queue.shampoo.ops.jobs().entries
+    assert (job["status"], job["attempts"], job["group_limit"]) == ("delayed", 3, 7)
+
+
 def test_defaults_block_loopback_and_warn_about_missing_secrets(
     queue: Queue, sink: Sink, producer: Producer, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -85,6 +93,8 @@ def test_defaults_block_loopback_and_warn_about_missing_secrets(
         (["--proxy", "socks5://me:MARKER-PAYLOAD@proxy:1080"], "configuration: the proxy must be http"),
         (["--proxy", "http://me:MARKER-PAYLOAD/@proxy"], "configuration: the proxy must be http"),
         (["--timeout", "0"], "configuration: the timeout must be a positive"),
+        (["--retry-schedule", "1,soon"], "Usage: "),
+        (["--retry-schedule", "1,2,3,4,5"], "configuration: invalid retry schedule: a job has 5 attempts"),
         (["--lease", "0"], "Usage: "),
         (["--concurrency", "0"], "Usage: "),
         (["--kind", ""], "configuration: handler for ''"),

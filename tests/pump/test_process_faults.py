@@ -32,7 +32,7 @@ def test_pump_frozen_before_sending_sends_nothing_when_it_resumes(
         assert first.wait(60) == 0
     (request,) = sink.requests
     claims = [event["holder"] for event in producer.events(job_id) if event.get("to") == "claimed"]
-    assert claims == ["first", "second"]
+    assert claims == ["first", "first", "second"]
     assert request.fence == producer.fences(job_id)[1]
     assert Counter(queue.events(job_id))["job.completed"] == 1
 

@@ -2,39 +2,27 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
-import itertools
 import json
 import logging
 import threading
-from datetime import datetime
-from functools import partial
 from typing import Any
-from unittest.mock import AsyncMock, patch
+from unittest.mock import patch
 
 import pytest
 from standardwebhooks import Webhook
 
-from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.pump import HostPolicy, Sender, Signer
+from shampoo_queue.clock import now
+from shampoo_queue.pump import Sender, Signer
+from shampoo_queue.pump.network import Address
 from shampoo_queue.transport import scripts
-from shampoo_queue.worker import Job, Lost
-from tests.pump.helpers import LOOPBACK, Producer, run_pump
-from tests.pump.sink import Behavior, Request, Sink, closed_port, hang, raw, status
+from tests.pump.helpers import LOOPBACK, Producer, resolve_to_loopback, run_pump
+from tests.pump.sink import Behavior, Sink, closed_port, hang, raw, status
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
 
 SECRET = base64.b64encode(b"a secret of some length!").decode()
 OTHER_SECRET = base64.b64encode(b"another secret as long!!").decode()
-
-
-def respond_when(event: threading.Event) -> Behavior:
-    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
-        await asyncio.to_thread(event.wait, 60)
-        await status(200)(request, writer)
-
-    return respond
 
 
 @pytest.mark.parametrize(
@@ -79,16 +67,6 @@ def test_unreachable_host_uses_all_attempts(queue: Queue, producer: Producer) ->
     assert (job.reason, job.attempts) == ("no attempts left: network: connection failed", 5)
 
 
-def test_retry_after_is_a_minimum_despite_jitter(queue: Queue, producer: Producer, sink: Sink) -> None:
-    uri = sink.on("/", status(503, ["Retry-After: 120"]))
-    jobs = [producer.create(uri) for _ in range(8)]
-    with run_pump(queue) as pump:
-        wait_until(lambda: pump.worker.stats().released == 8, "all jobs are released")
-    for job in map(producer.client.job, jobs):
-        delay = datetime.fromisoformat(job.due_at) - datetime.fromisoformat(job.changed_at)
-        assert 120 <= delay.total_seconds() <= 150
-
-
 def test_body_is_sent_and_signed_byte_for_byte_on_every_attempt(queue: Queue, producer: Producer, sink: Sink) -> None:
     templates = [
         '{"uri": "URI", "text": "žluťoučký 🐎 \\u00e9 \u2028"}\n',
@@ -126,65 +104,12 @@ def test_request_has_its_projects_signature_and_no_extra_headers(queue: Queue, p
     assert set(request.headers) == standard | added
 
 
-def test_two_pumps_send_each_job_once(queue: Queue, producer: Producer, sink: Sink) -> None:
-    both_sending = threading.Event()
-    uri = sink.on("/", respond_when(both_sending))
-    jobs = [producer.create(uri) for _ in range(50)]
-    options: dict[str, Any] = {"concurrency": 1, "host_policy": HostPolicy(max_waiting=4)}
-    with run_pump(queue, **options), run_pump(queue, **options):
-        sink.wait_for(2)
-        both_sending.set()
-        assert {producer.wait(job_id).state for job_id in jobs} == {"completed"}
-    assert sorted(request.job_id for request in sink.requests) == sorted(jobs)
-
-
-@pytest.mark.parametrize("max_waiting", [1000, 10])
-def test_hung_host_does_not_block_other_hosts(queue: Queue, producer: Producer, sink: Sink, max_waiting: int) -> None:
-    policy = HostPolicy(unresponsive_seconds=0, max_waiting=max_waiting)
-    with Sink() as hung:
-        stuck_jobs = [producer.create(hung.on("/", hang)) for _ in range(40)]
-        job_id = producer.create(sink.uri())
-        with run_pump(queue, concurrency=8, host_policy=policy):
-            assert producer.wait(job_id).state == "completed"
-        assert hung.connections <= 4
-    assert {producer.client.job(job_id).attempts for job_id in stuck_jobs} == {1}
-
-
-def test_job_with_a_single_attempt_is_never_evicted_unsent(queue: Queue, producer: Producer, sink: Sink) -> None:
-    payload = json.dumps({"uri": sink.uri()})
-    jobs = [producer.client.enqueue(kind="delivery", project="p", payload=payload, max_attempts=1) for _ in range(3)]
-    with run_pump(queue, host_policy=HostPolicy(per_host=1, max_waiting=1)):
-        assert {producer.wait(job.job_id).state for job in jobs} == {"completed"}
-
-
-def test_jobs_waiting_for_an_open_circuit_keep_their_attempts(
-    queue: Queue, producer: Producer, sink: Sink, caplog: pytest.LogCaptureFixture
-) -> None:
-    uri = sink.on("/", *[raw()] * 12, 200)
-    jobs = [producer.create(uri) for _ in range(30)]
-    with run_pump(queue):
-        assert sum(producer.wait(job_id).attempts for job_id in jobs) == 42
-    assert "pausing deliveries" in caplog.text
-
-
-def test_stop_releases_waiting_jobs_and_finishes_those_in_flight(queue: Queue, producer: Producer, sink: Sink) -> None:
-    released = threading.Event()
-    jobs = [producer.create(sink.on("/", respond_when(released))) for _ in range(6)]
-    with run_pump(queue, host_policy=HostPolicy(per_host=2)) as pump:
-        sink.wait_for(2)
-        pump.worker.stop()
-        wait_until(lambda: pump.worker.stats().released == 4, "the waiting jobs are released")
-        released.set()
-        wait_until(lambda: pump.worker.stats().completed == 2, "the deliveries finish")
-    assert [reason for job_id in jobs for reason in producer.reasons(job_id)] == ["drained: the pump is stopping"] * 4
-
-
 def test_interrupted_delivery_closes_its_connection(queue: Queue, producer: Producer, sink: Sink) -> None:
     job_id = producer.create(sink.on("/", hang))
     with run_pump(queue):
         sink.wait_for(1)
     wait_until(lambda: not sink.open_connections, "the connection is closed")
-    assert producer.reasons(job_id) == ["drained"]
+    assert producer.client.job(job_id).attempts == 0
 
 
 def test_request_times_out(queue: Queue, sink: Sink, producer: Producer) -> None:
@@ -193,36 +118,18 @@ def test_request_times_out(queue: Queue, sink: Sink, producer: Producer) -> None
         wait_until(lambda: any("within 0.1 s" in reason for reason in producer.reasons(job_id)), "a timeout")
 
 
-def test_queue_outage_does_not_cost_an_attempt(
+def test_nothing_is_sent_once_the_lease_has_expired(
     queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Job, "acheck", AsyncMock(side_effect=[Unavailable("the connection failed"), None]))
-    with run_pump(queue):
-        job = producer.wait(producer.create(sink.uri()))
-    assert (job.state, job.attempts) == ("completed", 1)
+    async def resolve_and_suspend(host: str, port: int) -> list[Address]:
+        # Only the handler sees the jump, as if it were the first thread to run after a suspension.
+        handler = threading.get_ident()
+        monkeypatch.setattr("shampoo_queue.worker.leases.now", lambda: now() + 300 * (threading.get_ident() == handler))
+        return await resolve_to_loopback(host, port)
 
-
-@pytest.mark.parametrize(
-    "target, replacement, reason",
-    [
-        ("shampoo_queue.worker.Job.acheck", AsyncMock(side_effect=Lost), "Lost"),
-        ("shampoo_queue.worker.Job.lost", True, "lease: expired"),
-        ("shampoo_queue.pump.pump.now", partial(next, itertools.count(step=300)), "lease: expired"),
-    ],
-    ids=["renewal rejected", "marked as lost", "clock jump"],
-)
-def test_nothing_is_sent_without_a_valid_lease(
-    queue: Queue,
-    producer: Producer,
-    sink: Sink,
-    monkeypatch: pytest.MonkeyPatch,
-    target: str,
-    replacement: Any,
-    reason: str,
-) -> None:
-    monkeypatch.setattr(target, replacement)
-    with run_pump(queue):
-        assert reason in producer.wait(producer.create(sink.uri())).reason
+    producer.create(f"http://sink.example:{sink.port}/")
+    with run_pump(queue, sender=Sender(allowed=LOOPBACK, resolve=resolve_and_suspend)) as pump:
+        wait_until(lambda: pump.worker.stats().ended, "the attempt ends")
     assert not sink.requests
 
 
@@ -235,7 +142,7 @@ def test_pump_runs_only_job_scripts_and_leaves_lanes_alone(queue: Queue, produce
     with patch.object(scripts, "script", wraps=scripts.script) as lookup, run_pump(queue) as pump:
         wait_until(lambda: pump.worker.stats().ended == 4, "all attempts are finished")
     used = {call.args[0] for call in lookup.call_args_list}
-    assert used - {"waiter_poll", "waiter_leave", "job_get"} == {"finish_and_claim", "job_renew"}
+    assert used - {"waiter_poll", "waiter_leave", "grant_list"} == {"finish_and_claim", "job_renew"}
     assert queue.shampoo.ops.lane(lane_id) == lane
 
 
@@ -253,4 +160,5 @@ def test_payloads_and_responses_stay_out_of_logs_and_history(
     with run_pump(queue):
         assert {producer.wait(job_id).state for job_id in jobs} == {"failed"}
     assert "outcome=failed" in caplog.text
+    assert f"to 127.0.0.1:{sink.port}, attempt 1: http:500" in caplog.text
     assert "MARKER" not in caplog.text + repr([producer.events(job_id) for job_id in jobs])

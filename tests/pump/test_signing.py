@@ -70,7 +70,7 @@ def test_empty_mapping_does_not_disable_signing() -> None:
 
 def test_unsigned_delivery_still_has_an_id_and_timestamp() -> None:
     signer = Signer.none()
-    assert signer.disabled and not signer.needs_project
+    assert signer.disabled
     assert set(sign(signer)) == {"Webhook-Id", "Webhook-Timestamp"}
 
 
@@ -148,7 +148,6 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
 @pytest.mark.parametrize("replaced", [False, True])
 def test_changed_file_is_reloaded(secrets_file: Path, caplog: pytest.LogCaptureFixture, replaced: bool) -> None:
     signer = Signer.read(str(secrets_file))
-    assert signer.needs_project
     assert accepts(OLD, sign(signer))
     text = json.dumps({"p": "whsec_" + NEW + "="})  # same size as the old content
     if replaced:

@@ -282,7 +282,7 @@ def run_pump(session: Session) -> None:
     """Deliver webhooks to the local receiver."""
     from shampoo_queue.pump import Pump, Sender, parse_networks  # late, so that killed clients restart quickly
 
-    pump = Pump(sender=Sender(allowed=parse_networks(["127.0.0.0/8"])), lease_seconds=2, backoff_seconds=(0.1,))
+    pump = Pump(sender=Sender(allowed=parse_networks(["127.0.0.0/8"])), lease_seconds=2, retry_schedule=[0.1] * 4)
     _run_until_stopped(
         session, pump.worker, lambda: pump.run(session.queue, session.principal, signals=False, grace_seconds=1)
     )

@@ -1,0 +1,171 @@
+"""Per-host limits, retry timing and attempt accounting."""
+
+from __future__ import annotations
+
+import json
+import threading
+from datetime import datetime
+from typing import Any
+
+import pytest
+
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.pump import Pump, Sender
+from tests.pump.helpers import LOOPBACK, Producer, resolve_to_loopback, respond_when, run_pump
+from tests.pump.sink import Sink, after, hang, raw, status
+from tests.support.queue import Queue
+from tests.support.servers import wait_until
+
+
+def enqueue(producer: Producer, uri: str, count: int = 1, **options: Any) -> list[str]:
+    job = {"kind": "delivery", "project": "p", "payload": json.dumps({"uri": uri})} | options
+    return [producer.client.enqueue(**job).job_id for _ in range(count)]
+
+
+def group_of(sink: Sink) -> str:
+    return f"host:127.0.0.1:{sink.port}"
+
+
+def wait_until_full(queue: Queue, sink: Sink, jobs: list[str], in_flight: int) -> None:
+    """Wait until exactly ``in_flight`` jobs have been sent and the others are waiting in the queue."""
+    sink.wait_for(in_flight)
+
+    def settled() -> bool:
+        assert len(sink.requests) == in_flight
+        waiting = set(jobs) - {request.job_id for request in sink.requests}
+        return all(queue.shampoo.ops.explain(job_id).reason == "group_full" for job_id in waiting)
+
+    wait_until(settled, "the other jobs wait for a slot")
+
+
+def test_burst_sends_a_backlog_with_one_attempt_and_five_events_each(
+    queue: Queue, producer: Producer, sink: Sink
+) -> None:
+    jobs = enqueue(producer, sink.uri(), 40, max_attempts=1)
+    stats = Pump(sender=Sender(allowed=LOOPBACK), concurrency=8).run(queue.shampoo, "w", burst=True)
+    assert stats.completed == len(sink.requests) == 40
+    for job_id in jobs:
+        assert queue.events(job_id) == ["job.created", "job.claimed", "job.deferred", "job.claimed", "job.completed"]
+
+
+def test_burst_outlasts_retry_after_and_a_crashed_pumps_lease(queue: Queue, producer: Producer, sink: Sink) -> None:
+    jobs = enqueue(producer, sink.on("/", status(429, ["Retry-After: 1"]), 200), 3, group=group_of(sink))
+    producer.client.job_claim(lease_seconds=1)
+    Pump(sender=Sender(allowed=LOOPBACK), per_host=1).run(queue.shampoo, "w", burst=True)
+    assert {request.job_id for request in sink.requests} == set(jobs)
+
+
+def test_limit_holds_per_project_across_pumps(queue: Queue, producer: Producer, sink: Sink) -> None:
+    done = threading.Event()
+    uri = sink.on("/", respond_when(done))
+    jobs = enqueue(producer, uri, 8) + enqueue(producer, uri, 8, project="q")
+    with run_pump(queue, per_host=2, concurrency=3), run_pump(queue, per_host=2, concurrency=3):
+        wait_until_full(queue, sink, jobs, 4)
+        done.set()
+        assert {producer.wait(job_id).state for job_id in jobs} == {"completed"}
+    assert sorted(request.job_id for request in sink.requests) == sorted(jobs)
+
+
+@pytest.mark.parametrize(
+    "uris",
+    [
+        ["http://xn--bcher-kva.example", "https://XN--BCHER-KVA.Example.:443/a", "http://xn--bcher-kva.example:080?b"],
+        ["http://[fd00::a]:81/", "http://[FD00:0::000A]:81/"],
+    ],
+)
+def test_all_forms_of_a_host_share_a_group(queue: Queue, producer: Producer, uris: list[str]) -> None:
+    with run_pump(queue, sender=Sender(resolve=resolve_to_loopback)):
+        for uri in uris:
+            producer.wait(producer.create(uri))
+    (group,) = {job["group"] for job in queue.shampoo.ops.jobs().entries}
+    assert group.startswith("host:")
+
+
+@pytest.mark.parametrize("group, limit", [("mine", 3), (None, 100), (None, 1)], ids=["other", "higher", "lower"])
+def test_per_host_replaces_the_group_and_limit_of_a_backlog(
+    queue: Queue, producer: Producer, sink: Sink, group: str | None, limit: int
+) -> None:
+    uri = sink.on("/", hang)
+    jobs = enqueue(producer, uri, 8, group=group or group_of(sink), group_limit=limit) + enqueue(producer, uri)
+    with run_pump(queue, per_host=3):
+        wait_until_full(queue, sink, jobs, 3)
+
+
+def test_limit_that_another_pump_lowers_again_is_accepted(queue: Queue, producer: Producer, sink: Sink) -> None:
+    (job_id,) = enqueue(producer, sink.on("/", 500), group=group_of(sink), group_limit=1)
+    clock = queue.stop_clock()
+    pump = Pump(sender=Sender(allowed=LOOPBACK), per_host=8)
+    pump.run(queue.shampoo, "w", burst=True)
+    clock.advance(10)
+    producer.client.defer(producer.client.job_claim(), group=group_of(sink), group_limit=1)
+    pump.run(queue.shampoo, "w", burst=True)
+    assert (len(sink.requests), queue.events(job_id).count("job.deferred")) == (2, 2)
+
+
+def test_hung_hosts_do_not_block_a_healthy_one(queue: Queue, producer: Producer, sink: Sink) -> None:
+    sink.on("/hang", hang)
+    for host in range(30):
+        enqueue(producer, f"http://{host}.example:{sink.port}/hang", 5)
+    with run_pump(queue, sender=Sender(allowed=LOOPBACK, resolve=resolve_to_loopback, timeout_seconds=200)):
+        sink.wait_for(120)
+        assert producer.wait(producer.create(sink.uri())).state == "completed"
+    assert len(sink.requests) == 121
+
+
+def test_unresponsive_host_makes_way_when_the_pump_is_full(queue: Queue, producer: Producer, sink: Sink) -> None:
+    queue.stop_clock()
+    with Sink() as dead:
+        enqueue(producer, dead.on("/", after(0.02, raw())), 5)
+        job_id = producer.create(sink.uri())
+        with run_pump(queue, concurrency=1):
+            assert producer.wait(job_id).state == "completed"
+        assert len(dead.requests) == 1
+
+
+@pytest.mark.parametrize("code, schedule, held", [(429, [0], True), (503, [], True), (500, [0], False)])
+def test_retry_after_holds_back_an_overloaded_host(
+    queue: Queue, producer: Producer, sink: Sink, code: int, schedule: list[float], held: bool
+) -> None:
+    clock = queue.stop_clock()
+    producer.create(sink.on("/", status(code, ["Retry-After: 120"])))
+    Pump(sender=Sender(allowed=LOOPBACK), retry_schedule=schedule).run(queue.shampoo, "w", burst=True)
+    enqueue(producer, sink.uri(), 2, group=group_of(sink), group_limit=4)
+    clock.advance(119)
+    assert producer.client.job_claim().claimed is not held
+    clock.advance(1)
+    assert producer.client.job_claim().claimed
+
+
+def test_retries_follow_the_schedule_and_record_each_failure(queue: Queue, producer: Producer, sink: Sink) -> None:
+    clock = queue.stop_clock()
+    job_id = producer.create(sink.on("/", status(500, ["Retry-After: 120"]), status(502, body=b"x" * 2000)))
+    pump = Pump(sender=Sender(allowed=LOOPBACK), retry_schedule=[10, 1000])
+    for seconds in (120, 1000):
+        pump.run(queue.shampoo, "w", burst=True)
+        job = producer.client.job(job_id)
+        delay = datetime.fromisoformat(job.due_at) - datetime.fromisoformat(job.changed_at)
+        assert seconds <= delay.total_seconds() <= seconds * 1.25
+        clock.advance(seconds * 1.25)
+    pump.run(queue.shampoo, "w", burst=True)
+    job = producer.client.job(job_id)
+    assert job.reason == "no attempts left: http:502"
+    assert [(error.status, len(error.detail)) for error in job.errors] == [(500, 0), (502, 1024), (502, 1024)]
+    assert all(error.duration_ms is not None for error in job.errors)
+
+
+def test_stop_finishes_requests_and_leaves_other_attempts_unused(queue: Queue, producer: Producer, sink: Sink) -> None:
+    done = threading.Event()
+    jobs = enqueue(producer, sink.on("/", respond_when(done)), 6)
+    with run_pump(queue, per_host=2) as pump:
+        sink.wait_for(2)
+        pump.worker.stop()
+        done.set()
+        wait_until(lambda: pump.worker.stats().state == "stopped", "the pump stops")
+    states = sorted((job.state, job.attempts) for job in map(producer.client.job, jobs))
+    assert states == [("completed", 1)] * 2 + [("queued", 0)] * 4
+
+
+@pytest.mark.parametrize("options", [{"per_host": 0}, {"retry_schedule": [1] * 5}, {"retry_schedule": [-1]}])
+def test_invalid_settings_are_rejected(options: dict[str, Any]) -> None:
+    with pytest.raises(ConfigurationError):
+        Pump(**options)
