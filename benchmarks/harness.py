@@ -132,17 +132,23 @@ class Server:
         return self.client.info(section)
 
 
+def find_free_port() -> int:
+    """Return an unused loopback port."""
+    with socket.socket() as probe:
+        probe.bind((HOST, 0))
+        return int(probe.getsockname()[1])
+
+
+def is_listening(port: int) -> bool:
+    """Return whether a loopback port accepts connections."""
+    with socket.socket() as connection:
+        return connection.connect_ex((HOST, port)) == 0
+
+
 @contextmanager
 def run_server(*command: str, snapshot: Path | None = None) -> Iterator[Server]:
     """Run a server without persistence on a free loopback port. It starts empty, or from an RDB file."""
-    with socket.socket() as probe:
-        probe.bind((HOST, 0))
-        port = probe.getsockname()[1]
-
-    def is_listening() -> bool:
-        with socket.socket() as connection:
-            return connection.connect_ex((HOST, port)) == 0
-
+    port = find_free_port()
     with tempfile.TemporaryDirectory(prefix="benchmark-") as name:
         directory = Path(name)
         if snapshot:
@@ -152,7 +158,7 @@ def run_server(*command: str, snapshot: Path | None = None) -> Iterator[Server]:
             redis.Redis(HOST, port, socket_timeout=TIMEOUT_SECONDS) as client,
         ):
             server = Server(f"redis://{HOST}:{port}/0", process.pid, directory, client)
-            process.wait_for(lambda: is_listening() and not server.is_loading())
+            process.wait_for(lambda: is_listening(port) and not server.is_loading())
             yield server
 
 

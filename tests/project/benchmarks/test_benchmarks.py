@@ -22,6 +22,7 @@ def run(benchmark: str, queue: str) -> None:
         ("memory", "shampoo", "bytes per finished job"),
         ("depth", "shampoo", "instructions per job"),
         ("cost", "shampoo", "instructions per job"),
+        ("pump", "shampoo", "share of limit"),
     ],
 )
 def test_benchmark_prints_a_table(benchmark: str, queue: str, column: str, capsys: pytest.CaptureFixture[str]) -> None:
