@@ -149,7 +149,9 @@ class Executor:
         with suppress(OperationCancelled, StopIteration):
             cleanup = operation.throw(OperationCancelled())
             if isinstance(cleanup, ScriptCall):
-                return self.create_pipeline([self._prepare(cleanup, 0)])
+                call = self._prepare(cleanup, 0)
+                call.load_script = not call.as_function  # there is no second try after NOSCRIPT
+                return self.create_pipeline([call])
         return None
 
     def create_pipeline(self, calls: list[Call]) -> Pipeline:
