@@ -18,6 +18,7 @@ from starlette.routing import BaseRoute, Route
 from shampoo_queue.contract import Meta, Tool, ToolResult, argument_schema, limit, result_schema
 from shampoo_queue.contract.errors import BadRequest, CallError, Denied, InvalidArgument
 from shampoo_queue.contract.tokens import SCOPES
+from shampoo_queue.operations.jobs import RELEASE
 from shampoo_queue.server import openapi
 from shampoo_queue.server.auth import Verifier
 from shampoo_queue.server.http import JsonResponse, read_json_body
@@ -72,11 +73,12 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
         claim = call(tool, arguments, wait_seconds=wait_seconds, **options)
         result = await _wait_for_claim(claim, request, service.draining)
         if await request.is_disconnected():
-            # With an idempotency key, a retry may already have received this job. Releasing it would then give the
+            # With an idempotency key, a retry may already have received this job. Deferring it would then give the
             # job two owners.
             if result["claimed"] and "request_id" not in options:
                 with suppress(CallError):  # at worst the lease expires
-                    await call("job_release", {"job_id": result["job_id"]}, fence=result.meta.fence)
+                    job, defer = {"job_id": result["job_id"]}, {"outcome": "deferred"}
+                    await context.execute(RELEASE.run(context.caller, job, fence=result.meta.fence, extra=defer))
             raise ClientDisconnect
     else:
         result = await call(tool, arguments, **options)

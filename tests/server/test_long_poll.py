@@ -88,7 +88,7 @@ def test_disconnect_ends_the_wait(
     assert server.call("job_claim", {}, worker).json["attempts"] == 1
 
 
-@pytest.mark.parametrize("key", ["", "a-key"], ids=["released", "kept for a retry"])
+@pytest.mark.parametrize("key", ["", "a-key"], ids=["deferred", "kept for a retry"])
 def test_job_claimed_during_a_disconnect(
     server: RunningServer, queue: Queue, conductor: str, worker: str, key: str
 ) -> None:
@@ -102,7 +102,7 @@ def test_job_claimed_during_a_disconnect(
     if key:
         with RunningServer(queue.engine.url) as replica:
             assert replica.call("job_claim", {}, worker, Idempotency_Key=key).json["job_id"] == job_id
-    assert queue.events(job_id) == ["job.created", "job.claimed", *([] if key else ["job.released"])]
+    assert queue.events(job_id) == ["job.created", "job.claimed", *([] if key else ["job.deferred"])]
 
 
 def test_shutdown_ends_the_wait(queue: Queue, worker: str) -> None:
