@@ -44,7 +44,7 @@ class Lease:
         timeout_at: When the handler exceeds its time limit.
         job: The handler's view of the claim. None if the job was never started, and again once it is done.
         thread_id: The thread that started the handler, or 0 if it has not started.
-        task: A weak reference to the task of an async handler.
+        task: The task of an async handler, while it runs.
         stop_reason: Why the handler must stop. Empty while it may continue.
         settled_at: When the outcome was decided. None while it is open.
         draining: Whether shutdown interrupted the handler.
@@ -59,7 +59,7 @@ class Lease:
         self.job: Job | None = None
         self.span: Any = None
         self.thread_id = 0
-        self.task: Callable[[], asyncio.Task[Any] | None] | None = None
+        self.task: asyncio.Task[Any] | None = None
         self.stop_reason = ""
         self.settled_at: float | None = None
         self.draining = False

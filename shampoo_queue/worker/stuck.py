@@ -83,7 +83,7 @@ class StuckMonitor:
 
 
 def _format_stack(lease: Lease) -> str:
-    task = lease.task and lease.task()
+    task = lease.task
     awaited: Any = task and task.get_coro()
     frames = []
     # `Task.get_stack` would show only the outermost coroutine.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import weakref
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -32,7 +31,6 @@ class TaskPool:
         self._hooks = hooks
         self._on_finished = on_finished
         self._loop = loop
-        self._tasks: dict[Lease, asyncio.Task[HandlerResult]] = {}
 
     def start(self, leases: Sequence[Lease]) -> None:
         self._loop.call_soon_threadsafe(self._create_tasks, leases)
@@ -46,12 +44,11 @@ class TaskPool:
 
     def _create_tasks(self, leases: Sequence[Lease]) -> None:
         for lease in leases:
-            task = self._tasks[lease] = self._loop.create_task(self._run(lease), context=Context())
-            lease.task = weakref.ref(task)
+            task = lease.task = self._loop.create_task(self._run(lease), context=Context())
             task.add_done_callback(partial(self._on_task_done, lease))
 
     def _cancel(self, lease: Lease) -> None:
-        if task := self._tasks.get(lease):
+        if task := lease.task:
             task.cancel()
 
     async def _run(self, lease: Lease) -> HandlerResult:
@@ -67,7 +64,7 @@ class TaskPool:
             exit_if_forked(pid)
 
     def _on_task_done(self, lease: Lease, task: asyncio.Task[HandlerResult]) -> None:
-        del self._tasks[lease]
+        lease.task = None
         # A task cancelled before its first step never enters `_run`.
         result = HandlerResult.from_error(asyncio.CancelledError()) if task.cancelled() else task.result()
         self._on_finished(lease, result)
