@@ -64,7 +64,8 @@ class StuckMonitor:
         if self._loop is None or not tasks:
             return
         if self._unanswered_pings == BLOCKED_LOOP_CHECKS:
-            log.warning("the event loop is blocked, so no async handler can run\n%s", _format_thread(tasks[0]))
+            stack = _format_thread(max(tasks, key=lambda lease: lease.started))
+            log.warning("the event loop is blocked, so no async handler can run\n%s", stack)
         if self._unanswered_pings >= BLOCKED_LOOP_CHECKS and self.abandoned.intersection(tasks):
             self._fail(WorkerFailed("a stuck handler is blocking the event loop"))
         self._unanswered_pings += 1
