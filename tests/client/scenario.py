@@ -266,7 +266,8 @@ def _use_helpers(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None
     delayed = record(c.job_create, kind="d", project="p", delay_seconds=1.5)
     for seconds in (0, 1.499, 0.001):
         clock.advance(seconds)
-        held = record(w.claim_wait, ["e", "d"], timeout=0)
+        record(w.claim_wait, ["e", "f"], timeout=0)  # both empty, because the first to be tried is random
+        held = record(w.claim_wait, ["d"], timeout=0)
     for lease in (None, 7, 0, True):
         record(w.renew, held, lease_seconds=lease)
     record(c.renew, held)
