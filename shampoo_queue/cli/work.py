@@ -33,7 +33,7 @@ def work(target: str, concurrency: int | None, **options: Any) -> int:
     'worker'. A terminal shows a live view; otherwise each job is logged to stderr.
 
     On SIGTERM or Ctrl-C the worker stops claiming and lets running jobs finish. After the grace period or a second
-    signal, it cancels or kills the handlers and releases their jobs. Threads cannot be killed, so the process exits
+    signal, it cancels or kills the handlers and defers their jobs. Threads cannot be killed, so the process exits
     without waiting for them.
     """
 
