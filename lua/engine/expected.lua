@@ -98,6 +98,7 @@ function Expected.job(ctx, job, add)
   local queue = Queues.get(ctx, job.project, job.kind)
   add(ZSET, ctx.prefix .. 'queues', queue.name, 0)
   if job.priority or job.max_attempts or job.group then add(HASH, job.key, 'extended', '1') end
+  if job.max_attempts and not job.fence then add(HASH, job.key, 'attempts', '0') end
   if job.lane_id then add_to_listing(ctx, job, add, 'jobs_of:' .. job.lane_id) end
   if job.state ~= 'queued' and job.due_at then add(HASH, job.key, 'due_at', false) end
   if job.state == 'failed' then add(ZSET, Queues.key(ctx, 'failed', queue), job.id, tonumber(job.last_event)) end

@@ -60,9 +60,9 @@ end
 -- Claims one job. Returns the index for its lease, or nil if the job is corrupt or should not have been in the queue.
 local function lease(ctx, batch, queue, job_id, group, group_limit)
   local key = ctx.prefix .. 'job:' .. job_id
-  local state, prev, attempts, max_attempts =
-    unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'max_attempts')))
-  local fence = attempts and call('HGET', key, 'fence')
+  local state, prev, attempts = unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts')))
+  local fence, max_attempts -- a job that has either also has `attempts`
+  if attempts then fence, max_attempts = unpack(call('HMGET', key, 'fence', 'max_attempts')) end
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
   local expired = state == 'claimed' and Records.read(ctx, job_id)
   if expired and Records.has_live_lease(ctx, expired) then return restore_lease(ctx, queue, expired) end
