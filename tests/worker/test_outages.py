@@ -22,6 +22,8 @@ from tests.support.servers import Server, valkey, wait_until
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, WorkerClock, make_worker
 
+FIRST_CLAIM = 2  # a worker lists its grants first
+
 
 @pytest.fixture
 def proxy(harness: Harness) -> Iterator[Proxy]:
@@ -42,7 +44,7 @@ def test_claim_whose_reply_outlasts_its_lease_is_not_started(
     attempts = []
     worker.handles("k")(lambda job: attempts.append(job.attempts))
     job_id = harness.create()
-    fault = proxy.plan(Kind.HOLD_REPLY)
+    fault = proxy.plan(Kind.HOLD_REPLY, nth=FIRST_CLAIM)
     with harness.run(worker, burst=True) as run:
         fault.wait_triggered()
         worker_clock.advance(300)
@@ -67,7 +69,7 @@ def test_check_raises_unavailable_when_the_reply_is_lost(harness: Harness, proxy
 
 def test_claims_with_a_lost_reply_are_recovered(harness: Harness, proxy: Proxy) -> None:
     jobs = harness.create_many(5)
-    fault = proxy.plan(Kind.LOSE_REPLY)
+    fault = proxy.plan(Kind.LOSE_REPLY, nth=FIRST_CLAIM)
     assert harness.burst(make_worker()).completed == 5
     fault.wait_triggered()
     assert {harness.job(job_id).attempts for job_id in jobs} == {1}
@@ -75,7 +77,7 @@ def test_claims_with_a_lost_reply_are_recovered(harness: Harness, proxy: Proxy) 
 
 def test_claims_with_a_lost_reply_are_deferred_at_shutdown(harness: Harness, proxy: Proxy) -> None:
     jobs = harness.create_many(5)
-    fault = proxy.plan(Kind.LOSE_REPLY)
+    fault = proxy.plan(Kind.LOSE_REPLY, nth=FIRST_CLAIM)
     with harness.run(make_worker()) as run:
         fault.wait_triggered()
         run.stop()
