@@ -157,6 +157,7 @@ class _SharedServer:
         with _fork_lock:  # around Popen too: it waits for a pipe of its own that a fork must not copy
             read_end, self.pipe = os.pipe()
             _close_on_fork.add(self.pipe)
+            _close_on_fork.difference_update([log, *locks])  # gevent's Popen runs the fork handlers too
             try:
                 self.supervisor = subprocess.Popen(
                     [*supervisor, str(read_end), ",".join(map(str, locks)), *command],
@@ -168,6 +169,7 @@ class _SharedServer:
                     start_new_session=True,  # keep Ctrl-C in the terminal from reaching the server
                 )
             finally:
+                _close_on_fork.update([log, *locks])
                 os.close(read_end)
 
     def _stop(self) -> None:

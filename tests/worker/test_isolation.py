@@ -210,6 +210,13 @@ def test_worker_refuses_to_start_under_gevent(harness: Harness, tmp_path: Path) 
     assert "gevent has monkey-patched" in process.stderr
 
 
+@pytest.mark.integration
+def test_gevent_applied_before_our_import_allows_an_embedded_server_but_no_worker(tmp_path: Path) -> None:
+    script = f"{GEVENT_APP}from shampoo_queue import Shampoo\nworker.run(Shampoo.connect('embedded://{tmp_path}'), 'w')"
+    process = subprocess.run([sys.executable, "-c", script], capture_output=True, timeout=TIMEOUT, check=False)
+    assert b"gevent has monkey-patched" in process.stderr
+
+
 def test_worker_refuses_to_start_if_a_hook_applies_eventlet(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     worker, patcher = make_worker(), SimpleNamespace(already_patched={"thread": True})
     worker.on_startup(lambda: monkeypatch.setitem(sys.modules, "eventlet.patcher", patcher))
