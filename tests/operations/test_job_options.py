@@ -263,9 +263,10 @@ def test_freed_slot_reaches_every_kind_of_moved_jobs(client: Client) -> None:
     assert client.job_claim(kind="k39")
 
 
-def test_batch_takes_interleaved_groups_in_order(client: Client) -> None:
-    client.create_many(JOB | {"payload": str(n), "group": f"g{n % 11}", "group_limit": 3} for n in range(50))
-    assert [int(claim.payload) for claim in client.claim_many(50)] == list(range(33))
+@pytest.mark.parametrize("groups", [2, 11])
+def test_batch_takes_interleaved_groups_in_order(client: Client, groups: int) -> None:
+    client.create_many(JOB | {"payload": str(n), "group": f"g{n % groups}", "group_limit": 3} for n in range(50))
+    assert [int(claim.payload) for claim in client.claim_many(50)] == list(range(3 * groups))
 
 
 @pytest.mark.parametrize("outcome", ["completed", "failed", "released", "deferred"])
