@@ -144,7 +144,9 @@ class SystemResolver:
 
 @lru_cache(maxsize=1024)
 def canonical_origin(origin: Origin) -> Origin:
-    """Rewrite a host such as ``0x7f.1`` as a dotted quad, so that no library or proxy can read it differently."""
+    """Normalize an IP address such as ``0x7f.1``, so that no library or proxy can read it differently."""
+    if ":" in origin.host:
+        return replace(origin, host=ipaddress.IPv6Address(origin.host).compressed)
     try:
         return replace(origin, host=socket.inet_ntoa(socket.inet_aton(origin.host)))
     except OSError:

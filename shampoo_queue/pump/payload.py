@@ -126,10 +126,12 @@ def _parse_origin(scheme: str, authority: str) -> Origin:
 
 
 def _parse_ipv6(bracketed: str) -> str:
+    text = bracketed.strip("[]").lower()
     try:
-        return ipaddress.IPv6Address(bracketed.strip("[]")).compressed
+        ipaddress.IPv6Address(text)
     except ValueError:
         raise BadPayload("uri has no valid host") from None
+    return text
 
 
 def _parse_headers(headers: Any, content_type: str) -> tuple[tuple[str, str], ...]:
