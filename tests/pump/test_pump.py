@@ -129,7 +129,7 @@ def test_nothing_is_sent_once_the_lease_has_expired(
 
     producer.create(f"http://sink.example:{sink.port}/")
     with run_pump(queue, sender=Sender(allowed=LOOPBACK, resolve=resolve_and_suspend)) as pump:
-        wait_until(lambda: pump.worker.stats().ended, "the attempt ends")
+        wait_until(lambda: pump.worker.stats().ended > 0, "the attempt ends")
     assert not sink.requests
 
 

@@ -18,7 +18,7 @@ from tests.support.servers import wait_until
 
 
 def enqueue(producer: Producer, uri: str, count: int = 1, **options: Any) -> list[str]:
-    job = {"kind": "delivery", "project": "p", "payload": json.dumps({"uri": uri})} | options
+    job: dict[str, Any] = {"kind": "delivery", "project": "p", "payload": json.dumps({"uri": uri})} | options
     return [producer.client.enqueue(**job).job_id for _ in range(count)]
 
 
