@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import re
 from collections.abc import Callable
 from typing import Any
@@ -13,6 +14,9 @@ from shampoo_queue.cli.registry import UNIT_SECONDS
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract import limit
 from shampoo_queue.worker import Stats, Worker
+
+# At the default, the collector keeps scanning the requests in flight, which takes a tenth of the CPU time.
+GC_THRESHOLD = 50_000
 
 
 class _CommaSeparated(click.types.StringParamType):
@@ -124,4 +128,9 @@ def pump(
         return service.worker, service.run
 
     raise_open_file_limit()
-    return Runner("pump", **options).run(load)
+    thresholds = gc.get_threshold()
+    gc.set_threshold(GC_THRESHOLD)
+    try:
+        return Runner("pump", **options).run(load)
+    finally:
+        gc.set_threshold(*thresholds)

@@ -124,6 +124,8 @@ def log(*lines: str) -> None:
 
 def redact_urls(text: str) -> str:
     """Replace the credentials and secret options of every URL with asterisks."""
+    if "@" not in text and "?" not in text and "&" not in text:  # most log lines
+        return text
     text = _URL_CREDENTIALS.sub("://***@", text)
     return _URL_OPTION.sub(lambda match: match[0] if match[2] in PUBLIC_OPTIONS else f"{match[1]}{match[2]}=***", text)
 

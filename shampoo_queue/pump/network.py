@@ -143,6 +143,7 @@ class SystemResolver:
 
 
 @lru_cache(maxsize=1024)
+@lru_cache(maxsize=1024)
 def canonical_origin(origin: Origin) -> Origin:
     """Normalize an IP address such as ``0x7f.1``, so that no library or proxy can read it differently."""
     if ":" in origin.host:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
@@ -111,6 +112,7 @@ def _parse_uri(uri: Any) -> tuple[Origin, str]:
     return _parse_origin(scheme, parts[2]), (path or "/") + query
 
 
+@lru_cache(maxsize=1024)
 def _parse_origin(scheme: str, authority: str) -> Origin:
     parts = _AUTHORITY.fullmatch(authority)
     if parts is None:

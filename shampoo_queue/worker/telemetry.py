@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from math import inf
@@ -19,6 +20,7 @@ log = logging.getLogger("shampoo_queue.worker")
 lifecycle_log = log.getChild("lifecycle")  # start-up and shutdown, shown even where job lines are not
 
 _NO_SPAN = nullcontext()
+_PLAIN_WORD = re.compile(r"[!#-<>-\[\]-~]+")  # visible ASCII except for ", = and the backslash
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,8 +125,7 @@ def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason
 def quote(value: object) -> str:
     """Format a log value, as a JSON string unless it is a single printable ASCII word."""
     text = str(value)
-    plain = text.isascii() and text.isprintable() and not set(text) & set(' "=\\')
-    return text if plain and text else json.dumps(text)
+    return text if _PLAIN_WORD.fullmatch(text) else json.dumps(text)
 
 
 def start_span(lease: Lease) -> None:
