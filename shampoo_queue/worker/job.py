@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import KW_ONLY, InitVar, dataclass, field
 from typing import Any, Protocol
 
 from shampoo_queue.client import Client
@@ -130,6 +131,7 @@ class DetachedLink:
         self.check()
 
 
+@dataclass(slots=True, eq=False)
 class Job:
     """A claimed job. To unit test a handler without a queue, build one by hand: ``Job(payload="{}")``.
 
@@ -146,43 +148,21 @@ class Job:
         group_limit: The job's limit for that group.
     """
 
-    __slots__ = (
-        "_link",
-        "attempts",
-        "fence",
-        "group",
-        "group_limit",
-        "job_id",
-        "kind",
-        "max_attempts",
-        "payload",
-        "project",
-    )
+    job_id: str = ""
+    _: KW_ONLY
+    kind: str = ""
+    project: str = ""
+    payload: str = ""
+    attempts: int = 1
+    max_attempts: int = limit("attempts")
+    fence: int | None = None
+    group: str | None = None
+    group_limit: int | None = None
+    link: InitVar[WorkerLink | None] = None
+    _link: WorkerLink = field(init=False)
 
-    def __init__(
-        self,
-        job_id: str = "",
-        *,
-        kind: str = "",
-        project: str = "",
-        payload: str = "",
-        attempts: int = 1,
-        max_attempts: int = limit("attempts"),
-        fence: int | None = None,
-        group: str | None = None,
-        group_limit: int | None = None,
-        link: WorkerLink | None = None,
-    ) -> None:
-        self.job_id = job_id
-        self.kind = kind
-        self.project = project
-        self.payload = payload
-        self.attempts = attempts
-        self.max_attempts = max_attempts
-        self.fence = fence
-        self.group = group
-        self.group_limit = group_limit
-        self._link: WorkerLink = link or DetachedLink()
+    def __post_init__(self, link: WorkerLink | None) -> None:
+        self._link = link or DetachedLink()
 
     def __repr__(self) -> str:
         return f"Job({self.job_id!r}, kind={self.kind!r}, attempts={self.attempts})"  # payloads may be sensitive

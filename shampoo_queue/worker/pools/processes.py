@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from ctypes import c_double
+from dataclasses import fields
 from math import inf
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
@@ -133,8 +134,7 @@ class _Supervisor:
         if (job := lease.job) is None or not lease.begin():  # interrupted before there was a process to kill
             return HandlerResult("retry", reason=lease.stop_reason)
         self._expires_at.value = lease.expires_at
-        fields = ("job_id", "kind", "project", "payload", "attempts", "max_attempts", "fence", "group", "group_limit")
-        child.pipe.send({name: getattr(job, name) for name in fields})
+        child.pipe.send({field.name: getattr(job, field.name) for field in fields(job) if field.init})
         while (result := self._receive(child, lease)) is None:
             try:
                 job.check()
