@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import KW_ONLY, InitVar, dataclass, field
-from typing import Any, Protocol
+from typing import Any, ClassVar, Literal, Protocol
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, limit
@@ -18,7 +18,19 @@ def _check_delay(name: str, seconds: float) -> float:
     return seconds
 
 
-class Fail(Exception):
+class Decision(Exception):
+    """An exception with which a handler chooses its job's outcome. Subclasses set the attributes that they use."""
+
+    action: ClassVar[Literal["fail", "release", "defer"]]
+    reason = ""
+    delay = 0.0
+    error: AttemptError | None = None
+    group: str | None = None
+    group_limit: int | None = None
+    group_delay = 0.0
+
+
+class Fail(Decision):
     """Raise in a handler to fail the job without retrying.
 
     Args:
@@ -27,6 +39,8 @@ class Fail(Exception):
         group_delay: As for `Release`.
     """
 
+    action = "fail"
+
     def __init__(self, reason: str = "", *, error: AttemptError | None = None, group_delay: float = 0.0) -> None:
         super().__init__(reason)
         self.reason = reason
@@ -34,7 +48,7 @@ class Fail(Exception):
         self.group_delay = _check_delay("group_delay", group_delay)
 
 
-class Release(Exception):
+class Release(Decision):
     """Raise in a handler to return the job to the queue. This uses an attempt; on the last one the job fails.
 
     Args:
@@ -47,6 +61,8 @@ class Release(Exception):
         ValueError: A delay is invalid.
     """
 
+    action = "release"
+
     def __init__(
         self, delay: float = 0.0, reason: str = "", *, error: AttemptError | None = None, group_delay: float = 0.0
     ) -> None:
@@ -57,7 +73,7 @@ class Release(Exception):
         self.group_delay = _check_delay("group_delay", group_delay)
 
 
-class Defer(Exception):
+class Defer(Decision):
     """Raise in a handler to return a job whose work has not started. This does not use an attempt.
 
     Nothing limits how often a job is deferred, so give a delay or a new group.
@@ -72,6 +88,8 @@ class Defer(Exception):
     Raises:
         ValueError: An argument is invalid.
     """
+
+    action = "defer"
 
     def __init__(
         self,

@@ -29,7 +29,7 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner
-from shampoo_queue.worker.job import Defer, Fail, Release
+from shampoo_queue.worker.job import Decision
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.retries import release_or_fail, retry_or_fail
@@ -84,28 +84,16 @@ class HandlerResult:
     @classmethod
     def from_error(cls, error: BaseException) -> HandlerResult:
         """Convert an exception, even one that cannot be formatted."""
-        match error:
-            case Fail():
-                return cls(
-                    "fail", reason=_safe_str(error.reason), attempt_error=error.error, group_delay=error.group_delay
-                )
-            case Release():
-                return cls(
-                    "release",
-                    reason=_safe_str(error.reason),
-                    delay_seconds=error.delay,
-                    attempt_error=error.error,
-                    group_delay=error.group_delay,
-                )
-            case Defer():
-                return cls(
-                    "defer",
-                    reason=_safe_str(error.reason),
-                    delay_seconds=error.delay,
-                    group=error.group,
-                    group_limit=error.group_limit,
-                    group_delay=error.group_delay,
-                )
+        if isinstance(error, Decision):
+            return cls(
+                error.action,
+                reason=_safe_str(error.reason),
+                delay_seconds=error.delay,
+                group=error.group,
+                group_limit=error.group_limit,
+                group_delay=error.group_delay,
+                attempt_error=error.error,
+            )
         name = "an exception"
         with suppress(BaseException):  # a metaclass can override __name__
             name = str(type(error).__name__)
