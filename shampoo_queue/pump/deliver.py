@@ -244,7 +244,8 @@ def _parse_proxy(text: str) -> URL:
     with suppress(ValueError):
         url = URL(text)
         has_address = url.host and url.port and url.path_qs == "/" and not url.fragment
-        if url.scheme in ("http", "https") and has_address and ":" not in (url.user or "") and _credentials(url):
+        if url.scheme in ("http", "https") and has_address and ":" not in (url.user or ""):
+            _credentials(url)  # raises if they cannot be encoded
             return url
     raise ConfigurationError("the proxy must be http[s]://[user:password@]host:port, with percent-encoded credentials")
 

@@ -135,7 +135,7 @@ class Pump:
             return Fail(result.text, error=error)
         host_delay = result.retry_after_seconds if result.status in OVERLOAD_STATUSES else 0.0
         if result.status is None and self._in_flight >= self._concurrency // 2:
-            # Slots are scarce and go to the oldest jobs, which would be this unresponsive host's again.
+            # Free slots go to the oldest jobs, so without a pause unresponsive hosts would crowd out healthy ones.
             host_delay = result.duration_ms / 1000 * UNRESPONSIVE_PAUSE_FACTOR
         if job.attempts > len(self._retry_schedule):
             return Fail(f"no attempts left: {result.text}", error=error, group_delay=host_delay)

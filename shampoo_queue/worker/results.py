@@ -268,6 +268,7 @@ class ResultSender:
                 self._report_done(lease, outcome)
 
     def _handle_error(self, lease: Lease, outcome: JobOutcome, error: ToolError) -> None:
+        returned_to_queue = outcome.outcome in ("released", "deferred")
         match error:
             case NotDurable():
                 log.warning("the result of job %s was written, but: %s", lease.claim.job_id, error.message)
@@ -276,10 +277,7 @@ class ResultSender:
                 lease.outcome_unknown |= error.outcome_unknown
                 self.retry_at = now() + self._outage.record_failure(error)
                 self._pending.append((lease, outcome))
-            case JobNotClaimed() | LeaseExpired() if lease.outcome_unknown and outcome.outcome in (
-                "released",
-                "deferred",
-            ):
+            case JobNotClaimed() | LeaseExpired() if lease.outcome_unknown and returned_to_queue:
                 self._report_done(lease, outcome)  # the call whose reply was lost has released it
             case _:
                 self.report_lost(lease, error.message)

@@ -14,7 +14,6 @@ from starlette.responses import Response
 from shampoo_queue.contract import LANE_STATES, limit
 from shampoo_queue.operations import explain, history, queries, rates, stats
 from shampoo_queue.operations.registry import RegistryOperations, Token
-from shampoo_queue.operations.stats import read_info
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
@@ -51,7 +50,7 @@ async def show_overview(request: Request, session: Session) -> Response:
         wait_times=charts.plot_durations(last_hour.minutes, "wait_ms"),
         run_times=charts.plot_durations(last_hour.minutes, "run_ms"),
         rows=charts.tabulate(last_hour.minutes),
-        redis=await context.queue.execute(read_info()) if role.all_projects else None,
+        redis=await context.queue.execute(stats.read_info()) if role.all_projects else None,
         round_trip_ms=round_trip_ms,
     )
 
