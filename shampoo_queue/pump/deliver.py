@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import calendar
 import math
 import os
 import re
@@ -208,7 +209,7 @@ def parse_retry_after(value: str) -> float:
         # The receiver controls the length, so parse only a prefix.
         return min(float(value[:20]), MAX_RETRY_AFTER_SECONDS)
     try:
-        seconds = parsedate_to_datetime(value).timestamp() - time.time()
+        seconds = calendar.timegm(parsedate_to_datetime(value).utctimetuple()) - time.time()  # no zone means UTC
     except (ValueError, OverflowError, OSError):
         return 0.0
     return min(max(seconds, 0.0), MAX_RETRY_AFTER_SECONDS)

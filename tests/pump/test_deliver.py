@@ -67,6 +67,15 @@ def test_retry_after_may_be_a_date() -> None:
     assert 800 < parse_retry_after(formatdate(time.time() + 900, usegmt=True)) <= 900
 
 
+def test_retry_after_date_without_a_zone_is_utc() -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "EST5")
+        time.tzset()
+        seconds = parse_retry_after(time.asctime(time.gmtime(time.time() + 900)))
+    time.tzset()
+    assert 800 < seconds <= 900
+
+
 BAD_RESPONSES: dict[str, tuple[Behavior, str]] = {
     "silence": (hang, "timeout: no response within 0.3 s"),
     "dribble": (endless(OK, b"a", 0.1), "timeout: no response within 0.3 s"),
