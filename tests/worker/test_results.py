@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract import limit
-from shampoo_queue.worker import Fail, Job, Release
+from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.worker.handlers import ERRORS
 from tests.worker.helpers import Harness, each_pool, make_worker
 
@@ -86,6 +86,21 @@ def test_invalid_return_value_fails_the_job(harness: Harness, value: Any, reason
     job_id = harness.create("return", value)
     assert harness.burst(make_worker()).failed == 1
     assert harness.job(job_id).reason == reason
+
+
+def test_subclass_of_fail_may_skip_its_constructor(harness: Harness) -> None:
+    class Rejected(Fail):
+        def __init__(self) -> None:
+            self.reason = "rejected"
+
+    job_id, worker = harness.create(), Worker()
+
+    @worker.handles(harness.job(job_id).kind)
+    def reject(_job: Job) -> None:
+        raise Rejected
+
+    assert harness.burst(worker).failed == 1
+    assert harness.job(job_id).reason == "rejected"
 
 
 def test_invalid_json_payload_raises_fail() -> None:
