@@ -75,12 +75,13 @@ local function ungrouped_front(ctx, queue, start)
   return stop
 end
 
--- Returns the score for a job that has had its turn in the queue and now moves to a group: behind the jobs of that
--- group whose turn has come too. Its old score is gone, because storing it would make every job more expensive.
+-- Returns the score for a claimed job that moves to a group: behind that group's older jobs, but ahead of the ungrouped
+-- backlog. This approximates its old score, which is not stored because that would make every job more expensive.
 function Groups.score_after_move(ctx, queue, group, priority)
-  local start, fronts = -priority * Queues.PRIORITY_STEP, queue.fronts or {}
-  queue.fronts, fronts[priority] = fronts, fronts[priority] or ungrouped_front(ctx, queue, start)
-  local last = call('ZRANGE', Groups.queue_key(ctx, queue, group), '(' .. fronts[priority], Codec.int(start),
+  local start = -priority * Queues.PRIORITY_STEP
+  queue.fronts = queue.fronts or {} -- cached for this call
+  queue.fronts[priority] = queue.fronts[priority] or ungrouped_front(ctx, queue, start)
+  local last = call('ZRANGE', Groups.queue_key(ctx, queue, group), '(' .. queue.fronts[priority], Codec.int(start),
     'BYSCORE', 'REV', 'LIMIT', '0', '1', 'WITHSCORES')[2]
   return (tonumber(last) or start) + 1
 end

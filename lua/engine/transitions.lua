@@ -74,7 +74,7 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   if state == 'failed' then call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id) end
 end
 
--- A job that changes its group or lowers its limit does not wait for a second turn. Returns nil for any other job.
+-- Returns a score near the front for a job that changes its group or lowers its limit, and nil for any other job.
 -- A higher limit goes to the back, because it has no effect while jobs with the old limit lead the group.
 local function score_after_regrouping(ctx, queue, job, options)
   local priority = job.priority or 0

@@ -27,8 +27,8 @@ local function first_members(key, max_score, count)
   return ipairs(call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', 0, count))
 end
 
--- Returns the project and group of leases that the next claim will expire, and of group delays.
-local function find_expiring(ctx)
+-- Returns groups, with their projects, that may lack a marker because of an expired lease or a group delay.
+local function find_blocked_groups(ctx)
   local found = {}
   for _, name in first_members(ctx.prefix .. 'timers', ctx.now_text, MAX_CHECKED) do
     for _, index in ipairs(Auth.covers(ctx, (Codec.split(name))) and { 'leases:', 'last_leases:' } or {}) do
@@ -53,8 +53,8 @@ local function find_candidates(ctx, search, queue, grouped)
       entries[#entries + 1] = entry
     end
   end
-  search.expiring = search.expiring or grouped > 0 and find_expiring(ctx)
-  for _, item in ipairs(grouped > 0 and search.expiring or {}) do
+  search.groups = search.groups or grouped > 0 and find_blocked_groups(ctx)
+  for _, item in ipairs(grouped > 0 and search.groups or {}) do
     if item.group and item.project == queue.project then entries[#entries + 1] = Groups.MARKER .. item.group end
   end
   return entries
