@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import json
 import threading
+import time
+from collections.abc import Iterator
 from datetime import datetime
 from typing import Any
 
 import pytest
 
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.pump import Pump, Sender
+from shampoo_queue.worker import Job
+from shampoo_queue.worker.pools import tasks
 from tests.pump.helpers import LOOPBACK, Producer, resolve_to_loopback, respond_when, run_pump
 from tests.pump.sink import Sink, after, hang, raw, status
 from tests.support.queue import Queue
@@ -46,6 +51,26 @@ def test_burst_sends_a_backlog_with_one_attempt_and_five_events_each(
     assert stats.completed == len(sink.requests) == 40
     for job_id in jobs:
         assert queue.events(job_id) == ["job.created", "job.claimed", "job.deferred", "job.claimed", "job.completed"]
+
+
+def test_backlog_is_not_claimed_faster_than_it_is_sorted(
+    queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tasks, "CATCH_UP_SECONDS", 60)
+    enqueue(producer, sink.uri(), 3 * MAX_JOBS_PER_SCRIPT)
+    pump = Pump(sender=Sender(allowed=LOOPBACK))
+    held: list[int] = []
+
+    @pump.worker.middleware
+    def lag_once(job: Job) -> Iterator[None]:
+        if not held:
+            time.sleep(0.3)  # a busy loop
+            held.append(len(pump.worker.stats().running))
+            pump.worker.stop()
+        yield
+
+    pump.run(queue.shampoo, "w")
+    assert held == [MAX_JOBS_PER_SCRIPT]
 
 
 def test_burst_outlasts_retry_after_and_a_crashed_pumps_lease(queue: Queue, producer: Producer, sink: Sink) -> None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from functools import partial
 
+from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke_async
@@ -19,6 +21,7 @@ from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.telemetry import use_span
 
 CANCEL_SECONDS = 2.0
+CATCH_UP_SECONDS = 0.1
 
 
 class TaskPool:
@@ -34,6 +37,11 @@ class TaskPool:
 
     def start(self, leases: Sequence[Lease]) -> None:
         self._loop.call_soon_threadsafe(self._create_tasks, leases)
+        if len(leases) == MAX_JOBS_PER_SCRIPT:
+            # Claims must not outrun the loop, because a crash costs each claimed job an attempt, started or not.
+            started = threading.Event()
+            self._loop.call_soon_threadsafe(self._loop.call_soon, started.set)  # after each task's first step
+            started.wait(CATCH_UP_SECONDS)
 
     def interrupt(self, lease: Lease) -> None:
         with suppress(RuntimeError):  # the loop is closed
