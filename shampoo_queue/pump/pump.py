@@ -98,7 +98,9 @@ class Pump:
             raise Defer(group=group, group_limit=self._per_host)
         result = await self._send(job, delivery)
         level = logging.DEBUG if result.outcome == "completed" else logging.WARNING
-        log.log(level, "delivery of job %s to %s, attempt %d: %s", job.job_id, host, job.attempts, result.text)
+        extra = {"job_id": job.job_id, "attempt": job.attempts, "host": host, "http_status": result.status}
+        message = "delivery of job %s to %s, attempt %d: %s"
+        log.log(level, message, job.job_id, host, job.attempts, result.text, extra=extra)
         if result.outcome != "completed":
             raise self._retry_or_fail(job, result)
         return result.text
