@@ -18,7 +18,7 @@ EXPECTED = {
     "job_claim, nothing queued": 10,
     "job_claim, any kind": 17,
     "renew": 8,
-    "job_release": 16,
+    "job_release": 15,
     "job_claim": 16,
     "job_complete": 13,
     "claim_many of 20": 93,
