@@ -88,7 +88,7 @@ class Lease:
 
     def begin(self) -> bool:
         """Start the attempt and its time limit. Returns False if the handler must not be called any more."""
-        # Set before the check: whoever interrupts this lease and then finds it unstarted may safely defer the job.
+        # Set before the check: a thread that interrupts this lease and finds it unstarted may safely defer the job.
         self.thread_id = threading.get_ident()
         if self.stop_reason:
             self.thread_id = 0

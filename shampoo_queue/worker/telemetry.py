@@ -48,7 +48,7 @@ class Stats:
         released: Jobs returned to the queue, including retries.
         deferred: Jobs returned to the queue without using an attempt.
         lost: Jobs that were cancelled, or whose lease expired, while this worker held them.
-        abandoned: Handlers that are still running although they were told to stop.
+        abandoned: Handlers that are still running after a stop request.
         unsent: Results that could not be sent before shutdown. Their leases will expire.
         responsive: False if the main loop has hung. An outage of the queue does not count.
     """
