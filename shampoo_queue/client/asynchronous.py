@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import datetime
 from functools import cached_property
-from typing import Any
+from typing import Any, Unpack
 
 from shampoo_queue import contract
 from shampoo_queue.client.binding import AsyncExecute, Namespace, bind_async
@@ -16,6 +15,7 @@ from shampoo_queue.contract import (
     JobCompleteResult,
     JobCreateResult,
     JobInfo,
+    JobOptions,
     JobReleaseResult,
     JobRenewResult,
     LaneCreateResult,
@@ -28,7 +28,7 @@ from shampoo_queue.contract import (
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import batches, jobs, lanes, queries, stats, waiting
-from shampoo_queue.operations.arguments import encode_options
+from shampoo_queue.operations.arguments import encode_job_options, encode_options
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, explain_claim, explain_job
@@ -354,13 +354,8 @@ class AsyncClient:
         project: str | None = None,
         payload: str | None = None,
         lane_id: str | None = None,
-        priority: int | None = None,
-        delay_seconds: float | None = None,
-        run_at: datetime | None = None,
-        max_attempts: int | None = None,
-        group: str | None = None,
-        group_limit: int | None = None,
         request_id: str | None = None,
+        **options: Unpack[JobOptions],
     ) -> JobCreateResult:
         """Create a queued job with scheduling options. Rights, result and errors are those of `job_create`.
 
@@ -369,24 +364,11 @@ class AsyncClient:
             project: The job's project. Without a project or a lane, the job is untagged.
             payload: Opaque text for the executor, up to 1 MiB of UTF-8.
             lane_id: The lane the job belongs to.
-            priority: From -100 to 100, by default 0. Higher goes first within the project, on every attempt.
-            delay_seconds: How long until the job becomes claimable, up to a year.
-            run_at: When the job becomes claimable by the server's clock, instead of a delay. Needs a time zone.
-            max_attempts: How often the job can be claimed, from 1 to 5. Defaults to 5.
-            group: A concurrency group within the project, up to 300 characters. It can span kinds.
-            group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
             request_id: The idempotency key.
+            **options: Any of `JobOptions`, such as `priority`, `delay_seconds` or `unique_key`.
         """
         arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
-        options = encode_options(
-            priority=priority,
-            delay_seconds=delay_seconds,
-            run_at=run_at,
-            max_attempts=max_attempts,
-            group=group,
-            group_limit=group_limit,
-        )
-        return await self.execute(jobs.create(self.caller, arguments, options, request_id))
+        return await self.execute(jobs.create(self.caller, arguments, encode_job_options(options), request_id))
 
     # Working with a claim
 

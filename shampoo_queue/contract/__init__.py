@@ -4,6 +4,7 @@ from shampoo_queue.contract.arguments import KIND, Arguments
 from shampoo_queue.contract.events import EVENT_FIELDS, FIELDS_BY_EVENT
 from shampoo_queue.contract.failures import AttemptError, FailedAttempt
 from shampoo_queue.contract.limits import LIMITS, limit
+from shampoo_queue.contract.options import JobOptions
 from shampoo_queue.contract.results import (
     JobClaimResult,
     JobCompleteResult,
@@ -47,6 +48,7 @@ __all__ = [
     "JobCompleteResult",
     "JobCreateResult",
     "JobInfo",
+    "JobOptions",
     "JobReleaseResult",
     "JobRenewResult",
     "LaneCreateResult",

@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 import os
 import re
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeGuard
 
-from shampoo_queue.contract import limit
+from shampoo_queue.contract import JobOptions, limit
 from shampoo_queue.contract.errors import InvalidArgument
 
 ScriptArgs = tuple[str, ...]
@@ -16,7 +17,7 @@ ScriptArgs = tuple[str, ...]
 # Sent in place of a malformed ID. No record has this ID, so the caller gets the same error as for a missing one.
 INVALID_ID = "-"
 
-JOB_OPTIONS = frozenset(("priority", "delay_seconds", "run_at", "max_attempts", "group", "group_limit"))
+JOB_OPTIONS = frozenset(JobOptions.__annotations__)
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _UUID_VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
@@ -57,6 +58,18 @@ def is_unicode(text: str) -> bool:
 def encode_id(value: Any) -> str:
     """Return a job, lane or quorum ID unchanged, or `INVALID_ID` if it is malformed."""
     return value if is_uuid(value) else INVALID_ID
+
+
+def encode_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Validate `JobOptions`, and return those that are in use, as `options.lua` names them."""
+    if unknown := options.keys() - JOB_OPTIONS:
+        raise InvalidArgument(f"unknown option {min(unknown)!r}: choose from {', '.join(sorted(JOB_OPTIONS))}")
+    shared = dict(options)
+    unique_key = shared.pop("unique_key", None)
+    encoded = encode_options(**shared)
+    if unique_key is not None:
+        encoded["unique_key"] = check_name("unique_key", unique_key, max_length=limit("unique_key"))
+    return encoded
 
 
 def encode_options(
