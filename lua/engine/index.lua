@@ -12,8 +12,10 @@ local Codec = require('lib.codec')
 local Controls = require('engine.controls')
 local Counters = require('engine.counters')
 local Groups = require('engine.groups')
+local Hooks = require('engine.hooks')
 local Limits = require('limits')
 local Queues = require('engine.queues')
+local Records = require('engine.records')
 local Waiters = require('engine.waiters')
 local int, NUMBER = Codec.int, Codec.NUMBER
 local call, pcall, unpack = redis.call, pcall, unpack
@@ -52,6 +54,7 @@ end
 function Index.add(ctx, queue, job, due_at, score)
   if not Index.has_attempts_left(job.attempts, job.max_attempts) then
     call('ZADD', Queues.key(ctx, 'exhausted', queue), job.lease_until or ctx.now_text, job.id)
+    if job.extended then Hooks.job_ended(ctx, job, 'exhausted') end
   elseif due_at and due_at > ctx.now then
     local due_text = int(due_at)
     call('HSET', job.key, 'due_at', due_text)
@@ -98,7 +101,10 @@ function Index.is_empty(ctx, queue)
 end
 
 -- Lists a corrupt job for `shampoo doctor`. The caller removes it from its queue, so that it blocks no other job.
-function Index.quarantine(ctx, job_id) call('ZADD', ctx.prefix .. 'damaged', ctx.now_text, job_id) end
+function Index.quarantine(ctx, job_id)
+  call('ZADD', ctx.prefix .. 'damaged', ctx.now_text, job_id)
+  Hooks.job_ended(ctx, Records.read(ctx, job_id) or { id = job_id, key = ctx.prefix .. 'job:' .. job_id }, 'damaged')
+end
 
 local function flush_ended_leases(ctx, queue, index)
   local job_ids = queue[index]

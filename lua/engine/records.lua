@@ -9,7 +9,7 @@ local Records = {}
 local function read_optional_fields(job)
   local priority, max_attempts, group, group_limit =
     unpack(redis.call('HMGET', job.key, 'priority', 'max_attempts', 'group', 'group_limit'))
-  job.priority, job.max_attempts = NUMBER[priority], max_attempts
+  job.extended, job.priority, job.max_attempts = true, NUMBER[priority], max_attempts
   job.group, job.group_limit = group, NUMBER[group_limit]
 end
 

@@ -4,6 +4,7 @@ local Counters = require('engine.counters')
 local Events = require('lib.events')
 local Failures = require('engine.failures')
 local Groups = require('engine.groups')
+local Hooks = require('engine.hooks')
 local Index = require('engine.index')
 local Options = require('engine.options')
 local Queues = require('engine.queues')
@@ -72,6 +73,7 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   Counters.finished(queue, 1, job.bytes, state)
   Index.remove(ctx, queue, job)
   if state == 'failed' then call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id) end
+  if job.extended then Hooks.job_ended(ctx, job, state) end
 end
 
 -- Returns a score near the front for a job that changes its group or lowers its limit, and nil for any other job.
