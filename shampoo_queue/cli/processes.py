@@ -91,9 +91,10 @@ class Supervisor:
         """Supervise until a stop signal, a permanent failure or the end of the burst. Returns the exit status."""
         with stop_on_signals(lambda _force: None, exiting=True) as request:
             self._children = [_Child(self._arguments) for _ in range(self._count)]
+            ready = False
             while request.received_at is None and self._restart_exited():
-                if any(stats.state == "working" for stats in self.stats()):
-                    systemd.notify("READY=1")
+                if not ready and any(stats.state == "working" for stats in self.stats()):
+                    ready = systemd.notify("READY=1")
                 if all(stats.responsive for stats in self.stats()):
                     systemd.notify("WATCHDOG=1")
                 time.sleep(POLL_SECONDS)
