@@ -59,11 +59,11 @@ class Hooks:
         return Hooks(on_startup=self.on_startup, on_shutdown=self.on_shutdown, middleware=self.middleware)
 
     @contextmanager
-    def lifespan(self, loop: asyncio.AbstractEventLoop | None = None) -> Iterator[None]:
+    def lifespan(self, loop: asyncio.AbstractEventLoop | None = None, *, in_child: bool = False) -> Iterator[None]:
         """Run the startup and shutdown hooks around a block. Async ones run on ``loop``, or on a private loop."""
 
         def call(hook: Callable[[], Any], *, fatal: bool) -> None:
-            with _log_errors(hook, fatal=fatal):
+            with _log_errors(hook, fatal=fatal, quiet=fatal and in_child):  # a child's parent logs the failed start
                 if inspect.isawaitable(value := hook()):
                     (loop or runner.get_loop()).run_until_complete(value)
 
@@ -95,12 +95,13 @@ class Hooks:
 
 
 @contextmanager
-def _log_errors(hook: Callable[[], Any], *, fatal: bool) -> Iterator[None]:
+def _log_errors(hook: Callable[[], Any], *, fatal: bool, quiet: bool = False) -> Iterator[None]:
     try:
         yield
     except Exception as error:
         name = getattr(hook, "__qualname__", "?")
-        log.exception("hook %s failed", name)
+        if not quiet:
+            log.exception("hook %s failed", name)
         if fatal:
             raise WorkerFailed(f"could not start: hook {name} raised {type(error).__name__}") from error
 

@@ -67,7 +67,7 @@ def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_doubl
         try:
             hooks = pipe.recv()
             function = resolve_name(handler_name)
-            stack.enter_context(hooks.lifespan())
+            stack.enter_context(hooks.lifespan(in_child=True))
         except BaseException as error:
             pipe.send(HandlerResult.from_error(error).to_picklable())
             return
