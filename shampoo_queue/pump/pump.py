@@ -91,16 +91,11 @@ class Pump:
             delivery = parse(job.payload)
         except BadPayload as error:
             raise Fail(f"payload: {error}") from None
-        host = canonical_origin(delivery.origin).authority
-        group = f"host:{host}"
+        group = f"host:{canonical_origin(delivery.origin).authority}"
         # The job's creator can choose any group and limit, so every claim is checked.
         if job.group != group or not self._accept_limit(job):
             raise Defer(group=group, group_limit=self._per_host)
         result = await self._send(job, delivery)
-        level = logging.DEBUG if result.outcome == "completed" else logging.WARNING
-        extra = {"job_id": job.job_id, "attempt": job.attempts, "host": host, "http_status": result.status}
-        message = "delivery of job %s to %s, attempt %d: %s"
-        log.log(level, message, job.job_id, host, job.attempts, result.text, extra=extra)
         if result.outcome != "completed":
             raise self._retry_or_fail(job, result)
         return result.text

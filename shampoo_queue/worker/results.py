@@ -153,10 +153,11 @@ def _log_failure(claim: JobClaimResult, result: HandlerResult, level: int) -> No
         error = HandlerTraceback(f"\n{sanitized}")
     if log.disabled:  # a handler configured logging after the start
         enable_loggers()
-    extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.attempts}
-    log.log(
-        level, "job %s, attempt %d: %s", claim.job_id, claim.attempts, quote(result.reason), exc_info=error, extra=extra
-    )
+    extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.attempts, "group": claim.meta.group}
+    if result.attempt_error:
+        extra["http_status"] = result.attempt_error.status
+    job = f"{claim.job_id} in group {quote(claim.meta.group)}" if claim.meta.group else claim.job_id
+    log.log(level, "job %s, attempt %d: %s", job, claim.attempts, quote(result.reason), exc_info=error, extra=extra)
 
 
 def require_claims(replies: Sequence[Reply], claims: Sequence[JobClaimResult]) -> Sequence[JobClaimResult]:
@@ -199,7 +200,7 @@ class ResultSender:
                 return
             result = HandlerResult("fail", reason="interrupted by a worker shutdown during its only attempt")
         outcome = result.to_outcome(lease.claim, lease.handler)
-        if outcome.outcome == "failed" or result.action == "retry":
+        if outcome.outcome == "failed" or result.action == "retry" or result.attempt_error:
             _log_failure(lease.claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
         self._pending.append((lease, outcome))
 

@@ -160,7 +160,9 @@ def test_payloads_and_responses_stay_out_of_logs_and_history(
     with run_pump(queue):
         assert {producer.wait(job_id).state for job_id in jobs} == {"failed"}
     assert "outcome=failed" in caplog.text
-    assert f"to 127.0.0.1:{sink.port}, attempt 1: http:500" in caplog.text
-    extra = {"job_id": jobs[0], "attempt": 1, "host": f"127.0.0.1:{sink.port}", "http_status": 500}
+    for failure in ("attempt 1: http:500", "attempt 2: http:400"):
+        assert f"host:127.0.0.1:{sink.port}, {failure}" in caplog.text
+        assert caplog.text.count(failure) == 1
+    extra = {"job_id": jobs[0], "attempt": 1, "group": f"host:127.0.0.1:{sink.port}", "http_status": 500}
     assert any(extra.items() <= vars(record).items() for record in caplog.records)
     assert "MARKER" not in caplog.text + repr([producer.events(job_id) for job_id in jobs])
