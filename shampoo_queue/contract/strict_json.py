@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, NoReturn
 
 
@@ -26,9 +27,7 @@ def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
         InvalidJson: The text is malformed, is not an object, or has duplicate keys.
     """
     try:
-        document = json.loads(
-            text, object_pairs_hook=_build_object, parse_constant=_reject_constant, parse_int=parse_int
-        )
+        document = _decoder(parse_int).decode(text)
     except json.JSONDecodeError:
         raise InvalidJson("not a JSON document") from None
     except RecursionError:
@@ -36,6 +35,11 @@ def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
     if not isinstance(document, dict):
         raise InvalidJson("not a JSON object")
     return document
+
+
+@lru_cache
+def _decoder(parse_int: Callable[[str], Any]) -> json.JSONDecoder:
+    return json.JSONDecoder(object_pairs_hook=_build_object, parse_constant=_reject_constant, parse_int=parse_int)
 
 
 def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

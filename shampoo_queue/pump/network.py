@@ -11,7 +11,6 @@ import socket
 import threading
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from dataclasses import replace
 from functools import lru_cache
 
 from aiohttp import AddrInfoType
@@ -143,13 +142,12 @@ class SystemResolver:
 
 
 @lru_cache(maxsize=1024)
-@lru_cache(maxsize=1024)
 def canonical_origin(origin: Origin) -> Origin:
     """Normalize an IP address such as ``0x7f.1``, so that no library or proxy can read it differently."""
     if ":" in origin.host:
-        return replace(origin, host=ipaddress.IPv6Address(origin.host).compressed)
+        return origin._replace(host=ipaddress.IPv6Address(origin.host).compressed)
     try:
-        return replace(origin, host=socket.inet_ntoa(socket.inet_aton(origin.host)))
+        return origin._replace(host=socket.inet_ntoa(socket.inet_aton(origin.host)))
     except OSError:
         return origin
 

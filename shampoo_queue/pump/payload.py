@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
 
@@ -35,8 +34,7 @@ class BadPayload(Exception):
     """The payload can never be delivered. The message contains none of its values."""
 
 
-@dataclass(frozen=True, slots=True)
-class Origin:
+class Origin(NamedTuple):
     """The scheme, host and port of a destination."""
 
     scheme: str
@@ -53,8 +51,7 @@ class Origin:
         return host if self.port == DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
 
 
-@dataclass(frozen=True, slots=True)
-class Delivery:
+class Delivery(NamedTuple):
     """A validated request. ``target`` is the path and query. ``repr`` shows only the origin, to protect secrets."""
 
     origin: Origin
@@ -82,10 +79,10 @@ def parse(payload: str) -> Delivery:
 
 
 def parse_json_object(text: str) -> dict[str, Any]:
-    """Parse a JSON object strictly, replacing every integer with 0. Raises `BadPayload`."""
+    """Parse a JSON object strictly, replacing every integer with its length. Raises `BadPayload`."""
     try:
         # No caller uses numbers, and converting a huge one is slow or fails.
-        return load_object(text, parse_int=lambda _digits: 0)
+        return load_object(text, parse_int=len)
     except InvalidJson as error:
         raise BadPayload(str(error)) from None
 
@@ -100,7 +97,7 @@ def _encode_body(body: str) -> bytes:
 def _parse_uri(uri: Any) -> tuple[Origin, str]:
     if not isinstance(uri, str):
         raise BadPayload("uri is missing" if uri is None else "uri must be a string")
-    if not re.fullmatch("[!-~]*", uri) or "\\" in uri:
+    if not (uri.isascii() and uri.isprintable()) or " " in uri or "\\" in uri:
         raise BadPayload("uri must be visible ASCII without backslashes: use punycode and percent-encoding")
     parts = _URI.fullmatch(uri)
     scheme = parts[1].lower() if parts else ""

@@ -8,9 +8,8 @@ import traceback
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from math import inf
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from shampoo_queue.client import Client
 from shampoo_queue.clock import now
@@ -46,8 +45,7 @@ Reply = JobCompleteResult | JobReleaseResult | ToolError
 PendingResult = tuple[Lease, JobOutcome]
 
 
-@dataclass(frozen=True, slots=True)
-class HandlerResult:
+class HandlerResult(NamedTuple):
     """How a handler call ended, before the retry policy is applied.
 
     ``error`` is kept for logging. A child process sends ``traceback_text`` instead.
@@ -102,7 +100,7 @@ class HandlerResult:
 
     def to_picklable(self) -> HandlerResult:
         """Return a copy with the exception replaced by its formatted traceback."""
-        return replace(self, error=None, traceback_text=_format_traceback(self.error))
+        return self._replace(error=None, traceback_text=_format_traceback(self.error))
 
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
         """Return the outcome to record for the job."""
