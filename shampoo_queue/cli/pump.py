@@ -131,6 +131,6 @@ def pump(
     thresholds = gc.get_threshold()
     gc.set_threshold(GC_THRESHOLD)
     try:
-        return Runner("pump", **options).run(load)
+        return Runner("pump", quiet=True, **options).run(load)
     finally:
         gc.set_threshold(*thresholds)

@@ -74,6 +74,7 @@ class Runner:
     health_host: str
     log_level: str | None
     log_format: str
+    quiet: bool = False  # by default, log only the jobs that fail
 
     def run(self, load: Loader) -> int:
         """Run until stopped and return the exit status. A supervisor leaves it to its children to call ``load``."""
@@ -85,7 +86,7 @@ class Runner:
                 existing_threads = set(threading.enumerate())
                 worker, run = load()
                 live_view = is_interactive() and self.log_format == "text" and not pipe
-                self._configure_logging(handler, logging.WARNING if live_view else logging.INFO)
+                self._configure_logging(handler, logging.WARNING if live_view or self.quiet else logging.INFO)
                 queue = stack.enter_context(current().connect(defer_durability_errors=False))
                 if pipe:
                     threading.Thread(target=report_stats, args=(pipe, worker), daemon=True).start()

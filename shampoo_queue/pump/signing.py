@@ -17,6 +17,7 @@ from standardwebhooks import Webhook
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.payload import BadPayload, parse_json_object
+from shampoo_queue.worker.telemetry import lifecycle_log
 
 WILDCARD = "*"
 MAX_SECRETS = 2  # the old and the new secret during a rotation
@@ -91,7 +92,7 @@ class Signer:
         try:
             if self._file and self._file.changed():
                 self._webhooks = _parse_secrets(self._file.read())
-                log.info("reloaded the secrets file")
+                lifecycle_log.info("reloaded the secrets file")
         except ConfigurationError as error:
             if self._file and self._file.should_warn():
                 log.warning("%s; keeping the previous secrets", error)

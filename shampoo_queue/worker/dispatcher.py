@@ -417,7 +417,7 @@ class Dispatcher:
             return True
         if blocked and not self._logged_blocked:
             self._logged_blocked = True
-            log.info("waiting for due jobs that are held back by a concurrency limit or a group delay")
+            lifecycle_log.info("waiting for due jobs that are held back by a concurrency limit or a group delay")
         return blocked
 
     def _advance_shutdown(self) -> None:

@@ -39,7 +39,7 @@ def test_burst_sends_signed_deliveries_and_leaks_no_secret(
     result = Cli(queue).process(*arguments, secrets_file(tmp_path))
     assert (result.status, result.out) == (0, b"")
     for job_id, outcome in ((done, "completed"), (failed, "failed"), (blocked, "failed")):
-        assert sum(f"id={job_id}" in line and f"outcome={outcome}" in line for line in result.err.splitlines()) == 1
+        assert result.err.count(job_id) == (1 if outcome == "failed" else 0)
         assert producer.client.job(job_id).state == outcome
     for request in sink.requests:
         Webhook(SECRET).verify(request.body, request.headers, json_parse=False)
