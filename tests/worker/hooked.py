@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import multiprocessing
 import os
 from collections.abc import Iterator
 from contextvars import ContextVar
@@ -22,6 +23,11 @@ def record(event: str) -> None:
 async def start() -> None:
     await asyncio.sleep(0)
     record("start")
+
+
+def fail_in_child() -> None:
+    if multiprocessing.parent_process():
+        raise OSError("no database")
 
 
 def stop() -> None:

@@ -121,6 +121,18 @@ def test_failing_startup_hook_stops_before_any_claim(harness: Harness, burst: Bu
     assert harness.events(job_id) == ["created"]
 
 
+def test_failing_startup_hook_of_a_child_is_logged_only_by_the_parent(
+    harness: Harness, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
+) -> None:
+    worker = make_worker("process")
+    worker.on_startup(hooked.fail_in_child)
+    harness.create()
+    with pytest.raises(WorkerFailed, match="fail_in_child"):
+        harness.burst(worker)
+    assert "OSError: no database" in caplog.text
+    assert "no database" not in capfd.readouterr().err
+
+
 def test_invalid_middleware_hooks_and_recycling_are_rejected(harness: Harness) -> None:
     with pytest.raises(ConfigurationError, match="needs runs_in='process'"):
         make_worker(max_memory_mb=100)
