@@ -11,9 +11,22 @@ Start it with ``shampoo work MODULE:worker --as CLIENT`` or ``worker.run(shampoo
 """
 
 from shampoo_queue.worker.hooks import JobResult
+from shampoo_queue.worker.invoke import current_job
 from shampoo_queue.worker.job import Defer, Fail, Job, Lost, Release
 from shampoo_queue.worker.shutdown import WorkerFailed
 from shampoo_queue.worker.telemetry import RunningJob, Stats
 from shampoo_queue.worker.worker import Worker
 
-__all__ = ["Defer", "Fail", "Job", "JobResult", "Lost", "Release", "RunningJob", "Stats", "Worker", "WorkerFailed"]
+__all__ = [
+    "Defer",
+    "Fail",
+    "Job",
+    "JobResult",
+    "Lost",
+    "Release",
+    "RunningJob",
+    "Stats",
+    "Worker",
+    "WorkerFailed",
+    "current_job",
+]

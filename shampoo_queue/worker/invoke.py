@@ -6,6 +6,7 @@ import logging
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextvars import ContextVar
 from typing import Any
 
 from shampoo_queue.worker.hooks import Middleware
@@ -13,9 +14,19 @@ from shampoo_queue.worker.job import Job
 
 log = logging.getLogger("shampoo_queue.worker")
 
+_current_job: ContextVar[Job] = ContextVar("job")  # never reset: the pools run each job in a new context
+
+
+def current_job() -> Job:
+    """Return the job whose handler is running, or raise `RuntimeError` outside a handler."""
+    if (job := _current_job.get(None)) is None:
+        raise RuntimeError("current_job() works only in a handler that a worker runs; pass the job to other threads")
+    return job
+
 
 def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job) -> Any:
     """Return the handler's value, or None if middleware suppressed its exception."""
+    _current_job.set(job)
     uses_django = _uses_django()
     if not middleware and not uses_django:
         return function(job)
@@ -30,6 +41,7 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
 
 async def invoke_async(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job) -> Any:
     """Like `invoke`, for async handlers."""
+    _current_job.set(job)
     uses_django = _uses_django()
     if not middleware and not uses_django:
         return await function(job)
