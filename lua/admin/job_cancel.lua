@@ -1,23 +1,33 @@
--- Fails an unfinished job, even if it is claimed.
+-- Fails an unfinished job, even if it is claimed. A principal needs the rights of job_create.
 -- Flags:     allow-oom
--- Arguments: job ID, reason
+-- Arguments: job ID, reason; 'principal' unless the caller is an operator
 -- Reply:     effect
--- Errors:    JOB_NOT_FOUND, JOB_ALREADY_TERMINAL
+-- Errors:    DENIED, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL
 -- Cost:      O(log N)
 -- Retry:     returns the first result
+local Auth = require('lib.auth')
+local Context = require('lib.context')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Records = require('engine.records')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 
-return Script.operator(Index.buffered(function(ctx, job_id, reason)
+local cancel = Index.buffered(function(ctx, job_id, reason)
+  if not ctx.conductor then return nil, 'DENIED' end
   if ctx.replay then return { 'replayed' } end
-  local job = Records.read(ctx, job_id)
+  local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
+  if not (ctx.operator or Auth.granted(ctx, job.project)) then return nil, 'DENIED' end
   if Records.is_finished(job) then return nil, 'JOB_ALREADY_TERMINAL' end
 
   Transitions.finish(ctx, job, 'failed', '', { reason = reason ~= '' and reason or nil })
   Idempotency.store(ctx, '')
   return { 'written' }
-end))
+end)
+local as_principal, as_operator = Script.tool(cancel), Script.operator(cancel)
+
+return function(keys, args)
+  local run = args[Context.FIRST_ARGUMENT + 2] == 'principal' and as_principal or as_operator
+  return run(keys, args)
+end

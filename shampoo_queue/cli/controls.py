@@ -63,7 +63,7 @@ def resume(whole_profile: bool, **candidates: str | None) -> None:
     """
     target, name = _select_target(
         "NAME, --kind, --principal, --holder, --project, --whole-profile",
-        profile=current().profile if whole_profile else None,
+        profile=current().environment.profile if whole_profile else None,
         **candidates,
     )
     with current().connect() as queue:

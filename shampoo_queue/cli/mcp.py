@@ -28,14 +28,18 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
     invocation = current()
     # Not an option, so that it stays out of the process list. Removed so that child processes do not inherit it.
     token = os.environ.pop("SHAMPOO_TOKEN", "").strip() or None
-    if token is not None and "caller" in invocation.explicit:
+    if token is not None and invocation.caller is not None:
         raise ConfigurationError("--as cannot be combined with SHAMPOO_TOKEN")
     if remote is not None and token is None:
         raise ConfigurationError("--remote requires a token in SHAMPOO_TOKEN")
     if remote is not None and with_extensions:
         raise ConfigurationError("--with-extensions cannot be combined with --remote: set it on the remote server")
-    if token is None and invocation.caller is None:
-        raise click.UsageError("Set SHAMPOO_TOKEN, or name a principal with --as.")
+    environment = invocation.environment
+    client_id = environment.principal
+    if token is None and client_id is None:
+        client = click.get_current_context().with_resource(invocation.connect()).client()
+        client.grants()  # sets up a local queue, or fails with instructions
+        client_id = client.client_id
     require_extra("mcp", "mcp", "cachetools", "limits", "starlette", "prometheus_client")
     from shampoo_queue.server.mcp import stdio
     from shampoo_queue.server.service import ToolService
@@ -43,13 +47,13 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
     if sys.stdout.isatty():
         streams.log("waiting for an MCP client on stdin; this command is normally started by the client")
     if remote is not None and token is not None:
-        server = stdio.serve_remote(remote, token, allow_http=allow_http, holder=invocation.holder)
+        server = stdio.serve_remote(remote, token, allow_http=allow_http, holder=environment.holder)
     else:
         server = stdio.serve_local(
             ToolService(invocation.resolve_url(), extensions=with_extensions, durability=invocation.write_options),
             token=token,
-            client_id=invocation.caller or "",
-            profile=invocation.profile,
-            holder=invocation.holder,
+            client_id=client_id or "",
+            profile=environment.profile,
+            holder=environment.holder,
         )
     asyncio.run(server)

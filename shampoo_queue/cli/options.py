@@ -17,7 +17,7 @@ from click.core import ParameterSource
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import streams
-from shampoo_queue.client.connection import DEFAULT_URL, DURABILITY_SECONDS
+from shampoo_queue.client.environment import DURABILITY_SECONDS, Environment, read_url
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, NotDurable
 from shampoo_queue.storage.commands import Operation
 
@@ -29,12 +29,13 @@ class Invocation:
     """The state of one command line: the value of each `SharedOption`, and any deferred error."""
 
     argv: list[str] = field(default_factory=list)
-    url: str = DEFAULT_URL
+    url: str | None = None
     url_file: str | None = None
-    profile: str = "default"
+    profile: str | None = None
+    project: str | None = None
     operator: str | None = None
-    durability: str = "memory"
-    durability_seconds: float = DURABILITY_SECONDS
+    durability: str | None = None
+    durability_seconds: float | None = None
     json: bool = False
     caller: str | None = None
     holder: str | None = None
@@ -42,8 +43,20 @@ class Invocation:
     fence: str | None = None
     arguments: str | None = None
     meta: bool = False
-    explicit: set[str] = field(default_factory=set)  # options set on the command line, not in the environment
     durability_error: NotDurable | None = None
+
+    @property
+    def environment(self) -> Environment:
+        """The options, completed from the environment."""
+        return Environment.read(
+            profile=self.profile,
+            principal=self.caller,
+            project=self.project,
+            operator=self.operator,
+            holder=self.holder,
+            durability=self.durability,
+            durability_seconds=self.durability_seconds,
+        )
 
     def connect(self, *, defer_durability_errors: bool = True) -> Shampoo:
         """Connect to the selected profile.
@@ -53,7 +66,7 @@ class Invocation:
                 and report `NotDurable` on exit. Otherwise the user would never see a new token or job id.
         """
         factory = _DeferringShampoo if defer_durability_errors else Shampoo
-        return factory.connect(self.resolve_url(), profile=self.profile, operator=self.operator, **self.write_options)
+        return factory(self.url if self.url_file is None else self.resolve_url(), self.environment)
 
     @contextmanager
     def inspect(self) -> Iterator[Shampoo]:
@@ -66,27 +79,11 @@ class Invocation:
     @property
     def write_options(self) -> dict[str, Any]:
         """The durability keyword arguments for `Shampoo.connect`."""
-        return {"durability": self.durability, "durability_seconds": self.durability_seconds}
+        return {"durability": self.environment.durability, "durability_seconds": self.environment.durability_seconds}
 
     def resolve_url(self) -> str:
         """Return the server URL. `--url` overrides the URL file, which overrides SHAMPOO_URL."""
-        if "url" in self.explicit or self.url_file is None:
-            return self.url
-        try:
-            with open(self.url_file, encoding="utf-8") as file:
-                url = file.readline().strip()
-        except (OSError, UnicodeDecodeError) as error:
-            reason = error.strerror if isinstance(error, OSError) else "not a UTF-8 text file"
-            raise ConfigurationError(f"cannot read SHAMPOO_URL_FILE: {reason}") from None
-        if not url:
-            raise ConfigurationError("SHAMPOO_URL_FILE must contain the URL on its first line")
-        return url
-
-    def require_caller(self) -> str:
-        """Return the principal to act as, or raise `click.UsageError` if none is set."""
-        if self.caller is None:
-            raise click.UsageError("Missing option '--as' (or set SHAMPOO_CLIENT).")
-        return self.caller
+        return read_url(self.url_file) if self.url is None else self.url
 
 
 def current() -> Invocation:
@@ -110,15 +107,14 @@ class SharedOption(click.Option):
     def __init__(self, *names: str, **attributes: Any) -> None:
         super().__init__(names, expose_value=False, show_envvar=True, callback=self._store, **attributes)
 
+    def resolve_envvar_value(self, _context: click.Context) -> None:
+        """Leave the variable to `Environment`. It is declared only for the help text."""
+
     @staticmethod
     def _store(context: click.Context, option: click.Parameter, value: Any) -> None:
         invocation, name = context.ensure_object(Invocation), str(option.name)
-        source = context.get_parameter_source(name)
-        if source is ParameterSource.COMMANDLINE:
-            invocation.explicit.add(name)
-        elif source is not ParameterSource.ENVIRONMENT or name in invocation.explicit:
-            return
-        setattr(invocation, name, streams.as_utf8(value) if isinstance(value, str) else value)
+        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            setattr(invocation, name, streams.as_utf8(value) if isinstance(value, str) else value)
 
 
 def global_options(*, hidden: bool) -> list[click.Parameter]:
@@ -153,7 +149,9 @@ def global_options(*, hidden: bool) -> list[click.Parameter]:
 def caller_options(default_holder: str = "HOST/PID") -> list[click.Parameter]:
     """Build the options of commands that act as a principal."""
     return [
-        SharedOption("--as", "caller", metavar="CLIENT", envvar="SHAMPOO_CLIENT", help="Principal to act as."),
+        SharedOption(
+            "--as", "caller", metavar="CLIENT", envvar="SHAMPOO_CLIENT", help="Principal. Default: 'default'."
+        ),
         SharedOption(
             "--holder",
             metavar="NAME",

@@ -9,9 +9,9 @@ import click
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import Group, current
+from shampoo_queue.cli.options import Command, Group, caller_options, current
 from shampoo_queue.cli.output import emit, emit_list
-from shampoo_queue.contract.errors import CallError, InvalidArgument
+from shampoo_queue.contract.errors import CallError, InvalidArgument, Unauthenticated
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.registry import IssuedToken
 
@@ -20,6 +20,25 @@ UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 def _emit_change(changed: bool, **identity: str) -> None:
     emit({**identity, "changed": changed}, committed=True)
+
+
+@click.command(cls=Command, params=caller_options()[:1])
+@click.option("--project", metavar="NAME", help="Project to grant. Default: SHAMPOO_PROJECT, or else 'default'.")
+@click.option("--worker-only", is_flag=True, help="Do not add the right to create and cancel jobs.")
+def init(project: str | None, worker_only: bool) -> None:
+    """Set up a principal that can create and run a project's jobs.
+
+    Applications and workers with the same environment then need no further configuration. It is safe to repeat, and
+    only ever adds rights.
+    """
+    current().project = project
+    with current().connect() as queue:
+        changed = queue.registry.ensure_principal(queue.principal, conductor=not worker_only, grants=[queue.project])
+        try:
+            queue.client(queue.principal).grants()
+        except Unauthenticated:
+            raise Unauthenticated("the principal is disabled; see 'shampoo principal enable --help'") from None
+        _emit_change(changed, url=queue.url, profile=queue.profile, client_id=queue.principal, project=queue.project)
 
 
 @click.group(cls=Group)

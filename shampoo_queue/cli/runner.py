@@ -23,7 +23,6 @@ from shampoo_queue.cli.options import caller_options, current, require_extra
 from shampoo_queue.cli.output import ExitStatus, exit_now, is_interactive
 from shampoo_queue.cli.processes import Supervisor, open_supervisor_pipe, report_stats
 from shampoo_queue.client.maintenance import maintenance_thread
-from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, Unauthenticated
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker import RunningJob, Stats, Worker, WorkerFailed
@@ -78,7 +77,7 @@ class Runner:
 
     def run(self, load: Loader) -> int:
         """Run until stopped and return the exit status. A supervisor leaves it to its children to call ``load``."""
-        caller, pipe = safe_name(current().require_caller()), open_supervisor_pipe()
+        pipe = open_supervisor_pipe()
         with service_logging(self.log_level, self.log_format) as handler, ExitStack() as stack:
             if self.processes and not pipe:
                 return self._supervise(self.processes, handler, stack)
@@ -95,9 +94,7 @@ class Runner:
                 if live_view:
                     stack.enter_context(WorkerView(worker.stats, self.title).show(handler))
                 status = self._work(queue, worker, run, stack)
-            except (ConfigurationError, Unauthenticated) as error:
-                if isinstance(error, Unauthenticated):  # this reveals nothing to a user with Redis access
-                    error.message += f": principal {caller} is unknown or disabled; see 'shampoo principal list'"
+            except (ConfigurationError, Unauthenticated):
                 if pipe:
                     pipe.send(None)
                 raise
@@ -108,7 +105,7 @@ class Runner:
             return status
 
     def _work(self, queue: Shampoo, worker: Worker, run: Callable[..., Stats], stack: ExitStack) -> int:
-        caller, holder = current().require_caller(), current().holder
+        holder = current().environment.holder
         if holder and self.processes:
             holder += f"+{os.getpid()}"
         if not self.no_maintenance:
@@ -121,7 +118,7 @@ class Runner:
 
         with stop_on_signals(stop, exiting=True) as request:
             try:
-                stats = run(queue, caller, holder=holder, burst=self.burst, grace_seconds=self.grace, signals=False)
+                stats = run(queue, holder=holder, burst=self.burst, grace_seconds=self.grace, signals=False)
             except WorkerFailed:  # already logged
                 return ExitStatus.FAILED
         return request.exit_status or (ExitStatus.FAILED if stats.unsent else ExitStatus.OK)
@@ -151,7 +148,7 @@ class Runner:
             require_extra("metrics", "prometheus_client")
             from shampoo_queue.worker.health import HealthServer
 
-            server = HealthServer(self.health_host, self.health_port, queue.client(current().require_caller()), stats)
+            server = HealthServer(self.health_host, self.health_port, queue.client(), stats)
             stack.enter_context(server.running())
             lifecycle_log.info("serving health and metrics on %s port %d", *server.server_address[:2])
 

@@ -144,12 +144,12 @@ def call() -> None:
 def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     invocation = current()
     arguments = _collect_arguments({name: value for name, value in options.items() if value is not None})
-    caller = invocation.require_caller()
+    environment = invocation.environment
     fence: Any = None if invocation.fence is None else parse_int(invocation.fence)
     # No process id in the default holder: a retry comes from another process.
-    holder = invocation.holder or f"{socket.gethostname()[:100]}/cli"
+    holder = environment.holder or f"{socket.gethostname()[:100]}/cli"
     with invocation.connect() as queue:
-        client = queue.client(caller)
+        client = queue.client(environment.principal)  # a named principal gets the tools' errors without hints
         try:
             result = client.call(tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
         except Unavailable as error:

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import getpass
+import shlex
+from contextlib import suppress
 from typing import Any, Self
 
+from shampoo_queue.client.environment import DEFAULT_NAME, Environment, read_url
 from shampoo_queue.contract import limit, safe_name
-from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.operations.caller import Operator
+from shampoo_queue.contract.errors import ConfigurationError, Denied, NotDurable, Unauthenticated
+from shampoo_queue.operations.caller import Caller, Operator
+from shampoo_queue.operations.queries import list_grants
+from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Operation, T
 from shampoo_queue.transport.async_io import AsyncTransport
@@ -16,8 +21,7 @@ from shampoo_queue.transport.rollback import Rollback
 from shampoo_queue.transport.sync_io import SyncTransport
 from shampoo_queue.transport.topology import resolve_route
 
-DEFAULT_URL = "embedded://"
-DURABILITY_SECONDS = 3.0
+RETRY_SECONDS = 10.0
 # The server keeps generated request IDs for 60 seconds. A retry after that could apply a write twice.
 MAX_RETRY_SECONDS = 45
 
@@ -27,30 +31,30 @@ class Connection:
 
     Attributes:
         profile: The name of the profile.
+        principal: The principal that `client()` acts as by default.
+        project: The default project.
         operator: The identity recorded in the history for `registry` and `ops` calls.
         retry_seconds: How long a call is retried while the server is unreachable.
     """
 
     _transport: SyncTransport | AsyncTransport
 
-    def __init__(
-        self,
-        target: Any,
-        profile: str,
-        operator: str | None,
-        retry_seconds: float,
-        durability: str = "memory",
-        durability_seconds: float = DURABILITY_SECONDS,
-    ) -> None:
+    def __init__(self, target: Any, environment: Environment, retry_seconds: float = RETRY_SECONDS) -> None:
+        profile = environment.profile
         if not isinstance(profile, str) or not keys.PROFILE.fullmatch(profile):
             raise ConfigurationError(f"profile {safe_name(profile)} must match {keys.PROFILE.pattern}")
         if not 0 <= retry_seconds <= MAX_RETRY_SECONDS:
             raise ConfigurationError(f"retry_seconds must be from 0 to {MAX_RETRY_SECONDS}")
         self.profile = profile
-        self.operator = Operator(operator or _login_name())
+        self.principal = DEFAULT_NAME if environment.principal is None else environment.principal
+        self.project = DEFAULT_NAME if environment.project is None else environment.project
+        self.operator = Operator(environment.operator or _login_name())
         self.retry_seconds = retry_seconds
-        level = DurabilityLevel.parse(durability, durability_seconds)
-        self._route = resolve_route(target, profile)
+        level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
+        self._route = resolve_route(read_url() if target is None else target, profile)
+        self._environment = environment
+        self._url_is_explicit = isinstance(target, str)
+        self._needs_local_principal = environment.principal is None and self.url.startswith(("embedded:", "memory:"))
         self._open(level)
 
     def _open(self, level: DurabilityLevel) -> None:
@@ -60,22 +64,27 @@ class Connection:
     @classmethod
     def connect(
         cls,
-        target: Any = DEFAULT_URL,
+        target: Any = None,
         *,
-        profile: str = "default",
+        profile: str | None = None,
+        principal: str | None = None,
+        project: str | None = None,
         operator: str | None = None,
-        retry_seconds: float = 10.0,
-        durability: str = "memory",
-        durability_seconds: float = DURABILITY_SECONDS,
+        retry_seconds: float = RETRY_SECONDS,
+        durability: str | None = None,
+        durability_seconds: float | None = None,
     ) -> Self:
         """Open one profile of a queue.
 
         `Shampoo` connects and checks the server immediately. `AsyncShampoo` does so on `async with` or at the first
-        call, so this method is never awaited.
+        call, so this method is never awaited. Omitted arguments come from the same `SHAMPOO_*` variables as in the CLI.
 
         Args:
-            target: A URL, or an existing redis-py client (from `redis.asyncio` for `AsyncShampoo`).
+            target: A URL, or an existing redis-py client (from `redis.asyncio` for `AsyncShampoo`). Defaults to
+                the URL in the environment, or else the embedded server.
             profile: The namespace to use. Profiles on the same server share no jobs or principals.
+            principal: The principal that `client()` acts as. Defaults to SHAMPOO_CLIENT, or else `default`.
+            project: The default project. Defaults to SHAMPOO_PROJECT, or else `default`.
             operator: The name recorded in the history for `registry` and `ops` calls. Defaults to the login name.
             retry_seconds: How long to retry while the server is unreachable, from 0 to 45. Retries reuse the request
                 ID, so a write is applied at most once.
@@ -88,7 +97,42 @@ class Connection:
             ConfigurationError: The URL or an option is invalid.
             EngineError: The server is unreachable, rejects the credentials or is not supported.
         """
-        return cls(target, profile, operator, retry_seconds, durability, durability_seconds)
+        names = {"profile": profile, "principal": principal, "project": project, "operator": operator}
+        environment = Environment.read(durability=durability, durability_seconds=durability_seconds, **names)
+        return cls(target, environment, retry_seconds)
+
+    def _with_setup(self, operation: Operation[T]) -> Operation[T]:
+        """Run an operation of the default client: set up a local queue first, and explain missing rights."""
+        if self._needs_local_principal:
+            with suppress(NotDurable):  # the operation reports it, with its own result
+                yield from defer_not_durable(self._add_local_principal())
+            self._needs_local_principal = False
+        try:
+            result = yield from operation
+        except (Unauthenticated, Denied) as error:
+            self._suggest_init(error)
+            raise
+        for item in result if isinstance(result, list) else ():
+            if isinstance(item, Unauthenticated | Denied):
+                self._suggest_init(item)
+        return result
+
+    def _add_local_principal(self) -> Operation[None]:
+        grants = {self.project, "", "*"}
+        with suppress(Unauthenticated):  # Reading first also works while the profile is paused or full.
+            grants -= set((yield from list_grants(Caller(self.principal))))
+        if grants:
+            registry = RegistryOperations(self.operator, self.profile)
+            yield from registry.ensure_principal(self.principal, conductor=True, grants=sorted(grants))
+
+    def _suggest_init(self, error: Unauthenticated | Denied) -> None:
+        command = ["shampoo", "init", *(["--url", self.url] if self._url_is_explicit else [])]
+        for option, name in (("--profile", self.profile), ("--as", self.principal), ("--project", self.project)):
+            command += [option, name]
+        problem = "lacks the role or grant" if isinstance(error, Denied) else "is unknown or disabled"
+        hint = f"principal {safe_name(self.principal)} {problem}; to set it up, run: {shlex.join(command)}"
+        error.message = f"{error.base_message}: {hint}"
+        error.args = (error.message,)
 
     @property
     def url(self) -> str:

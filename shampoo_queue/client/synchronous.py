@@ -30,7 +30,7 @@ from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import batches, jobs, lanes, queries, stats, waiting
 from shampoo_queue.operations.arguments import encode_job_options, encode_options
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.controls import Controls
+from shampoo_queue.operations.controls import Controls, cancel_job
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, explain_claim, explain_job
 from shampoo_queue.operations.history import Event, event_before, events_after
 from shampoo_queue.operations.jobs import JobOutcome
@@ -43,13 +43,18 @@ from shampoo_queue.transport import scripts
 class Shampoo(SyncConnection):
     """One profile of a queue. Open it with `connect`, and close it with `close` or use it as a context manager."""
 
-    def client(self, client_id: str, *, holder: str | None = None) -> Client:
+    def client(self, client_id: str | None = None, *, holder: str | None = None) -> Client:
         """Return a client that calls the tools as one principal.
 
         Args:
-            client_id: The principal. The server checks it on every call, not here.
-            holder: The name of this process in the history. Defaults to `host/pid`.
+            client_id: The principal. The server checks it on every call, not here. Defaults to `principal`. If none
+                is configured, the first call on `embedded://` or `memory://` registers it, with access to all jobs.
+            holder: The name of this process in the history. Defaults to SHAMPOO_HOLDER, or else `host/pid`.
         """
+        holder = self._environment.holder if holder is None else holder
+        if client_id is None:
+            caller = Caller(self.principal, holder)
+            return Client(caller, lambda operation: self.execute(self._with_setup(operation)))
         return Client(Caller(client_id, holder), self.execute)
 
     @cached_property
@@ -364,6 +369,16 @@ class Client:
         arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
         return self.execute(jobs.create(self.caller, arguments, encode_job_options(options), request_id))
 
+    def cancel(self, job_id: str, *, reason: str = "cancelled") -> None:
+        """Mark an unfinished job as failed, with a reason of 1 to 512 characters. A worker then stops its handler.
+
+        Raises:
+            Denied: The caller may not create jobs in the job's project.
+            JobNotFound: The job is missing or outside the caller's grants.
+            JobAlreadyTerminal: The job has already finished.
+        """
+        self.execute(cancel_job(self.caller, job_id, reason))
+
     # Working with a claim
 
     def renew(self, claim: JobClaimResult, *, lease_seconds: int | None = None) -> JobRenewResult:
@@ -600,6 +615,7 @@ class Registry(Namespace[SyncExecute]):
     """
 
     add_principal = bind_sync(RegistryOperations, RegistryOperations.add_principal)
+    ensure_principal = bind_sync(RegistryOperations, RegistryOperations.ensure_principal)
     grant = bind_sync(RegistryOperations, RegistryOperations.grant)
     revoke = bind_sync(RegistryOperations, RegistryOperations.revoke)
     set_conductor = bind_sync(RegistryOperations, RegistryOperations.set_conductor)

@@ -80,6 +80,10 @@ class Caller:
         """Run a script that is safe to repeat without a request ID, and return its raw reply."""
         return (yield ScriptCall(script, CallHeader(self.identity, self.holder) + arguments))
 
+    def run_once(self, script: str, *arguments: str) -> Operation[Any]:
+        """Run a script under a new request ID, so that a retry is not applied twice, and return its raw reply."""
+        return _run_once(self.identity, self.holder, self.request_ids, script, arguments)
+
 
 class Operator:
     """The identity behind registry changes and operator controls.
@@ -100,17 +104,20 @@ class Operator:
             raise Denied("this operation needs direct access to Redis and cannot be run with a token")
         # Any server process may handle a token's request, so none of them is recorded as the holder.
         holder = "" if self._uses_token else default_holder()
-        reservation = self._request_ids.reserve()
-        digest = call_digest(script, arguments)
-        header = CallHeader(self.operator, holder, reservation.request_id, reservation.slot, digest)
-        call = ScriptCall(script, header + arguments, header.request_id)
-        try:
-            reply = yield call
-        except CallError as error:
-            yield from settle_call(call, reservation, error)
-            raise
-        yield from settle_call(call, reservation)
-        return reply
+        return (yield from _run_once(self.operator, holder, self._request_ids, script, arguments))
+
+
+def _run_once(identity: str, holder: str, ids: RequestIds, script: str, arguments: tuple[str, ...]) -> Operation[Any]:
+    reservation = ids.reserve()
+    header = CallHeader(identity, holder, reservation.request_id, reservation.slot, call_digest(script, arguments))
+    call = ScriptCall(script, header + arguments, header.request_id)
+    try:
+        reply = yield call
+    except CallError as error:
+        yield from settle_call(call, reservation, error)
+        raise
+    yield from settle_call(call, reservation)
+    return reply
 
 
 def default_holder() -> str:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shampoo_queue.contract import limit, tokens
-from shampoo_queue.contract.errors import CallError, InvalidArgument, UnknownToken
+from shampoo_queue.contract.errors import CallError, InvalidArgument, PrincipalExists, UnknownToken
 from shampoo_queue.operations.arguments import INVALID_ID, check_integer, check_name, encode_id, is_integer, new_id
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.queries import run_query
@@ -101,6 +101,19 @@ class RegistryOperations:
         role = _encode_conductor(conductor)
         projects = _check_names("grant", grants, limit("grants"), empty=True)
         return self._change("principal_add", check_name("client_id", client_id), role, *projects)
+
+    def ensure_principal(self, client_id: str, *, conductor: bool, grants: list[str]) -> Operation[bool]:
+        """Register a principal, or add the role and grants that it lacks. Return whether anything changed.
+
+        Concurrent calls are safe. No right is removed, and a disabled principal stays disabled.
+        """
+        try:
+            return (yield from self.add_principal(client_id, conductor=conductor, grants=grants))
+        except PrincipalExists:
+            changed = conductor and (yield from self.set_conductor(client_id))
+        for project in grants:
+            changed |= yield from self.grant(client_id, project)
+        return changed
 
     def grant(self, client_id: str, project: str) -> Operation[bool]:
         """Grant a project (`""` for untagged work, `"*"` for all) and return whether the grant is new.

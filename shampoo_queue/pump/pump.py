@@ -74,11 +74,11 @@ class Pump:
         self.worker = Worker()
         self.worker.handles(kind, lease_seconds=lease_seconds, concurrency=concurrency)(self._handle)
 
-    def run(self, shampoo: Shampoo, client_id: str, **options: Any) -> Stats:
+    def run(self, shampoo: Shampoo, client_id: str | None = None, **options: Any) -> Stats:
         """Like `run_async`, on a new event loop. Stops gracefully on a signal, as `Worker.run` does."""
         return asyncio.run(self.run_async(shampoo, client_id, **{"signals": True} | options))
 
-    async def run_async(self, shampoo: Shampoo, client_id: str, **options: Any) -> Stats:
+    async def run_async(self, shampoo: Shampoo, client_id: str | None = None, **options: Any) -> Stats:
         """Deliver jobs until stopped and return the final statistics. See `Worker.run_async` for options and errors."""
         if self._signer.disabled:
             log.warning("no secret is configured: deliveries are unsigned")

@@ -58,7 +58,7 @@ HUNG_SECONDS = 60.0  # longer than the 45 seconds for which a single call may be
 class RunOptions:
     """The settings of one run; see `Worker.run`."""
 
-    client_id: str
+    client_id: str | None
     holder: str | None
     concurrency: int | None
     burst: bool

@@ -163,7 +163,7 @@ class Worker:
     def run(
         self,
         shampoo: Shampoo,
-        client_id: str,
+        client_id: str | None = None,
         *,
         holder: str | None = None,
         concurrency: int | None = None,
@@ -179,7 +179,7 @@ class Worker:
 
         Args:
             shampoo: The queue.
-            client_id: The principal that claims the jobs.
+            client_id: The principal that claims the jobs. Defaults to that of `Shampoo.client`.
             holder: This process's name in the history. Defaults to host and pid.
             concurrency: Overrides the constructor's value.
             burst: Return as soon as no job is running or due. It waits for jobs that are held back by a concurrency
@@ -213,7 +213,7 @@ class Worker:
     async def run_async(
         self,
         shampoo: Shampoo,
-        client_id: str,
+        client_id: str | None = None,
         *,
         holder: str | None = None,
         concurrency: int | None = None,
@@ -271,7 +271,12 @@ class Worker:
         return self._last_stats
 
     def _build_options(
-        self, client_id: str, holder: str | None, concurrency: int | None, burst: bool, grace_seconds: float | None
+        self,
+        client_id: str | None,
+        holder: str | None,
+        concurrency: int | None,
+        burst: bool,
+        grace_seconds: float | None,
     ) -> RunOptions:
         concurrency = self._concurrency if concurrency is None else concurrency
         grace_seconds = self._grace_seconds if grace_seconds is None else grace_seconds

@@ -1,0 +1,61 @@
+"""The `SHAMPOO_*` variables, read in one place so that an application and its workers use the same queue."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, fields
+from typing import Any
+
+from shampoo_queue.contract.errors import ConfigurationError
+
+DEFAULT_URL = "embedded://"
+DEFAULT_NAME = "default"  # of the profile, the principal and the project
+DURABILITY_SECONDS = 3.0
+
+
+@dataclass(frozen=True)
+class Environment:
+    """The settings of a connection, other than its URL. A name that nobody has set is None."""
+
+    profile: str = DEFAULT_NAME
+    principal: str | None = None
+    project: str | None = None
+    operator: str | None = None
+    holder: str | None = None
+    durability: str = "memory"
+    durability_seconds: float = DURABILITY_SECONDS
+
+    @classmethod
+    def read(cls, **explicit: Any) -> Environment:
+        """Take each setting from its argument unless that is None, then from its variable, then from its default."""
+        values = {name: value for name, value in explicit.items() if value is not None}
+        for field in fields(cls):
+            if text := _read_variable("client" if field.name == "principal" else field.name):
+                values.setdefault(field.name, text)
+        if isinstance(seconds := values.get("durability_seconds"), str):
+            try:
+                values["durability_seconds"] = float(seconds)
+            except ValueError:
+                raise ConfigurationError("SHAMPOO_DURABILITY_SECONDS must be a number") from None
+        return cls(**values)
+
+
+def read_url(url_file: str | None = None) -> str:
+    """Return the URL from `url_file`, SHAMPOO_URL_FILE or SHAMPOO_URL, in that order, or else the embedded server's."""
+    path = _read_variable("url_file") if url_file is None else url_file
+    if path is None:
+        return _read_variable("url") or DEFAULT_URL
+    try:
+        with open(path, encoding="utf-8") as file:
+            url = file.readline().strip()
+    except (OSError, UnicodeDecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "not a UTF-8 text file"
+        raise ConfigurationError(f"cannot read SHAMPOO_URL_FILE: {reason}") from None
+    if not url:
+        raise ConfigurationError("SHAMPOO_URL_FILE must contain the URL on its first line")
+    return url
+
+
+def _read_variable(name: str) -> str | None:
+    """Decode a variable as UTF-8, whatever the locale. An empty one counts as unset."""
+    return os.fsencode(os.environ.get(f"SHAMPOO_{name.upper()}", "")).decode("utf-8", "surrogateescape") or None
