@@ -6,6 +6,7 @@ from shampoo_queue.contract import AttemptError, Meta, ToolResult, errors
 from shampoo_queue.contract.errors import (
     ConfigurationError,
     EngineError,
+    JobFailed,
     NotDurable,
     OperatorError,
     ShampooError,
@@ -25,6 +26,7 @@ __all__ = [
     "ConfigurationError",
     "EngineError",
     "Event",
+    "JobFailed",
     "JobOutcome",
     "Meta",
     "NotDurable",

@@ -11,6 +11,7 @@ local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
+local Results = require('engine.results')
 local Script = require('lib.script')
 local int = require('lib.codec').int
 local call = redis.call
@@ -30,7 +31,7 @@ local function delete(ctx, job)
   if lane_id then call('ZREM', ctx.prefix .. 'jobs_of:' .. lane_id, job.id) end
   if job.state == 'failed' then call('ZREM', Queues.key(ctx, 'failed', queue), job.id) end
   History.forget(ctx, 'job:' .. job.id)
-  call('UNLINK', job.key, ctx.prefix .. 'payload:' .. job.id, Failures.key(ctx, job.id))
+  call('UNLINK', job.key, ctx.prefix .. 'payload:' .. job.id, Failures.key(ctx, job.id), Results.key(ctx, job.id))
   Counters.stored(queue, -1, job.bytes)
   Counters.finished(queue, -1, job.bytes, job.state)
 end

@@ -2,13 +2,14 @@
 -- Flags:     no-writes
 -- Arguments: 'finished' or ''; 'full' or ''; the event to start after; the number of events to look at
 -- Reply:     the time; the last event looked at; 1 if there may be more, or 0; per job: ID, last event, changed_at,
---            size, and for a full scan its row (see engine.views), payload and errors
+--            size, and for a full scan its row (see engine.views), payload, errors and result
 -- Errors:    DENIED
--- Cost:      O(log N) per event; stops after Limits.batch_bytes of payloads and errors
+-- Cost:      O(log N) per event; stops after Limits.batch_bytes of payloads, errors and results
 -- Retry:     reads again
 local Failures = require('engine.failures')
 local History = require('lib.history')
 local Limits = require('limits')
+local Results = require('engine.results')
 local Script = require('lib.script')
 local Views = require('engine.views')
 local int = require('lib.codec').int
@@ -45,8 +46,10 @@ return Script.query(function(ctx, filter, detail, after, count)
       local payload = redis.pcall('GET', ctx.prefix .. 'payload:' .. job_id)
       if type(payload) ~= 'string' then payload = '' end
       local errors, error_bytes = Failures.read(ctx, job_id)
-      job[#job + 1], job[#job + 2], job[#job + 3] = Views.row(Views.job(ctx, job_id)), payload, errors
-      bytes = bytes + #payload + error_bytes
+      local view = Views.job(ctx, job_id)
+      local result = Results.read(ctx, view)
+      for _, part in ipairs({ Views.row(view), payload, errors, result }) do job[#job + 1] = part end
+      bytes = bytes + #payload + error_bytes + #result
     end
     if job then jobs[#jobs + 1] = job end
     if remaining <= 0 or bytes >= Limits.batch_bytes then return { ctx.now_text, after, 1, jobs } end

@@ -141,7 +141,7 @@ function Checks.entry(ctx, family, id, name, index_type, member)
   if not implied then expect(ctx, Findings[index_type:upper()], key, member, false) end
 end
 
--- `family` is 'payload' or 'errors'.
+-- `family` is 'payload', 'errors' or 'result'.
 function Checks.job_data(ctx, family, job_id)
   local key = ctx.prefix .. family .. ':' .. job_id
   if exists(ctx.prefix .. 'job:' .. job_id) or not exists(key) then return end

@@ -1,6 +1,6 @@
 -- The counts that no index provides, in the hash `counts:<project>`:
 --
---   jobs, bytes                 stored jobs in any state, and the size of their payloads and errors
+--   jobs, bytes                 stored jobs in any state, and the size of their payloads, errors and results
 --   finished, finished_bytes    the completed and failed ones among them
 --   completed:<kind>            completed jobs
 --   grouped:<kind>              jobs that wait in a group's queue
@@ -24,8 +24,14 @@ function Counters.stored(queue, sign, bytes)
   queue.jobs, queue.bytes = (queue.jobs or 0) + sign, (queue.bytes or 0) + sign * bytes
 end
 
--- Counts a change in the size of an unfinished job. Buffered until `flush`.
-function Counters.resized(queue, bytes) queue.jobs, queue.bytes = queue.jobs or 0, (queue.bytes or 0) + bytes end
+-- Changes the size of an unfinished job. Returns the growth as text, which the job's event must record so that
+-- `shampoo doctor` can recount a live queue.
+function Counters.resize(queue, job, growth)
+  job.bytes = job.bytes + growth
+  redis.call('HSET', job.key, 'bytes', TEXT[job.bytes])
+  queue.jobs, queue.bytes = queue.jobs or 0, (queue.bytes or 0) + growth
+  return TEXT[growth]
+end
 
 -- Counts a job as entering (1) or leaving (-1) a terminal state. Buffered until `flush`.
 function Counters.finished(queue, sign, bytes, state)

@@ -9,6 +9,7 @@ local History = require('lib.history')
 local Index = require('engine.index')
 local Lanes = require('lib.lanes')
 local Queues = require('engine.queues')
+local Results = require('engine.results')
 local Records = require('engine.records')
 local call, HASH, SET, ZSET = redis.call, Findings.HASH, Findings.SET, Findings.ZSET
 local MAX_EVENTS_FOLLOWED = 100
@@ -47,8 +48,9 @@ local function validate_job(ctx, job)
   local payload = ctx.prefix .. 'payload:' .. job.id
   if call('EXISTS', payload) == 0 then return 'its payload is missing' end
   local _, error_bytes = Failures.read(ctx, job.id)
-  local bytes = call('STRLEN', payload) + error_bytes
-  if bytes ~= tonumber(job.bytes) then return 'its payload and errors do not have the recorded size' end
+  local result_bytes = job.state == 'completed' and tonumber(redis.pcall('STRLEN', Results.key(ctx, job.id))) or 0
+  local bytes = call('STRLEN', payload) + error_bytes + result_bytes
+  if bytes ~= tonumber(job.bytes) then return 'its payload, errors and result do not have the recorded size' end
 end
 
 -- If the hash and the index disagree about a live lease, the later end wins, so a repair never makes a second owner.

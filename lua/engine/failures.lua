@@ -2,22 +2,17 @@
 -- An entry is `<attempt> <time> <error>`. Clients encode the error, and scripts never look inside it.
 local Counters = require('engine.counters')
 local Limits = require('limits')
-local int = require('lib.codec').int
 local Failures = {}
 
 function Failures.key(ctx, job_id) return ctx.prefix .. 'errors:' .. job_id end
 
--- Stores the error of the current attempt. Returns the change in the job's `bytes`, which its event must record so
--- that `shampoo doctor` can recount a live queue.
+-- Stores the error of the current attempt. Returns the job's growth; see Counters.resize.
 function Failures.add(ctx, queue, job, encoded)
   local key, entry = Failures.key(ctx, job.id), (job.attempts or '0') .. ' ' .. ctx.now_text .. ' ' .. encoded
   local length = tonumber(redis.pcall('RPUSH', key, entry))
   if not length then return nil end -- a corrupt list must not prevent the outcome
   local growth = #entry - (length > Limits.errors and #redis.call('LPOP', key) or 0)
-  job.bytes = job.bytes + growth
-  redis.call('HSET', job.key, 'bytes', int(job.bytes))
-  Counters.resized(queue, growth)
-  return int(growth)
+  return Counters.resize(queue, job, growth)
 end
 
 -- Returns the entries and their total size.

@@ -8,12 +8,13 @@ local Hooks = require('engine.hooks')
 local Index = require('engine.index')
 local Options = require('engine.options')
 local Queues = require('engine.queues')
+local Results = require('engine.results')
 local Timers = require('engine.timers')
 local call, int, TEXT, NONE = redis.call, Codec.int, Codec.TEXT, Options.NONE
 local FINISH_EVENTS = { completed = 'job.completed', failed = 'job.failed' }
 local Transitions = {}
 
--- Stores the event and the attempt's error. `from` is stored only if it is not the usual 'claimed'.
+-- Stores the event and the attempt's error or result. `from` is stored only if it is not the usual 'claimed'.
 local function record(ctx, name, queue, job, attempts, options)
   local claim = (attempts or '0') .. ' ' .. (job.fence or '')
   local from = job.state ~= 'claimed' and job.state
@@ -23,6 +24,7 @@ local function record(ctx, name, queue, job, attempts, options)
     fields.delay_ms, fields.group = options.delay_ms and int(options.delay_ms), options.group
   end
   fields.growth = options.error and Failures.add(ctx, queue, job, options.error)
+    or options.result and Results.store(ctx, queue, job, options.result)
   return Events.record(ctx, name, job.id, fields)
 end
 

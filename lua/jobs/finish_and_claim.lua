@@ -7,7 +7,7 @@
 -- Reply:     effect; per outcome, separated by commas: 'ok', 'idempotent', or '!' and its error; if claiming: claims
 --            (separated by commas), more (1 or 0), cursor, quarantined and the items of contents; see engine.claims.
 --            The error of a single outcome without claims is the call's.
--- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
+-- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED, QUOTA_EXCEEDED
 -- Cost:      O(log N) per job, for at most Limits.batch_jobs outcomes and as many claims
 -- Retry:     returns the first results, and those of the claims that are still live
 local Claims = require('engine.claims')
@@ -17,6 +17,7 @@ local Leases = require('engine.leases')
 local Limits = require('limits')
 local Options = require('engine.options')
 local Records = require('engine.records')
+local Results = require('engine.results')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 local Waiters = require('engine.waiters')
@@ -37,6 +38,7 @@ local function complete(ctx, job, fence, options, outcome, result_ref)
   if not same_fence then return nil, 'LEASE_EXPIRED' end
   if not allowed then return nil, 'JOB_NOT_CLAIMED' end
   if not (ctx.conductor or Records.has_live_lease(ctx, job)) then return nil, 'LEASE_EXPIRED' end
+  if options.result and not Results.fits(options.result) then return nil, 'QUOTA_EXCEEDED memory' end
   Transitions.finish(ctx, job, outcome, result_ref, options)
   return 'ok'
 end
@@ -62,6 +64,7 @@ local function finish(ctx, job_id, outcome, fence, result_ref, encoded_options)
   local options, problem = Options.decode(ctx, encoded_options)
   if not options then return nil, problem end
   if not HANDLERS[outcome] or #result_ref > Limits.result_ref then return nil, 'INVALID_ARGUMENT outcome' end
+  if options.result and (outcome ~= 'completed' or options.error) then return nil, 'INVALID_ARGUMENT outcome' end
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
   local result, rejection = HANDLERS[outcome](ctx, job, fence, options, outcome, result_ref)

@@ -60,7 +60,7 @@ def scan_indexes(scanner: Scanner) -> bool:
 def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
     if parts and family in FAMILIES:
         yield IndexCheck(("record", family, *parts), Entity(family, *parts).key)
-    elif family in ("payload", "errors"):
+    elif family in ("payload", "errors", "result"):
         yield IndexCheck(("job_data", family, *parts), Entity("job", *parts).key)
     elif family == "grouped":
         yield IndexCheck(("group", *parts))

@@ -84,13 +84,15 @@ def parse_cursor(cursor: Any) -> tuple[str, int]:
 
 
 def job_line(job: ScannedJob) -> Line:
-    """Format a job with all its fields, its errors and its payload."""
+    """Format a job with all its fields, its errors, its result and its payload."""
     line: Line = {"cursor": f"jobs:{job.event}", "job_id": job.job_id, "attempts": 0, "bytes": job.bytes}
     for name, value in job.fields.items():
         if name in _TIMESTAMP_FIELDS:
             line[name] = decode_timestamp(value) or value
         else:
             line[name] = int(value) if name in _INTEGER_FIELDS and re.fullmatch("-?[0-9]{1,18}", value) else value
+    if job.result:
+        line["result"] = job.result
     if job.errors:
         line["errors"] = [asdict(error) for error in job.errors]
     return line | {"payload": job.payload}

@@ -20,6 +20,7 @@ CODES = {
     "record_invalid": "A required field of a record, or a job's payload, is missing or invalid.",
     "not_pruned": "A finished job exists in the range that the profile marks as pruned.",
     "orphan_payload": "A payload has no job.",
+    "orphan_result": "A result has no job.",
     "orphan_errors": "A list of failed attempts has no job.",
     "index_missing": "An index lacks an entry.",
     "index_stale": "An index has an entry that should not be there.",

@@ -74,7 +74,7 @@ def job_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any
 @click.option("--payload", is_flag=True, help="Include the payload.")
 @_history_option
 def job_show(job_id: str, payload: bool, history: bool) -> None:
-    """Show a job and the errors of its failed attempts.
+    """Show a job, its result and the tracebacks of its failed attempts.
 
     'state' is the stored value. 'status' also reflects time and attempts, for example 'expired' or 'exhausted'.
     """
@@ -82,7 +82,7 @@ def job_show(job_id: str, payload: bool, history: bool) -> None:
         detail = queue.execute(
             get_job(queue.operator, job_id, payload_bytes=contract.limit("payload") if payload else 0)
         )
-        record = {**detail.job, "errors": [asdict(error) for error in detail.errors]}
+        record = {**detail.job, "result": detail.result, "errors": [asdict(error) for error in detail.errors]}
         _print_record(queue, job_id, {**record, "payload": detail.payload} if payload else record, history)
 
 

@@ -396,9 +396,20 @@ class AsyncClient:
         """
         return await self.execute(jobs.renew(self.caller, claim, lease_seconds))
 
-    async def complete(self, claim: JobClaimResult, *, result_ref: str | None = None) -> JobCompleteResult:
-        """Mark a job as completed by calling `job_complete` with the claim's fence."""
-        return await self.execute(jobs.finish(self.caller, JobOutcome(claim, "completed", result_ref)))
+    async def complete(
+        self, claim: JobClaimResult, *, result: str | None = None, result_ref: str | None = None
+    ) -> JobCompleteResult:
+        """Mark a job as completed by calling `job_complete` with the claim's fence. A repeat keeps the first result.
+
+        Args:
+            claim: The caller's current claim.
+            result: The job's output, as JSON text of up to 1 MiB.
+            result_ref: An opaque reference to output that is stored elsewhere.
+
+        Raises:
+            QuotaExceeded: Redis has no memory left for a large result. The job stays claimed.
+        """
+        return await self.execute(jobs.finish(self.caller, JobOutcome(claim, "completed", result_ref, result=result)))
 
     async def fail(
         self,
@@ -481,6 +492,14 @@ class AsyncClient:
             JobNotFound: The job is missing or outside the caller's grants.
         """
         return await self.execute(waiting.wait_until_finished(self.caller, job_id, timeout))
+
+    async def result(self, job_id: str, *, timeout: float | None = None) -> Any:
+        """Wait like `wait`, and return the job's parsed JSON result. Without one, return its `result_ref` or None.
+
+        Raises:
+            JobFailed: The job failed, was cancelled, ran out of attempts or was quarantined.
+        """
+        return waiting.unwrap_result(await self.wait(job_id, timeout=timeout))
 
     async def claim_wait(
         self, kind: str | Sequence[str] | None = None, *, lease_seconds: int | None = None, timeout: float | None = None

@@ -5,6 +5,7 @@
     │   ├── ToolError           raised by the tools; one subclass per error code of the contract
     │   ├── OperatorError       raised by `registry` and `ops`
     │   └── RequestError        raised by the server before a request reaches a tool
+    ├── JobFailed               raised by `result` for a job that did not complete
     └── ConfigurationError      an invalid URL, profile or option
         └── EngineError         the Redis server cannot be used
 
@@ -15,6 +16,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, ClassVar
+
+from shampoo_queue.contract.failures import FailedAttempt
 
 
 class ShampooError(Exception):
@@ -167,6 +170,7 @@ class QuotaExceeded(ToolError, code="quota_exceeded", message="quota exceeded", 
         "jobs": "the project has reached its limit of unfinished jobs",
         "bytes": "the project has reached its limit on the total payload size of unfinished jobs",
         "payload": "the payload is larger than this profile allows",
+        "memory": "Redis has no memory left for the result; prune finished jobs or raise maxmemory",
     }
 
 
@@ -260,6 +264,32 @@ class RateLimited(RequestError, code="rate_limited", message="rate limited", htt
     """Too many calls from one principal, or too many failed logins from one address."""
 
     retryable = True
+
+
+class JobFailed(ShampooError):
+    """A job ended without completing. The message has its reason and traceback.
+
+    Attributes:
+        job_id: The job's ID.
+        status: `failed` (which includes cancelled), `exhausted` or `damaged`.
+        reason: Why the job ended.
+        error: The latest error stored for any of its attempts, or None.
+        traceback: That error's traceback or response body, or an empty string.
+    """
+
+    def __init__(self, job_id: str, status: str, reason: str, error: FailedAttempt | None = None) -> None:
+        super().__init__(job_id, status, reason, error)
+        self.job_id = job_id
+        self.status = status
+        self.reason = reason
+        self.error = error
+        self.traceback = error.detail if error else ""
+
+    def __str__(self) -> str:
+        summary = f"job {self.job_id} {self.status}: {self.reason}"
+        if error := self.error:
+            return f"{summary}\n\nAttempt {error.attempt}: {error.detail or f'{error.type}: {error.message}'}"
+        return summary
 
 
 class ConfigurationError(ShampooError):

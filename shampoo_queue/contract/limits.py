@@ -22,6 +22,7 @@ LIMITS: dict[str, Limit] = {
     "request_id": Limit(128, "visible ASCII characters", "a request id"),
     "result_ref": Limit(2_048, "UTF-8 bytes", "a result_ref"),
     "payload": Limit(1_048_576, "UTF-8 bytes", "a payload"),
+    "result": Limit(1_048_576, "bytes of JSON", "a job's result"),
     "lease_min": Limit(1, "seconds", "the shortest lease"),
     "lease_default": Limit(300, "seconds", "the default lease"),
     "lease_max": Limit(3_600, "seconds", "the longest lease"),

@@ -183,6 +183,7 @@ class JobInfo(Result):
 
     Attributes:
         status: The `state`, refined by time and attempts: also `delayed`, `expired`, `exhausted` or `damaged`.
+        result: The JSON text that the job was completed with.
         reason: Why the job failed.
         due_at: When a delayed job becomes claimable.
         errors: The last five errors recorded for its attempts, oldest first.
@@ -196,6 +197,7 @@ class JobInfo(Result):
     status: JobStatus
     attempts: int
     max_attempts: int
+    result: str
     result_ref: str
     reason: str
     created_at: str

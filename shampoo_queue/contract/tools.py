@@ -296,6 +296,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
             "created_at": _TIMESTAMP,
             "changed_at": _TIMESTAMP,
             "due_at": "",
+            "result": "",
             "errors": [],
         },
     ),

@@ -57,6 +57,7 @@ class JobOutcome(NamedTuple):
         group_limit: That group's limit. Defaults to 1.
         group_delay: Seconds for which no job of this job's group is claimed. Ignored if it has no group.
         error: What went wrong in this attempt, stored with a failed or released job.
+        result: The output of a completed job, as JSON text of up to 1 MiB.
     """
 
     claim: JobClaimResult
@@ -68,6 +69,7 @@ class JobOutcome(NamedTuple):
     group_limit: int | None = None
     group_delay: float = 0.0
     error: AttemptError | None = None
+    result: str | None = None
 
 
 class ClaimReply(NamedTuple):
@@ -151,12 +153,28 @@ def decode_outcome(encoded: tuple[Any, ...], status: str, meta: Meta) -> FinishR
     return JobCompleteResult(meta=meta, job_id=job_id, state=outcome)
 
 
-def _outcome_options(item: JobOutcome) -> Fields | None:
+def check_result(text: Any) -> str:
+    """Return a job's result, or raise `InvalidArgument` unless it is JSON text within the size limit."""
+    if not isinstance(text, str):
+        raise InvalidArgument(f"result must be JSON text, not {type(text).__name__}: use json.dumps()")
+    if (size := len(text.encode(errors="replace"))) > limit("result"):
+        raise InvalidArgument(f"result has {size:,} bytes; the limit is {limit('result'):,}, so store it elsewhere")
+    try:
+        orjson.loads(text)
+    except ValueError as error:
+        raise InvalidArgument(f"result is not valid JSON: {error}") from None
+    return text
+
+
+def _outcome_options(item: JobOutcome) -> Fields:
     if item.outcome != "deferred" and (item.group is not None or item.group_limit is not None):
         raise InvalidArgument("only a deferred job can be given a group")
+    if item.outcome != "completed" and item.result is not None:
+        raise InvalidArgument("only a completed job can be given a result")
     match item.outcome:
         case "completed":
-            return encode_options(group_delay=item.group_delay) if item.group_delay else None
+            options = encode_options(group_delay=item.group_delay) if item.group_delay else {}
+            return options if item.result is None else options | {"result": check_result(item.result)}
         case "failed":
             options = encode_options(reason=item.reason, group_delay=item.group_delay)
         case "released" | "deferred":
@@ -278,7 +296,7 @@ def renew_lease(caller: Caller, job_id: str, fence: int, lease_seconds: int) -> 
 def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
     """Return a job's current state."""
     detail = yield from queries.get_job(caller, job_id)
-    job: Fields = {**detail.job, "errors": detail.errors}
+    job: Fields = {**detail.job, "errors": detail.errors, "result": detail.result}
     if job["state"] not in JOB_STATES:
         raise Internal("the job's record is corrupt")
     return JobInfo.model_validate({name: job[name] for name in JobInfo.model_fields if name in job})

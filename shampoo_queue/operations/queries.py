@@ -106,10 +106,11 @@ class Page(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class JobDetail:
-    """A job, its errors and the start of its payload. ``payload_bytes`` is the size of the whole payload."""
+    """A job, its errors, its result and the start of its payload, whose full size is ``payload_bytes``."""
 
     job: JobRecord
     errors: list[contract.FailedAttempt]
+    result: str
     payload: str
     payload_bytes: int
     truncated: bool
@@ -165,12 +166,13 @@ def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[J
         JobNotFound: The job is missing or outside the scope.
     """
     size = clamp("payload_bytes", payload_bytes, contract.limit("payload"), minimum=0)
-    now, row, prefix, length, errors = yield from run_query(scope, "job_get", encode_id(job_id), str(size))
+    now, row, prefix, length, errors, result = yield from run_query(scope, "job_get", encode_id(job_id), str(size))
     payload = prefix if isinstance(prefix, bytes) else prefix.encode()
     truncated = len(payload) < int(length)
     return JobDetail(
         job=parse_row(JobRecord, row),
         errors=decode_errors(errors),
+        result=decode_text(result),
         payload=payload.decode("utf-8", "ignore" if truncated else "replace"),  # A cut can split a character.
         payload_bytes=int(length),
         truncated=truncated,

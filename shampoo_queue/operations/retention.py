@@ -89,6 +89,7 @@ class ScannedJob:
     fields: dict[str, str]
     payload: str
     errors: list[FailedAttempt]
+    result: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,7 +313,7 @@ def scan_jobs(
 
 
 def _parse_job(job_id: bytes, event: bytes, changed_at: bytes, size: bytes, *details: Any) -> ScannedJob:
-    row, payload, errors = details or ((), b"", ())
+    row, payload, errors, result = details or ((), b"", (), b"")
     return ScannedJob(
         job_id=decode_text(job_id),
         event=int(event),
@@ -321,6 +322,7 @@ def _parse_job(job_id: bytes, event: bytes, changed_at: bytes, size: bytes, *det
         fields={name: decode_text(value) for name, value in zip(_ROW_FIELDS, row, strict=False) if value},
         payload=decode_text(payload),
         errors=decode_errors(errors),
+        result=decode_text(result),
     )
 
 

@@ -7,6 +7,7 @@ that the server chooses, and that it can cut short with a `timer` notification.
 
 from __future__ import annotations
 
+import json
 import math
 import random
 import secrets
@@ -16,7 +17,7 @@ from functools import partial
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
-from shampoo_queue.contract.errors import InvalidArgument, ToolError
+from shampoo_queue.contract.errors import InvalidArgument, JobFailed, ToolError
 from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import is_number, is_unicode
 from shampoo_queue.operations.caller import Caller
@@ -30,6 +31,7 @@ _MIN_BACKOFF_SECONDS = 0.01
 _MAX_BACKOFF_SECONDS = 1.0
 _MAX_TRACKED_KINDS = 10_000
 _POLL_AGAIN = b"timer"
+_DEFAULT_REASONS = {"exhausted": "no attempts left", "damaged": "its record is corrupt; run `shampoo doctor`"}
 
 
 def new_waiter() -> str:
@@ -128,6 +130,14 @@ def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> O
             raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds")
         yield Sleep(min(backoff, remaining))
         backoff = min(backoff * 1.5, _MAX_BACKOFF_SECONDS)
+
+
+def unwrap_result(job: JobInfo) -> Any:
+    """Return the parsed result of a job that has ended, or raise `JobFailed`."""
+    if job.status == "completed":
+        return json.loads(job.result) if job.result else job.result_ref or None  # orjson would round large integers
+    reason = job.reason or job.result_ref or _DEFAULT_REASONS.get(job.status, "no reason was given")
+    raise JobFailed(job.job_id, job.status, reason, job.errors[-1] if job.errors else None)
 
 
 def _round_robin(tried_at: dict[str, float], kinds: Sequence[str]) -> Iterator[str]:

@@ -48,6 +48,7 @@ KEYS = (
     Key("job", "hash", ("job_id",), "a job, without its payload"),
     Key("jobs_of", "zset", ("lane_id",), "a lane's job IDs, scored by creation event number"),
     Key("payload", "string", ("job_id",), "a job's payload, verbatim"),
+    Key("result", "string", ("job_id",), "a completed job's result, as JSON"),
     Key("errors", "list", ("job_id",), "a job's latest failed attempts, oldest first: `<attempt> <time> <JSON>`"),
     Key("queues", "zset", (), "`<project>:<kind>` of every queue that has jobs in any state, in lexical order"),
     Key("ready", "zset", _QUEUE, "claimable job IDs and group markers (`@<group>`), by priority and then arrival"),

@@ -12,7 +12,7 @@ Start it with ``shampoo work MODULE:worker --as CLIENT`` or ``worker.run(shampoo
 
 from shampoo_queue.worker.hooks import JobResult
 from shampoo_queue.worker.invoke import current_job
-from shampoo_queue.worker.job import Defer, Fail, Job, Lost, Release
+from shampoo_queue.worker.job import Defer, Fail, Job, Lost, Release, Result
 from shampoo_queue.worker.shutdown import WorkerFailed
 from shampoo_queue.worker.telemetry import RunningJob, Stats
 from shampoo_queue.worker.worker import Worker
@@ -24,6 +24,7 @@ __all__ = [
     "JobResult",
     "Lost",
     "Release",
+    "Result",
     "RunningJob",
     "Stats",
     "Worker",

@@ -43,7 +43,7 @@ from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.results import DRAINED, HandlerResult, ResultSender, require_claims
 from shampoo_queue.worker.shutdown import Phase, Shutdown, WorkerFailed
 from shampoo_queue.worker.slots import KindState, Slots
-from shampoo_queue.worker.stuck import StuckMonitor
+from shampoo_queue.worker.stuck import StuckMonitor, format_stack
 from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log_start, start_span
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -158,8 +158,9 @@ class Dispatcher:
     def _on_timeout(self, lease: Lease) -> None:
         if self._leases.settle(lease):
             reason = f"time limit of {lease.handler.time_limit:g} s exceeded"
+            result = HandlerResult.failure("retry", "TimeLimitExceeded", reason, format_stack(lease))
             self._interrupt(lease, reason)
-            self._inbox.put(partial(self._results.add, lease, HandlerResult("retry", reason=reason)))
+            self._inbox.put(partial(self._results.add, lease, result))
 
     def _on_wakeup(self, kinds: Kinds, claim: JobClaimResult | None, sent_at: float) -> None:
         if claim is None:
@@ -380,7 +381,7 @@ class Dispatcher:
             if claim.attempts > kind.handler.attempts:
                 self._create_job(lease, kind)
                 reason = f"no attempts left: the handler allows {kind.handler.attempts}, and the last did not finish"
-                self._results.add(lease, HandlerResult("fail", reason=reason))
+                self._results.add(lease, HandlerResult.failure("fail", "NoAttemptsLeft", reason))
             elif self._can_start(lease, kind):
                 self._create_job(lease, kind)
                 self._slots.acquire(lease, kind)

@@ -18,6 +18,13 @@ def _check_delay(name: str, seconds: float) -> float:
     return seconds
 
 
+@dataclass(frozen=True, slots=True)
+class Result:
+    """Return from a handler to store text that is already JSON as the job's result."""
+
+    json_text: str
+
+
 class Decision(Exception):
     """An exception with which a handler chooses its job's outcome. Subclasses set the attributes that they use."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import json
 import logging
 import traceback
 from collections import deque
@@ -16,19 +17,21 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import AttemptError, JobClaimResult, JobCompleteResult, JobReleaseResult, limit
 from shampoo_queue.contract.errors import (
     Internal,
+    InvalidArgument,
     JobAlreadyTerminal,
     JobNotClaimed,
     JobNotFound,
     LeaseExpired,
     NotDurable,
+    QuotaExceeded,
     ToolError,
     Unauthenticated,
     Unavailable,
 )
-from shampoo_queue.operations.jobs import JobOutcome
+from shampoo_queue.operations.jobs import JobOutcome, check_result
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner
-from shampoo_queue.worker.job import Decision
+from shampoo_queue.worker.job import Decision, Result
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.retries import release_or_fail, retry_or_fail
@@ -48,11 +51,12 @@ PendingResult = tuple[Lease, JobOutcome]
 class HandlerResult(NamedTuple):
     """How a handler call ended, before the retry policy is applied.
 
-    ``error`` is kept for logging. A child process sends ``traceback_text`` instead.
+    ``error`` is kept for logging. A child process sends only ``traceback_text``.
     """
 
     action: Literal["complete", "retry", "fail", "release", "defer"]
     result_ref: str | None = None
+    result: str | None = None
     reason: str = ""
     delay_seconds: float = 0.0
     error: BaseException | None = None
@@ -64,20 +68,26 @@ class HandlerResult(NamedTuple):
 
     @classmethod
     def from_value(cls, value: object) -> HandlerResult:
-        """Convert a return value. One that cannot be stored as a ``result_ref`` fails the job."""
+        """Convert a return value. One that cannot be stored fails the job: a retry would repeat its side effects."""
         if value is None:
             return _COMPLETE
-        if not isinstance(value, str):
-            if inspect.iscoroutine(value):
-                value.close()
-            return cls("fail", reason=f"the handler returned {type(value).__name__}; expected str or None")
+        if inspect.iscoroutine(value):
+            value.close()
         try:
-            size = len(value.encode())
-        except UnicodeEncodeError:
-            return cls("fail", reason="the handler returned a string with a lone surrogate")
-        if size > (max_size := limit("result_ref")):
-            return cls("fail", reason=f"the handler returned {size:,} UTF-8 bytes; the limit is {max_size:,}")
-        return cls("complete", result_ref=value)
+            if not isinstance(value, str):
+                text = value.json_text if isinstance(value, Result) else _encode_json(value)
+                return cls("complete", result=check_result(text))
+            if (size := len(value.encode())) <= limit("result_ref"):
+                return cls("complete", result_ref=value)
+            problem = f"a str is a result_ref of up to {limit('result_ref'):,} bytes, not {size:,}; wrap it in a dict"
+        except Exception as error:
+            problem = _safe_str(error).removeprefix(f"{InvalidArgument.base_message}: ")
+        return cls.failure("fail", "InvalidResult", f"cannot store the handler's return value: {problem}")
+
+    @classmethod
+    def failure(cls, action: Literal["retry", "fail"], error_type: str, reason: str, stack: str = "") -> HandlerResult:
+        """Describe a failure that is not an exception in the handler."""
+        return cls(action, reason=reason, attempt_error=AttemptError(error_type, reason, stack))
 
     @classmethod
     def from_error(cls, error: BaseException) -> HandlerResult:
@@ -90,25 +100,23 @@ class HandlerResult(NamedTuple):
                 group=error.group,
                 group_limit=error.group_limit,
                 group_delay=error.group_delay,
-                attempt_error=error.error,
+                attempt_error=error.error or (None if error.action == "defer" else _describe(error)),
             )
-        name = "an exception"
-        with suppress(BaseException):  # a metaclass can override __name__
-            name = str(type(error).__name__)
-        message = _safe_str(error)
-        return cls("retry", reason=_safe_str(f"{name}: {message}" if message else name), error=error)
+        cause = _describe(error)
+        reason = _safe_str(f"{cause.type}: {cause.message}" if cause.message else cause.type)
+        return cls("retry", reason=reason, error=error, traceback_text=cause.detail, attempt_error=cause)
 
     def to_picklable(self) -> HandlerResult:
-        """Return a copy with the exception replaced by its formatted traceback."""
-        return self._replace(error=None, traceback_text=_format_traceback(self.error))
+        """Return a copy without the exception."""
+        return self._replace(error=None)
 
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
         """Return the outcome to record for the job."""
         match self.action:
             case "complete":
-                return JobOutcome(claim, "completed", self.result_ref)
+                return JobOutcome(claim, "completed", self.result_ref, result=self.result)
             case "retry":
-                return retry_or_fail(claim, self.reason, handler.attempts, handler.backoff)
+                outcome = retry_or_fail(claim, self.reason, handler.attempts, handler.backoff)
             case "release":
                 outcome = release_or_fail(claim, self.reason, handler.attempts, self.delay_seconds)
             case "defer":
@@ -121,30 +129,34 @@ class HandlerResult(NamedTuple):
 
 
 _COMPLETE = HandlerResult("complete")
+# Not orjson, which turns NaN into null and rejects large integers.
+_encode_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
 class HandlerTraceback(Exception):
     """Carries an already formatted traceback through ``exc_info``."""
 
 
-def _safe_str(value: object) -> str:
-    """Return ``str(value)``, truncated to the limit for reasons. Never raises."""
+def _safe_str(value: object, max_length: int = limit("reason")) -> str:
+    """Return ``str(value)``, truncated. Never raises."""
     try:
-        return str(value)[: limit("reason")]
+        return str(value)[:max_length]
     except BaseException as error:
         return f"(str() raised {type(error).__name__})"
 
 
-def _format_traceback(error: BaseException | None) -> str:
-    try:
-        return "" if error is None else "".join(traceback.format_exception(error)).rstrip()
-    except BaseException:  # formatting runs the exception's own code
-        return ""
+def _describe(error: BaseException) -> AttemptError:
+    """Return an exception's type, message and traceback, including its causes but no local variables."""
+    name, text = "an exception", ""
+    with suppress(BaseException):  # both can run the exception's own code
+        name = str(type(error).__name__)
+        text = "".join(traceback.format_exception(error)).rstrip()
+    return AttemptError(name, _safe_str(error, limit("error_message")), text)
 
 
 def _log_failure(claim: JobClaimResult, result: HandlerResult, level: int) -> None:
     """Log a failure with its exception, or with a sanitized traceback if that is remote, huge or not encodable."""
-    text = result.traceback_text or _format_traceback(result.error)
+    text = result.traceback_text
     sanitized = text.encode(errors="backslashreplace").decode()[:MAX_TRACEBACK_CHARS]
     error = result.error if sanitized == text else None
     if error is None and sanitized:
@@ -196,7 +208,9 @@ class ResultSender:
             if not lease.started or min(lease.handler.attempts, lease.claim.meta.max_attempts) > 1:
                 self.defer(lease, DRAINED)
                 return
-            result = HandlerResult("fail", reason="interrupted by a worker shutdown during its only attempt")
+            result = HandlerResult.failure(
+                "fail", "Shutdown", "interrupted by a worker shutdown during its only attempt"
+            )
         outcome = result.to_outcome(lease.claim, lease.handler)
         if outcome.outcome == "failed" or result.action == "retry" or result.attempt_error:
             _log_failure(lease.claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
@@ -276,6 +290,8 @@ class ResultSender:
                 lease.outcome_unknown |= error.outcome_unknown
                 self.retry_at = now() + self._outage.record_failure(error)
                 self._pending.append((lease, outcome))
+            case QuotaExceeded():
+                self.add(lease, HandlerResult.failure("fail", "QuotaExceeded", error.message))
             case JobNotClaimed() | LeaseExpired() if lease.outcome_unknown and returned_to_queue:
                 self._report_done(lease, outcome)  # the call whose reply was lost has released it
             case _:

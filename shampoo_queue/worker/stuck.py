@@ -54,7 +54,7 @@ class StuckMonitor:
 
     def abandon(self, lease: Lease) -> None:
         """Stop waiting for an interrupted handler, and log where it is."""
-        job_id, stack = lease.claim.job_id, _format_stack(lease)
+        job_id, stack = lease.claim.job_id, format_stack(lease)
         log.error("abandoning the handler of job %s, which did not stop (%s)\n%s", job_id, lease.stop_reason, stack)
         self._slots.release(lease)
         self.abandoned.add(lease)
@@ -80,10 +80,11 @@ class StuckMonitor:
                 if newest.elapsed_seconds >= STALLED_SECONDS:
                     self._warned_at = now()
                     message = "all slots of kind %r have been busy for %.0f s; set time_limit if it can hang\n%s"
-                    log.warning(message, name, newest.elapsed_seconds, _format_stack(newest))
+                    log.warning(message, name, newest.elapsed_seconds, format_stack(newest))
 
 
-def _format_stack(lease: Lease) -> str:
+def format_stack(lease: Lease) -> str:
+    """Return where a handler currently is, or an empty string if it runs in another process."""
     task = lease.task
     awaited: Any = task and task.get_coro()
     frames = []

@@ -83,6 +83,7 @@ REPAIRABLE = {
         "HSET counts:p completed:x 1 grouped:fetch 9 markers:fetch 0",
         "HDEL profile offset",
     ],
+    "orphan_result": ["SET result:x y"],
     "orphan_errors": ["RPUSH errors:x y"],
     "orphan_payload": ["SET payload:x y"],
     "wrong_type": ["SET timers x", "SET counts:p x", "SET carried x", "HSET maintenance x y"],

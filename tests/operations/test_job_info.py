@@ -37,6 +37,7 @@ def test_job_info_follows_the_lifecycle(queue: Queue, clock: Clock) -> None:
         "status": "delayed",
         "attempts": 0,
         "max_attempts": 5,
+        "result": "",
         "result_ref": "",
         "reason": "",
         "created_at": format_timestamp(start),

@@ -415,9 +415,11 @@ def _check_payloads(keys: ProfileKeys) -> Iterator[str]:
     for job_id, job in keys["job"].items():
         payload = keys["payload"].get(job_id)
         errors = "".join(keys["errors"].get(job_id, ()))
-        if payload is None or job.get("bytes") != str(len((payload + errors).encode())):
+        if payload is None or job.get("bytes") != str(
+            len((payload + errors + keys["result"].get(job_id, "")).encode())
+        ):
             yield f"job {job_id} records {job.get('bytes')} bytes, its payload is {payload!r:.50}"
-    for family in ("payload", "errors"):
+    for family in ("payload", "errors", "result"):
         for job_id in keys[family].keys() - keys["job"].keys():
             yield f"{family} {job_id} has no job"
 

@@ -76,16 +76,21 @@ def test_release_on_the_last_attempt_fails_the_job(harness: Harness) -> None:
 @pytest.mark.parametrize(
     "value, reason",
     [
-        (2, "the handler returned int; expected str or None"),
-        ("é" * 1025, "the handler returned 2,050 UTF-8 bytes; the limit is 2,048"),
-        ("\udcff", "the handler returned a string with a lone surrogate"),
+        ({2}, "Object of type set is not JSON serializable"),
+        ([float("nan")], "Out of range float values"),
+        (["é" * 2**19], "result has 1,048,580 bytes; the limit is 1,048,576"),
+        ("é" * 1025, "up to 2,048 bytes, not 2,050"),
+        ("\udcff", "surrogates not allowed"),
     ],
-    ids=["int", "too long", "surrogate"],
+    ids=["set", "nan", "too large", "too long", "surrogate"],
 )
 def test_invalid_return_value_fails_the_job(harness: Harness, value: Any, reason: str) -> None:
-    job_id = harness.create("return", value)
-    assert harness.burst(make_worker()).failed == 1
-    assert harness.job(job_id).reason == reason
+    job_id, worker = harness.create(), Worker()
+    worker.handles("k")(lambda _job: value)
+    assert harness.burst(worker).failed == 1
+    job = harness.job(job_id)
+    assert reason in job.reason
+    assert [error.type for error in job.errors] == ["InvalidResult"]
 
 
 def test_subclass_of_fail_may_skip_its_constructor(harness: Harness) -> None:

@@ -89,7 +89,8 @@ class _Supervisor:
             return self._run_in_child(lease)
         except Exception as error:
             if self._child and isinstance(error, EOFError | OSError):
-                return HandlerResult("retry", reason=f"the handler's process {_describe_exit(self.reap())}")
+                reason = f"the handler's process {_describe_exit(self.reap())}"
+                return HandlerResult.failure("retry", "ProcessDied", reason)
             log.exception("could not start a process for kind %r", self._handler.kind)
             return HandlerResult.from_error(error)
         finally:

@@ -1,0 +1,55 @@
+"""The result stored with a job. The `queue` fixture audits the byte counts after each test."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from shampoo_queue import Client, JobOutcome, admin
+from shampoo_queue.admin.export import export_pages
+from shampoo_queue.operations.retention import Retention
+from tests.contract.helpers import rejected
+from tests.support.queue import Queue
+
+LARGEST = f'"{"é" * (2**19 - 1)}"'
+
+
+@pytest.fixture
+def client(queue: Queue) -> Client:
+    return queue.principal("c", "p", conductor=True)
+
+
+@pytest.fixture
+def job_id(client: Client) -> str:
+    return client.job_create(kind="k", project="p", payload="x").job_id
+
+
+def test_repeated_completion_keeps_the_first_result(client: Client, job_id: str) -> None:
+    claim, value = client.job_claim(), {"n": 10**30 + 1, "text": "\x00😀\n"}
+    client.complete(claim, result=json.dumps(value, ensure_ascii=False), result_ref="r")
+    assert client.complete(claim, result="2").idempotent
+    assert (client.result(job_id), client.job(job_id).result_ref) == (value, "r")
+
+
+@pytest.mark.parametrize("result", ["", "NaN", '"\ud800"', {}, LARGEST + " "], ids=range(5))
+def test_invalid_result_is_rejected(queue: Queue, client: Client, job_id: str, result: Any) -> None:
+    rejected(queue, "invalid_argument", client.complete, client.job_claim(), result=result)
+
+
+def test_large_results_are_written_and_exported_one_at_a_time(queue: Queue, client: Client) -> None:
+    client.create_many([{"kind": "k", "project": "p"}] * 2)
+    replies = client.finish_many(JobOutcome(claim, "completed", result=LARGEST) for claim in client.claim_many(2))
+    assert len({reply.request_id for reply in replies}) == 2
+    assert [line["result"] for line in next(export_pages(queue.shampoo, "jobs:0")).lines] == [LARGEST]
+    assert admin.doctor(queue.shampoo) == []
+
+
+def test_result_is_pruned_with_its_job(queue: Queue, client: Client, job_id: str) -> None:
+    client.complete(client.job_claim(), result="1")
+    shampoo = queue.shampoo
+    shampoo.ops.change_setting("keep_jobs", 0)
+    retention = Retention(shampoo.operator, shampoo.profile)
+    shampoo.execute(retention.prune_jobs(shampoo.execute(retention.jobs_to_prune())))
+    assert not queue.command("EXISTS", queue.key("result", job_id))
