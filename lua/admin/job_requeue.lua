@@ -2,7 +2,7 @@
 -- Flags:     none
 -- Arguments: job ID; a fence that must still be the job's ('0' if it was never claimed), or ''
 -- Reply:     effect
--- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_REQUEUEABLE
+-- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_REQUEUEABLE, UNIQUE_KEY_IN_USE
 -- Cost:      O(log N)
 -- Retry:     returns the first result
 local Idempotency = require('lib.idempotency')
@@ -10,11 +10,7 @@ local Index = require('engine.index')
 local Records = require('engine.records')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
-
-local function is_exhausted(ctx, job)
-  return not Records.is_finished(job) and not Records.has_live_lease(ctx, job)
-    and not Index.has_attempts_left(job.attempts, job.max_attempts)
-end
+local Unique = require('engine.unique')
 
 return Script.operator(Index.buffered(function(ctx, job_id, fence)
   if not ctx.conductor then return nil, 'DENIED' end
@@ -22,7 +18,10 @@ return Script.operator(Index.buffered(function(ctx, job_id, fence)
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
   if fence ~= '' and fence ~= (job.fence or '0') then return nil, 'LEASE_EXPIRED' end
-  if job.state ~= 'failed' and not is_exhausted(ctx, job) then return nil, 'JOB_NOT_REQUEUEABLE' end
+  if job.state ~= 'failed' and not Records.is_exhausted(ctx, job) then return nil, 'JOB_NOT_REQUEUEABLE' end
+  if job.unique_key and Unique.holder(ctx, job.project, job.kind, job.unique_key) then
+    return nil, 'UNIQUE_KEY_IN_USE'
+  end
 
   Transitions.requeue(ctx, job)
   Idempotency.store(ctx, '')

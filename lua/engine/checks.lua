@@ -9,6 +9,7 @@ local History = require('lib.history')
 local Index = require('engine.index')
 local Limits = require('limits')
 local Queues = require('engine.queues')
+local Records = require('engine.records')
 local call, expect, report, HASH, ZSET = redis.call, Findings.expect, Findings.report, Findings.HASH, Findings.ZSET
 local REPAIR_TTL_MS = '600000'
 local Checks = {}
@@ -139,6 +140,15 @@ function Checks.entry(ctx, family, id, name, index_type, member)
   local _, problem = list_entries(ctx, family, id, function(_, entry_key) implied = implied or entry_key == key end)
   if problem then implied = not (name:find('^group_') and call('ZSCORE', ctx.prefix .. 'damaged', id)) end
   if not implied then expect(ctx, Findings[index_type:upper()], key, member, false) end
+end
+
+-- A unique key belongs to an unfinished job. An exhausted one keeps its entry until its last lease is promoted.
+function Checks.unique(ctx, project, kind, unique_key)
+  local key = Queues.key(ctx, 'unique', Queues.get(ctx, project, kind))
+  local job = read_hash(ctx.prefix .. 'job:' .. (call('HGET', key, unique_key) or ''))
+  local valid = job.project == project and job.kind == kind and job.unique_key == unique_key
+    and not Records.is_finished(job) and (job.lease_until or not Records.is_exhausted(ctx, job))
+  if not valid then expect(ctx, HASH, key, unique_key, false) end
 end
 
 -- `family` is 'payload', 'errors' or 'result'.

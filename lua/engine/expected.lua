@@ -11,6 +11,7 @@ local Lanes = require('lib.lanes')
 local Queues = require('engine.queues')
 local Results = require('engine.results')
 local Records = require('engine.records')
+local Unique = require('engine.unique')
 local call, HASH, SET, ZSET = redis.call, Findings.HASH, Findings.SET, Findings.ZSET
 local MAX_EVENTS_FOLLOWED = 100
 local REQUIRED_FIELDS = { 'state', 'project', 'kind', 'last_event', 'bytes', 'created_at' }
@@ -70,6 +71,11 @@ local function add_waiting(ctx, job, add, queue)
 end
 
 local function add_unfinished(ctx, job, add, queue)
+  if job.unique_key and not Records.is_exhausted(ctx, job) then
+    -- A newer job keeps a key that it took while this one was in quarantine.
+    local holder = Unique.holder(ctx, job.project, job.kind, job.unique_key) or job.id
+    add(HASH, Queues.key(ctx, 'unique', queue), job.unique_key, holder)
+  end
   local claimed = job.state == 'claimed'
   local leases = Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue)
   local lease_until = claimed and lease_end(ctx, job, leases)
@@ -83,7 +89,7 @@ local function add_unfinished(ctx, job, add, queue)
   end
   local since = tonumber(job.ready_at or job.changed_at or job.created_at)
   if claimed then add(HASH, job.key, 'ready_at', since) end
-  if not Index.has_attempts_left(job.attempts, job.max_attempts) then
+  if not Records.has_attempts_left(job.attempts, job.max_attempts) then
     add(ZSET, Queues.key(ctx, 'exhausted', queue), job.id, since)
   elseif job.due_at and not claimed then
     add(ZSET, Queues.key(ctx, 'delayed', queue), job.id, tonumber(job.due_at))
@@ -99,7 +105,7 @@ function Expected.job(ctx, job, add)
   if problem then return problem end
   local queue = Queues.get(ctx, job.project, job.kind)
   add(ZSET, ctx.prefix .. 'queues', queue.name, 0)
-  if job.priority or job.max_attempts or job.group then add(HASH, job.key, 'extended', '1') end
+  if job.priority or job.max_attempts or job.group or job.unique_key then add(HASH, job.key, 'extended', '1') end
   if job.max_attempts and not job.fence then add(HASH, job.key, 'attempts', '0') end
   if job.lane_id then add_to_listing(ctx, job, add, 'jobs_of:' .. job.lane_id) end
   if job.state ~= 'queued' and job.due_at then add(HASH, job.key, 'due_at', false) end

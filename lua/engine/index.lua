@@ -13,21 +13,16 @@ local Controls = require('engine.controls')
 local Counters = require('engine.counters')
 local Groups = require('engine.groups')
 local Hooks = require('engine.hooks')
-local Limits = require('limits')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
 local Waiters = require('engine.waiters')
-local int, NUMBER = Codec.int, Codec.NUMBER
+local int = Codec.int
 local call, pcall, unpack = redis.call, pcall, unpack
 local Index = {}
 
-function Index.has_attempts_left(attempts, max_attempts)
-  return (attempts and NUMBER[attempts] or 0) < (max_attempts and NUMBER[max_attempts] or Limits.attempts)
-end
-
 -- Returns the name of the index for a job's lease.
 function Index.for_lease(attempts, max_attempts)
-  return Index.has_attempts_left(attempts, max_attempts) and 'leases' or 'last_leases'
+  return Records.has_attempts_left(attempts, max_attempts) and 'leases' or 'last_leases'
 end
 
 function Index.set_next_due(ctx, at)
@@ -52,7 +47,7 @@ end
 -- Indexes an unfinished job that has no live lease. It is not claimable before `due_at`, if that is given.
 -- It goes to the back of its priority, unless it has a group and a `score`.
 function Index.add(ctx, queue, job, due_at, score)
-  if not Index.has_attempts_left(job.attempts, job.max_attempts) then
+  if not Records.has_attempts_left(job.attempts, job.max_attempts) then
     call('ZADD', Queues.key(ctx, 'exhausted', queue), job.lease_until or ctx.now_text, job.id)
     if job.extended then Hooks.job_ended(ctx, job, 'exhausted') end
   elseif due_at and due_at > ctx.now then

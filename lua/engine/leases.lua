@@ -69,7 +69,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   if state == 'completed' or state == 'failed' then return nil end
   local valid = (state == 'queued' or expired) and prev and type(payload) == 'string'
   if not valid or attempts and not (is_count(attempts) and is_count(fence)
-    and Index.has_attempts_left(attempts, max_attempts)) then
+    and Records.has_attempts_left(attempts, max_attempts)) then
     call('ZREM', Queues.key(ctx, 'expired', queue), job_id)
     batch.quarantined = batch.quarantined and batch.quarantined .. ' ' .. job_id or job_id
     return Index.quarantine(ctx, job_id)

@@ -2,15 +2,16 @@
 --
 -- `extended` marks a job that has any of the optional fields, so that plain jobs do not pay for reading them.
 local Auth = require('lib.auth')
+local Limits = require('limits')
 local NUMBER = require('lib.codec').NUMBER
 local tonumber, try_call, unpack = tonumber, redis.pcall, unpack
 local Records = {}
 
 local function read_optional_fields(job)
-  local priority, max_attempts, group, group_limit =
-    unpack(redis.call('HMGET', job.key, 'priority', 'max_attempts', 'group', 'group_limit'))
+  local priority, max_attempts, group, group_limit, unique_key =
+    unpack(redis.call('HMGET', job.key, 'priority', 'max_attempts', 'group', 'group_limit', 'unique_key'))
   job.extended, job.priority, job.max_attempts = true, NUMBER[priority], max_attempts
-  job.group, job.group_limit = group, NUMBER[group_limit]
+  job.group, job.group_limit, job.unique_key = group, NUMBER[group_limit], unique_key
 end
 
 -- Returns the fields that a state change needs; unset ones are falsy. Returns nil for a missing or unreadable job.
@@ -41,6 +42,15 @@ function Records.has_live_lease(ctx, job)
 end
 
 function Records.is_finished(job) return job.state == 'completed' or job.state == 'failed' end
+
+function Records.has_attempts_left(attempts, max_attempts)
+  return (attempts and NUMBER[attempts] or 0) < (max_attempts and NUMBER[max_attempts] or Limits.attempts)
+end
+
+function Records.is_exhausted(ctx, job)
+  return not Records.is_finished(job) and not Records.has_live_lease(ctx, job)
+    and not Records.has_attempts_left(job.attempts, job.max_attempts)
+end
 
 -- Returns an error unless the caller holds the job's live lease under this fence.
 function Records.check_lease(ctx, job, fence)

@@ -10,6 +10,7 @@ local Options = require('engine.options')
 local Queues = require('engine.queues')
 local Results = require('engine.results')
 local Timers = require('engine.timers')
+local Unique = require('engine.unique')
 local call, int, TEXT, NONE = redis.call, Codec.int, Codec.TEXT, Options.NONE
 local FINISH_EVENTS = { completed = 'job.completed', failed = 'job.failed' }
 local Transitions = {}
@@ -39,6 +40,10 @@ local function index_with_options(ctx, queue, job, event, options)
   if job.priority ~= 0 then set_optional(job, 'priority', int(job.priority)) end
   if options.max_attempts then set_optional(job, 'attempts', '0', 'max_attempts', int(options.max_attempts)) end
   if options.group then set_group(job, options) end
+  if options.unique_key then
+    set_optional(job, 'unique_key', options.unique_key)
+    Unique.take(ctx, queue, job.id, options.unique_key)
+  end
   Index.add(ctx, queue, job, options.due_at)
   if options.lane_id then
     call('HSET', job.key, 'lane_id', options.lane_id)
@@ -112,8 +117,9 @@ end
 -- Queues a failed or exhausted job again, with all its attempts.
 function Transitions.requeue(ctx, job)
   return_to_queue(ctx, job, 'job.requeued', '0', NONE)
-  if job.state ~= 'failed' then return end
   local queue = Queues.get(ctx, job.project, job.kind)
+  if job.unique_key then Unique.take(ctx, queue, job.id, job.unique_key) end
+  if job.state ~= 'failed' then return end
   call('HDEL', job.key, 'result_ref', 'reason')
   call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
   Counters.finished(queue, -1, job.bytes, 'failed')

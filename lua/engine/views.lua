@@ -1,12 +1,12 @@
 -- Jobs as queries show them. A view is the same before and after engine.timers promotes the job.
 local Auth = require('lib.auth')
-local Index = require('engine.index')
 local Limits = require('limits')
 local Records = require('engine.records')
 -- A row has the job's ID, its status and these fields, in the order of JobRecord in contract/results.py.
 local FIELDS = {
   'kind', 'project', 'lane_id', 'state', 'owner', 'holder', 'attempts', 'max_attempts', 'priority', 'group',
   'group_limit', 'fence', 'lease_until', 'due_at', 'created_at', 'changed_at', 'result_ref', 'reason', 'last_event',
+  'unique_key',
 }
 local Views = {}
 
@@ -18,7 +18,7 @@ local function derive_status(ctx, job)
   if Records.has_live_lease(ctx, job) then return 'claimed' end
   if ctx.has_damaged == nil then ctx.has_damaged = redis.call('EXISTS', ctx.prefix .. 'damaged') == 1 end
   if ctx.has_damaged and redis.call('ZSCORE', ctx.prefix .. 'damaged', job.id) then return 'damaged' end
-  if not Index.has_attempts_left(job.attempts, job.max_attempts) then return 'exhausted' end
+  if not Records.has_attempts_left(job.attempts, job.max_attempts) then return 'exhausted' end
   if job.state == 'claimed' then return 'expired' end
   return (tonumber(job.due_at) or 0) > ctx.now and 'delayed' or 'queued'
 end

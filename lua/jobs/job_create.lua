@@ -1,7 +1,8 @@
 -- Creates jobs. The tool job_create is a batch of one.
 -- Flags:     none
 -- Arguments: per job: job ID, project, kind, payload, options (see engine.options)
--- Reply:     effect; per job, separated by commas, its ID or '!' and its error. A single job's error is the call's.
+-- Reply:     effect; per job, separated by commas: its ID, '=' and the ID of the job that has its unique key, or '!'
+--            and its error. A single job's error is the call's.
 -- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, QUOTA_EXCEEDED
 -- Cost:      O(log N) per job, for at most Limits.batch_jobs jobs and Limits.batch_bytes of payloads
 -- Retry:     returns the first result. The client chooses the IDs, so even a very late copy creates nothing twice.
@@ -13,6 +14,7 @@ local Limits = require('limits')
 local Options = require('engine.options')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
+local Unique = require('engine.unique')
 local call, unpack = redis.call, unpack
 local ARGUMENTS_PER_JOB, PAYLOAD_OFFSET = 5, 3
 
@@ -24,7 +26,7 @@ local function is_within_limits(args, first)
 end
 
 -- Returns the job's project, or nil and an error.
-local function authorize(ctx, project, lane_id, bytes)
+local function authorize(ctx, project, lane_id)
   if not ctx.conductor then return nil, 'DENIED' end
   if lane_id then
     local lane_project = call('HGET', ctx.prefix .. 'lane:' .. lane_id, 'project')
@@ -33,9 +35,10 @@ local function authorize(ctx, project, lane_id, bytes)
     project = lane_project
   end
   if not Auth.granted(ctx, project) then return nil, 'DENIED' end
-  local problem = ctx.controls and Controls.charge_quota(ctx, project, bytes)
-  return not problem and project, problem
+  return project
 end
+
+local function exists(ctx, job_id) return call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1 end
 
 -- Returns the effect and the job's ID, or nil and an error.
 local function create(ctx, job_id, project, kind, payload, encoded_options)
@@ -43,10 +46,14 @@ local function create(ctx, job_id, project, kind, payload, encoded_options)
   if encoded_options ~= '' then options, problem = Options.decode(ctx, encoded_options) end
   if problem then return nil, problem end
   if kind == '' or project == '*' then return nil, 'INVALID_ARGUMENT job' end
-  project, problem = authorize(ctx, project, options and options.lane_id, #payload)
-  if project and Transitions.create(ctx, job_id, project, kind, payload, options) then return 'written', job_id end
+  project, problem = authorize(ctx, project, options and options.lane_id)
+  local holder = options and options.unique_key and project and Unique.holder(ctx, project, kind, options.unique_key)
+  -- 'written' stores the result for a retry, and a durability check of that write also covers the holder's creation.
+  if holder and not exists(ctx, job_id) then return 'written', '=' .. holder end
+  problem = problem or ctx.controls and Controls.charge_quota(ctx, project, #payload)
+  if not problem and Transitions.create(ctx, job_id, project, kind, payload, options) then return 'written', job_id end
   -- A late retry must not report an error for a job that the first attempt created.
-  if project or call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1 then return 'replayed', job_id end
+  if not problem or exists(ctx, job_id) then return 'replayed', job_id end
   return nil, problem
 end
 

@@ -21,7 +21,7 @@ _MEMBER_FAMILIES = {
     "newest": "quorum",
     "limits": "kind",
 }
-_INDEXES = (*_MEMBER_FAMILIES, "queues", "kinds", "rotation", "running", "group_blocked", "drained")
+_INDEXES = (*_MEMBER_FAMILIES, "queues", "kinds", "rotation", "running", "group_blocked", "drained", "unique")
 
 
 def scan_keys(scanner: Scanner) -> bool:
@@ -85,12 +85,14 @@ def _entry_check(index: str, member: str) -> IndexCheck:
 
 
 def _queue_request(family: str, parts: list[str], member: str) -> tuple[str, ...]:
-    """Return the check for an entry that refers to a queue or a group instead of a record."""
+    """Return the check for an entry that refers to a queue, a group or a unique key instead of a record."""
     match family, parts:
         case "ready", [project, kind] if member.startswith("@"):
             return ("group", project, kind, member[1:])
         case "group_blocked", [project, group]:
             return ("group", project, member, group)
+        case "unique", [project, kind]:
+            return ("unique", project, kind, member)
         case "kinds", [project]:
             return ("queue", project, member)
         case "rotation" | "running", [kind]:

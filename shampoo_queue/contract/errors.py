@@ -224,6 +224,10 @@ class JobNotRequeueable(OperatorError, code="job_not_requeueable", message="job 
     """Only an exhausted or a failed job can be requeued."""
 
 
+class UniqueKeyInUse(OperatorError, code="unique_key_in_use", message="another unfinished job has the same unique key"):
+    """A job cannot be requeued until the job that now has its unique key has ended."""
+
+
 class LimitReached(OperatorError, code="limit_reached", message="limit reached"):
     """A fixed limit was reached, such as 1,000 grants per principal or participants per quorum."""
 

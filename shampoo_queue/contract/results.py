@@ -28,6 +28,7 @@ class Meta(NamedTuple):
         project: The claimed job's project.
         group: The claimed job's concurrency group, if it has one.
         group_limit: The job's limit for that group.
+        duplicate: Nothing was created, because the returned job already has the `unique_key`.
     """
 
     request_id: str | None = None
@@ -41,6 +42,7 @@ class Meta(NamedTuple):
     project: str = ""
     group: str | None = None
     group_limit: int | None = None
+    duplicate: bool = False
 
 
 class ToolResult(dict[str, Any]):
@@ -238,6 +240,7 @@ class JobRecord(TypedDict):
     result_ref: str
     reason: str
     event: int
+    unique_key: str
 
 
 class EventEntry(_Model):

@@ -329,6 +329,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
                     "priority": 0,
                     "group": "",
                     "group_limit": 0,
+                    "unique_key": "",
                     "fence": 1_800_000_000_000,
                     "lease_until": _TIMESTAMP,
                     "due_at": "",

@@ -199,7 +199,7 @@ def _create(requests: Iterable[_Request], results: list[Any]) -> Operation[list[
     replies = yield Stream(prepare_calls())
     for request, reply in zip(sent, replies, strict=True):
         yield from request.receive(reply)
-        request.decode_items(_decode_job, results, partial(_create, sent, results))
+        request.decode_items(jobs.decode_created, results, partial(_create, sent, results))
     return list(results)
 
 
@@ -252,10 +252,6 @@ def _encode_job(job: Any) -> ScriptArgs:
         return jobs.CREATE.encode(jobs.CREATE.validate(job))
     options = encode_job_options({name: job.pop(name) for name in JOB_OPTIONS.intersection(job)})
     return jobs.CREATE.encode(jobs.CREATE.validate(job) | {"options": options})
-
-
-def _decode_job(_encoded: ScriptArgs, job_id: str, meta: Meta) -> JobCreateResult:
-    return JobCreateResult(meta=meta, job_id=job_id, state="queued")
 
 
 def _item_size(item: _Item) -> int:

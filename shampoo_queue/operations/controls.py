@@ -53,6 +53,7 @@ class Controls:
         Raises:
             JobNotFound: The job does not exist.
             JobNotRequeueable: The job is neither exhausted nor failed.
+            UniqueKeyInUse: Another unfinished job now has its unique key.
             LeaseExpired: The job was claimed again after ``fence``.
         """
         yield from self._operator.run_script("job_requeue", encode_id(job_id), check_fence(fence))

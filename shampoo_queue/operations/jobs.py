@@ -143,6 +143,13 @@ def encode_outcome(item: Any) -> ScriptArgs:
     return _pack_outcome(item.claim.job_id, item.outcome, str(fence), item.result_ref or "", options)
 
 
+def decode_created(_encoded: ScriptArgs, status: str, meta: Meta) -> JobCreateResult:
+    """Return the result of an accepted job. `status` is its ID, after `=` if the job already existed."""
+    if status[0] == "=":
+        return JobCreateResult(meta=meta._replace(duplicate=True), job_id=status[1:], state="queued")
+    return JobCreateResult(meta=meta, job_id=status, state="queued")
+
+
 def decode_outcome(encoded: tuple[Any, ...], status: str, meta: Meta) -> FinishResult:
     """Return the result of an accepted outcome, given script arguments that start with its job ID and outcome."""
     job_id, outcome = encoded[:2]
@@ -205,8 +212,8 @@ class _Create(ToolScript[JobCreateResult]):
         return (new_id(), arguments.get("project", ""), arguments["kind"], arguments.get("payload", ""), packed)
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobCreateResult:
-        _effect, job_id = reply
-        return JobCreateResult(meta=decode_meta(reply, request_id), job_id=job_id.decode(), state="queued")
+        _effect, status = reply
+        return decode_created((), status.decode(), decode_meta(reply, request_id))
 
 
 class _Claim(ToolScript[JobClaimResult]):

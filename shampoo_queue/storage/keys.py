@@ -61,6 +61,7 @@ KEYS = (
     Key("expired", "zset", _QUEUE, "the jobs in `ready` and `grouped` whose lease expired, scored by when it did"),
     Key("exhausted", "zset", _QUEUE, "unfinished jobs with no attempt and no lease left, scored by when that happened"),
     Key("failed", "zset", _QUEUE, "failed jobs, scored by last event number"),
+    Key("unique", "hash", _QUEUE, "unique key to the ID of the unfinished job that holds it"),
     Key("damaged", "zset", (), "corrupt jobs, scored by when they were quarantined"),
     Key("grouped", "zset", (*_QUEUE, "group"), "a group's waiting jobs, scored as in `ready`"),
     Key("group_leases", "set", ("project", "group"), "the jobs that hold a group's slots"),

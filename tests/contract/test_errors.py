@@ -37,6 +37,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     revoked = registry.issue_token("w").token_id
     registry.revoke_token(revoked)
     clock.advance(1)
+    replaced = create_replaced_job(queue)
     return {
         "unauthenticated": lambda: queue.shampoo.client("nobody").job_claim(),
         "denied": lambda: w.job_create(kind="k", project=PROJECT),
@@ -64,6 +65,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "unknown_token": lambda: registry.revoke_token("0" * 12),
         "token_not_live": lambda: registry.rotate_token(revoked),
         "job_not_requeueable": lambda: ops.requeue(waiting),
+        "unique_key_in_use": lambda: ops.requeue(replaced),
         "limit_reached": lambda: ops.pause_kind("one more"),
     }
 
@@ -85,6 +87,14 @@ def test_server_counts_each_error_under_its_code(queue: Queue, clock: Clock) -> 
             call()
         after = error_counts(queue)
         assert after == before | {code.upper(): before.get(code.upper(), 0) + 1}
+
+
+def create_replaced_job(queue: Queue) -> str:
+    client = queue.principal("producer", "unique", conductor=True)
+    job_id = client.enqueue(kind="k", project="unique", unique_key="key").job_id
+    queue.shampoo.ops.cancel(job_id, "replaced")
+    client.enqueue(kind="k", project="unique", unique_key="key")
+    return job_id
 
 
 def test_every_error_has_its_message_and_writes_nothing(queue: Queue, clock: Clock) -> None:

@@ -56,6 +56,7 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
         "max_attempts": 5,
         "group": "",
         "group_limit": 0,
+        "unique_key": "",
         **dict.fromkeys(("lane_id", "owner", "holder", "lease_until", "due_at", "result_ref", "reason"), ""),
         "created_at": "2027-01-15T08:00:00.000Z",
         "changed_at": "2027-01-15T08:00:00.000Z",

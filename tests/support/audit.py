@@ -28,7 +28,7 @@ PRIORITY_STEP = 2**45
 TEMPORARY_FAMILIES = ("replay", "maintenance", "waiting", "waiter", "wake", "sleepers")
 QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
-JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit", "extended")
+JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit", "unique_key", "extended")
 # Record fields that cannot be derived from events. Indexes cover most of them.
 NOT_IN_HISTORY = {
     "job": {"kind", "lane_id", "result_ref", "lease_until", "due_at", "ready_at", "bytes", *JOB_OPTIONS},
@@ -99,6 +99,7 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
         *_check_rotations(keys),
         *_check_timers(keys),
         *_check_groups(keys),
+        *_check_unique(keys),
         *_check_running(keys),
         *_check_limits(keys, history),
         *_check_other_indexes(keys, history),
@@ -475,7 +476,7 @@ def _check_jobs(keys: ProfileKeys) -> Iterator[str]:
     for job_id, job in keys["job"].items():
         if (misplaced := "lease_until" if job.get("state") == "queued" else "due_at") in job:
             yield f"job {job_id} ({job.get('state')}) has {misplaced}"
-        if job.get("extended") != ("1" if job.keys() & {"priority", "max_attempts", "group"} else None):
+        if job.get("extended") != ("1" if job.keys() & {"priority", "max_attempts", "group", "unique_key"} else None):
             yield f"job {job_id} is wrongly marked as extended or plain"
         for family, rest, entry in _index_entries(job_id, job):
             expected[family][rest].add(entry)
@@ -552,6 +553,21 @@ def _check_groups(keys: ProfileKeys) -> Iterator[str]:
             markers[_join(project, kind)].add((f"@{group}", score))
     yield from _compare("ready", stored, markers)
     yield from _compare("group_blocked", {rest: set(zset) for rest, zset in keys["group_blocked"].items()}, blocked)
+
+
+def _check_unique(keys: ProfileKeys) -> Iterator[str]:
+    """Exactly the jobs that have not ended hold their unique keys."""
+    stored = {rest: set(fields.items()) for rest, fields in keys["unique"].items()}
+    expected: dict[str, set[tuple[str, str]]] = defaultdict(set)
+    for job_id, job in keys["job"].items():
+        if "unique_key" not in job or job["state"] in ("completed", "failed"):
+            continue
+        queue, entry = _join(job["project"], job["kind"]), (job["unique_key"], job_id)
+        has_attempts = _number(job.get("attempts")) < _number(job.get("max_attempts"), MAX_ATTEMPTS)
+        awaits_promotion = "lease_until" in job and entry in stored.get(queue, ())
+        if has_attempts or awaits_promotion or _number(job.get("lease_until")) > keys.now:
+            expected[queue].add(entry)
+    yield from _compare("unique", stored, expected)
 
 
 def _check_running(keys: ProfileKeys) -> Iterator[str]:

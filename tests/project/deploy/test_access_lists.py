@@ -61,6 +61,7 @@ DIRECTORIES = words("token-directory profile-directory")
 CLIENT_WRITES = words(
     "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
     "exhausted failed damaged grouped group_leases group_slots group_blocked group_delays unblocking counts running "
+    "unique "
     "errors result waiting waiter wake sleepers lane lanes newest replay"
 )
 CLIENT_COMMANDS = words(
