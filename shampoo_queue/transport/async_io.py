@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -58,8 +58,7 @@ class AsyncTransport(Executor):
     async def close(self) -> None:
         """Close this event loop's connections, unless they belong to the caller's own redis-py client."""
         if driver := self._drivers.pop((os.getpid(), asyncio.get_running_loop()), None):
-            driver.closed = True
-            await driver.disconnect()
+            await driver.close()
         await asyncio.to_thread(self.route.close)
 
     async def _get_driver(self) -> _Driver:
@@ -86,6 +85,7 @@ class _Driver:
         self._pools: dict[Node, Any] = {}
         self._start_lock = asyncio.Lock()
         self._coalescer = _Coalescer(executor, self)
+        self._lifetime = self._disconnect_with_loop()
 
     async def start(self) -> None:
         """Run the handshake. After a failure or cancellation, the next caller tries again."""
@@ -96,12 +96,25 @@ class _Driver:
                 await asyncio.to_thread(self._route.start)
                 self._get_pool(self._route.node)
                 await self.perform(self._executor.plan_handshake())
+                await anext(self._lifetime)
                 self.started = True
             except (RedisError, OSError) as error:
                 raise await asyncio.to_thread(self._route.explain, error) from None
             finally:
                 if not self.started:
                     await self.disconnect()
+
+    async def _disconnect_with_loop(self) -> AsyncGenerator[None, None]:
+        """An event loop has no shutdown hook, but it closes suspended async generators before it ends."""
+        try:
+            yield
+        finally:
+            await self.disconnect()
+
+    async def close(self) -> None:
+        """Disconnect for good."""
+        self.closed = True
+        await (self._lifetime.aclose() if self.started else self.disconnect())
 
     async def disconnect(self) -> None:
         """Close every connection that this driver owns."""
