@@ -76,10 +76,11 @@ class Runner:
     quiet: bool = False  # by default, log only the jobs that fail
 
     def run(self, load: Loader) -> int:
-        """Run until stopped and return the exit status. A supervisor leaves it to its children to call ``load``."""
+        """Run until stopped and return the exit status."""
         pipe = open_supervisor_pipe()
         with service_logging(self.log_level, self.log_format) as handler, ExitStack() as stack:
             if self.processes and not pipe:
+                load()  # the application may choose the queue
                 return self._supervise(self.processes, handler, stack)
             try:
                 existing_threads = set(threading.enumerate())

@@ -13,7 +13,8 @@ from typing import Any
 
 import click
 
-from shampoo_queue.cli.options import Command
+from shampoo_queue.app import App
+from shampoo_queue.cli.options import Command, current
 from shampoo_queue.cli.output import ExitStatus, exit_now
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract import safe_name
@@ -24,13 +25,14 @@ from shampoo_queue.worker.telemetry import log
 
 
 @click.command(cls=Command, params=worker_options(), epilog=EPILOG)
-@click.argument("target", metavar="MODULE:WORKER")
+@click.argument("target", metavar="MODULE:APP")
+@click.option("--kind", "kinds", multiple=True, help="Run only jobs of this kind. Can be repeated.")
 @click.option("--concurrency", type=click.IntRange(min=1), help="Maximum running jobs per process, across all kinds.")
-def work(target: str, concurrency: int | None, **options: Any) -> int:
+def work(target: str, kinds: tuple[str, ...], concurrency: int | None, **options: Any) -> int:
     """Run a worker.
 
-    MODULE is imported from the current directory or the Python path. WORKER names a Worker in it and defaults to
-    'worker'. A terminal shows a live view; otherwise each job is logged to stderr.
+    MODULE is imported from the current directory or the Python path. APP names an App or a Worker in it and defaults
+    to 'worker', then 'app'. A terminal shows a live view; otherwise each job is logged to stderr.
 
     On SIGTERM or Ctrl-C the worker stops claiming and lets running jobs finish. After the grace period or a second
     signal, it cancels or kills the handlers and defers their jobs. Threads cannot be killed, so the process exits
@@ -38,10 +40,40 @@ def work(target: str, concurrency: int | None, **options: Any) -> int:
     """
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
-        worker = load_worker(target)
+        worker = _configure(load_worker(target)).only(kinds)
         return worker, partial(worker.run, concurrency=concurrency, on_stuck=_exit_stuck)
 
+    _export_options()
     return Runner(target, **options).run(load)
+
+
+def _export_options() -> None:
+    """Put the connection options in the environment, so that jobs enqueue to this queue, also in child processes."""
+    invocation, saved = current(), dict(os.environ)
+    values = {"CLIENT": invocation.caller, "PROFILE": invocation.profile, "DURABILITY": invocation.durability}
+    values |= {"URL": invocation.url, "URL_FILE": "" if invocation.url else invocation.url_file}
+    os.environ.update({f"SHAMPOO_{name}": value for name, value in values.items() if value is not None})
+
+    @click.get_current_context().call_on_close
+    def restore() -> None:
+        os.environ.clear()
+        os.environ.update(saved)
+
+
+def _configure(target: App | Worker) -> Worker:
+    """Return the worker to run. An app's own settings become the defaults of the command's options."""
+    if isinstance(target, Worker):
+        return target
+    invocation = current()
+    if invocation.url_file:
+        invocation.url = invocation.resolve_url()
+    for name, value in {"url": target.connection.url, **target.connection.settings}.items():
+        option = "caller" if name == "principal" else name
+        if getattr(invocation, option) is None:
+            setattr(invocation, option, value)
+        elif name in ("url", "profile") and value not in (None, getattr(invocation, option)):
+            raise ConfigurationError(f"--{name} differs from the {name} passed to App(): remove one of them")
+    return target.worker
 
 
 def _exit_stuck(_stats: Stats) -> None:
@@ -49,14 +81,13 @@ def _exit_stuck(_stats: Stats) -> None:
     exit_now(ExitStatus.FAILED)
 
 
-def load_worker(target: str) -> Worker:
-    """Import the worker named by "module:attribute".
+def load_worker(target: str) -> App | Worker:
+    """Import the app or worker named by "module:attribute".
 
     Raises:
-        ConfigurationError: The import failed, or the attribute is not a `Worker`.
+        ConfigurationError: The import failed, or the attribute has another type.
     """
     module, _, attribute = target.partition(":")
-    attribute = attribute or "worker"
     if "/" in module or module.startswith(".") or module.endswith(".py"):
         raise ConfigurationError(f"{safe_name(module)} is a path: use a module name, such as myapp.jobs:worker")
     if os.getcwd() not in sys.path:
@@ -66,10 +97,11 @@ def load_worker(target: str) -> Worker:
     except (Exception, SystemExit) as error:
         raise ConfigurationError(f"module {safe_name(module)} cannot be imported: {_describe(error)}") from None
     require_native_threads()
+    attribute = attribute or ("app" if hasattr(value, "app") and not hasattr(value, "worker") else "worker")
     for name in attribute.split("."):
         value = getattr(value, name, None)
-    if not isinstance(value, Worker):
-        raise ConfigurationError(f"there is no Worker {safe_name(attribute)} in module {safe_name(module)}")
+    if not isinstance(value, App | Worker):
+        raise ConfigurationError(f"there is no App or Worker {safe_name(attribute)} in module {safe_name(module)}")
     return value
 
 

@@ -107,6 +107,10 @@ class Library:
             visit(root, ())
         return list(resolved.values())
 
+    def with_clock_ahead(self, milliseconds: int) -> str:
+        """Return `text` with a clock that runs ahead of the server's, to skip delays in tests."""
+        return self.text.replace("call('TIME')", f"call('TIME') time[2] = time[2] + {milliseconds * 1000}")
+
     def _add_script(self, name: str, module: Module) -> None:
         header = _FLAGS.search(module.text)
         if not header:

@@ -191,19 +191,7 @@ class Dispatcher:
         return not self._shutdown.requested and lease.expires_at > now() and self._slots.available(kind) > 0
 
     def _create_job(self, lease: Lease, kind: KindState) -> None:
-        claim = lease.claim
-        lease.job = Job(
-            claim.job_id,
-            kind=claim.kind,
-            project=claim.meta.project,
-            payload=claim.payload,
-            attempts=claim.attempts,
-            max_attempts=claim.meta.max_attempts,
-            fence=claim.meta.fence,
-            group=claim.meta.group,
-            group_limit=claim.meta.group_limit,
-            link=LeaseLink(lease, self._client, self._renewer),
-        )
+        lease.job = Job.from_claim(lease.claim, LeaseLink(lease, self._client, self._renewer))
         start_span(lease)
         self._hooks.notify_claimed(lease.job)
 

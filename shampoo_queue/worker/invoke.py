@@ -24,10 +24,13 @@ def current_job() -> Job:
     return job
 
 
-def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job) -> Any:
-    """Return the handler's value, or None if middleware suppressed its exception."""
+def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, *, inline: bool = False) -> Any:
+    """Return the handler's value, or None if middleware suppressed its exception.
+
+    An ``inline`` call leaves Django's connections open, because they hold the transaction of the calling test.
+    """
     _current_job.set(job)
-    uses_django = _uses_django()
+    uses_django = not inline and _uses_django()
     if not middleware and not uses_django:
         return function(job)
     with ExitStack() as stack:
@@ -39,10 +42,12 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
         return function(job)
 
 
-async def invoke_async(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job) -> Any:
+async def invoke_async(
+    function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, *, inline: bool = False
+) -> Any:
     """Like `invoke`, for async handlers."""
     _current_job.set(job)
-    uses_django = _uses_django()
+    uses_django = not inline and _uses_django()
     if not middleware and not uses_django:
         return await function(job)
     async with AsyncExitStack() as stack:

@@ -7,7 +7,7 @@ from dataclasses import KW_ONLY, InitVar, dataclass, field
 from typing import Any, ClassVar, Literal, Protocol
 
 from shampoo_queue.client import Client
-from shampoo_queue.contract import AttemptError, limit
+from shampoo_queue.contract import AttemptError, JobClaimResult, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.arguments import encode_options
 
@@ -188,6 +188,22 @@ class Job:
 
     def __post_init__(self, link: WorkerLink | None) -> None:
         self._link = link or DetachedLink()
+
+    @classmethod
+    def from_claim(cls, claim: JobClaimResult, link: WorkerLink | None = None) -> Job:
+        """Build the job that a claim describes."""
+        return cls(
+            claim.job_id,
+            kind=claim.kind,
+            project=claim.meta.project,
+            payload=claim.payload,
+            attempts=claim.attempts,
+            max_attempts=claim.meta.max_attempts,
+            fence=claim.meta.fence,
+            group=claim.meta.group,
+            group_limit=claim.meta.group_limit,
+            link=link,
+        )
 
     def __repr__(self) -> str:
         return f"Job({self.job_id!r}, kind={self.kind!r}, attempts={self.attempts})"  # payloads may be sensitive

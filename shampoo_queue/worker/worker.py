@@ -7,6 +7,7 @@ import inspect
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from copy import copy
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -17,6 +18,7 @@ from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
 from shampoo_queue.worker.handlers import Handler, RunsIn, is_importable
 from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
+from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.leases import short_switch_interval
 from shampoo_queue.worker.pools import require_native_threads
@@ -159,6 +161,26 @@ class Worker:
         """Register ``hook(job)``, called once if a job is cancelled or its lease expires before it finishes."""
         self._hooks.on_lost.append(_require_sync(hook))
         return hook
+
+    def only(self, kinds: Sequence[str]) -> Worker:
+        """Return a worker with the same hooks that runs only these kinds, or this worker if none are given.
+
+        Raises:
+            ConfigurationError: A kind has no handler.
+        """
+        if not kinds:
+            return self
+        if unknown := set(kinds) - self._handlers.keys():
+            raise ConfigurationError(f"unknown kind {safe_name(min(unknown))}: choose from {', '.join(self._handlers)}")
+        worker = copy(self)
+        worker._handlers = {kind: self._handlers[kind] for kind in kinds}  # noqa: SLF001
+        return worker
+
+    def inline(self, shampoo: Shampoo) -> InlineWorker:
+        """Return a runner for tests. Raises `ConfigurationError` unless the queue is in memory."""
+        if not shampoo.in_memory:
+            raise ConfigurationError("an inline worker changes the server's clock, so it needs memory://")
+        return InlineWorker(shampoo, self._handlers, self._hooks)
 
     def run(
         self,

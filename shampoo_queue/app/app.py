@@ -1,0 +1,135 @@
+"""`App`: registers typed jobs and connects to their queue."""
+
+from __future__ import annotations
+
+import atexit
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, Protocol, TypedDict, Unpack, overload
+
+from shampoo_queue.app.connection import LazyConnection
+from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, P, R, T
+from shampoo_queue.client import Client, Shampoo
+from shampoo_queue.worker import Stats, Worker
+from shampoo_queue.worker.handlers import RunsIn
+from shampoo_queue.worker.inline import InlineWorker
+
+
+class HandlerOptions(TypedDict, total=False):
+    """The options of `Worker.handles`."""
+
+    runs_in: RunsIn
+    concurrency: int
+    lease_seconds: int
+    time_limit: float | None
+    attempts: int
+    backoff: Sequence[float]
+    max_jobs_per_child: int | None
+    max_memory_mb: int | None
+
+
+class JobSettings(HandlerOptions, EnqueueOptions, total=False):
+    """The options of `App.job`."""
+
+    kind: str
+
+
+class _Decorator(Protocol):
+    @overload
+    def __call__(
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(self, function: Callable[P, T], /) -> JobFunction[P, T, T]: ...
+
+
+class App:
+    """A set of typed jobs. It connects on first use, and can be shared by threads, event loops and forks.
+
+    Arguments default to the environment, as for `Shampoo.connect`.
+
+    Args:
+        url: The server. Without it or `SHAMPOO_URL`, the embedded server is used.
+        profile: The namespace on that server.
+        principal: The principal that enqueues and runs the jobs.
+        project: The project of new jobs.
+        durability: When a write is acknowledged.
+
+    Attributes:
+        jobs: The registered functions, by kind.
+        worker: Runs the jobs. Register middleware, hooks and raw handlers on it.
+    """
+
+    def __init__(
+        self,
+        url: str | None = None,
+        *,
+        profile: str | None = None,
+        principal: str | None = None,
+        project: str | None = None,
+        durability: str | None = None,
+    ) -> None:
+        self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
+        self.worker = Worker()
+        self.connection = LazyConnection(
+            url, profile=profile, principal=principal, project=project, durability=durability
+        )
+        atexit.register(self.connection.close)
+
+    @overload
+    def job(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+    @overload
+    def job(self, function: Callable[P, T], /) -> JobFunction[P, T, T]: ...
+    @overload
+    def job(self, /, **settings: Unpack[JobSettings]) -> _Decorator: ...
+    def job(self, function: Any = None, /, **settings: Any) -> Any:
+        """Decorate a function, plain or async, as a job: `@app.job` or `@app.job(attempts=3, priority=5)`.
+
+        Args:
+            function: Its annotations define the payload and the result.
+            **settings: `kind` (by default the function's name), the options of `Worker.handles`, and defaults for
+                `JobFunction.options`.
+
+        Raises:
+            ConfigurationError: The kind is taken, the signature is not supported or a worker option is invalid.
+            InvalidArgument: Another option is unknown or invalid.
+        """
+        if function is None:
+            return partial(self.job, **settings)
+        handler_options = {name: settings.pop(name) for name in HandlerOptions.__optional_keys__ & settings.keys()}
+        job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, settings.pop("kind", None)).options(
+            **settings
+        )
+        self.worker.handles(job.kind, **handler_options)(job.handler)
+        self.jobs[job.kind] = job
+        return job
+
+    @property
+    def queue(self) -> Shampoo:
+        """The underlying queue."""
+        return self.connection.open()[0]
+
+    @property
+    def client(self) -> Client:
+        """The underlying client."""
+        return self.connection.open()[1]
+
+    def handle(self, job_id: str) -> JobHandle[Any]:
+        """Return a handle for a job of any kind. Its result is plain JSON; `JobFunction.handle` gives a typed one."""
+        return JobHandle(job_id, self.connection)
+
+    def run(self, *, kinds: Sequence[str] = (), **options: Any) -> Stats:
+        """Run a worker in this process, for some `kinds` or all. See `Worker.run` for options, such as `burst`."""
+        return self.worker.only(kinds).run(self.queue, **options)
+
+    def testing(self) -> AbstractContextManager[InlineWorker]:
+        """Switch to an empty in-memory queue for a `with` block. Needs the `memory` extra.
+
+        Jobs run when you call `drain` on the block's value, or ask for a result. Delays take no time.
+        """
+        return self.connection.use_memory(self.worker)
+
+    def close(self) -> None:
+        """Disconnect until the next use. This also happens at exit."""
+        self.connection.close()

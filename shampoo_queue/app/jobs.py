@@ -1,0 +1,179 @@
+"""A function that can be enqueued, and the handle of an enqueued job."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import copy
+from dataclasses import dataclass, field
+from functools import update_wrapper
+from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack
+
+from shampoo_queue.app.codec import Codec
+from shampoo_queue.app.connection import LazyConnection
+from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
+from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
+from shampoo_queue.operations.arguments import encode_job_options
+from shampoo_queue.worker import Job
+
+P = ParamSpec("P")
+T = TypeVar("T")  # what a direct call returns
+R = TypeVar("R")  # the job's result, which differs from T for an async function
+Calls = Iterable[tuple[Any, ...] | Mapping[str, Any]]
+
+
+class EnqueueOptions(JobOptions, total=False):
+    """`JobOptions`, and a project or lane to use instead of the app's project."""
+
+    project: str
+    lane_id: str
+
+
+@dataclass(frozen=True)
+class JobHandle(Generic[R]):
+    """An enqueued job. Its methods raise `JobNotFound` if it was pruned or is outside the caller's grants."""
+
+    job_id: str
+    _connection: LazyConnection = field(repr=False, compare=False)
+    _decode: Callable[[str], R] = field(default=json.loads, repr=False, compare=False)
+
+    def result(self, timeout: float | None = None) -> R:
+        """Wait for the job to end, and return its result.
+
+        Raises:
+            JobFailed: The job failed, ran out of attempts or was cancelled.
+            TimeoutError: It did not end within `timeout` seconds. The job itself is unaffected.
+        """
+        _, client = self._connection.open()
+        if inline := self._connection.inline:
+            inline.drain(until=self.job_id)
+            timeout = 0
+        return self._decode(json.dumps(client.result(self.job_id, timeout=timeout)))
+
+    async def aresult(self, timeout: float | None = None) -> R:
+        """Like `result`, for asyncio."""
+        _, client = self._connection.open_async()
+        if inline := self._connection.inline:
+            await inline.adrain(until=self.job_id)
+            timeout = 0
+        return self._decode(json.dumps(await client.result(self.job_id, timeout=timeout)))
+
+    def info(self) -> JobInfo:
+        """Return the job's current `status`, `progress`, `attempts` and `errors`."""
+        _, client = self._connection.open()
+        return client.job(self.job_id)
+
+    async def ainfo(self) -> JobInfo:
+        """Like `info`, for asyncio."""
+        _, client = self._connection.open_async()
+        return await client.job(self.job_id)
+
+    def cancel(self, reason: str = "cancelled") -> bool:
+        """Cancel the job, even while it runs. Return false if it had already finished."""
+        _, client = self._connection.open()
+        try:
+            client.cancel(self.job_id, reason=reason)
+        except JobAlreadyTerminal:
+            return False
+        return True
+
+    async def acancel(self, reason: str = "cancelled") -> bool:
+        """Like `cancel`, for asyncio."""
+        return await asyncio.to_thread(self.cancel, reason)
+
+
+class JobFunction(Generic[P, T, R]):
+    """A function decorated with `App.job`. Calling it just runs the function.
+
+    Attributes:
+        kind: The kind of its jobs.
+        handler: The raw handler, which takes a `Job`.
+    """
+
+    def __init__(self, connection: LazyConnection, function: Callable[P, T], kind: str | None) -> None:
+        update_wrapper(self, function)
+        self._connection = connection
+        self._function = function
+        self._codec = Codec(function)
+        self._options: dict[str, Any] = {}
+        self.kind = function.__name__ if kind is None else kind
+        self.handler = _build_handler(function, self._codec)
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._function(*args, **kwargs)
+
+    def options(self, **options: Unpack[EnqueueOptions]) -> Self:
+        """Return a copy that enqueues with these options. Raises `InvalidArgument` if one is unknown or invalid."""
+        job = copy(self)
+        replaced = {"delay_seconds": None, "run_at": None} if options.keys() & {"delay_seconds", "run_at"} else {}
+        job._options = merged = {**self._options, **replaced, **options}  # noqa: SLF001
+        encode_job_options({name: merged[name] for name in merged.keys() - {"project", "lane_id"}})
+        return job
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """Create a job that calls the function with these arguments.
+
+        Raises:
+            InvalidArgument: The arguments do not match the signature. Nothing is created.
+            ToolError: As for `Client.enqueue`.
+        """
+        queue, client = self._connection.open()
+        return self.handle(client.enqueue(**self.build_job(queue.project, args, kwargs)).job_id)
+
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """Like `enqueue`, for asyncio."""
+        queue, client = self._connection.open_async()
+        return self.handle((await client.enqueue(**self.build_job(queue.project, args, kwargs))).job_id)
+
+    def enqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
+        """Create a job for each tuple of arguments or mapping of named arguments, in few round trips.
+
+        Raises:
+            InvalidArgument: A call does not match the signature. Nothing is created.
+            ToolError: The queue rejected a job. `error.result` has a handle or an error for each call.
+        """
+        queue, client = self._connection.open()
+        return self._to_handles(client.create_many(self._build_call(queue.project, call) for call in calls))
+
+    async def aenqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
+        """Like `enqueue_many`, for asyncio."""
+        queue, client = self._connection.open_async()
+        return self._to_handles(await client.create_many(self._build_call(queue.project, call) for call in calls))
+
+    def handle(self, job_id: str) -> JobHandle[R]:
+        """Return the handle for one of this function's jobs."""
+        return JobHandle(job_id, self._connection, self._codec.decode_result)
+
+    def build_job(self, default_project: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Validate a call, and return it as the arguments of `Client.enqueue`."""
+        payload = self._codec.encode_arguments(args, kwargs)
+        project = None if "lane_id" in self._options else default_project
+        return {"kind": self.kind, "payload": payload, "project": project, **self._options}
+
+    def _build_call(self, project: str, call: object) -> dict[str, Any]:
+        if not isinstance(call, tuple | Mapping):
+            raise InvalidArgument("each call must be a tuple of arguments, such as (value,), or a mapping")
+        return self.build_job(project, call, {}) if isinstance(call, tuple) else self.build_job(project, (), call)
+
+    def _to_handles(self, results: list[JobCreateResult | ToolError]) -> list[JobHandle[R]]:
+        handles: list[Any] = [item if isinstance(item, ToolError) else self.handle(item.job_id) for item in results]
+        for item in results:
+            if isinstance(item, ToolError):
+                item.result = handles
+                raise item
+        return handles
+
+
+def _build_handler(function: Callable[..., Any], codec: Codec) -> Callable[[Job], Any]:
+    def run(job: Job) -> Any:
+        return codec.encode_result(function(**codec.decode_arguments(job.payload)))
+
+    async def run_async(job: Job) -> Any:
+        return codec.encode_result(await function(**codec.decode_arguments(job.payload)))
+
+    handler = run_async if inspect.iscoroutinefunction(function) else run
+    # A child process imports the handler by this name.
+    handler.__module__, handler.__qualname__ = function.__module__, f"{function.__qualname__}.handler"
+    return handler

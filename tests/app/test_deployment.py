@@ -1,0 +1,79 @@
+"""An app on a real server: threads, event loops, forks and `shampoo work`."""
+
+import asyncio
+import gc
+import multiprocessing
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from shampoo_queue import ConfigurationError
+from tests.app.sample import add, app, delegate
+
+
+@pytest.fixture(autouse=True)
+def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    monkeypatch.setenv("SHAMPOO_URL", f"embedded://{tmp_path}")
+    with closing(app):
+        yield f"embedded://{tmp_path}"
+
+
+def work(*options: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "shampoo_queue.cli", "work", "tests.app.sample", "--burst", *options]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_threads_and_forks_share_an_app() -> None:
+    with ThreadPoolExecutor(8) as threads:
+        handles = list(threads.map(add.enqueue, range(8), range(8)))
+    child = multiprocessing.get_context("fork").Process(target=lambda: (add.enqueue(1, 1), app.close()))  # type: ignore[func-returns-value]
+    child.start()
+    child.join()
+    assert app.run(burst=True).completed == 9
+    assert [handle.result() for handle in handles] == list(range(0, 16, 2))
+
+
+def test_each_event_loop_closes_its_connections(recwarn: pytest.WarningsRecorder) -> None:
+    gc.collect()
+    recwarn.clear()
+    kept, cancelled = asyncio.run(add.aenqueue_many([(1, 2), {"a": 3, "b": 4}]))
+    assert asyncio.run(cancelled.acancel())
+    assert asyncio.run(kept.ainfo()).status == "queued"
+    app.run(burst=True)
+    assert asyncio.run(kept.aresult()) == 3
+    gc.collect()
+    assert not recwarn.list
+
+
+def test_child_process_enqueues_to_the_queue_on_the_command_line(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    handle = delegate.enqueue(2)
+    monkeypatch.setenv("SHAMPOO_URL", "redis://127.0.0.1:1")
+    result = work("--url", url, "--kind", "delegate")
+    assert result.returncode == 0, result.stderr
+    assert add.handle(handle.result(0)).info().status == "queued"
+
+
+@pytest.mark.integration
+def test_workers_use_the_url_of_the_app(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    handle = add.enqueue(2, 3)
+    monkeypatch.setenv("SAMPLE_URL", url)
+    monkeypatch.setenv("SHAMPOO_URL", "redis://127.0.0.1:1")
+    assert "--url differs" in work("--url", "memory://").stderr
+    assert work("--processes", "1").returncode == 0
+    assert handle.result(0) == 5
+
+
+def test_unknown_kind_lists_the_choices() -> None:
+    with pytest.raises(ConfigurationError, match="choose from add, delegate"):
+        app.run(kinds=["sub"])
+
+
+def test_inline_worker_rejects_a_real_server() -> None:
+    with pytest.raises(ConfigurationError, match="memory://"):
+        app.worker.inline(app.queue)

@@ -1,0 +1,162 @@
+"""Arguments, results, options and handles of typed jobs."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from math import inf
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+from pydantic import BaseModel, Field, SecretStr, field_validator
+
+from shampoo_queue import App, ConfigurationError, JobFailed, ToolError
+from shampoo_queue.contract.errors import InvalidArgument
+
+pytestmark = pytest.mark.usefixtures("inline")
+
+
+class Order(BaseModel):
+    order_id: UUID = Field(alias="orderId")
+    card: str = ""
+    note: bytes = b"text"
+
+    @field_validator("card")
+    @classmethod
+    def check_card(cls, card: str) -> str:
+        if card:
+            raise ValueError(f"{card} is not valid")
+        return card
+
+
+@dataclass
+class Line:
+    price: Decimal
+    at: datetime
+    data: bytes = b"\xff"
+
+
+def add(a: int, b: int = 1) -> int:
+    return a + b
+
+
+def echo_of(annotation: object) -> Any:
+    def echo(value: Any) -> Any:
+        return value
+
+    echo.__annotations__ = {"value": annotation, "return": annotation} if annotation else {}
+    return echo
+
+
+def test_payload_and_result_are_plain_json(app: App) -> None:
+    job = app.job(add)
+    assert job(2, 3) == 5
+    assert json.loads(app.queue.ops.payload(job.enqueue(2, b=3).job_id)) == {"a": 2, "b": 3}
+    job_id = app.client.job_create(kind="add", payload='{"a": 4}').job_id
+    assert job.handle(job_id).result() == app.handle(job_id).result() == 5
+
+
+def test_values_keep_their_types(app: App) -> None:
+    values = [Order(orderId=uuid4()), Line(Decimal("1.10"), datetime.now(UTC)), b"\xff", inf, "text", 2**70, False]
+    cases = [(set[int], {1}), (int | None, None), (None, {"a": [1]}), *((type(value), value) for value in values)]
+    for annotation, value in cases:
+        assert app.job(kind=str(annotation))(echo_of(annotation)).enqueue(value).result() == value
+
+
+def test_no_argument_name_is_reserved(app: App) -> None:
+    @app.job
+    def clash(self: int, kind: int, *, priority: int, model_config: int, _hidden: int) -> int:
+        return self + kind + priority + model_config + _hidden
+
+    assert clash.enqueue(self=1, kind=1, priority=1, model_config=1, _hidden=1).result() == 5
+
+
+def test_bad_arguments_create_nothing(app: App) -> None:
+    job: Any = app.job(add)
+    for call, message in [
+        (lambda: job.enqueue("x"), "a: Input should be a valid integer"),
+        (lambda: job.enqueue(), "missing a required argument: 'a'"),
+        (lambda: job.enqueue_many([(1,), {"a": 1, "c": 2}]), "'c'"),
+        (lambda: job.enqueue_many([1]), "tuple of arguments"),
+        (lambda: job.options(prio=1), "unknown option 'prio'"),
+        (lambda: app.job(echo_of(None)).enqueue(uuid4()), "value: .*JSON"),
+        (lambda: app.job(kind="secret")(echo_of(SecretStr)).enqueue("key"), "masked"),
+    ]:
+        with pytest.raises(InvalidArgument, match=message):
+            call()  # type: ignore[no-untyped-call]
+    assert not app.client.job_claim()
+
+
+def test_bad_payload_fails_at_once_and_names_fields_but_not_values(app: App) -> None:
+    job = app.job(echo_of(Order))
+    handle = job.handle(app.client.job_create(kind="echo", payload='{"value": {"card": "hunter2"}}').job_id)
+    with pytest.raises(JobFailed, match=r"value\.orderId: Field required; value\.card"):
+        handle.result()
+    assert handle.info().attempts == 1
+    assert "hunter2" not in repr(handle.info())
+
+
+def test_bad_result_is_not_retried(app: App) -> None:
+    handle = app.job(kind="odd")(lambda: object()).enqueue()
+    with pytest.raises(JobFailed, match="invalid result"):
+        handle.result()
+    assert handle.info().attempts == 1
+
+
+def test_none_is_not_stored(app: App) -> None:
+    handle = app.job(echo_of(None)).enqueue(None)
+    assert handle.result() is None
+    assert not handle.info().result
+
+
+def test_unsupported_functions_are_rejected_when_decorated(app: App) -> None:
+    def generate() -> Iterator[int]:
+        yield 1
+
+    app.job(add)
+    for function, message in [
+        (add, "already has a handler"),
+        (generate, "does not yield"),
+        ("name", "kind="),
+        (lambda *values: None, "values is variadic"),
+        (lambda value, /: None, "positional-only"),
+        (lambda self: None, "is a method"),
+        (lambda value=Field(1): None, "Annotated"),  # noqa: B008
+        (echo_of(threading.Thread), "Thread"),
+    ]:
+        with pytest.raises(ConfigurationError, match=message):
+            app.job(function)  # type: ignore[call-overload]
+
+
+def test_annotation_may_be_defined_later(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    job = app.job(echo_of("Later"))
+    with pytest.raises(ConfigurationError, match="'Later' is not defined"):
+        job.enqueue(1)
+    monkeypatch.setitem(globals(), "Later", int)
+    assert job.enqueue(1).result() == 1
+
+
+def test_options_override_defaults_for_one_copy(app: App) -> None:
+    job = app.job(priority=3, delay_seconds=60)(add)
+    handles = [job.options(run_at=datetime(2020, 1, 1, tzinfo=UTC)).enqueue(1), job.enqueue(1)]
+    records = filter(None, (app.queue.ops.job(handle.job_id) for handle in handles))
+    assert [(record["status"], record["priority"]) for record in records] == [("queued", 3), ("delayed", 3)]
+
+
+def test_rejected_bulk_job_does_not_hide_the_others(app: App) -> None:
+    with pytest.raises(ToolError) as caught:
+        app.job(echo_of(str)).enqueue_many([("small",), ("x" * 2**20,)])
+    assert caught.value.result[0].result() == "small"
+
+
+def test_cancel(app: App) -> None:
+    handle = app.job(add).enqueue(1)
+    assert handle.cancel("not needed")
+    assert not handle.cancel()
+    with pytest.raises(JobFailed, match="not needed"):
+        handle.result()
