@@ -3,9 +3,10 @@
 -- Arguments: job ID, reason; 'principal' unless the caller is an operator
 -- Reply:     effect
 -- Errors:    DENIED, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL
--- Cost:      O(log N)
+-- Cost:      O(log N), and one step of engine.cascade
 -- Retry:     returns the first result
 local Auth = require('lib.auth')
+local Cascade = require('engine.cascade')
 local Context = require('lib.context')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
@@ -23,6 +24,7 @@ local cancel = Index.buffered(function(ctx, job_id, reason)
 
   Transitions.finish(ctx, job, 'failed', '', { reason = reason ~= '' and reason or nil })
   Idempotency.store(ctx, '')
+  Cascade.step(ctx)
   return { 'written' }
 end)
 local as_principal, as_operator = Script.tool(cancel), Script.operator(cancel)

@@ -3,8 +3,9 @@
 -- Arguments: job ID, the fence of the claim to release, reason
 -- Reply:     effect
 -- Errors:    JOB_NOT_FOUND, JOB_NOT_CLAIMED, LEASE_EXPIRED
--- Cost:      O(log N)
+-- Cost:      O(log N), and one step of engine.cascade
 -- Retry:     returns the first result
+local Cascade = require('engine.cascade')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Records = require('engine.records')
@@ -20,5 +21,6 @@ return Script.operator(Index.buffered(function(ctx, job_id, fence, reason)
 
   Transitions.release(ctx, job, { reason = reason })
   Idempotency.store(ctx, '')
+  Cascade.step(ctx)
   return { 'written' }
 end))

@@ -2,9 +2,11 @@
 -- Flags:     allow-oom
 -- Arguments: the event up to which jobs are already pruned; the event up to which they are afterwards; job IDs
 -- Reply:     effect, 'unchanged' if another process has pruned in the meantime; `<jobs deleted> <their bytes>`
--- Cost:      O(log N) per job
+-- Cost:      O(log N) per job, and one step of engine.cascade
 -- Retry:     returns the first result
+local Cascade = require('engine.cascade')
 local Counters = require('engine.counters')
+local Dependencies = require('engine.dependencies')
 local Failures = require('engine.failures')
 local History = require('lib.history')
 local Idempotency = require('lib.idempotency')
@@ -30,6 +32,7 @@ local function delete(ctx, job)
   local queue, lane_id = Queues.get(ctx, job.project, job.kind), call('HGET', job.key, 'lane_id')
   if lane_id then call('ZREM', ctx.prefix .. 'jobs_of:' .. lane_id, job.id) end
   if job.state == 'failed' then call('ZREM', Queues.key(ctx, 'failed', queue), job.id) end
+  if job.has_dependents then Dependencies.parent_ended(ctx, job.id, 'missing') end
   History.forget(ctx, 'job:' .. job.id)
   call('UNLINK', job.key, ctx.prefix .. 'payload:' .. job.id, Failures.key(ctx, job.id), Results.key(ctx, job.id))
   Counters.stored(queue, -1, job.bytes)
@@ -64,5 +67,6 @@ return Script.operator(Index.buffered(function(ctx, after, upto, ...)
   call('HSET', ctx.profile_key, 'pruned', upto)
   local result = int(count) .. ' ' .. int(bytes)
   Idempotency.store(ctx, result)
+  Cascade.step(ctx)
   return { 'written', result }
 end), { guard_key = 'maintenance' })

@@ -3,8 +3,9 @@
 -- Arguments: job ID; a fence that must still be the job's ('0' if it was never claimed), or ''
 -- Reply:     effect
 -- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_REQUEUEABLE, UNIQUE_KEY_IN_USE
--- Cost:      O(log N)
+-- Cost:      O(log N), and one step of engine.cascade
 -- Retry:     returns the first result
+local Cascade = require('engine.cascade')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Records = require('engine.records')
@@ -25,5 +26,6 @@ return Script.operator(Index.buffered(function(ctx, job_id, fence)
 
   Transitions.requeue(ctx, job)
   Idempotency.store(ctx, '')
+  Cascade.step(ctx)
   return { 'written' }
 end), { tokens = true })

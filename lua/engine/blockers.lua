@@ -9,7 +9,7 @@ local call = redis.call
 local MAX_SAMPLED = 100
 local STATUS_REASONS = {
   completed = 'terminal', failed = 'terminal', damaged = 'damaged', exhausted = 'exhausted', claimed = 'leased',
-  delayed = 'delayed',
+  delayed = 'delayed', blocked = 'blocked',
 }
 local Blockers = {}
 

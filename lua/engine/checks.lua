@@ -56,6 +56,7 @@ function Checks.profile(ctx)
   expect(ctx, HASH, key, 'quotas', quotas and '1')
   expect(ctx, HASH, key, 'controls', (profile.paused or drained or limited or quotas) and '1')
   if exists(ctx.history_key) and not profile.schema then expect(ctx, HASH, key, 'schema', Limits.schema) end
+  if exists(ctx.prefix .. 'ended_parents') then return expect(ctx, HASH, key, 'next_due', '0') end
   local due = exists(ctx.prefix .. 'unblocking') and 0 or math.huge
   for _, index in ipairs({ 'timers', 'group_delays' }) do
     due = math.min(due, first_score(ctx.prefix .. index) or due)
@@ -129,6 +130,7 @@ function Checks.record(ctx, family, id)
   if family ~= 'job' or not record then return end
   if record.position then Findings.expect_position(ctx, record.position) end
   if not ctx.fixed then return end
+  if record.blocked_by then Checks.profile(ctx) end
   if record.group then return Checks.group(ctx, record.project, record.kind, record.group) end
   Checks.queue(ctx, record.project, record.kind)
 end

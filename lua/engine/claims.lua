@@ -1,5 +1,6 @@
 -- Chooses the jobs to claim: round-robin between projects, and within a project by priority, then first in, first out.
 local Auth = require('lib.auth')
+local Cascade = require('engine.cascade')
 local Codec = require('lib.codec')
 local Controls = require('engine.controls')
 local Leases = require('engine.leases')
@@ -99,7 +100,7 @@ end
 --   more       whether other jobs may be claimable; if the batch is empty, the client must call again with `cursor`
 -- If it met corrupt jobs in the caller's queues, `quarantined` has their IDs, separated by spaces.
 function Claims.take(ctx, filter, lease_ms, count, cursor)
-  Timers.promote(ctx)
+  Cascade.advance(ctx)
   local batch = {
     claims = { nil }, contents = { nil, nil }, -- sized for one job
     more = true, cursor = cursor, bytes = 0, steps = MAX_STEPS,

@@ -2,6 +2,8 @@
 --
 -- Each function gets a record's fields, with its `id` and `key`, and calls add(collection, key, member, value) per
 -- entry (see engine.findings). If the record is unusable, it returns the reason instead.
+local Dependencies = require('engine.dependencies')
+local Events = require('lib.events')
 local Failures = require('engine.failures')
 local Findings = require('engine.findings')
 local Groups = require('engine.groups')
@@ -70,6 +72,32 @@ local function add_waiting(ctx, job, add, queue)
   add(ZSET, key, job.id, position - shift)
 end
 
+-- Returns how a parent has ended, if that should have released or failed a blocked job.
+local function parent_outcome(ctx, job, parent)
+  if not parent then return 'missing' end
+  if parent.state == 'completed' then return parent.state end
+  if (tonumber(parent.last_event) or 0) < tonumber(job.last_event) then return nil end -- the job was requeued since
+  if parent.state == 'failed' then return parent.state end
+  local exhausted = Queues.key(ctx, 'exhausted', Queues.get(ctx, parent.project, parent.kind))
+  return call('ZSCORE', exhausted, parent.id) and 'exhausted'
+end
+
+local function add_blocked(ctx, job, add, queue)
+  local ended = ctx.prefix .. 'ended_parents'
+  add(ZSET, Queues.key(ctx, 'blocked', queue), job.id, tonumber(job.last_event))
+  for parent_id in job.blocked_by:gmatch('%S+') do
+    local parent = Records.read(ctx, parent_id)
+    add(ZSET, Dependencies.key(ctx, parent_id), job.id, tonumber(job.last_event))
+    if parent then
+      add(HASH, parent.key, 'extended', '1')
+      add(HASH, parent.key, 'has_dependents', '1')
+    end
+    local outcome = parent_outcome(ctx, job, parent)
+    local entry = outcome and parent_id .. ' ' .. outcome
+    if entry then add(ZSET, ended, entry, tonumber(call('ZSCORE', ended, entry) or Events.newest(ctx))) end
+  end
+end
+
 local function add_unfinished(ctx, job, add, queue)
   if job.unique_key and not Records.is_exhausted(ctx, job) then
     -- A newer job keeps a key that it took while this one was in quarantine.
@@ -91,6 +119,8 @@ local function add_unfinished(ctx, job, add, queue)
   if claimed then add(HASH, job.key, 'ready_at', since) end
   if not Records.has_attempts_left(job.attempts, job.max_attempts) then
     add(ZSET, Queues.key(ctx, 'exhausted', queue), job.id, since)
+  elseif job.blocked_by then
+    add_blocked(ctx, job, add, queue)
   elseif job.due_at and not claimed then
     add(ZSET, Queues.key(ctx, 'delayed', queue), job.id, tonumber(job.due_at))
   else
@@ -105,7 +135,9 @@ function Expected.job(ctx, job, add)
   if problem then return problem end
   local queue = Queues.get(ctx, job.project, job.kind)
   add(ZSET, ctx.prefix .. 'queues', queue.name, 0)
-  if job.priority or job.max_attempts or job.group or job.unique_key then add(HASH, job.key, 'extended', '1') end
+  if job.priority or job.max_attempts or job.group or job.unique_key or job.after then
+    add(HASH, job.key, 'extended', '1')
+  end
   if job.max_attempts and not job.fence then add(HASH, job.key, 'attempts', '0') end
   if job.lane_id then add_to_listing(ctx, job, add, 'jobs_of:' .. job.lane_id) end
   if job.state ~= 'queued' and job.due_at then add(HASH, job.key, 'due_at', false) end

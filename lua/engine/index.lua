@@ -1,5 +1,6 @@
 -- Which index holds a job. Each job that is not completed is in exactly one of these, per project and kind:
 --
+--   blocked       waiting for other jobs (see engine.dependencies), by the number of its last event
 --   delayed       queued and not yet promoted, by `due_at`
 --   ready         claimable (see engine.queues), or `grouped` if it has a group (see engine.groups)
 --   leases        claimed and not yet promoted, by `lease_until`
@@ -11,6 +12,7 @@
 local Codec = require('lib.codec')
 local Controls = require('engine.controls')
 local Counters = require('engine.counters')
+local Dependencies = require('engine.dependencies')
 local Groups = require('engine.groups')
 local Hooks = require('engine.hooks')
 local Queues = require('engine.queues')
@@ -50,6 +52,11 @@ function Index.add(ctx, queue, job, due_at, score)
   if not Records.has_attempts_left(job.attempts, job.max_attempts) then
     call('ZADD', Queues.key(ctx, 'exhausted', queue), job.lease_until or ctx.now_text, job.id)
     if job.extended then Hooks.job_ended(ctx, job, 'exhausted') end
+  elseif job.blocked_by then
+    if due_at then call('HSET', job.key, 'due_at', int(due_at)) end
+    call('ZADD', Queues.key(ctx, 'blocked', queue), job.last_event, job.id)
+    Queues.register(ctx, queue)
+    Dependencies.link(ctx, job)
   elseif due_at and due_at > ctx.now then
     local due_text = int(due_at)
     call('HSET', job.key, 'due_at', due_text)
@@ -77,9 +84,13 @@ end
 -- Removes an unfinished job from its indexes.
 function Index.remove(ctx, queue, job)
   if job.state == 'claimed' and job.lease_until then return remove_lease(queue, job) end
-  if job.group then Groups.remove(ctx, queue, job.group, { job.id }) else Queues.remove(ctx, queue, job.id) end
-  for _, index in ipairs({ 'delayed', 'expired', 'exhausted' }) do
-    call('ZREM', Queues.key(ctx, index, queue), job.id)
+  if job.blocked_by then
+    call('ZREM', Queues.key(ctx, 'blocked', queue), job.id)
+  else
+    if job.group then Groups.remove(ctx, queue, job.group, { job.id }) else Queues.remove(ctx, queue, job.id) end
+    for _, index in ipairs({ 'delayed', 'expired', 'exhausted' }) do
+      call('ZREM', Queues.key(ctx, index, queue), job.id)
+    end
   end
   call('ZREM', ctx.prefix .. 'damaged', job.id)
   call('HDEL', job.key, 'due_at')
@@ -87,7 +98,7 @@ end
 
 -- Whether a queue has no jobs in any state.
 function Index.is_empty(ctx, queue)
-  for _, index in ipairs({ 'ready', 'delayed', 'leases', 'last_leases', 'exhausted', 'failed' }) do
+  for _, index in ipairs({ 'blocked', 'ready', 'delayed', 'leases', 'last_leases', 'exhausted', 'failed' }) do
     if call('EXISTS', Queues.key(ctx, index, queue)) == 1 then return false end
   end
   local counts = ctx.prefix .. 'counts:' .. queue.project

@@ -20,6 +20,7 @@ end
 
 local function is_valid(name, value)
   if RANGES[name] then return type(value) == 'number' and Options.in_range(value, unpack(RANGES[name])) end
+  if name == 'after' then return type(value) == 'string' and select(2, value:gsub('%S+', '')) <= Limits.after end
   if name == 'error' or name == 'result' then return type(value) == 'string' and #value <= Limits[name] end
   return LENGTHS[name] and type(value) == 'string' and #value > 0 and #value <= LENGTHS[name] * BYTES_PER_CHARACTER
 end

@@ -80,7 +80,7 @@ function Stats.count(ctx, queue)
   local ready_at = math.min(first_delay, first_lease, due > 0 and oldest_ready(ctx, queue) or math.huge)
   local project_jobs, project_bytes = Counters.backlog(ctx, queue.project)
   return {
-    queue.project, kind, math.max(0, due - expired), delayed, leases + last_leases, expired,
+    queue.project, kind, math.max(0, due - expired), delayed, size('blocked'), leases + last_leases, expired,
     size('exhausted') + due_last_leases, completed, size('failed'), ready_at < math.huge and ready_at or 0,
     project_jobs, project_bytes,
   }, due, grouped

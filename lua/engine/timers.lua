@@ -5,6 +5,7 @@
 -- which makes it final even if the clock steps back. An expired job keeps its state and owner until it is taken over.
 local Codec = require('lib.codec')
 local Controls = require('engine.controls')
+local Dependencies = require('engine.dependencies')
 local Groups = require('engine.groups')
 local Index = require('engine.index')
 local Queues = require('engine.queues')
@@ -90,7 +91,7 @@ function Timers.promote(ctx)
   end
   Index.flush(ctx)
   local next_delay_end = Groups.end_delays(ctx)
-  local unblocking = Groups.continue_unblocking(ctx)
+  local unblocking = Groups.continue_unblocking(ctx) or Dependencies.pending(ctx)
   for _, queue in ipairs(queues) do
     reschedule(ctx, queue)
     Controls.recount(ctx, queue)

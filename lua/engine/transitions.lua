@@ -44,6 +44,11 @@ local function index_with_options(ctx, queue, job, event, options)
     set_optional(job, 'unique_key', options.unique_key)
     Unique.take(ctx, queue, job.id, options.unique_key)
   end
+  if options.after then set_optional(job, 'after', options.after) end
+  if options.blocked_by then
+    set_optional(job, 'blocked_by', options.blocked_by)
+    job.blocked_by, job.last_event = options.blocked_by, event
+  end
   Index.add(ctx, queue, job, options.due_at)
   if options.lane_id then
     call('HSET', job.key, 'lane_id', options.lane_id)
@@ -98,7 +103,7 @@ local function return_to_queue(ctx, job, event_name, attempts, options)
   Timers.promote(ctx) -- jobs that are already due go ahead of this one
   call('HSET', job.key, 'state', 'queued', 'last_event', event, 'changed_at', ctx.now_text, 'attempts', attempts)
   call('HDEL', job.key, 'owner', 'holder', 'lease_until', 'ready_at')
-  job.attempts, job.lease_until = attempts, false
+  job.attempts, job.lease_until, job.last_event = attempts, false, event
   local score = options.group and score_after_regrouping(ctx, queue, job, options)
   if options.group then set_group(job, options) end
   Index.add(ctx, queue, job, options.due_at, score)

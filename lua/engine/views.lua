@@ -6,7 +6,7 @@ local Records = require('engine.records')
 local FIELDS = {
   'kind', 'project', 'lane_id', 'state', 'owner', 'holder', 'attempts', 'max_attempts', 'priority', 'group',
   'group_limit', 'fence', 'lease_until', 'due_at', 'created_at', 'changed_at', 'result_ref', 'reason', 'last_event',
-  'unique_key',
+  'unique_key', 'after', 'blocked_by',
 }
 local Views = {}
 
@@ -20,6 +20,7 @@ local function derive_status(ctx, job)
   if ctx.has_damaged and redis.call('ZSCORE', ctx.prefix .. 'damaged', job.id) then return 'damaged' end
   if not Records.has_attempts_left(job.attempts, job.max_attempts) then return 'exhausted' end
   if job.state == 'claimed' then return 'expired' end
+  if job.blocked_by then return 'blocked' end
   return (tonumber(job.due_at) or 0) > ctx.now and 'delayed' or 'queued'
 end
 
@@ -33,7 +34,8 @@ function Views.job(ctx, job_id)
   job.status = derive_status(ctx, job)
   job.changed_at, job.max_attempts = job.changed_at or job.created_at, job.max_attempts or tostring(Limits.attempts)
   job.ready_at = job.lease_until or job.due_at or job.ready_at or job.changed_at
-  job.lease_until, job.due_at = job.state == 'claimed' and job.ready_at, job.status == 'delayed' and job.due_at
+  job.lease_until = job.state == 'claimed' and job.ready_at
+  job.due_at = (job.status == 'delayed' or job.status == 'blocked') and job.due_at
   return job
 end
 

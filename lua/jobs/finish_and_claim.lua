@@ -8,8 +8,9 @@
 --            (separated by commas), more (1 or 0), cursor, quarantined and the items of contents; see engine.claims.
 --            The error of a single outcome without claims is the call's.
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED, QUOTA_EXCEEDED
--- Cost:      O(log N) per job, for at most Limits.batch_jobs outcomes and as many claims
+-- Cost:      O(log N) per job, for at most Limits.batch_jobs outcomes and as many claims; one step of engine.cascade
 -- Retry:     returns the first results, and those of the claims that are still live
+local Cascade = require('engine.cascade')
 local Claims = require('engine.claims')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
@@ -101,6 +102,7 @@ local function finish_only(ctx, args, first)
   local effect, results, needs_record = finish_all(ctx, args, first)
   if effect == 'unchanged' and #args - first + 1 == ARGUMENTS_PER_OUTCOME then return nil, results:sub(2) end
   if needs_record then Idempotency.store(ctx, results) end
+  if ctx.next_due == 0 and effect == 'written' then Cascade.step(ctx) end
   return { effect, results }
 end
 

@@ -3,26 +3,44 @@
 -- Arguments: per job: job ID, project, kind, payload, options (see engine.options)
 -- Reply:     effect; per job, separated by commas: its ID, '=' and the ID of the job that has its unique key, or '!'
 --            and its error. A single job's error is the call's.
--- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, QUOTA_EXCEEDED
--- Cost:      O(log N) per job, for at most Limits.batch_jobs jobs and Limits.batch_bytes of payloads
+-- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, JOB_NOT_FOUND, QUOTA_EXCEEDED
+-- Cost:      O(log N) per job and parent, for at most Limits.batch_jobs jobs and Limits.batch_bytes of payloads
 -- Retry:     returns the first result. The client chooses the IDs, so even a very late copy creates nothing twice.
 local Auth = require('lib.auth')
+local Cascade = require('engine.cascade')
 local Controls = require('engine.controls')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Limits = require('limits')
 local Options = require('engine.options')
+local Records = require('engine.records')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 local Unique = require('engine.unique')
+local Views = require('engine.views')
 local call, unpack = redis.call, unpack
 local ARGUMENTS_PER_JOB, PAYLOAD_OFFSET = 5, 3
+local FAILS_DEPENDENTS = { failed = true, exhausted = true, damaged = true }
 
 local function is_within_limits(args, first)
   if not Options.in_range((#args - first + 1) / ARGUMENTS_PER_JOB, 1, Limits.batch_jobs) then return false end
   local bytes = 0
   for n = first + PAYLOAD_OFFSET, #args, ARGUMENTS_PER_JOB do bytes = bytes + #args[n] end
   return bytes <= Limits.batch_bytes
+end
+
+-- Sets `blocked_by` and `failed_parent` in the options, or returns an error.
+local function check_parents(ctx, project, options)
+  ctx.star = Auth.granted(ctx, '*') -- not read at authentication, because other jobs do not need it
+  local pending = {}
+  for parent_id in options.after:gmatch('%S+') do
+    local parent = Views.job(ctx, parent_id)
+    if not parent then return 'JOB_NOT_FOUND' end
+    if parent.project ~= project then return 'INVALID_ARGUMENT after' end
+    if parent.status ~= 'completed' then pending[#pending + 1] = parent_id end
+    options.failed_parent = options.failed_parent or FAILS_DEPENDENTS[parent.status] and parent
+  end
+  options.blocked_by = pending[1] and table.concat(pending, ' ')
 end
 
 -- Returns the job's project, or nil and an error.
@@ -47,11 +65,17 @@ local function create(ctx, job_id, project, kind, payload, encoded_options)
   if problem then return nil, problem end
   if kind == '' or project == '*' then return nil, 'INVALID_ARGUMENT job' end
   project, problem = authorize(ctx, project, options and options.lane_id)
-  local holder = options and options.unique_key and project and Unique.holder(ctx, project, kind, options.unique_key)
+  if project and options and options.after then problem = check_parents(ctx, project, options) end
+  local holder = options and options.unique_key and not problem
+    and Unique.holder(ctx, project, kind, options.unique_key)
   -- 'written' stores the result for a retry, and a durability check of that write also covers the holder's creation.
   if holder and not exists(ctx, job_id) then return 'written', '=' .. holder end
   problem = problem or ctx.controls and Controls.charge_quota(ctx, project, #payload)
-  if not problem and Transitions.create(ctx, job_id, project, kind, payload, options) then return 'written', job_id end
+  if not problem and Transitions.create(ctx, job_id, project, kind, payload, options) then
+    local parent = options and options.failed_parent
+    if parent then Cascade.fail(ctx, Records.read(ctx, job_id), parent.id, parent.status) end
+    return 'written', job_id
+  end
   -- A late retry must not report an error for a job that the first attempt created.
   if not problem or exists(ctx, job_id) then return 'replayed', job_id end
   return nil, problem

@@ -5,17 +5,17 @@
 -- Errors:    INVALID_ARGUMENT
 -- Cost:      O(kinds x grants), for at most Limits.waiter_kinds kinds
 -- Retry:     replaces the registration
+local Cascade = require('engine.cascade')
 local Claims = require('engine.claims')
 local Controls = require('engine.controls')
 local Index = require('engine.index')
 local Limits = require('limits')
 local Script = require('lib.script')
-local Timers = require('engine.timers')
 local Waiters = require('engine.waiters')
 local DRAINED_POLL_MS = 1000 -- a drained caller is not registered, so nothing wakes it when it is resumed
 
 local function has_work(ctx, kinds)
-  Timers.promote(ctx)
+  Cascade.advance(ctx)
   for _, kind in ipairs(kinds) do
     if Claims.available(ctx, kind) then return true end
   end

@@ -12,7 +12,7 @@ from shampoo_queue.operations.replay import FAMILIES
 
 # Losing one of these changes no job or lane, so their contents are not checked.
 _TEMPORARY_FAMILIES = ("replay", "waiting", "waiter", "wake", "sleepers", "maintenance")
-_JOB_INDEXES = ("ready", "delayed", "leases", "last_leases", "expired", "exhausted", "failed")
+_JOB_INDEXES = ("blocked", "ready", "delayed", "leases", "last_leases", "expired", "exhausted", "failed")
 # The family of the records that each index lists.
 _MEMBER_FAMILIES = {
     **dict.fromkeys((*_JOB_INDEXES, "grouped", "group_leases", "group_slots", "damaged", "jobs_of"), "job"),

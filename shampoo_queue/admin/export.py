@@ -89,6 +89,8 @@ def job_line(job: ScannedJob) -> Line:
     for name, value in job.fields.items():
         if name in _TIMESTAMP_FIELDS:
             line[name] = decode_timestamp(value) or value
+        elif name in ("after", "blocked_by"):
+            line[name] = value.split()
         else:
             line[name] = int(value) if name in _INTEGER_FIELDS and re.fullmatch("-?[0-9]{1,18}", value) else value
     if job.result:

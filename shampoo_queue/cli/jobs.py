@@ -171,7 +171,7 @@ def _apply_in_bulk(
 def expire() -> None:
     """Process due delays and expired leases now.
 
-    No job changes state or owner. You do not need to schedule this: claims take over expired leases on their own.
+    Also releases or fails the dependents of jobs that have ended. You do not need to schedule this: claims do the same.
     """
     with current().connect() as queue:
         emit({"processed": queue.ops.expire()}, committed=True)
@@ -319,6 +319,8 @@ def _describe_job(job: JobExplanation) -> Iterator[RenderableType]:
         yield f"due since {job.since}, with {job.jobs_ahead:,} ahead of it in its kind and project"
     if job.claimable and job.claimable_by:
         yield f"{streams.escape(job.claimable_by)} can claim it"
+    if job.reason == "blocked":
+        yield streams.escape(f"waiting for: {', '.join(job.blocked_by)}")
     if job.partial:
         yield "only the first 1,000 principals were checked"
     if job.other_reasons:

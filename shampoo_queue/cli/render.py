@@ -28,7 +28,7 @@ STATE_COLORS = {
     **dict.fromkeys(("claimed", "in_progress", "pending"), "yellow"),
     **dict.fromkeys(("completed", "done", "approved", "merged"), "green"),
     **dict.fromkeys(("failed", "exhausted", "damaged", "cancelled", "conflicted", "changes_requested"), "red"),
-    "delayed": "blue",
+    **dict.fromkeys(("delayed", "blocked"), "blue"),
     "expired": "magenta",
 }
 

@@ -717,7 +717,8 @@ class Ops(Namespace[SyncExecute]):
         """Return one page of jobs, most recently changed first.
 
         Args:
-            status: `queued`, `delayed`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or `damaged`.
+            status: `queued`, `delayed`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or
+                `damaged`.
             kind: Only jobs of this kind.
             project: Only jobs of this project; `""` selects untagged jobs.
             lane_id: Only jobs of this lane, ordered by creation instead.

@@ -94,7 +94,10 @@ class UnknownTool(ToolError, code="unknown_tool", message="unknown tool", http=4
 class InvalidArgument(ToolError, code="invalid_argument", message="invalid argument", http=422):
     """An argument is missing, unknown, of the wrong type or out of range."""
 
-    details: ClassVar[dict[str, str]] = {"run_at": "run_at must be at most a year from now"}
+    details: ClassVar[dict[str, str]] = {
+        "run_at": "run_at must be at most a year from now",
+        "after": "after must name jobs of the same project",
+    }
 
 
 class JobNotFound(ToolError, code="job_not_found", message="job not found", http=404):

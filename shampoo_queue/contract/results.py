@@ -184,7 +184,7 @@ class JobInfo(Result):
     """A job's current state. Unset fields are empty strings.
 
     Attributes:
-        status: The `state`, refined by time and attempts: also `delayed`, `expired`, `exhausted` or `damaged`.
+        status: The `state`, or more precisely `delayed`, `blocked`, `expired`, `exhausted` or `damaged`.
         result: The JSON text that the job was completed with.
         reason: Why the job failed.
         due_at: When a delayed job becomes claimable.
@@ -216,7 +216,8 @@ class JobInfo(Result):
 class JobRecord(TypedDict):
     """A job without its payload, in the order of the fields in `views.lua`. Unset text fields are empty strings.
 
-    `event` is the ID of its latest event, and `group_limit` is 0 without a group.
+    `event` is the ID of its latest event, and `group_limit` is 0 without a group. `after` has the jobs that it
+    depends on, and `blocked_by` those of them that have yet to complete.
     """
 
     job_id: str
@@ -241,6 +242,8 @@ class JobRecord(TypedDict):
     reason: str
     event: int
     unique_key: str
+    after: list[str]
+    blocked_by: list[str]
 
 
 class EventEntry(_Model):
@@ -268,6 +271,7 @@ class Counts(TypedDict):
 
     queued: int
     delayed: int
+    blocked: int
     claimed: int
     expired: int
     exhausted: int

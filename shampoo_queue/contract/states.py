@@ -9,13 +9,14 @@ LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done"
 REVIEW_STATES = {"submit": "pending", "approve": "approved", "request-changes": "changes_requested"}
 
 # A job's status is derived from its stored state, its attempts and the current time.
-JobStatus = Literal["queued", "delayed", "claimed", "expired", "exhausted", "completed", "failed", "damaged"]
+JobStatus = Literal["queued", "delayed", "blocked", "claimed", "expired", "exhausted", "completed", "failed", "damaged"]
 
 # Why a job can or cannot be claimed.
 ExplainReason = Literal[
     "claimable",
     "leased",
     "delayed",
+    "blocked",
     "exhausted",
     "terminal",
     "group_full",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeGuard
 
@@ -66,10 +66,20 @@ def encode_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
         raise InvalidArgument(f"unknown option {min(unknown)!r}: choose from {', '.join(sorted(JOB_OPTIONS))}")
     shared = dict(options)
     unique_key = shared.pop("unique_key", None)
+    after = shared.pop("after", None)
     encoded = encode_options(**shared)
+    if after is not None and (parents := _encode_parents(after)):
+        encoded["after"] = parents
     if unique_key is not None:
         encoded["unique_key"] = check_name("unique_key", unique_key, max_length=limit("unique_key"))
     return encoded
+
+
+def _encode_parents(after: Any) -> str:
+    is_list = isinstance(after, Collection) and not isinstance(after, str)
+    if not (is_list and all(isinstance(job_id, str) for job_id in after) and len(set(after)) <= limit("after")):
+        raise InvalidArgument(f"after must be a list of at most {limit('after')} job IDs")
+    return " ".join(map(encode_id, dict.fromkeys(after)))
 
 
 def encode_options(

@@ -29,6 +29,8 @@ MAX_CLAIMS = 10_000
 
 # Only the same call is ever sent again under a batch's request ID, so its arguments need no hashing.
 _DIGEST = "batch"
+# Each ID in `after` costs the server several commands. This weight keeps one script call to about 1,000 of them.
+_OPTIONS_WEIGHT = 28
 
 _Item = tuple[int, ScriptArgs]  # An encoded job or outcome, after its position in the caller's input.
 _Resume = Callable[[], Operation[Any]]
@@ -39,7 +41,7 @@ def create_many(caller: Caller, new_jobs: Iterable[Fields]) -> Operation[list[Jo
     # Copy the input first: if iterating it raises, nothing must have been sent.
     copies = [dict(job) if isinstance(job, (dict, Mapping)) else job for job in new_jobs]
     results: list[Any] = [None] * len(copies)
-    chunks = split_batches(_encode_items(copies, _encode_job, results), _item_size, MAX_JOBS_PER_SCRIPT)
+    chunks = split_batches(_encode_items(copies, _encode_job, results), _job_size, MAX_JOBS_PER_SCRIPT)
     return _create((_Request(caller, jobs.CREATE.script, (), items) for items in chunks), results)
 
 
@@ -258,6 +260,11 @@ def _item_size(item: _Item) -> int:
     _position, (_, _, _, payload_or_result_ref, options) = item
     text = payload_or_result_ref + options
     return len(text) if text.isascii() else len(text.encode())
+
+
+def _job_size(item: _Item) -> int:
+    _position, (*_, options) = item
+    return _item_size(item) + _OPTIONS_WEIGHT * len(options)
 
 
 def _encode_completion(pair: Any) -> ScriptArgs:

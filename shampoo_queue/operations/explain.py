@@ -23,6 +23,7 @@ JOB_REASONS = {
     "claimable": "The job can be claimed now.",
     "leased": "The job is claimed. It can be claimed again if the lease expires.",
     "delayed": "The job is not due yet.",
+    "blocked": "The job is waiting for other jobs to complete.",
     "exhausted": "The job has no attempts left. An operator can requeue it.",
     "terminal": "The job has already finished.",
     "group_full": "The job's group is at its concurrency limit.",
@@ -55,6 +56,7 @@ CLAIM_REASONS = {
     "all_delayed": "No job in the principal's projects is due yet.",
     "all_leased": "Every job in the principal's projects is already claimed.",
     "none_due": "Every job in the principal's projects is claimed or not due yet.",
+    "all_blocked": "The jobs in the principal's projects are waiting for other jobs to complete.",
     "all_exhausted": "The jobs in the principal's projects have no attempts left. An operator can requeue them.",
     "damaged": "The next job's record is corrupt, so a claim will quarantine it. Run `shampoo doctor`.",
     "unindexed": "Jobs in the principal's projects are missing from the indexes. Run `shampoo doctor --repair`.",
@@ -69,10 +71,12 @@ class JobExplanation(JobExplainResult):
 
     Attributes:
         other_reasons: Further reason codes that also block the job.
+        blocked_by: The jobs in its `after` that have yet to complete.
         claimable_by: One principal that may claim the job. Set for operators only.
         partial: Only the first 1,000 principals were considered.
     """
 
+    blocked_by: tuple[str, ...]
     other_reasons: tuple[str, ...]
     project: str
     owner: str
@@ -171,6 +175,7 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         priority=job["priority"],
         group=job["group"],
         group_limit=job["group_limit"],
+        blocked_by=tuple(job["blocked_by"]),
         deferred=decode_text(reply.last_event) == "job.deferred",
         owner=job["owner"],
         holder=job["holder"],
@@ -244,6 +249,8 @@ def _main_reason(pairs: Sequence[PairExplanation]) -> tuple[str, str]:
 
 
 def _explain_no_work(reply: _ClaimReply, queues: Sequence[QueueCounts], kind: str | None) -> str:
+    if any(queue.blocked for queue in queues):
+        return "all_blocked"
     if any(queue.exhausted for queue in queues):
         return "all_exhausted"
     if reply.damaged:

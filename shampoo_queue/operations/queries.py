@@ -45,11 +45,12 @@ _MAX_HOLDER_KINDS = 10
 _ASCENDING, _DESCENDING = 1, -1
 # The statuses that have an index, and the direction in which each is listed.
 _INDEX_ORDER = {"delayed": _ASCENDING} | dict.fromkeys(
-    ("claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
+    ("blocked", "claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
 )
 _DECODERS: dict[str, Callable[[str], object]] = {
     "priority": lambda text: -decode_int(text[1:]) if text.startswith("-") else decode_int(text),
     **dict.fromkeys(("attempts", "max_attempts", "group_limit", "fence", "event"), decode_int),
+    **dict.fromkeys(("after", "blocked_by"), str.split),
     **dict.fromkeys(("lease_until", "due_at", "created_at", "changed_at"), decode_timestamp),
 }
 

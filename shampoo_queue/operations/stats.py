@@ -19,7 +19,7 @@ from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.version import __version__
 
-UNFINISHED_STATUSES = ("queued", "delayed", "claimed", "expired", "exhausted")
+UNFINISHED_STATUSES = ("queued", "delayed", "blocked", "claimed", "expired", "exhausted")
 FINISHED_STATUSES = ("completed", "failed")
 
 MAX_QUEUE_PAGES = 20
@@ -76,6 +76,7 @@ class QueueCounts(NamedTuple):
     kind: str
     queued: int
     delayed: int
+    blocked: int
     claimed: int
     expired: int
     exhausted: int
@@ -148,6 +149,7 @@ def _sum_counts(queues: Sequence[QueueCounts], now_ms: int) -> Counts:
     return Counts(
         queued=sum(queue.queued for queue in queues),
         delayed=sum(queue.delayed for queue in queues),
+        blocked=sum(queue.blocked for queue in queues),
         claimed=sum(queue.claimed for queue in queues),
         expired=sum(queue.expired for queue in queues),
         exhausted=sum(queue.exhausted for queue in queues),

@@ -13,7 +13,7 @@ from tests.support.cli import Cli, on_terminal, plain
 def test_status_json(populated: Cli) -> None:
     data = populated.done("status")
     counted = {name: data["jobs"][name] for name in ("queued", "claimed", "exhausted", "delayed", "expired")}
-    assert counted == {"queued": 12, "claimed": 1, "exhausted": 1, "delayed": 0, "expired": 0}
+    assert counted == {"queued": 12, "claimed": 1, "exhausted": 1, "delayed": 0, "blocked": 0, "expired": 0}
     assert [row["kind"] for row in data["kinds"]] == ["k", "l"]
     (project,) = data["projects"]
     assert project.items() >= {"project": "p", "jobs": 14, "bytes": 12, "drained": False, **counted}.items()

@@ -4,7 +4,8 @@ The same workload runs against a small and a large profile, using scripts whose 
 """
 
 from collections import Counter
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -95,22 +96,32 @@ def run_workload(queue: Queue, quorum_id: str) -> None:
     queue.shampoo.history(limit=10)
 
 
+@contextmanager
+def metered(queue: Queue, folder: Path, claim_prefix: str = "") -> Iterator[Counter[str]]:
+    """Collect each script's highest cost per call, under keys such as "finish_and_claim commands"."""
+    key, costs = queue.key("test-cost"), Counter[str]()
+    (folder / "metered").mkdir(parents=True)
+    for name in scripts.names():
+        # The script is already linked. Renaming its `require` keeps the linker from looking for the modules again.
+        _shebang, *lines = scripts.script(name).text.replace("require(", "linked(").splitlines()
+        if name == "finish_and_claim":
+            lines.insert(0, claim_prefix.format(history=queue.key("history")))
+        source = METERED_SCRIPT % {"body": "\n".join(lines), "key": key, "name": name}
+        (folder / "metered" / f"{name}.lua").write_text(source, "utf-8")
+    queue.use_scripts(folder)
+    yield costs
+    costs.update(
+        {name.decode(): int(queue.command("ZSCORE", key, name)) for name in queue.command("ZRANGE", key, 0, -1)}
+    )
+
+
 def measure(engine: Engine, folder: Path, size: int, claim_prefix: str) -> Counter[str]:
-    """Return each script's highest cost per call, under keys such as "finish_and_claim commands"."""
+    """Return the costs of the workload on a backlog of this size."""
     with closing(Queue(engine)) as queue:
-        quorum_id, key = fill(queue, size), queue.key("test-cost")
-        (folder / "metered").mkdir(parents=True)
-        for name in scripts.names():
-            # The script is already linked. Renaming its `require` keeps the linker from looking for the modules again.
-            _shebang, *lines = scripts.script(name).text.replace("require(", "linked(").splitlines()
-            if name == "finish_and_claim":
-                lines.insert(0, claim_prefix.format(history=queue.key("history")))
-            source = METERED_SCRIPT % {"body": "\n".join(lines), "key": key, "name": name}
-            (folder / "metered" / f"{name}.lua").write_text(source, "utf-8")
-        queue.use_scripts(folder)
-        run_workload(queue, quorum_id)
-        names = [name.decode() for name in queue.command("ZRANGE", key, 0, -1)]
-        return Counter({name: int(queue.command("ZSCORE", key, name)) for name in names})
+        quorum_id = fill(queue, size)
+        with metered(queue, folder, claim_prefix) as costs:
+            run_workload(queue, quorum_id)
+        return costs
 
 
 def growing_costs(engine: Engine, folder: Path, claim_prefix: str = "") -> dict[str, tuple[int, int]]:
@@ -137,3 +148,26 @@ def test_cost_per_call_does_not_grow_with_the_backlog(engine: Engine, tmp_path: 
 )
 def test_unbounded_script_is_detected(engine: Engine, tmp_path: Path, lua: str, cost: str) -> None:
     assert f"finish_and_claim {cost}" in growing_costs(engine, tmp_path, lua)
+
+
+@pytest.mark.parametrize(("outcome", "status"), [("complete", "queued"), ("fail", "failed")])
+def test_10_000_dependents_are_handled_in_bounded_steps(
+    engine: Engine, tmp_path: Path, outcome: str, status: str
+) -> None:
+    with closing(Queue(engine)) as queue:
+        client = queue.principal("c", "", conductor=True)
+        client.create_many([{"kind": "child", "after": queue.create(client)}] * 10_000)
+        with metered(queue, tmp_path) as costs:
+            getattr(client, outcome)(client.job_claim())
+            assert not client.job_claim(kind="unrelated")
+        assert 0 < costs["finish_and_claim commands"] < 1_500
+        counts = queue.shampoo.ops.status().kinds
+        assert [dict(kind)[status] for kind in counts if kind["kind"] == "child"] == [10_000]
+
+
+def test_batch_with_many_parents_is_split(engine: Engine, tmp_path: Path) -> None:
+    with closing(Queue(engine)) as queue:
+        client = queue.principal("c", "", conductor=True)
+        with metered(queue, tmp_path) as costs:
+            client.create_many([{"kind": "child", "after": queue.create(client, 100)}] * 30)
+        assert 400 < costs["job_create commands"] < 5_000

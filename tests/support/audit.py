@@ -29,9 +29,20 @@ TEMPORARY_FAMILIES = ("replay", "maintenance", "waiting", "waiter", "wake", "sle
 QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
 JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit", "unique_key", "extended")
+DEPENDENCY_FIELDS = ("after", "blocked_by", "has_dependents")
 # Record fields that cannot be derived from events. Indexes cover most of them.
 NOT_IN_HISTORY = {
-    "job": {"kind", "lane_id", "result_ref", "lease_until", "due_at", "ready_at", "bytes", *JOB_OPTIONS},
+    "job": {
+        "kind",
+        "lane_id",
+        "result_ref",
+        "lease_until",
+        "due_at",
+        "ready_at",
+        "bytes",
+        *DEPENDENCY_FIELDS,
+        *JOB_OPTIONS,
+    },
     "lane": {*LANE_LINKS, "result_commit"},
     "token": {"scope", "digest", "expires_at"},
 }
@@ -95,6 +106,7 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
         *_check_hashes(keys, history),
         *_check_payloads(keys),
         *_check_jobs(keys),
+        *_check_dependencies(keys),
         *_check_order(keys),
         *_check_rotations(keys),
         *_check_timers(keys),
@@ -462,6 +474,8 @@ def _index_entries(job_id: str, job: Fields) -> Iterator[tuple[str, str, object]
             yield "group_slots", project, (job_id, job["group"])
     elif not attempts_left:
         yield "exhausted", queue, (job_id, _number(job.get("ready_at" if state == "claimed" else "changed_at")))
+    elif "blocked_by" in job:
+        yield "blocked", queue, (job_id, _number(job.get("last_event")))
     elif "due_at" in job:
         yield "delayed", queue, (job_id, _number(job["due_at"]))
     else:
@@ -476,17 +490,38 @@ def _check_jobs(keys: ProfileKeys) -> Iterator[str]:
     for job_id, job in keys["job"].items():
         if (misplaced := "lease_until" if job.get("state") == "queued" else "due_at") in job:
             yield f"job {job_id} ({job.get('state')}) has {misplaced}"
-        if job.get("extended") != ("1" if job.keys() & {"priority", "max_attempts", "group", "unique_key"} else None):
+        if job.get("extended") != (
+            "1" if job.keys() & {"priority", "max_attempts", "group", "unique_key", *DEPENDENCY_FIELDS} else None
+        ):
             yield f"job {job_id} is wrongly marked as extended or plain"
         for family, rest, entry in _index_entries(job_id, job):
             expected[family][rest].add(entry)
-    for family in (*TIMER_INDEXES, "expired", "exhausted", "failed", "damaged", "group_leases", "queues"):
+    for family in (*TIMER_INDEXES, "blocked", "expired", "exhausted", "failed", "damaged", "group_leases", "queues"):
         yield from _compare(family, {rest: set(entries) for rest, entries in keys[family].items()}, expected[family])
     slots = {project: set(groups.items()) for project, groups in keys["group_slots"].items()}
     yield from _compare("group_slots", slots, expected["group_slots"])
     ready = {rest: {name for name, _ in zset if not name.startswith("@")} for rest, zset in keys["ready"].items()}
     yield from _compare("ready", ready, expected["ready"])
     yield from _compare("grouped", _members(keys, "grouped"), expected["grouped"])
+
+
+def _check_dependencies(keys: ProfileKeys) -> Iterator[str]:
+    """No job runs before its parents have completed, and the end of a parent reaches every job that waits for it."""
+    links = {parent_id: dict(zset) for parent_id, zset in keys["dependents"].items()}
+    ended = {entry.split()[0] for entry, _ in keys.single("ended_parents", [])}
+    if ended and keys.single("profile", {}).get("next_due") != "0":
+        yield "next_due hides ended_parents"
+    for parent_id in links.keys() - ended:
+        parent = keys["job"].get(parent_id, {})
+        if "has_dependents" not in parent or parent["state"] == "completed":
+            yield f"the dependents of {parent_id} will never be visited"
+    for job_id, job in keys["job"].items():
+        for parent_id in job.get("after", "").split():
+            if parent_id not in job.get("blocked_by", ""):
+                if keys["job"].get(parent_id, {}).get("state", "completed") != "completed":
+                    yield f"job {job_id} does not wait for {parent_id}"
+            elif job["state"] != "failed" and links.get(parent_id, {}).get(job_id) != _number(job["last_event"]):
+                yield f"job {job_id} is not among the dependents of {parent_id}"
 
 
 def _check_order(keys: ProfileKeys) -> Iterator[str]:

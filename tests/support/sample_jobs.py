@@ -6,7 +6,7 @@ from tests.support.queue import Clock, Queue
 
 PROJECTS = ("a", "b", "")
 KINDS = ("k", "l")
-UNFINISHED = ("queued", "delayed", "claimed", "expired", "exhausted")
+UNFINISHED = ("queued", "delayed", "blocked", "claimed", "expired", "exhausted")
 COUNTED = (*UNFINISHED, "completed", "failed")
 
 

@@ -59,6 +59,7 @@ SAMPLE_KEYS = PROFILE_KEYS | {
 DIRECTORIES = words("token-directory profile-directory")
 
 CLIENT_WRITES = words(
+    "blocked dependents ended_parents "
     "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
     "exhausted failed damaged grouped group_leases group_slots group_blocked group_delays unblocking counts running "
     "unique "

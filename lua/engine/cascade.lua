@@ -1,0 +1,84 @@
+-- Releases or fails the dependents of jobs that have ended (see engine.dependencies), in bounded steps.
+--
+-- Parents are handled in the order in which they ended, and a dependent that fails joins the back of that line, so a
+-- chain needs no recursion. Unfinished steps count as a due timer, which claims and idle workers continue.
+local Dependencies = require('engine.dependencies')
+local Index = require('engine.index')
+local Queues = require('engine.queues')
+local Records = require('engine.records')
+local Timers = require('engine.timers')
+local Transitions = require('engine.transitions')
+local call = redis.call
+local LINKS_PER_STEP = 100
+local SYSTEM_CALLER = 'system\t\t' -- see lib.events
+local Cascade = {}
+
+-- Fails a job because of a parent. The event does not name the caller, who may belong to another project.
+function Cascade.fail(ctx, job, parent_id, status)
+  local caller, verb = ctx.caller, status == 'failed' and ' ' or ' is '
+  ctx.caller = SYSTEM_CALLER
+  Transitions.finish(ctx, job, 'failed', '', { reason = 'dependency ' .. parent_id .. verb .. status })
+  ctx.caller = caller
+end
+
+local function unblock(ctx, job)
+  call('HDEL', job.key, 'blocked_by')
+  if job.state ~= 'queued' then return end
+  local queue, due_at = Queues.get(ctx, job.project, job.kind), tonumber(call('HGET', job.key, 'due_at'))
+  Index.remove(ctx, queue, job)
+  call('HSET', job.key, 'ready_at', ctx.now_text)
+  job.blocked_by = nil
+  Index.add(ctx, queue, job, due_at)
+end
+
+local function visit(ctx, job_id, parent_id, status)
+  local job = Records.read(ctx, job_id)
+  local parents = ' ' .. (job and job.blocked_by or '')
+  local first, last = parents:find(' ' .. parent_id, 1, true)
+  if not first then return end
+  if status == 'completed' then
+    local others = (parents:sub(1, first - 1) .. parents:sub(last + 1)):sub(2)
+    if others == '' then unblock(ctx, job) else call('HSET', job.key, 'blocked_by', others) end
+  elseif job.state == 'queued' then
+    Cascade.fail(ctx, job, parent_id, status)
+  end
+end
+
+-- Visits up to `count` dependents, and returns how many. A failure spares the jobs that began to wait after it.
+local function visit_dependents(ctx, entry, ended_at, count)
+  local parent_id, status = entry:match('^(%S*) ?(.*)')
+  local key, final = Dependencies.key(ctx, parent_id), status == 'completed' or status == 'missing'
+  -- A key of the wrong type reads as empty, so that it cannot stop every claim.
+  local job_ids =
+    redis.pcall('ZRANGE', key, final and 0 or 1, final and '+inf' or ended_at, 'BYSCORE', 'LIMIT', 0, count)
+  for _, job_id in ipairs(job_ids) do
+    visit(ctx, job_id, parent_id, status)
+    if final then call('ZREM', key, job_id) else call('ZADD', key, 0, job_id) end
+  end
+  return #job_ids
+end
+
+-- Runs one step, if any is pending. Call it only between state changes, and never in a call that is rejected.
+function Cascade.step(ctx)
+  if not Dependencies.pending(ctx) then return end
+  Timers.promote(ctx) -- jobs that are already due go first
+  local key, budget = ctx.prefix .. 'ended_parents', LINKS_PER_STEP
+  while budget > 0 do
+    local entry, ended_at = unpack(call('ZRANGE', key, 0, 0, 'WITHSCORES'))
+    if not entry then break end
+    local visited = visit_dependents(ctx, entry, ended_at, budget)
+    if visited < budget then call('ZREM', key, entry) end
+    budget = budget - math.max(1, visited)
+  end
+  Index.flush(ctx)
+end
+
+-- Like Timers.promote, followed by a step.
+function Cascade.advance(ctx)
+  if ctx.next_due > ctx.now then return end
+  local promoted = Timers.promote(ctx)
+  Cascade.step(ctx)
+  return promoted
+end
+
+return Cascade
