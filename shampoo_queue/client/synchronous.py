@@ -28,7 +28,7 @@ from shampoo_queue.contract import (
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import batches, jobs, lanes, queries, stats, waiting
-from shampoo_queue.operations.arguments import encode_job_options, encode_options
+from shampoo_queue.operations.arguments import encode_job_options, encode_options, encode_payload
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.controls import Controls, cancel_job
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, explain_claim, explain_job
@@ -351,7 +351,7 @@ class Client:
         *,
         kind: str,
         project: str | None = None,
-        payload: str | None = None,
+        payload: str | dict[str, Any] | list[Any] | None = None,
         lane_id: str | None = None,
         request_id: str | None = None,
         **options: Unpack[JobOptions],
@@ -361,12 +361,12 @@ class Client:
         Args:
             kind: The type of work, up to 64 characters.
             project: The job's project. Without a project or a lane, the job is untagged.
-            payload: Opaque text for the executor, up to 1 MiB of UTF-8.
+            payload: Text for the executor, or a dict or list to send as JSON. Up to 1 MiB of UTF-8.
             lane_id: The lane the job belongs to.
             request_id: The idempotency key.
             **options: Any of `JobOptions`, such as `priority`, `delay_seconds` or `unique_key`.
         """
-        arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
+        arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
         return self.execute(jobs.create(self.caller, arguments, encode_job_options(options), request_id))
 
     def cancel(self, job_id: str, *, reason: str = "cancelled") -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import os
 import re
@@ -122,6 +123,16 @@ def encode_options(
     if reason and (text := encode_reason(reason)):
         options["reason"] = text
     return options
+
+
+def encode_payload(payload: Any) -> Any:
+    """Encode a dict or list as JSON. Other values are left to the validation of `job_create`."""
+    if not isinstance(payload, (dict, list)):
+        return payload
+    try:
+        return json.dumps(payload, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise InvalidArgument(f"payload cannot be encoded as JSON: {error}") from None
 
 
 def encode_reason(reason: Any) -> str:

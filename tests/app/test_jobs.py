@@ -160,3 +160,11 @@ def test_cancel(app: App) -> None:
     assert not handle.cancel()
     with pytest.raises(JobFailed, match="not needed"):
         handle.result()
+
+
+def test_client_encodes_a_dict_payload(app: App) -> None:
+    app.client.enqueue(kind="add", payload={"a": 1})
+    app.client.create_many([{"kind": "add", "payload": {"a": 2}}])
+    with pytest.raises(InvalidArgument, match="payload cannot be encoded"):
+        app.client.enqueue(kind="add", payload={"a": object()})
+    assert [claim.payload for claim in app.client.claim_many(3)] == ['{"a":1}', '{"a":2}']
