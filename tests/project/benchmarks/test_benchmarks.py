@@ -23,6 +23,7 @@ def run(benchmark: str, queue: str) -> None:
         ("depth", "shampoo", "instructions per job"),
         ("cost", "shampoo", "instructions per job"),
         ("pump", "shampoo", "share of limit"),
+        ("typed", "shampoo", "ratio"),
     ],
 )
 def test_benchmark_prints_a_table(benchmark: str, queue: str, column: str, capsys: pytest.CaptureFixture[str]) -> None:
