@@ -135,7 +135,7 @@ function Expected.job(ctx, job, add)
   if problem then return problem end
   local queue = Queues.get(ctx, job.project, job.kind)
   add(ZSET, ctx.prefix .. 'queues', queue.name, 0)
-  if job.priority or job.max_attempts or job.group or job.unique_key or job.after then
+  if job.priority or job.max_attempts or job.group or job.unique_key or job.after or job.watchers then
     add(HASH, job.key, 'extended', '1')
   end
   if job.max_attempts and not job.fence then add(HASH, job.key, 'attempts', '0') end

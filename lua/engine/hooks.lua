@@ -1,6 +1,7 @@
 -- Lets optional features react when a job ends. Only `extended` jobs get here, so plain jobs pay nothing.
 local Dependencies = require('engine.dependencies')
 local Unique = require('engine.unique')
+local Watchers = require('engine.watchers')
 local Hooks = {}
 
 -- Runs after a job has become 'completed', 'failed', 'exhausted' or 'damaged'. A job can end more than once: an
@@ -8,6 +9,7 @@ local Hooks = {}
 function Hooks.job_ended(ctx, job, status)
   if job.has_dependents or status == 'damaged' then Dependencies.parent_ended(ctx, job.id, status) end
   if job.unique_key then Unique.free(ctx, job) end
+  if job.watchers then Watchers.notify(ctx, job) end
 end
 
 return Hooks

@@ -9,6 +9,7 @@ local Limits = require('limits')
 local Memo = require('lib.memo')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
+local Watchers = require('engine.watchers')
 local int, TEXT = Codec.int, Codec.TEXT
 local byte, call, try_call, type, unpack = string.byte, redis.call, redis.pcall, type, unpack
 local MARKER_BYTE = byte(Groups.MARKER)
@@ -61,8 +62,8 @@ end
 local function lease(ctx, batch, queue, job_id, group, group_limit)
   local key = ctx.prefix .. 'job:' .. job_id
   local state, prev, attempts = unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts')))
-  local fence, max_attempts -- a job that has either also has `attempts`
-  if attempts then fence, max_attempts = unpack(call('HMGET', key, 'fence', 'max_attempts')) end
+  local fence, max_attempts, watchers -- a job with `fence` or `max_attempts` also has `attempts`
+  if attempts then fence, max_attempts, watchers = unpack(call('HMGET', key, 'fence', 'max_attempts', 'watchers')) end
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
   local expired = state == 'claimed' and Records.read(ctx, job_id)
   if expired and Records.has_live_lease(ctx, expired) then return restore_lease(ctx, queue, expired) end
@@ -86,6 +87,9 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   local options = (max_attempts or group) and encode_options(max_attempts, group, group_limit) or ''
   add_to_batch(batch, queue, job_id, fence, attempts, batch.lease_until_text, options, payload)
   if queue.wakeups > 0 then queue.wakeups = queue.wakeups - 1 end
+  if watchers and not Index.has_attempts_left(attempts, max_attempts) then
+    Watchers.notify(ctx, { id = job_id, key = key, watchers = watchers }) -- they must poll when this lease expires
+  end
   return Index.for_lease(attempts, max_attempts)
 end
 

@@ -8,12 +8,12 @@ local tonumber, try_call, unpack = tonumber, redis.pcall, unpack
 local Records = {}
 
 local function read_optional_fields(job)
-  local priority, max_attempts, group, group_limit, unique_key, blocked_by, has_dependents =
+  local priority, max_attempts, group, group_limit, unique_key, blocked_by, has_dependents, watchers =
     unpack(redis.call('HMGET', job.key, 'priority', 'max_attempts', 'group', 'group_limit', 'unique_key',
-      'blocked_by', 'has_dependents'))
+      'blocked_by', 'has_dependents', 'watchers'))
   job.extended, job.priority, job.max_attempts = true, NUMBER[priority], max_attempts
   job.group, job.group_limit, job.unique_key = group, NUMBER[group_limit], unique_key
-  job.blocked_by, job.has_dependents = blocked_by, has_dependents
+  job.blocked_by, job.has_dependents, job.watchers = blocked_by, has_dependents, watchers
 end
 
 -- Returns the fields that a state change needs; unset ones are falsy. Returns nil for a missing or unreadable job.

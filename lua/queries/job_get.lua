@@ -1,7 +1,7 @@
 -- Returns a job, its errors, its result and the start of its payload.
 -- Flags:     no-writes
 -- Arguments: job ID, number of payload bytes
--- Reply:     time, the job's row (see engine.views), the start of its payload, the payload's size, its errors, its result
+-- Reply:     time, the job's row (see engine.views), the start of its payload, the payload's size, errors, result
 -- Errors:    JOB_NOT_FOUND
 -- Cost:      O(bytes returned)
 local Failures = require('engine.failures')

@@ -483,7 +483,7 @@ class AsyncClient:
         return await self.execute(jobs.get_job(self.caller, job_id))
 
     async def wait(self, job_id: str, *, timeout: float | None = None) -> JobInfo:
-        """Poll a job at least once a second until it has ended, and return it.
+        """Wait for the notification that a job has ended, and return it.
 
         Its `status` is then `completed`, `failed`, `exhausted` (out of attempts) or `damaged` (quarantined).
 

@@ -17,12 +17,12 @@ from functools import partial
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
-from shampoo_queue.contract.errors import InvalidArgument, JobFailed, ToolError
+from shampoo_queue.contract.errors import InvalidArgument, JobFailed, ToolError, Unavailable
 from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import is_number, is_unicode
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.pipelining import gather
-from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep
+from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 
 # Blocks for at most the given seconds. Returns a claim or a notification, or None if there was neither.
 Block = Callable[[float], Operation[JobClaimResult | bytes | None]]
@@ -118,18 +118,22 @@ def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
 
 
 def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> Operation[JobInfo]:
-    """Poll a job until it has ended. Raise `TimeoutError` after `timeout` seconds."""
-    deadline = _deadline_after(timeout)
-    backoff = _MIN_BACKOFF_SECONDS
-    while True:
-        job = yield from jobs.get_job(caller, job_id)
-        if job.ended:
-            return job
-        remaining = deadline - time.monotonic()
-        if remaining <= 0:
-            raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds")
-        yield Sleep(min(backoff, remaining))
-        backoff = min(backoff * 1.5, _MAX_BACKOFF_SECONDS)
+    """Return a job once it has ended. Raise `TimeoutError` after `timeout` seconds."""
+    deadline, waiter = _deadline_after(timeout), new_waiter()
+
+    def register(listener: str) -> Operation[float]:
+        try:
+            _effect, delay_ms = yield from caller.run_script("job_watch", job.job_id, listener)
+        except Unavailable:  # A read-only Redis user can still poll.
+            yield Sleep(max(0.0, min(_MAX_BACKOFF_SECONDS, deadline - time.monotonic())))
+            return 0.0
+        return min(_poll_seconds(delay_ms), deadline - time.monotonic())
+
+    while not (job := (yield from jobs.get_job(caller, job_id))).ended:
+        if time.monotonic() >= deadline:
+            raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds; it is {job.status}")
+        yield Watch(job.job_id, waiter, register)
+    return job
 
 
 def unwrap_result(job: JobInfo) -> Any:

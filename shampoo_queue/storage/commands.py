@@ -78,6 +78,21 @@ class Sleep:
 
 
 @dataclass(slots=True)
+class Watch:
+    """Wait for a notification about a job. The wait may end early, so read the job afterwards.
+
+    Attributes:
+        job_id: The job.
+        listener: A random listener ID. The transport may substitute one that concurrent waits share.
+        register: Registers a listener ID with the job, and returns the longest time to wait in seconds.
+    """
+
+    job_id: str
+    listener: str
+    register: Callable[[str], Operation[float]]
+
+
+@dataclass(slots=True)
 class Stream:
     """A lazy pipeline: each call is sent as soon as it is produced, so the server works while the next is encoded.
 
@@ -99,7 +114,7 @@ class DurableReply(list[Any]):
 
 RedisRequest = ScriptCall | Command | BlockingPop
 # A list of requests is pipelined. Its reply is a list with a reply or a `ShampooError` for each request, in order.
-Step = RedisRequest | Sleep | Stream | list[RedisRequest]
+Step = RedisRequest | Sleep | Watch | Stream | list[RedisRequest]
 Operation = Generator[Step, Any, T]
 
 

@@ -86,7 +86,7 @@ KEYS = (
     Key("running", "hash", ("kind",), "for a kind in `limits`: project to its number of leases, and `*` to their sum"),
     Key("waiting", "zset", ("kind",), "`<waiter> <client_id>` for a kind (empty: any), scored by expiry; has a TTL"),
     Key("waiter", "hash", ("waiter",), "client ID, holder and kinds, or the kind it was woken for; has a TTL"),
-    Key("wake", "list", ("waiter",), "a waiter's notifications: `work` or `timer`; has a TTL"),
+    Key("wake", "list", ("waiter",), "a waiter's notifications: `work`, `timer` or a watched job's ID; has a TTL"),
     Key("sleepers", "zset", (), "waiters, scored by the time of their next poll; has a TTL"),
     Key("lane", "hash", ("lane_id",), "a lane"),
     Key("lanes", "zset", ("state", "scope", "name"), "lane IDs by seq, per state and scope (all, project or quorum)"),

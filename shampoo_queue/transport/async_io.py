@@ -13,7 +13,8 @@ from typing import Any
 from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import RedisError
 
-from shampoo_queue.storage.commands import Operation, ScriptCall, Sleep, T, run_step
+from shampoo_queue.storage.commands import BlockingPop, Command, Operation, ScriptCall, Sleep, T, Watch, run_step
+from shampoo_queue.storage.keys import build_key
 from shampoo_queue.transport.durability import MEMORY, DurabilityLevel
 from shampoo_queue.transport.executor import Executor, Plan, Recover, split_calls
 from shampoo_queue.transport.pipeline import READ, Pipeline
@@ -22,6 +23,9 @@ from shampoo_queue.transport.topology import Node, Route
 
 CLEANUP_SECONDS = 0.5
 MAX_SHARED_PIPELINES = 8
+LISTEN_SECONDS = 8.0
+LISTEN_RETRY_SECONDS = 0.5
+MAX_NOTIFICATIONS = 1_000
 
 
 class AsyncTransport(Executor):
@@ -86,6 +90,7 @@ class _Driver:
         self._start_lock = asyncio.Lock()
         self._coalescer = _Coalescer(executor, self)
         self._lifetime = self._disconnect_with_loop()
+        self._listener = _Listener(executor, self)
 
     async def start(self) -> None:
         """Run the handshake. After a failure or cancellation, the next caller tries again."""
@@ -130,6 +135,8 @@ class _Driver:
                 action = next(plan)
                 if isinstance(action, Sleep):
                     await asyncio.sleep(action.seconds)
+                elif isinstance(action, Watch):
+                    await self._listener.watch(action)
                 elif isinstance(action, Recover):
                     await asyncio.to_thread(self._route.recover, action.error)
                 elif action.more is None and len(action.calls) == 1 and action.calls[0].script:
@@ -204,6 +211,56 @@ async def _release(pool: Any, connection: Any, reusable: bool) -> None:
     if not reusable:
         await connection.disconnect(nowait=True)
     await pool.release(connection)
+
+
+class _Listener:
+    """Receive the notifications for all concurrent `Watch` steps on one connection."""
+
+    def __init__(self, executor: Executor, driver: _Driver) -> None:
+        self._executor = executor
+        self._driver = driver
+        self._id = ""
+        self._events: dict[str, set[asyncio.Event]] = {}
+        self._task: asyncio.Task[None] | None = None
+
+    async def watch(self, step: Watch) -> None:
+        """Register, and return after a notification or when it is time to poll."""
+        if not self._events:  # A cancelled BLPOP may still consume a notification for the previous ID.
+            self._id = step.listener
+        event, events = asyncio.Event(), self._events.setdefault(step.job_id, set())
+        events.add(event)
+        try:
+            if (seconds := await self._run(step.register(self._id))) > 0:
+                if self._task is None or self._task.done():
+                    self._task = asyncio.create_task(self._listen())
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(seconds):
+                        await event.wait()
+        finally:
+            events.remove(event)
+            if not events:
+                del self._events[step.job_id]
+            if self._task and not self._events:
+                self._task.cancel()
+                self._task = None
+
+    async def _listen(self) -> None:
+        pop_first = BlockingPop("wake", self._id, LISTEN_SECONDS)
+        pop_rest = Command(("LPOP", build_key(self._executor.profile, "wake", self._id), MAX_NOTIFICATIONS))
+        while True:
+            first, rest = await self._run(run_step([pop_first, pop_rest]))
+            if isinstance(first, Exception) or isinstance(rest, Exception):
+                await asyncio.sleep(LISTEN_RETRY_SECONDS)
+                job_ids = list(self._events)  # Every waiter polls, and so gets its own error.
+            else:
+                job_ids = [job_id.decode() for job_id in (first or [])[1:] + (rest or [])]
+            for job_id in job_ids:
+                for event in self._events.get(job_id, ()):
+                    event.set()
+            await asyncio.sleep(0)  # Lets the last waiter cancel this task before that would cost a connection.
+
+    async def _run(self, operation: Operation[T]) -> T:
+        return await self._driver.perform(self._executor.plan(operation, self._executor.retry_seconds))
 
 
 class _Coalescer:

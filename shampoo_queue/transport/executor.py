@@ -25,6 +25,7 @@ from shampoo_queue.storage.commands import (
     Sleep,
     Stream,
     T,
+    Watch,
     split_batches,
 )
 from shampoo_queue.trace import find_api, span
@@ -45,7 +46,7 @@ class Recover:
     error: Exception
 
 
-Action = Pipeline | Sleep | Recover
+Action = Pipeline | Sleep | Watch | Recover
 Plan = Generator[Action, None, T]
 
 
@@ -97,7 +98,7 @@ class Executor:
                 elif isinstance(step, ScriptCall):
                     with span(f"shampoo.script {step.script}", profile=self.profile):
                         reply = yield from self._send_one(step, retry_seconds)
-                elif isinstance(step, Sleep):
+                elif isinstance(step, Sleep | Watch):
                     reply = yield step
                 elif isinstance(step, Stream):
                     reply = yield from self._send_all([self._prepare(call, retry_seconds)] for call in step.calls)

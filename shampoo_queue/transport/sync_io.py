@@ -8,7 +8,7 @@ from typing import Any
 
 from redis.exceptions import RedisError
 
-from shampoo_queue.storage.commands import Operation, Sleep, T
+from shampoo_queue.storage.commands import BlockingPop, Operation, Sleep, T, Watch, run_step
 from shampoo_queue.transport.durability import MEMORY, DurabilityLevel
 from shampoo_queue.transport.executor import Executor, Plan
 from shampoo_queue.transport.pipeline import READ, Pipeline
@@ -60,6 +60,9 @@ class SyncTransport(Executor):
                     self._exchange(action)
                 elif isinstance(action, Sleep):
                     time.sleep(action.seconds)
+                elif isinstance(action, Watch):
+                    if (seconds := self.run(action.register(action.listener))) > 0:
+                        self.run(run_step(BlockingPop("wake", action.listener, seconds)))
                 else:
                     self.route.recover(action.error)
         except StopIteration as stop:

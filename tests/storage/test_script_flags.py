@@ -10,6 +10,7 @@ from redis.exceptions import ResponseError
 from shampoo_queue import admin
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.transport import scripts
+from shampoo_queue.worker import Worker
 from tests.conftest import program
 from tests.contract.helpers import PROJECT, create_lane, quorum_with
 from tests.support.queue import Engine, Queue
@@ -89,3 +90,14 @@ def test_writing_scripts_are_rejected_before_they_start(server: Server) -> None:
                 server.call("EVALSHA", sha, 0)
             with pytest.raises(ResponseError, match=r"^NOREPLICAS"):
                 server.call("FCALL", script.function, 0)
+
+
+def test_overfull_server_stores_only_small_results(queue: Queue, server: Server) -> None:
+    client, worker = queue.principal("c", PROJECT, conductor=True), Worker()
+    small, large = (client.job_create(kind="k", project=PROJECT, payload=size).job_id for size in ("1", "10000"))
+    worker.handles("k")(lambda job: [0] * job.json())
+    server.call("CONFIG", "SET", "maxmemory", 1)
+    worker.run(queue.shampoo, "c", burst=True)
+    assert client.result(small) == [0]
+    job = client.job(large)
+    assert (job.state, job.attempts) == ("failed", 1) and "maxmemory" in job.reason

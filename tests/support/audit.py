@@ -28,7 +28,7 @@ PRIORITY_STEP = 2**45
 TEMPORARY_FAMILIES = ("replay", "maintenance", "waiting", "waiter", "wake", "sleepers")
 QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
-JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit", "unique_key", "extended")
+JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit", "unique_key", "extended", "watchers")
 DEPENDENCY_FIELDS = ("after", "blocked_by", "has_dependents")
 # Record fields that cannot be derived from events. Indexes cover most of them.
 NOT_IN_HISTORY = {
@@ -491,7 +491,9 @@ def _check_jobs(keys: ProfileKeys) -> Iterator[str]:
         if (misplaced := "lease_until" if job.get("state") == "queued" else "due_at") in job:
             yield f"job {job_id} ({job.get('state')}) has {misplaced}"
         if job.get("extended") != (
-            "1" if job.keys() & {"priority", "max_attempts", "group", "unique_key", *DEPENDENCY_FIELDS} else None
+            "1"
+            if job.keys() & {"priority", "max_attempts", "group", "unique_key", "watchers", *DEPENDENCY_FIELDS}
+            else None
         ):
             yield f"job {job_id} is wrongly marked as extended or plain"
         for family, rest, entry in _index_entries(job_id, job):
@@ -700,5 +702,5 @@ def _check_waiters(keys: ProfileKeys) -> Iterator[str]:
         if member.split(" ")[0] in sleeping and member not in dict(keys["waiting"].get(kind, [])):
             yield f"waiter {member} is missing from waiting {kind!r}"
     for waiter, notifications in keys["wake"].items():
-        if set(notifications) - {"work", "timer"}:
+        if not all(re.fullmatch("work|timer|[0-9a-f-]{32,36}", notification) for notification in notifications):
             yield f"wake {waiter} holds {notifications}"

@@ -35,7 +35,14 @@ class Nameless(Exception, metaclass=_NamelessType):
     pass
 
 
+def _chained_error() -> Exception:
+    error = ValueError("outer")
+    error.__cause__ = KeyError("inner")
+    return error
+
+
 ERRORS: dict[str, Callable[[], BaseException]] = {
+    "chained": _chained_error,
     "empty": ValueError,
     "nul": lambda: ValueError("a\0b"),
     "megabyte": lambda: ValueError("x" * 2**20),

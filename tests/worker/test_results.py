@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue import JobFailed
 from shampoo_queue.contract import limit
 from shampoo_queue.worker import Fail, Job, Release, Worker
-from tests.worker.handlers import ERRORS
+from tests.worker.handlers import ERRORS, Gate
 from tests.worker.helpers import Harness, each_pool, make_worker
 
 
@@ -140,3 +141,29 @@ def test_release_counts_against_the_handlers_attempts(harness: Harness) -> None:
     job_id = harness.create("release", 0, "busy")
     harness.burst(make_worker(attempts=1))
     assert harness.events(job_id) == ["created", "claimed", "failed"]
+
+
+@each_pool
+def test_result_or_traceback_reaches_the_producer(harness: Harness, pool: str) -> None:
+    values = [{"a": [1.5]}, 0, False, "text", None]
+    job_ids, failed = [harness.create("return", value) for value in values], harness.create("raise", "chained")
+    harness.burst(make_worker(pool, attempts=2, backoff=[0]))
+    assert [harness.client.result(job_id) for job_id in job_ids] == values
+    with pytest.raises(JobFailed, match=r"(?s)KeyError: 'inner'.*in _raise.*ValueError: outer"):
+        harness.client.result(failed, timeout=0)
+    assert [(error.type, error.message) for error in harness.job(failed).errors] == [("ValueError", "outer")] * 2
+
+
+@pytest.mark.parametrize("pool", ["thread", "async"])
+def test_time_limit_stores_the_stack(harness: Harness, gate: Gate, pool: str) -> None:
+    job_id = harness.create("wait", gate.path)
+    harness.burst(make_worker(pool, attempts=1, time_limit=0.1))
+    (error,) = harness.job(job_id).errors
+    assert error.type == "TimeLimitExceeded" and "File " in error.detail
+
+
+def test_death_of_a_child_is_stored(harness: Harness) -> None:
+    job_id = harness.create("exit", 3)
+    harness.burst(make_worker("process", attempts=1))
+    with pytest.raises(JobFailed, match="ProcessDied: the handler's process exited with status 3"):
+        harness.client.result(job_id)

@@ -244,6 +244,7 @@ SCRIPT_CASES = {
     "finish_and_claim": ScriptCase("client", "1|k|60000|||{job}|released|{claim.fence}||", Scenario.claim_job),
     "job_create": ScriptCase("client", "{new_id}|p|k|x|", caller="c"),
     "job_renew": ScriptCase("client", "{job}|{claim.fence}|90000", Scenario.claim_job),
+    "job_watch": ScriptCase("client", "{job}|listener", Scenario.claim_job),
     "waiter_leave": ScriptCase("client", "waiter|interrupt"),
     "waiter_poll": ScriptCase("client", "waiter|none"),
     "lane_create": ScriptCase("client", "{new_id}|{quorum}|||||||", caller="c"),
@@ -354,6 +355,12 @@ def test_role_falls_back_to_evalsha_without_the_library(server: Server, urls: di
     with assert_no_denials(server, ignore="function|load"), Shampoo.connect(urls[role], profile=PROFILE) as shampoo:
         shampoo.client("w").lane_list()
     assert server.call("FUNCTION", "LIST") == []
+
+
+def test_reader_can_wait_for_a_job(urls: dict[str, str], scenario: Scenario) -> None:
+    job_id = scenario.queue.shampoo.client("c").job_create(kind="k", project="p").job_id
+    with Shampoo.connect(urls["read"], profile=PROFILE) as shampoo, pytest.raises(TimeoutError):
+        shampoo.client("c").wait(job_id, timeout=0.1)
 
 
 @pytest.mark.usefixtures("scenario")

@@ -1,0 +1,34 @@
+-- Registers a listener to be notified when a job ends (see engine.watchers).
+-- Flags:     allow-oom
+-- Arguments: job ID, listener
+-- Reply:     'unchanged', because a registration is safe to lose; ms after which to read the job even if not notified
+-- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND
+-- Cost:      O(1), plus one bounded step for a blocked job
+-- Retry:     harmless
+local Cascade = require('engine.cascade')
+local Index = require('engine.index')
+local Limits = require('limits')
+local Records = require('engine.records')
+local Script = require('lib.script')
+local Timers = require('engine.timers')
+local Views = require('engine.views')
+local Watchers = require('engine.watchers')
+local ENDED = { completed = true, failed = true, exhausted = true, damaged = true }
+local MAX_LISTENER_LENGTH, UNREGISTERED_POLL_MS, BLOCKED_POLL_MS = 32, 500, 3000
+
+return Script.tool(Index.buffered(function(ctx, job_id, listener)
+  if #listener > MAX_LISTENER_LENGTH or not listener:find('^%S+$') then return nil, 'INVALID_ARGUMENT waiter' end
+  local view = Views.job(ctx, job_id)
+  if not view then return nil, 'JOB_NOT_FOUND' end
+  if ENDED[view.status] then return { 'unchanged', 0 } end
+  if ctx.controls and ctx.controls.paused then return { 'unchanged', UNREGISTERED_POLL_MS } end
+
+  local poll_ms = Watchers.add(Records.read(ctx, job_id), listener) and Limits.wait_poll or UNREGISTERED_POLL_MS
+  if view.status == 'blocked' then -- there may be no worker left to pass on the failure of a dependency
+    Cascade.advance(ctx)
+    poll_ms = Timers.pending(ctx) and 0 or math.min(poll_ms, BLOCKED_POLL_MS)
+  elseif not Index.has_attempts_left(view.attempts, view.max_attempts) then -- no script runs when a lease expires
+    poll_ms = math.min(poll_ms, view.lease_until - ctx.now)
+  end
+  return { 'unchanged', poll_ms }
+end), { while_paused = true })
