@@ -88,6 +88,7 @@ nav:
       - how-to/workers.md
       - how-to/run-workers.md
       - how-to/job-options.md
+      - how-to/schedules.md
       - how-to/dependencies.md
       - how-to/webhooks.md
       - how-to/http-and-mcp.md

@@ -9,6 +9,7 @@ local History = require('lib.history')
 local Index = require('engine.index')
 local Limits = require('limits')
 local Queues = require('engine.queues')
+local Schedules = require('engine.schedules')
 local Records = require('engine.records')
 local call, expect, report, HASH, ZSET = redis.call, Findings.expect, Findings.report, Findings.HASH, Findings.ZSET
 local REPAIR_TTL_MS = '600000'
@@ -158,6 +159,14 @@ function Checks.job_data(ctx, family, job_id)
   local key = ctx.prefix .. family .. ':' .. job_id
   if exists(ctx.prefix .. 'job:' .. job_id) or not exists(key) then return end
   report(ctx, 'orphan_' .. family, key, 'has no job', 'UNLINK')
+end
+
+-- A schedule is complete, and `schedules` lists exactly those that exist.
+function Checks.schedule(ctx, id)
+  local schedule = Schedules.read(ctx, id)
+  local stored = exists(schedule.key)
+  expect(ctx, ZSET, ctx.prefix .. 'schedules', id, stored and 0)
+  if stored and schedule.damaged then report(ctx, 'record_invalid', schedule.key, 'has a missing or invalid field') end
 end
 
 -- `carried` lists each snapshot in the checkpoint by its last event.

@@ -41,6 +41,13 @@ function Script.operator(body, options)
   end, body, options)
 end
 
+-- A write whose first argument is 'operator', or '' for a principal.
+function Script.scoped(body, guard_key)
+  local as_operator = Script.operator(body, { guard_key = guard_key, tokens = true })
+  local as_principal = Script.tool(body)
+  return function(keys, args) return (args[FIRST] == 'operator' and as_operator or as_principal)(keys, args) end
+end
+
 -- A read. Its first argument, which the function does not get, is 'operator', or '' for a principal.
 function Script.query(body)
   return function(keys, args)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from shampoo_queue.admin.check_records import check_has_history
 from shampoo_queue.admin.findings import Finding
-from shampoo_queue.admin.reads import Entity, split_key
+from shampoo_queue.admin.reads import Entity, key, split_key
 from shampoo_queue.admin.scan import IndexCheck, Scanner, expected_type
 from shampoo_queue.operations.replay import FAMILIES
 
@@ -21,7 +21,17 @@ _MEMBER_FAMILIES = {
     "newest": "quorum",
     "limits": "kind",
 }
-_INDEXES = (*_MEMBER_FAMILIES, "queues", "kinds", "rotation", "running", "group_blocked", "drained", "unique")
+_INDEXES = (
+    *_MEMBER_FAMILIES,
+    "queues",
+    "kinds",
+    "rotation",
+    "running",
+    "group_blocked",
+    "drained",
+    "schedules",
+    "unique",
+)
 
 
 def scan_keys(scanner: Scanner) -> bool:
@@ -62,6 +72,8 @@ def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
         yield IndexCheck(("record", family, *parts), Entity(family, *parts).key)
     elif family in ("payload", "errors", "result"):
         yield IndexCheck(("job_data", family, *parts), Entity("job", *parts).key)
+    elif family == "schedule":
+        yield IndexCheck(("schedule", key(family, *parts).removeprefix("schedule:")))
     elif family == "grouped":
         yield IndexCheck(("group", *parts))
     elif family == "running":
@@ -85,7 +97,7 @@ def _entry_check(index: str, member: str) -> IndexCheck:
 
 
 def _queue_request(family: str, parts: list[str], member: str) -> tuple[str, ...]:
-    """Return the check for an entry that refers to a queue, a group or a unique key instead of a record."""
+    """Return the check for an entry that refers to a queue, a group, a unique key or a schedule."""
     match family, parts:
         case "ready", [project, kind] if member.startswith("@"):
             return ("group", project, kind, member[1:])
@@ -97,6 +109,8 @@ def _queue_request(family: str, parts: list[str], member: str) -> tuple[str, ...
             return ("queue", project, member)
         case "rotation" | "running", [kind]:
             return ("running_total", kind) if member == "*" else ("queue", member, kind)
+        case "schedules", _:
+            return ("schedule", member)
         case "queues", _:
             return ("listed_queue", member)
     return ()

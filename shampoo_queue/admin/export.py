@@ -1,4 +1,4 @@
-"""Export jobs and events as JSON-ready lines. Each line has a cursor from which an interrupted export can resume."""
+"""Export jobs, events and schedules as JSON-ready lines. Each has a cursor from which an export can resume."""
 
 from __future__ import annotations
 
@@ -12,14 +12,15 @@ from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.history import decode_event, event_id, read_event
 from shampoo_queue.operations.retention import ScannedJob, scan_jobs
+from shampoo_queue.operations.schedules import list_schedules
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_timestamp
 from shampoo_queue.storage.commands import Command, run_step
 
-PARTS = ("jobs", "history")
+PARTS = ("jobs", "history", "schedules")
 
 _EVENTS_PER_PAGE = 500
-_CURSOR = re.compile(r"(jobs|history):([0-9]{1,18})")
+_CURSOR = re.compile(r"(jobs|history|schedules):([0-9]{1,18})")
 _TIMESTAMP_FIELDS = ("lease_until", "due_at", "created_at", "changed_at")
 _INTEGER_FIELDS = ("attempts", "fence", "last_event", "max_attempts", "group_limit", "priority")
 
@@ -35,20 +36,25 @@ class ExportPage:
 
 
 def export_pages(queue: Shampoo, cursor: str) -> Iterator[ExportPage]:
-    """Yield all jobs or all events after a cursor, in pages of at most 200 jobs (about 1 MiB) or 500 events.
+    """Yield jobs, events or schedules after a cursor, in pages of at most 200 jobs (about 1 MiB) or 500 events.
 
     Jobs are ordered by their last event. A job that changes during the export appears again; use its last line.
 
     Args:
         queue: The profile to export.
-        cursor: ``jobs:0``, ``history:0``, or the cursor of an exported line.
+        cursor: ``jobs:0``, ``history:0``, ``schedules:0``, or the cursor of an exported line.
 
     Raises:
         InvalidArgument: The cursor is invalid.
         Unavailable: The server is unreachable.
     """
     part, position = parse_cursor(cursor)
-    return _job_pages(queue, position) if part == "jobs" else _event_pages(queue, position)
+    return {"jobs": _job_pages, "history": _event_pages, "schedules": _schedule_pages}[part](queue, position)
+
+
+def _schedule_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
+    for number, schedule in enumerate(queue.execute(list_schedules(queue.operator))[position:], position + 1):
+        yield ExportPage([{"cursor": f"schedules:{number}", **schedule}], number)
 
 
 def _job_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:

@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypedDict, Unpack, overload
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, P, R, T
 from shampoo_queue.client import Client, Shampoo
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import RunsIn
 from shampoo_queue.worker.inline import InlineWorker
@@ -33,6 +34,8 @@ class JobSettings(HandlerOptions, EnqueueOptions, total=False):
     """The options of `App.job`."""
 
     kind: str
+    cron: str
+    timezone: str
 
 
 class _Decorator(Protocol):
@@ -89,19 +92,28 @@ class App:
         Args:
             function: Its annotations define the payload and the result.
             **settings: `kind` (by default the function's name), the options of `Worker.handles`, and defaults for
-                `JobFunction.options`.
+                `JobFunction.options`. With `cron` and optionally `timezone`, workers also run it on that schedule.
 
         Raises:
-            ConfigurationError: The kind is taken, the signature is not supported or a worker option is invalid.
+            ConfigurationError: The kind is taken, or the signature, the schedule or a worker option is invalid.
             InvalidArgument: Another option is unknown or invalid.
         """
         if function is None:
             return partial(self.job, **settings)
+        cron, timezone = settings.pop("cron", None), settings.pop("timezone", None)
+        if cron is None and timezone is not None:
+            raise ConfigurationError("timezone needs cron, such as cron='0 9 * * 1-5'")
         handler_options = {name: settings.pop(name) for name in HandlerOptions.__optional_keys__ & settings.keys()}
         job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, settings.pop("kind", None)).options(
             **settings
         )
         self.worker.handles(job.kind, **handler_options)(job.handler)
+        if cron is not None:
+            try:
+                job.build_job("", (), {})
+            except InvalidArgument as error:
+                raise ConfigurationError(f"every parameter of a cron job needs a default: {error.message}") from None
+            self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **settings)
         self.jobs[job.kind] = job
         return job
 

@@ -152,12 +152,12 @@ def _print_finding(finding: admin.Finding, show_fix: bool) -> None:
 
 
 @click.command(cls=Command)
-@click.argument("part", metavar="[jobs|history|all]", type=click.Choice((*PARTS, "all")), default="all")
+@click.argument("part", metavar="[jobs|history|schedules|all]", type=click.Choice((*PARTS, "all")), default="all")
 @click.option("--out", metavar="FILE", help="Write to a new file instead of standard output.")
 @click.option("--resume", metavar="FILE", help="Continue an interrupted export in FILE, or start one there.")
 @click.option("--after", metavar="CURSOR", help="Start after the line that has this cursor.")
 def export(part: str, out: str | None, resume: str | None, after: str | None) -> None:
-    """Export jobs and events as JSON lines.
+    """Export jobs, events and schedules as JSON lines.
 
     Jobs include their payloads and are ordered by their last event. A job that changes during the export appears
     again; use its last line. Trimmed events are not included.

@@ -27,7 +27,7 @@ from shampoo_queue.contract import (
 )
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations import batches, jobs, lanes, queries, stats, waiting
+from shampoo_queue.operations import batches, jobs, lanes, queries, schedules, stats, waiting
 from shampoo_queue.operations.arguments import encode_job_options, encode_options, encode_payload
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.controls import Controls, cancel_job
@@ -35,6 +35,7 @@ from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, e
 from shampoo_queue.operations.history import Event, event_before, events_after
 from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.operations.schedules import FireResult, Schedule
 from shampoo_queue.operations.settings import Settings
 from shampoo_queue.operations.tools import call_tool, resume
 from shampoo_queue.transport import scripts
@@ -639,6 +640,54 @@ class AsyncClient:
     async def stop_waiting(self, waiter: str) -> None:
         """Unregister a waiter, and wake it if it is blocked in another thread or task."""
         await self.execute(waiting.stop_waiting(self.caller, waiter))
+
+    # Schedules
+
+    async def add_schedule(
+        self,
+        name: str,
+        cron: str,
+        *,
+        timezone: str = "UTC",
+        kind: str | None = None,
+        project: str = "",
+        payload: Any = "",
+        **options: Unpack[JobOptions],
+    ) -> bool:
+        """Create or replace a schedule, and return whether anything changed. It fires with the caller's rights.
+
+        Args:
+            name: Identifies the schedule within its project.
+            cron: Five fields, such as `"0 9 * * 1-5"`, or six with the seconds first.
+            timezone: An IANA name, such as `"Europe/Berlin"`.
+            kind: The kind of the jobs. Defaults to `name`.
+            project: The project of the jobs.
+            payload: Their payload, as for `enqueue`, up to 16 KiB.
+            **options: As for `enqueue`, except `run_at` and `after`.
+
+        Raises:
+            Denied: The caller may not call `job_create` in the project.
+            QuotaExceeded: The project already has 500 schedules.
+        """
+        definition = schedules.define(name if kind is None else kind, cron, timezone, project, payload, **options)
+        return await self.execute(schedules.add(self.caller, name, definition))
+
+    async def remove_schedule(self, name: str, *, project: str = "") -> bool:
+        """Remove a schedule, and return whether it existed. Raises `Denied` as `add_schedule` does."""
+        return await self.execute(schedules.remove(self.caller, name, project))
+
+    async def fire_schedules(self, declared: Sequence[Mapping[str, Any]] = (), *, replace: bool = False) -> FireResult:
+        """Create the jobs of the due schedules in the caller's projects. Workers and servers do this themselves.
+
+        Args:
+            declared: The schedules in this process's code, each as the arguments of `Worker.schedule`.
+            replace: Override other versions of them even if those are still in use, as a starting worker does.
+        """
+        return await self.execute(schedules.fire(self.caller, declared, replace))
+
+    async def schedules(self) -> list[Schedule]:
+        """Return the schedules in the caller's projects."""
+        return await self.execute(schedules.list_schedules(self.caller))
 
 
 class AsyncRegistry(Namespace[AsyncExecute]):

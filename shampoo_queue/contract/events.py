@@ -35,6 +35,8 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "profile.set": ("from", "to", "reason"),
     "profile.pruned": ("to", "reason"),
     "profile.repaired": ("reason",),
+    "profile.scheduled": ("project", "to", "reason"),
+    "profile.unscheduled": ("project", "reason"),
     "lane.created": ("project", "to"),
     "lane.state_changed": ("project", "from", "to"),
     "lane.reviewed": ("project", "from", "to"),

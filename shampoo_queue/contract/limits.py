@@ -54,6 +54,10 @@ LIMITS: dict[str, Limit] = {
     "delay": Limit(31_536_000, "seconds", "the longest delay of a job"),
     "limited_kinds": Limit(50, "kinds", "kinds with a concurrency limit"),
     "drained": Limit(100, "names", "drained principals, holders and projects"),
+    "schedules": Limit(500, "schedules", "schedules of one project"),
+    "schedule_payload": Limit(16_384, "UTF-8 bytes", "a schedule's payload"),
+    "schedule_declared": Limit(30_000, "milliseconds", "how long a worker's confirmation of a schedule lasts"),
+    "schedule_abandoned": Limit(2_592_000_000, "milliseconds", "retention of an undeclared schedule's missed tick"),
     "waiter_kinds": Limit(16, "kinds", "kinds per waiter; a waiter with more is woken for any kind"),
     "wait_poll": Limit(8_000, "milliseconds", "the longest interval between a waiter's polls"),
 }

@@ -11,8 +11,9 @@ from typing import Any, NamedTuple, TypedDict, cast
 from shampoo_queue.contract.results import JobExplainResult, JobRecord
 from shampoo_queue.contract.states import ExplainReason
 from shampoo_queue.operations.arguments import check_name, encode_id
-from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.operations.queries import Scope, encode_filter, parse_row, parse_time, run_query
+from shampoo_queue.operations.schedules import list_schedules
 from shampoo_queue.operations.stats import QueueCounts
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation
@@ -61,6 +62,8 @@ CLAIM_REASONS = {
     "damaged": "The next job's record is corrupt, so a claim will quarantine it. Run `shampoo doctor`.",
     "unindexed": "Jobs in the principal's projects are missing from the indexes. Run `shampoo doctor --repair`.",
     "other_projects": "Jobs are waiting only in projects outside the principal's grants.",
+    "scheduled": "No job is waiting, but a schedule will create one if a worker or server is running.",
+    "schedule_stopped": "No job is waiting, and the schedules are stopped. `shampoo schedule list` says why.",
     "nothing_queued": "There are no unfinished jobs that the principal could claim.",
 }
 """The reason codes of `explain_claim` and their messages."""
@@ -210,6 +213,11 @@ def explain_claim(
         reason, until = decode_text(reply.rejection) or "claimable", ""
     else:
         reason, until = _main_reason(pairs) if pairs else (_explain_no_work(reply, queues, kind), "")
+    if reason == "nothing_queued":
+        schedules = [each for each in (yield from list_schedules(Caller(client_id))) if kind in (None, each["kind"])]
+        until = min((each["next_at"] for each in schedules if each["status"] == "active"), default="")
+        if schedules:
+            reason = "scheduled" if until else "schedule_stopped"
     return ClaimExplanation(
         client_id=client_id,
         kind=kind,

@@ -145,7 +145,7 @@ class Holders:
 
 
 def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
-    """Run a read-only script whose first argument selects principal or operator scope."""
+    """Run a repeatable script whose first argument selects principal or operator scope."""
     if isinstance(scope, Operator):
         return (yield ScriptCall(script, (*CallHeader(scope.operator), "operator", *arguments)))
     return (yield from scope.run_script(script, "", *arguments))

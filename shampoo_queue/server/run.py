@@ -19,6 +19,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from shampoo_queue import systemd
 from shampoo_queue.client.maintenance import run_maintenance
+from shampoo_queue.client.scheduler import run_schedules
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.server.http import is_loopback
@@ -148,6 +149,7 @@ class Server(uvicorn.Server):
         """Start listening, then start the background tasks."""
         await super().startup(sockets)
         self._background.append(asyncio.create_task(self._run_watchdog()))
+        self._background.append(asyncio.create_task(run_schedules(self._service.list_queues)))
         if self._options.maintenance:
             self._background.append(asyncio.create_task(run_maintenance(self._service.list_queues)))
         self._on_ready()

@@ -21,10 +21,11 @@ from dataclasses import dataclass
 from functools import partial
 from math import inf
 from queue import Empty, SimpleQueue
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from shampoo_queue import systemd, trace
 from shampoo_queue.client import Shampoo
+from shampoo_queue.client.scheduler import Scheduler
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import Internal, ToolError, Unavailable
@@ -63,6 +64,7 @@ class RunOptions:
     concurrency: int | None
     burst: bool
     grace_seconds: float
+    schedules: Sequence[dict[str, Any]]
 
 
 class _UnconfirmedClaim(NamedTuple):
@@ -101,6 +103,8 @@ class Dispatcher:
         self._watchdog_seconds = systemd.watchdog_seconds()
         self._ready = self._warmed_up = False
 
+        declared = [{"project": shampoo.project} | schedule for schedule in options.schedules]
+        self._scheduler = Scheduler(self._client.caller, shampoo.profile, declared)
         self._hooks = HookRunner(hooks)
         self._shutdown = Shutdown(options.grace_seconds)
         self._outage = OutageBackoff(on_recovery=lambda: self._inbox.put(self._clear_backoff))
@@ -127,6 +131,8 @@ class Dispatcher:
         trace.find_api(refresh=True)  # tracing may have been configured just now
         for thread in (self._hooks, self._fetcher, self._renewer, self._deadlines):
             thread.start()
+        if not self._burst:
+            self._scheduler.start(self._client.execute)
         threading.Thread(target=self._run, name="shampoo-dispatcher", daemon=True).start()
 
     def stop(self, force: bool = False) -> None:
@@ -235,6 +241,8 @@ class Dispatcher:
                 self._iterated_at = now()
                 self._stuck.check()
                 self._recover_claims()
+                if self._burst and not self._scheduler.caught_up and self._may_claim():
+                    self._scheduler.poll(self._client.execute)  # only once, so that the run ends
                 self._fill_slots()
                 self._results.flush()
                 self._update_fetcher()
@@ -414,6 +422,7 @@ class Dispatcher:
             case Phase.DRAIN:
                 lifecycle_log.info("stopping: waiting for %d running jobs", len(self._slots.running))
                 systemd.notify("STOPPING=1")
+                self._scheduler.stop()
                 self._fetcher.close()
                 self._fetcher.join(JOIN_SECONDS)
                 self._process_inbox()  # the fetcher may have claimed one last job
@@ -447,6 +456,7 @@ class Dispatcher:
             self._interrupt(lease, "the worker failed")
 
     def _close(self) -> None:
+        self._scheduler.stop(JOIN_SECONDS)
         self._process_inbox()
         for lease in self._slots.running:
             self._leases.settle(lease)

@@ -13,7 +13,8 @@ from typing import Any, TypeVar
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import limit, safe_name
-from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.operations import schedules
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
 from shampoo_queue.worker.handlers import Handler, RunsIn, is_importable
@@ -49,6 +50,7 @@ class Worker:
         self._concurrency = concurrency
         self._grace_seconds = grace_seconds
         self._handlers: dict[str, Handler] = {}
+        self._schedules: dict[str, dict[str, Any]] = {}
         self._hooks = Hooks()
         self._dispatcher: Dispatcher | None = None
         self._last_stats = Stats()
@@ -113,6 +115,23 @@ class Worker:
             return function
 
         return register
+
+    def schedule(self, kind: str, cron: str, **options: Any) -> None:
+        """Create a job of a kind at each tick of ``cron``, for as long as any worker with this schedule runs.
+
+        Options and required rights are those of `Client.add_schedule`, but ``project`` defaults to `Shampoo.project`.
+
+        Raises:
+            ConfigurationError: An argument is invalid, or the kind already has a schedule.
+        """
+        options = {name: value for name, value in options.items() if value is not None}
+        try:
+            schedules.define(kind, cron, **options)
+        except InvalidArgument as error:
+            raise ConfigurationError(f"cannot schedule {safe_name(kind)}: {error.message}") from None
+        if kind in self._schedules:
+            raise ConfigurationError(f"kind {safe_name(kind)} already has a schedule")
+        self._schedules[kind] = {"kind": kind, "cron": cron, **options}
 
     def middleware(self, function: Middleware) -> Middleware:
         """Register a generator ``function(job)`` that wraps every handler, in the handler's thread, task or process.
@@ -311,7 +330,7 @@ class Worker:
                     name = getattr(hook, "__qualname__", type(hook).__name__)
                     raise ConfigurationError(f"{name} also runs in child processes: make it a top-level function")
         self._check_can_start()
-        return RunOptions(client_id, holder, concurrency, burst, grace_seconds)
+        return RunOptions(client_id, holder, concurrency, burst, grace_seconds, list(self._schedules.values()))
 
     def _check_can_start(self) -> None:
         require_native_threads()

@@ -19,6 +19,9 @@ def test_replay_knows_every_family() -> None:
 
 
 def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
+    owner = sample.queue.principal("scheduler", "", conductor=True)
+    owner.add_schedule("s", "* * * * *")
+    owner.remove_schedule("s")
     events = read_events(sample)
     assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.pruned", "profile.repaired"}
     entities: dict[tuple[str, str], Fields] = {}

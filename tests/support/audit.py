@@ -115,6 +115,7 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
         *_check_running(keys),
         *_check_limits(keys, history),
         *_check_other_indexes(keys, history),
+        *_check_schedules(keys, history),
         *_check_newest(keys),
         *_check_tokens(keys),
         *_check_replays(keys),
@@ -145,6 +146,7 @@ class History:
         self.name = keys.name
         self.checkpoint = int(stored.get("checkpoint", 0))
         self.has_quotas = False
+        self.schedules: dict[str, str | None] = {}
         self.entities: dict[str, dict[str, Fields]] = defaultdict(dict)
         self.first: dict[tuple[str, str], str] = {}
         self.numbers: list[int] = []
@@ -275,6 +277,10 @@ class History:
             if action == "paused":
                 profile["paused"] = event["reason"] or "1"
             return {"reason": event["reason"]}
+        if action in ("scheduled", "unscheduled"):
+            name = event["project"].replace("%", "%25").replace(":", "%3A") + ":" + event["reason"]
+            self.schedules[name] = f"{event['actor']} {event['to']}" if action == "scheduled" else None
+            return {"project": event["project"], "to": event["to"], "reason": event["reason"]}
         if action == "set":
             self.has_quotas = self.has_quotas or event["reason"] in QUOTAS
             return self._set(event, profile)
@@ -654,6 +660,16 @@ def _check_other_indexes(keys: ProfileKeys, history: History) -> Iterator[str]:
             if field.startswith("participant:"):
                 joined[field.removeprefix("participant:")].add((quorum_id, quorum.get("project", "")))
     yield from _compare("joined", {rest: set(fields.items()) for rest, fields in keys["joined"].items()}, joined)
+
+
+def _check_schedules(keys: ProfileKeys, history: History) -> Iterator[str]:
+    """Schedules are listed, and have the owner and expression of their last event."""
+    stored = {name: "{owner} {cron} {timezone}".format_map(fields) for name, fields in keys["schedule"].items()}
+    if dict(keys.single("schedules", [])) != dict.fromkeys(stored, 0):
+        yield "`schedules` differs from the stored schedules"
+    for name in {*history.schedules, *(() if history.checkpoint else stored)}:
+        if stored.get(name) != history.schedules.get(name):
+            yield f"schedule {name} differs from its history"
 
 
 def _check_newest(keys: ProfileKeys) -> Iterator[str]:

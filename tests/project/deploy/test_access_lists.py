@@ -63,7 +63,7 @@ CLIENT_WRITES = words(
     "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
     "exhausted failed damaged grouped group_leases group_slots group_blocked group_delays unblocking counts running "
     "unique "
-    "errors result waiting waiter wake sleepers lane lanes newest replay"
+    "errors result waiting waiter wake sleepers lane lanes newest replay schedule schedules"
 )
 CLIENT_COMMANDS = words(
     "exists get getrange hexists hget hgetall hkeys hlen hmget hrandfield lrange scard srandmember strlen type "
@@ -233,6 +233,11 @@ def make_timer_due(scenario: Scenario) -> None:
     scenario.queue.command("HSET", scenario.queue.key("profile"), "next_due", "1")
 
 
+def make_schedule_due(scenario: Scenario) -> None:
+    scenario.conductor.add_schedule("s", "* * * * *", project="p")
+    scenario.queue.command("HSET", scenario.queue.key("schedule", "p", "s"), "version", "1", "next_at", "1")
+
+
 def open_quorum(scenario: Scenario) -> None:
     scenario.quorum = scenario.queue.shampoo.registry.open_quorum("p", ["w"])
 
@@ -251,6 +256,9 @@ SCRIPT_CASES = {
     "lane_merge": ScriptCase("client", "{lane}|conflicted|", Scenario.start_lane, caller="c"),
     "lane_review": ScriptCase("client", "{lane}|submit", Scenario.start_lane),
     "lane_set_state": ScriptCase("client", "{lane}|in_progress", Scenario.create_lane, caller="c"),
+    "schedule_fire": ScriptCase("client", "|p:s|1|1|2900000000000|{new_id}", make_schedule_due),
+    "schedule_remove": ScriptCase("client", "|p|s", make_schedule_due, caller="c"),
+    "schedule_set": ScriptCase("client", "p|s|1||* * * * *|UTC|k||", caller="c"),
     "history_trim": ScriptCase("server", "0|1"),
     "job_prune": ScriptCase("server", "0|1"),
     "job_requeue": ScriptCase("server", "{job}|", Scenario.fail_job, caller="token"),

@@ -1,0 +1,15 @@
+-- Removes a schedule. A principal needs the rights to create it.
+-- Flags:     allow-oom
+-- Arguments: project, name
+-- Reply:     effect
+-- Errors:    DENIED
+-- Cost:      O(log N)
+-- Retry:     safe: replies 'unchanged'
+local Auth = require('lib.auth')
+local Schedules = require('engine.schedules')
+local Script = require('lib.script')
+
+return Script.scoped(function(ctx, _, project, name)
+  if not (ctx.operator or ctx.conductor and Auth.granted(ctx, project)) then return nil, 'DENIED' end
+  return { Schedules.remove(ctx, Schedules.read(ctx, Schedules.id(project, name))) }
+end, 'operators')

@@ -1,0 +1,69 @@
+"""Commands that manage cron schedules."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from shampoo_queue.cli import streams
+from shampoo_queue.cli.options import Group, caller_options, current
+from shampoo_queue.cli.output import emit, emit_list, is_interactive
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations import schedules
+
+_COLUMNS = ("name", "project", "cron", "timezone", "kind", "next_at", "status")
+_project_option = click.option("--project", metavar="PROJECT", help="Default: SHAMPOO_PROJECT, or 'default'.")
+
+
+@click.group(cls=Group)
+def schedule() -> None:
+    """Create jobs on cron schedules."""
+
+
+@schedule.command("add", params=caller_options())
+@click.argument("name")
+@click.option("--cron", required=True, metavar="EXPRESSION", help="Such as '0 9 * * 1-5'.")
+@click.option("--timezone", default="UTC", metavar="ZONE", help="Such as Europe/Berlin. Default: UTC.")
+@click.option("--kind", metavar="KIND", help="The kind of the jobs. Default: NAME.")
+@click.option("--payload", default="", help="The payload of the jobs.")
+@click.option("--priority", type=int, help="The priority of the jobs.")
+@click.option("--unique-key", metavar="KEY", help="Skip a tick while an unfinished job has this key.")
+@_project_option
+def schedule_add(name: str, project: str | None, **options: Any) -> None:
+    """Add or replace a schedule.
+
+    Running workers, pumps and servers create its jobs, for as long as the principal may call job_create.
+    """
+    with current().connect() as queue:
+        project = queue.project if project is None else project
+        changed = queue.client().add_schedule(name, project=project, **options)
+    emit({"name": name, "project": project, "changed": changed}, committed=True)
+
+
+@schedule.command("list", params=caller_options())
+def schedule_list() -> None:
+    """List all schedules, or with --as those that a principal can see."""
+    with current().inspect() as queue:
+        entries = queue.execute(schedules.list_schedules(queue.client().caller if current().caller else queue.operator))
+    if not is_interactive():
+        emit_list("schedules", entries)
+        return
+    emit_list("schedules", [{column: entry.get(column) for column in _COLUMNS} for entry in entries])
+    for status in sorted({entry["status"] for entry in entries} - {"active"}):
+        streams.log(f"{status}: {schedules.STOP_REASONS[status]}")
+
+
+@schedule.command("remove", params=caller_options())
+@click.argument("name")
+@_project_option
+def schedule_remove(name: str, project: str | None) -> None:
+    """Remove a schedule, as an operator or with --as as a principal. Its jobs are kept."""
+    with current().connect() as queue:
+        project = queue.project if project is None else project
+        scope = queue.client().caller if current().caller else queue.operator
+        if not queue.execute(schedules.remove(scope, name, project)):
+            raise InvalidArgument(f"project {project!r} has no schedule {name!r}: see 'shampoo schedule list'")
+    if name.startswith(schedules.CODE_PREFIX):
+        streams.log("warning: a worker that still has this schedule in its code will add it again")
+    emit({"name": name, "project": project, "changed": True}, committed=True)

@@ -1,0 +1,219 @@
+"""Cron schedules. Any process computes ticks from the server's time, and a compare-and-set script fires each once.
+
+A schedule that is declared in code is fired only by workers that run that code, so it stops with the last of them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any, cast
+from zoneinfo import ZoneInfo
+
+from cronsim import CronSim, CronSimError
+from typing_extensions import TypedDict
+
+from shampoo_queue.contract import limit, safe_name
+from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, Unavailable
+from shampoo_queue.operations.arguments import check_name, encode_job_options, encode_payload, is_unicode, new_id
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.pipelining import gather
+from shampoo_queue.operations.queries import Scope, run_query
+from shampoo_queue.storage.codec import decode_text, format_timestamp
+from shampoo_queue.storage.commands import Operation
+
+POLL_SECONDS = 5.0
+CODE_PREFIX = "code:"
+OPTIONS = ("priority", "max_attempts", "group", "group_limit", "delay_seconds", "unique_key")
+STOP_REASONS = {
+    "denied": "Its owner is no longer an enabled conductor with a grant for the project.",
+    "quota_exceeded": "Its job would exceed a quota.",
+    "profile_paused": "The profile is paused.",
+    "undeclared": "No running worker has it in its code.",
+    "damaged": "Its record is corrupt, or its time zone is unknown here. Remove it and add it again.",
+}
+
+_DEFINITION = ("cron", "timezone", "kind", "payload", "options")
+_CONFIRM_MS = limit("schedule_declared") // 3
+
+# The fields of a schedule as lua/engine/schedules.lua names them.
+Record = dict[str, Any]
+
+
+class Schedule(TypedDict):
+    """A schedule.
+
+    Attributes:
+        owner: The principal whose rights create the jobs.
+        status: ``active``, or a key of `STOP_REASONS`, which ``reason`` then explains.
+        next_at: The next tick, in ISO 8601. It is in the past if it was missed.
+        last_at: When the schedule last fired. Empty if it never did.
+    """
+
+    name: str
+    project: str
+    cron: str
+    timezone: str
+    kind: str
+    payload: str
+    options: dict[str, Any]
+    owner: str
+    status: str
+    reason: str
+    next_at: str
+    last_at: str
+
+
+class FireResult(TypedDict):
+    """The jobs that a pass created, the seconds until the next pass, and a message for each schedule that failed."""
+
+    job_ids: list[str]
+    wait_seconds: float
+    problems: list[str]
+
+
+def next_tick(cron: str, timezone: str, after_ms: int) -> int:
+    """Return the first tick after a time, in Unix milliseconds. Raises `InvalidArgument` if there is none."""
+    try:
+        start = datetime.fromtimestamp(after_ms // 1000 - 60, ZoneInfo(timezone))
+    except (KeyError, ValueError, OSError):
+        raise InvalidArgument(f"unknown time zone {safe_name(timezone)}: use a name such as Europe/Berlin") from None
+    try:
+        # cronsim adjusts for daylight saving only without a seconds field, so the seconds are added here.
+        seconds = sorted(CronSim(cron, start).seconds)
+        minutes = CronSim(" ".join(cron.split()[-5:]), start)
+        ticks = (int(minute.timestamp() + second) * 1000 for minute in minutes for second in seconds)
+        return next(tick for tick in ticks if tick > after_ms)
+    except (CronSimError, ValueError, StopIteration) as error:
+        problem = str(error).lower() or "it never matches"
+        raise InvalidArgument(f"invalid cron expression {cron!r} ({problem}): write it like '0 9 * * 1-5'") from None
+
+
+def define(kind: str, cron: str, timezone: str = "UTC", project: str = "", payload: Any = "", **options: Any) -> Record:
+    """Validate a schedule and return the fields to store. Raises `InvalidArgument`."""
+    next_tick(check_name("cron", cron, max_length=limit("group")), check_name("timezone", timezone), 0)
+    payload = encode_payload(payload)
+    if not isinstance(payload, str) or not is_unicode(payload) or len(payload.encode()) > limit("schedule_payload"):
+        raise InvalidArgument(f"a schedule's payload must be text of at most {limit('schedule_payload'):,} bytes")
+    if unknown := options.keys() - OPTIONS:
+        raise InvalidArgument(f"a schedule cannot have {min(unknown)}; its options are {', '.join(OPTIONS)}")
+    encoded = encode_job_options(options)
+    return {
+        "kind": check_name("kind", kind, max_length=limit("kind")),
+        "project": check_name("project", project, empty=True),
+        "cron": " ".join(cron.split()),
+        "timezone": timezone,
+        "payload": payload,
+        "options": json.dumps(encoded, sort_keys=True) if encoded else "",
+    }
+
+
+def add(caller: Caller, name: str, definition: Record) -> Operation[bool]:
+    """Create or replace a schedule, and return whether anything changed."""
+    if check_name("name", name, max_length=limit("kind")).startswith(CODE_PREFIX):
+        raise InvalidArgument(f"names that start with {CODE_PREFIX!r} are reserved for schedules declared in code")
+    now_ms, *_ = yield from run_query(caller, "schedule_list", "", "")
+    return (yield from _store(caller, name, definition, int(now_ms)))
+
+
+def remove(scope: Scope, name: str, project: str) -> Operation[bool]:
+    """Remove a schedule, and return whether it existed."""
+    arguments = check_name("project", project, empty=True), check_name("name", name)
+    (effect,) = yield from run_query(scope, "schedule_remove", *arguments)
+    return decode_text(effect) == "written"
+
+
+def list_schedules(scope: Scope) -> Operation[list[Schedule]]:
+    """Return the visible schedules, by project and name."""
+    now_ms, records = yield from _read(scope)
+    return [_describe(record, now_ms) for record in records.values()]
+
+
+def fire(scope: Scope, declared: Sequence[Mapping[str, Any]] = (), replace: bool = False) -> Operation[FireResult]:
+    """Store the declared schedules and fire the due ones. See `Client.fire_schedules`."""
+    definitions = (define(**arguments) for arguments in declared)
+    own = {(each["project"], CODE_PREFIX + each["kind"]): each for each in definitions}
+    result = FireResult(job_ids=[], wait_seconds=POLL_SECONDS, problems=[])
+    now_ms, records = yield from _read(scope, POLL_SECONDS)
+    writes = {}
+    for key, definition in own.items():
+        record = records.get(key)
+        # The last active time counts, so that a tick during a deployment is kept even if the expression changes.
+        since_ms = max(record["declared_at"], record["last_at"]) if record else 0
+        if replace or record is None or _should_declare(record, definition, now_ms):
+            assert isinstance(scope, Caller)
+            writes[key] = _store(scope, key[1], definition, since_ms or now_ms)
+    if writes:
+        yield from _run_each(writes, result)
+        now_ms, records = yield from _read(scope, POLL_SECONDS)
+
+    ticks = {}
+    for key, record in records.items():
+        is_ours = not record["declared_at"] or _matches(record, own.get(key, {}))
+        abandoned = record["status"] == "undeclared" and now_ms > record["next_at"] + limit("schedule_abandoned")
+        if abandoned or (is_ours and record["status"] == "active"):
+            ticks[key] = _fire_if_due(scope, record, now_ms, result)
+        elif is_ours:
+            result["problems"].append(f"schedule {record['name']!r} is stopped. {STOP_REASONS[record['status']]}")
+    yield from _run_each(ticks, result)
+    return result
+
+
+def _matches(record: Record, definition: Record) -> bool:
+    return all(record[field] == definition.get(field) for field in _DEFINITION)
+
+
+def _should_declare(record: Record, definition: Record, now_ms: int) -> bool:
+    """Confirm our own definition regularly, but leave another one in place while its workers are running."""
+    interval_ms = _CONFIRM_MS if _matches(record, definition) else limit("schedule_declared")
+    return bool(now_ms > record["declared_at"] + interval_ms)
+
+
+def _store(caller: Caller, name: str, definition: Record, after_ms: int) -> Operation[bool]:
+    tick = next_tick(definition["cron"], definition["timezone"], after_ms)
+    declared = "declared" if name.startswith(CODE_PREFIX) else ""
+    fields = (definition[field] for field in _DEFINITION)
+    _, changed = yield from caller.run_script("schedule_set", definition["project"], name, str(tick), declared, *fields)
+    return bool(changed)
+
+
+def _fire_if_due(scope: Scope, record: Record, now_ms: int, result: FireResult) -> Operation[None]:
+    tick = record["next_at"]
+    if tick <= now_ms:
+        expected = record["id"], record["version"], str(tick)
+        tick = next_tick(record["cron"], record["timezone"], now_ms)
+        _, *job_ids = yield from run_query(scope, "schedule_fire", *expected, str(tick), new_id())
+        result["job_ids"] += map(decode_text, job_ids)
+    result["wait_seconds"] = min(result["wait_seconds"], (tick - now_ms) / 1000)
+
+
+def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: FireResult) -> Operation[None]:
+    """Run one operation per schedule. Only an outage is raised, so that a bad schedule does not block the others."""
+    for (project, name), error in zip(operations, (yield from gather(operations.values())), strict=True):
+        if isinstance(error, Unavailable) and not isinstance(error, NotDurable):
+            raise error
+        if isinstance(error, ToolError):
+            hint = "; it needs a conductor with a grant for the project" if error.code == "denied" else ""
+            result["problems"].append(f"schedule {name!r} in project {project!r}: {error.message}{hint}")
+
+
+def _read(scope: Scope, within_seconds: float = 0) -> Operation[tuple[int, dict[tuple[str, str], Record]]]:
+    """Return the server's time, and the records by project and name."""
+    records, cursor, within_ms = {}, b"0", str(round(within_seconds * 1000) or "")
+    while cursor:
+        now_ms, cursor, rows = yield from run_query(scope, "schedule_list", decode_text(cursor), within_ms)
+        for record in map(json.loads, map(decode_text, rows)):
+            records[record["project"], record["name"]] = record
+    return int(now_ms), records
+
+
+def _describe(record: Record, now_ms: int) -> Schedule:
+    try:
+        next_tick(record["cron"], record["timezone"], now_ms)
+        record["options"] = json.loads(record["options"] or "{}")
+    except (InvalidArgument, ValueError):
+        record |= {"status": "damaged", "options": {}}
+    record["reason"] = STOP_REASONS.get(record["status"], "")
+    record |= {field: format_timestamp(record[field]) if record[field] else "" for field in ("next_at", "last_at")}
+    return cast(Schedule, {field: record[field] for field in Schedule.__annotations__})

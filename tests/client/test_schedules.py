@@ -1,0 +1,197 @@
+"""Cron schedules through the client, on a fake clock that starts at 2027-01-15 08:00 UTC."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from datetime import datetime
+from typing import Any
+
+import pytest
+
+from shampoo_queue import Client
+from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded
+from tests.support.cli import Cli, on_terminal
+from tests.support.queue import Clock, Queue
+
+MINUTELY = "* * * * *"
+OLD: dict[str, Any] = {"kind": "k", "cron": MINUTELY, "project": "p"}
+NEW = OLD | {"cron": "*/2 * * * *"}
+
+
+@pytest.fixture
+def owner(queue: Queue, clock: Clock) -> Client:
+    return queue.principal("c", "p", conductor=True)
+
+
+@pytest.fixture
+def worker(queue: Queue, owner: Client) -> Client:
+    """A principal that is not a conductor, in a project with the minutely schedule ``s``."""
+    owner.add_schedule("s", **OLD)
+    return queue.principal("w", "p")
+
+
+def fire(client: Client, *declared: dict[str, Any], replace: bool = False) -> int:
+    return len(client.fire_schedules(declared, replace=replace)["job_ids"])
+
+
+def fire_raw(client: Client, version: str, tick: int, next_tick: int) -> Any:
+    arguments = "", "p:s", version, str(tick), str(next_tick), str(uuid.uuid4())
+    return client.execute(client.caller.run_script("schedule_fire", *arguments))[0]
+
+
+@pytest.mark.parametrize("engine", ["memory", "valkey"], indirect=True)
+def test_tick_creates_one_job_as_the_owner(queue: Queue, clock: Clock, owner: Client, worker: Client) -> None:
+    assert owner.add_schedule("s", **OLD, payload="é", max_attempts=2)
+    clock.advance(59)
+    assert worker.fire_schedules() == {"job_ids": [], "wait_seconds": 1, "problems": []}
+    clock.advance(1)
+    assert [fire(worker), fire(worker)] == [1, 0]
+    claim = worker.job_claim()
+    created = queue.shampoo.history(claim.job_id)[0]
+    assert (claim.payload, claim.meta.max_attempts, created["actor"], created["holder"]) == ("é", 2, "c", "schedule/s")
+    assert [owner.remove_schedule("s", project="p") for _ in range(2)] == [True, False]
+
+
+def test_missed_ticks_collapse_and_survive_adding_again(clock: Clock, owner: Client, worker: Client) -> None:
+    clock.advance(3600)
+    assert not owner.add_schedule("s", **OLD)
+    assert [fire(worker), fire(worker)] == [1, 0]
+
+
+def test_stale_early_or_foreign_call_changes_nothing(queue: Queue, clock: Clock, worker: Client) -> None:
+    version, tick = queue.command("HGET", queue.key("schedule", "p", "s"), "version").decode(), clock.now + 60_000
+    assert fire_raw(worker, version, tick, tick + 60_000) == b"unchanged"
+    clock.advance(120)
+    later = clock.now + 60_000
+    assert fire_raw(worker, version, tick, clock.now) == b"unchanged"
+    assert fire_raw(worker, "0", tick, later) == b"unchanged"
+    assert fire_raw(queue.principal("x", "other"), version, tick, later) == b"unchanged"
+    with pytest.raises(InvalidArgument):
+        fire_raw(worker, version, tick, 2**53)
+    queue.shampoo.registry.set_conductor("c", False)
+    assert fire_raw(worker, version, tick, later) == b"unchanged"
+    queue.shampoo.registry.set_conductor("c", True)
+    assert [fire_raw(worker, version, tick, later) for _ in range(2)] == [b"written", b"unchanged"]
+
+
+@pytest.mark.parametrize("cron", ["30 2 * * *", "15 30 2 * * *"])
+@pytest.mark.parametrize("day", ["2027-03-28", "2027-10-31"])
+def test_daily_job_runs_once_when_the_clocks_change(clock: Clock, owner: Client, cron: str, day: str) -> None:
+    clock.set(int(datetime.fromisoformat(f"{day}T00:00Z").timestamp() * 1000))
+    fired = 0
+    for _ in range(18):
+        fired += fire(owner, OLD | {"cron": cron, "timezone": "Europe/Berlin"}, replace=True)
+        clock.advance(600)
+    assert fired == 1
+
+
+def test_revoking_the_owner_stops_it(queue: Queue, clock: Clock, worker: Client) -> None:
+    assert queue.shampoo.ops.explain_claim("w").until == "2027-01-15T08:01:00.000Z"
+    queue.shampoo.registry.revoke("c", "p")
+    clock.advance(60)
+    assert (fire(worker), worker.schedules()[0]["status"]) == (0, "denied")
+    assert queue.shampoo.ops.explain_claim("w").reason == "schedule_stopped"
+
+
+def test_tick_waits_for_quota(queue: Queue, clock: Clock, owner: Client, worker: Client) -> None:
+    owner.add_schedule("t", **OLD)
+    queue.shampoo.ops.change_setting("max_jobs", 1)
+    clock.advance(60)
+    assert (fire(worker), worker.schedules()[1]["status"]) == (1, "quota_exceeded")
+    worker.complete(worker.job_claim())
+    assert fire(worker) == 1
+
+
+def test_unique_key_skips_ticks(clock: Clock, owner: Client) -> None:
+    owner.add_schedule("s", **OLD, unique_key="one")
+    for expected in (1, 0):
+        clock.advance(60)
+        assert fire(owner) == expected
+    owner.complete(owner.job_claim())
+    assert fire(owner) == 0
+
+
+def test_schedules_follow_the_grants(queue: Queue, worker: Client) -> None:
+    stranger = queue.principal("x", "other", conductor=True)
+    assert stranger.schedules() == []
+    for client in (stranger, worker, queue.principal("star", "*", conductor=True)):
+        with pytest.raises(Denied):
+            client.add_schedule("s", **OLD)
+        with pytest.raises(Denied):
+            client.remove_schedule("s", project="p")
+    assert "needs a conductor" in worker.fire_schedules([OLD])["problems"][0]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"cron": "0 0 30 2 *"}, {"timezone": "Europe"}, {"payload": "x" * 16_385}, {"after": []}, {"name": "code:k"}],
+)
+def test_invalid_schedule_is_rejected(owner: Client, change: dict[str, Any]) -> None:
+    with pytest.raises(InvalidArgument):
+        owner.add_schedule(**{"name": "s"} | OLD | change)
+
+
+def test_full_project_fires_every_schedule_and_rejects_more(clock: Clock, owner: Client) -> None:
+    declared = [OLD | {"kind": f"k{number}"} for number in range(500)]
+    fire(owner, *declared)
+    with pytest.raises(QuotaExceeded, match="schedules"):
+        owner.add_schedule("s", **OLD)
+    clock.advance(60)
+    assert fire(owner, *declared) == 500
+
+
+@pytest.mark.parametrize("field", ["cron", "timezone", "options", "next_at"])
+def test_damaged_schedule_blocks_no_other(
+    queue: Queue, clock: Clock, owner: Client, worker: Client, field: str
+) -> None:
+    owner.add_schedule("bad", **OLD)
+    queue.command("HSET", queue.key("schedule", "p", "bad"), field, "nan")
+    clock.advance(60)
+    assert (fire(worker), worker.schedules()[0]["status"]) == (1, "damaged")
+    assert owner.add_schedule("bad", **OLD)
+
+
+def test_schedule_stops_with_the_code_that_declares_it(clock: Clock, owner: Client) -> None:
+    clock.advance(59)
+    fire(owner, OLD)
+    clock.advance(1)
+    assert fire(owner) == 0
+    clock.advance(7 * 86_400)
+    assert (fire(owner), owner.schedules()[0]["status"]) == (0, "undeclared")
+    assert [fire(owner, OLD, replace=True) for _ in range(2)] == [1, 0]
+    clock.advance(31 * 86_400)
+    assert (fire(owner), owner.schedules()) == (0, [])
+
+
+def test_rolling_deployment_and_rollback(queue: Queue, clock: Clock, owner: Client) -> None:
+    other = queue.principal("c2", "p", conductor=True)
+    fired = fire(owner, OLD, replace=True) + fire(owner, NEW, replace=True)
+    for _ in range(48):
+        clock.advance(5)
+        fired += fire(owner, OLD) + fire(other, NEW) + fire(owner, NEW)
+    assert (fired, queue.events().count("profile.scheduled")) == (2, 2)
+    clock.advance(61)
+    assert fire(owner, OLD) == 1
+
+
+def test_commands(queue: Queue, owner: Client) -> None:
+    cli = Cli(queue)
+    assert cli.done("schedule", "add", "s", "--cron", MINUTELY, "--as", "c", "--project", "p")["changed"]
+    (entry,) = cli.done("schedule", "list")["schedules"]
+    assert json.loads(cli.run("export").out.splitlines()[-1]) == {"cursor": "schedules:1", **entry}
+    queue.shampoo.registry.revoke("c", "p")
+    assert cli.done("schedule", "list", "--as", "c")["count"] == 0
+    assert "denied" in on_terminal(cli, "schedule", "list")
+    assert cli.done("schedule", "remove", "s", "--project", "p")["changed"]
+    assert cli.run("schedule", "remove", "s").error == "2 invalid_argument"
+
+
+def test_doctor_repairs_the_index(queue: Queue) -> None:
+    owner = queue.principal("c", "p", conductor=True)
+    owner.add_schedule("s", **OLD)
+    queue.command("DEL", queue.key("schedules"))
+    queue.command("ZADD", queue.key("schedules"), 0, "p:gone")
+    assert Cli(queue).run("doctor").status == 1
+    Cli(queue).run("doctor", "--repair")
+    assert (Cli(queue).run("doctor").status, [entry["name"] for entry in owner.schedules()]) == (0, ["s"])
