@@ -87,7 +87,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   local options = (max_attempts or group) and encode_options(max_attempts, group, group_limit) or ''
   add_to_batch(batch, queue, job_id, fence, attempts, batch.lease_until_text, options, payload)
   if queue.wakeups > 0 then queue.wakeups = queue.wakeups - 1 end
-  if watchers and not Index.has_attempts_left(attempts, max_attempts) then
+  if watchers and not Records.has_attempts_left(attempts, max_attempts) then
     Watchers.notify(ctx, { id = job_id, key = key, watchers = watchers }) -- they must poll when this lease expires
   end
   return Index.for_lease(attempts, max_attempts)
