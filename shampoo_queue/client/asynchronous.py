@@ -28,7 +28,7 @@ from shampoo_queue.contract import (
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import batches, jobs, lanes, queries, schedules, stats, waiting
-from shampoo_queue.operations.arguments import encode_job_options, encode_options, encode_payload
+from shampoo_queue.operations.arguments import check_progress, encode_job_options, encode_options, encode_payload
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.controls import Controls, cancel_job
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, explain_claim, explain_job
@@ -396,6 +396,18 @@ class AsyncClient:
             lease_seconds: The duration from now, from 1 to 3,600. Defaults to the claim's original duration.
         """
         return await self.execute(jobs.renew(self.caller, claim, lease_seconds))
+
+    async def progress(self, claim: JobClaimResult, fraction: float, message: str = "") -> None:
+        """Store an attempt's progress, which `job` returns. No event is recorded. Errors are as for `renew`.
+
+        Args:
+            claim: The caller's current claim.
+            fraction: How much is done, from 0 to 1.
+            message: The current step, truncated to 512 characters.
+        """
+        (error,) = await self.execute(jobs.report_progress(self.caller, [(claim, check_progress(fraction, message))]))
+        if error:
+            raise error
 
     async def complete(
         self, claim: JobClaimResult, *, result: str | None = None, result_ref: str | None = None

@@ -19,6 +19,7 @@ from shampoo_queue.contract.results import (
     LaneReviewResult,
     LaneSetStateResult,
     Meta,
+    Progress,
     Result,
     ToolResult,
 )
@@ -58,6 +59,7 @@ __all__ = [
     "LaneReviewResult",
     "LaneSetStateResult",
     "Meta",
+    "Progress",
     "Result",
     "Tool",
     "ToolResult",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, SkipValidation
@@ -180,6 +181,14 @@ class JobRenewResult(Result):
     lease_until: str
 
 
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """How far a running attempt has come: a `fraction` from 0 to 1, and a message."""
+
+    fraction: float
+    message: str = ""
+
+
 class JobInfo(Result):
     """A job's current state. Unset fields are empty strings.
 
@@ -189,6 +198,7 @@ class JobInfo(Result):
         reason: Why the job failed.
         due_at: When a delayed job becomes claimable.
         errors: The last five errors recorded for its attempts, oldest first.
+        progress: The running attempt's latest report. None if it has made none, or the job is not running.
     """
 
     job_id: str
@@ -206,6 +216,7 @@ class JobInfo(Result):
     changed_at: str
     due_at: str
     errors: list[FailedAttempt]
+    progress: Progress | None
 
     @property
     def ended(self) -> bool:

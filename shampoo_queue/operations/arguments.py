@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeGuard
 
-from shampoo_queue.contract import JobOptions, limit
+from shampoo_queue.contract import JobOptions, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
 
 ScriptArgs = tuple[str, ...]
@@ -139,6 +139,13 @@ def encode_reason(reason: Any) -> str:
     """Truncate a reason and replace invalid characters, so that a bad reason never prevents recording an outcome."""
     text = "" if reason is None else str(reason)
     return text[: limit("reason")].encode("utf-8", "replace").decode()
+
+
+def check_progress(fraction: Any, message: Any) -> Progress:
+    """Validate a progress report, and truncate its message."""
+    if not (is_number(fraction) and 0 <= fraction <= 1):
+        raise InvalidArgument("fraction must be a number from 0 to 1")
+    return Progress(float(fraction), encode_reason(message))
 
 
 def check_delay(label: str, value: Any) -> float:

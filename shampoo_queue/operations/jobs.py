@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from typing import Any, Literal, NamedTuple
 from urllib.parse import unquote
 
@@ -18,9 +19,11 @@ from shampoo_queue.contract import (
     JobReleaseResult,
     JobRenewResult,
     Meta,
+    Progress,
     limit,
 )
-from shampoo_queue.contract.errors import Internal, InvalidArgument
+from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, NotDurable
+from shampoo_queue.contract.script_errors import parse_script_error
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import (
     ScriptArgs,
@@ -300,10 +303,25 @@ def renew_lease(caller: Caller, job_id: str, fence: int, lease_seconds: int) -> 
     return JobRenewResult(job_id=job_id, lease_until=format_timestamp(int(lease_until_ms)))
 
 
+def report_progress(
+    caller: Caller, reports: Iterable[tuple[JobClaimResult, Progress | None]]
+) -> Operation[list[CallError | None]]:
+    """Check up to 100 claims and store any progress. Return, per claim, why it is no longer live or None."""
+    arguments: list[str] = []
+    for claim, progress in reports:
+        fence = str(require_fence(claim))
+        arguments += encode_id(claim.job_id), fence, f"{progress.fraction} {progress.message}" if progress else ""
+    try:
+        _effect, *problems = yield from caller.run_script("job_progress", *arguments)
+    except NotDurable as error:  # progress need not survive a failover
+        _effect, *problems = error.result
+    return [parse_script_error("job_progress", problem.decode(), None) if problem else None for problem in problems]
+
+
 def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
     """Return a job's current state."""
     detail = yield from queries.get_job(caller, job_id)
-    job: Fields = {**detail.job, "errors": detail.errors, "result": detail.result}
+    job: Fields = {**detail.job, "errors": detail.errors, "progress": detail.progress, "result": detail.result}
     if job["state"] not in JOB_STATES:
         raise Internal("the job's record is corrupt")
     return JobInfo.model_validate({name: job[name] for name in JobInfo.model_fields if name in job})

@@ -24,7 +24,7 @@ from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
 from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.operations.arguments import encode_id, is_integer, is_unicode
+from shampoo_queue.operations.arguments import check_progress, encode_id, is_integer, is_unicode
 from shampoo_queue.operations.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.failures import decode_errors
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
@@ -111,6 +111,7 @@ class JobDetail:
 
     job: JobRecord
     errors: list[contract.FailedAttempt]
+    progress: contract.Progress | None
     result: str
     payload: str
     payload_bytes: int
@@ -167,18 +168,29 @@ def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[J
         JobNotFound: The job is missing or outside the scope.
     """
     size = clamp("payload_bytes", payload_bytes, contract.limit("payload"), minimum=0)
-    now, row, prefix, length, errors, result = yield from run_query(scope, "job_get", encode_id(job_id), str(size))
+    now, row, progress, prefix, length, errors, result = yield from run_query(
+        scope, "job_get", encode_id(job_id), str(size)
+    )
     payload = prefix if isinstance(prefix, bytes) else prefix.encode()
     truncated = len(payload) < int(length)
     return JobDetail(
         job=parse_row(JobRecord, row),
         errors=decode_errors(errors),
+        progress=_decode_progress(progress),
         result=decode_text(result),
         payload=payload.decode("utf-8", "ignore" if truncated else "replace"),  # A cut can split a character.
         payload_bytes=int(length),
         truncated=truncated,
         now=parse_time(now),
     )
+
+
+def _decode_progress(stored: bytes) -> contract.Progress | None:
+    fraction, _, message = decode_text(stored).partition(" ")
+    try:
+        return check_progress(float(fraction), message)
+    except (ValueError, InvalidArgument):  # unset or corrupt
+        return None
 
 
 def list_jobs(

@@ -4,7 +4,7 @@ The dispatcher thread owns the slot counts and the pending results. Other thread
 
 - pools, when a handler finishes;
 - the fetcher, when jobs may be available;
-- the lease renewer and the deadline monitor, when a job is lost or times out.
+- the lease renewer, the progress reporter and the deadline monitor, when a job is lost or times out.
 
 Each batch is whatever accumulated during the previous round trip. Nothing waits for a batch to fill.
 """
@@ -35,7 +35,7 @@ from shampoo_queue.worker.fetcher import Fetcher, Kinds
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner, Hooks
 from shampoo_queue.worker.job import Job
-from shampoo_queue.worker.leases import DeadlineMonitor, Lease, LeaseLink, LeaseRenewer, LeaseSet
+from shampoo_queue.worker.leases import DeadlineMonitor, Lease, LeaseLink, LeaseRenewer, LeaseSet, ProgressReporter
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.pools import Pool
 from shampoo_queue.worker.pools.processes import ProcessPool
@@ -112,6 +112,7 @@ class Dispatcher:
         self._fetcher = Fetcher(self._client, self._on_wakeup, self._on_unconfirmed, self._outage)
         self._leases = LeaseSet()
         self._renewer = LeaseRenewer(self._leases, self._client, self._on_lost, self._outage)
+        self._progress = ProgressReporter(self._leases, self._client, self._on_lost)
         self._deadlines = DeadlineMonitor(self._leases, self._on_lost, self._on_timeout, self._ping_watchdog)
         kinds = [KindState(handler, self._create_pool(handler, hooks, loop)) for handler in handlers]
         self._slots = Slots(kinds, options.concurrency)
@@ -129,7 +130,7 @@ class Dispatcher:
     def start(self) -> None:
         """Start the dispatcher thread and its helpers."""
         trace.find_api(refresh=True)  # tracing may have been configured just now
-        for thread in (self._hooks, self._fetcher, self._renewer, self._deadlines):
+        for thread in (self._hooks, self._fetcher, self._renewer, self._progress, self._deadlines):
             thread.start()
         if not self._burst:
             self._scheduler.start(self._client.execute)
@@ -463,7 +464,7 @@ class Dispatcher:
         self._fetcher.close()
         for kind in self._slots.kinds.values():
             kind.pool.close()
-        for thread in (self._renewer, self._deadlines):
+        for thread in (self._renewer, self._progress, self._deadlines):
             thread.close()
             thread.join(JOIN_SECONDS)
         self._fetcher.join(JOIN_SECONDS)

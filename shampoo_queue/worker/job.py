@@ -7,9 +7,9 @@ from dataclasses import KW_ONLY, InitVar, dataclass, field
 from typing import Any, ClassVar, Literal, Protocol
 
 from shampoo_queue.client import Client
-from shampoo_queue.contract import AttemptError, JobClaimResult, limit
+from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.arguments import encode_options
+from shampoo_queue.operations.arguments import check_progress, encode_options
 
 
 def _check_delay(name: str, seconds: float) -> float:
@@ -122,7 +122,7 @@ class Defer(Decision):
 class Lost(Exception):
     """The handler must stop: it lost the lease, exceeded its time limit, or outlasted the shutdown grace period.
 
-    Raised by `Job.check` and `Job.acheck`. Let it propagate.
+    Raised by `Job.check`, `Job.acheck` and `Job.progress`. Let it propagate.
     """
 
 
@@ -134,6 +134,8 @@ class WorkerLink(Protocol):
 
     @property
     def client(self) -> Client: ...
+
+    def report(self, progress: Progress) -> None: ...
 
     def check(self) -> None: ...
 
@@ -148,6 +150,9 @@ class DetachedLink:
     @property
     def client(self) -> Client:
         raise RuntimeError("job.client is available only in thread and async handlers: use Shampoo.connect() instead")
+
+    def report(self, progress: Progress) -> None:
+        return
 
     def check(self) -> None:
         return
@@ -224,6 +229,19 @@ class Job:
     def lost(self) -> bool:
         """Whether the handler should stop. This does not call Redis, so it is cheap to poll."""
         return self._link.lost
+
+    def progress(self, fraction: float, message: str = "") -> None:
+        """Report how much is done, from 0 to 1, with a message that is truncated to 512 characters.
+
+        The latest report is sent in the background, so this is safe in a tight loop and on an event loop.
+
+        Raises:
+            Lost: The handler must stop, for example because the job was cancelled.
+            InvalidArgument: The fraction is out of range.
+        """
+        if self.lost:
+            raise Lost("this attempt has ended")
+        self._link.report(check_progress(fraction, message))
 
     def check(self) -> None:
         """Confirm with Redis that this worker still owns the job, and renew the lease. Call it before a side effect.

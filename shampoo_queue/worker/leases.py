@@ -18,8 +18,9 @@ from typing import Any
 
 from shampoo_queue.client import Client
 from shampoo_queue.clock import now
-from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract import JobClaimResult, Progress
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.operations.jobs import report_progress
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.job import Job, Lost
 from shampoo_queue.worker.outage import OutageBackoff
@@ -28,6 +29,8 @@ log = logging.getLogger("shampoo_queue.worker")
 
 MARGIN_SECONDS = 0.5  # allows for clock drift and for stopping the handler
 RENEWAL_BATCH_SIZE = 100
+PROGRESS_SECONDS = 0.25
+CHECK_SECONDS = 2.0  # bounds how long a cancelled job keeps running
 MAX_SLEEP_SECONDS = 1.0  # thread timeouts do not advance while the machine is suspended
 WARNING_INTERVAL_SECONDS = 30.0
 SWITCH_INTERVAL_SECONDS = 0.0005
@@ -49,6 +52,8 @@ class Lease:
         settled_at: When the outcome was decided. None while it is open.
         draining: Whether shutdown interrupted the handler.
         outcome_unknown: Whether the result was sent but no reply arrived.
+        progress: The handler's latest report.
+        sent_progress: The latest report that the server has.
     """
 
     def __init__(
@@ -57,6 +62,8 @@ class Lease:
         self.claim = claim
         self.handler = handler
         self.job: Job | None = None
+        self.progress: Progress | None = None
+        self.sent_progress: Progress | None = None
         self.span: Any = None
         self.thread_id = 0
         self.task: asyncio.Task[Any] | None = None
@@ -252,6 +259,37 @@ class LeaseRenewer(_TimerThread):
             )
 
 
+class ProgressReporter(_TimerThread):
+    """Sends progress in batches, and notices cancelled jobs long before their next renewal would."""
+
+    def __init__(self, leases: LeaseSet, client: Client, on_lost: OnLost) -> None:
+        super().__init__("shampoo-progress")
+        self._leases = leases
+        self._client = client
+        self._on_lost = on_lost
+        self._check_at = -inf
+
+    def tick(self, late_seconds: float) -> float:
+        leases = self._leases.unsettled()
+        due = {lease for lease in leases if lease.progress != lease.sent_progress}
+        if now() >= self._check_at:
+            self._check_at = now() + CHECK_SECONDS
+            due.update(lease for lease in leases if lease.elapsed_seconds >= CHECK_SECONDS / 2)
+        reports = [(lease, lease.progress) for lease in due]
+        with suppress(ToolError):  # the renewer deals with outages
+            for start in range(0, len(reports), RENEWAL_BATCH_SIZE):
+                self._send(reports[start : start + RENEWAL_BATCH_SIZE])
+        return now() + PROGRESS_SECONDS
+
+    def _send(self, reports: list[tuple[Lease, Progress | None]]) -> None:
+        changes = [(lease.claim, None if progress == lease.sent_progress else progress) for lease, progress in reports]
+        errors = self._client.execute(report_progress(self._client.caller, changes))
+        for (lease, progress), error in zip(reports, errors, strict=True):
+            lease.sent_progress = progress
+            if error:
+                self._on_lost(lease, error.message)
+
+
 class DeadlineMonitor(_TimerThread):
     """Reports expired leases and exceeded time limits. Also drives ``heartbeat``, which returns its next due time."""
 
@@ -288,6 +326,9 @@ class LeaseLink:
     @property
     def lost(self) -> bool:
         return self._renewer.is_lost(self._lease)
+
+    def report(self, progress: Progress) -> None:
+        self._lease.progress = progress
 
     def check(self) -> None:
         try:

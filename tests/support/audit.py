@@ -41,6 +41,8 @@ NOT_IN_HISTORY = {
         "ready_at",
         "bytes",
         *DEPENDENCY_FIELDS,
+        "progress",
+        "trace",
         *JOB_OPTIONS,
     },
     "lane": {*LANE_LINKS, "result_commit"},

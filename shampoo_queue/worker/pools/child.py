@@ -5,6 +5,7 @@ The protocol on the pipe to the parent:
 1. The parent sends the `Hooks`. The child replies ``"ready"``, or a `HandlerResult` if an import or a hook fails.
 2. For each job the parent sends the `Job` fields, and the child replies with a `HandlerResult`.
 3. During a job the child may send ``"check"``. The parent replies with None or with an exception to raise.
+4. During a job the child may send a `Progress`, which gets no reply.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from typing import Any
 import psutil
 
 from shampoo_queue.clock import now
+from shampoo_queue.contract import Progress
 from shampoo_queue.signals import install_signal_handlers
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke
@@ -32,19 +34,33 @@ from shampoo_queue.worker.pools import exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
 
 POLL_SECONDS = 0.2
+PROGRESS_SECONDS = 0.1
 
 
 class _ParentLink(DetachedLink):
-    """Forwards `Job.check` to the parent process."""
+    """Forwards `Job.check` and `Job.progress` to the parent process."""
 
     def __init__(self, pipe: Connection[Any, Any]) -> None:
         self._pipe = pipe
         self._lock = threading.Lock()
+        self._unsent: Progress | None = None
 
     def close(self) -> None:
         """Keep threads that the handler left behind off the pipe, where they would receive the next job."""
         with self._lock:
             self.lost = True
+
+    def report(self, progress: Progress) -> None:
+        with self._lock:
+            if self._unsent is None:
+                threading.Timer(PROGRESS_SECONDS, self._send_progress).start()
+            self._unsent = progress
+
+    def _send_progress(self) -> None:
+        with self._lock:
+            if not self.lost:
+                self._pipe.send(self._unsent)
+            self._unsent = None
 
     def check(self) -> None:
         with self._lock:

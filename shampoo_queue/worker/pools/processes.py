@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 import psutil
 
+from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.signals import STOP_SIGNALS
 from shampoo_queue.worker.handlers import Handler
@@ -129,14 +130,17 @@ class _Supervisor:
         if child is None or not child.process.is_alive():
             self.reap()
             child = self._start_child()
-            if import_failure := self._receive(child, lease):
+            if isinstance(import_failure := self._receive(child, lease), HandlerResult):
                 self.reap()
                 return import_failure
         if (job := lease.job) is None or not lease.begin():  # interrupted before there was a process to kill
             return HandlerResult("retry", reason=lease.stop_reason)
         self._expires_at.value = lease.expires_at
         child.pipe.send({field.name: getattr(job, field.name) for field in fields(job) if field.init})
-        while (result := self._receive(child, lease)) is None:
+        while not isinstance(result := self._receive(child, lease), HandlerResult):
+            if isinstance(result, Progress):
+                lease.progress = result
+                continue
             try:
                 job.check()
             except (Lost, ToolError) as error:
@@ -174,8 +178,8 @@ class _Supervisor:
             self._child = _Child(process, parent_end)
             return self._child
 
-    def _receive(self, child: _Child, lease: Lease) -> HandlerResult | None:
-        """Wait for a message: a result, or None for "ready" and "check". Raises `EOFError` if the child has died."""
+    def _receive(self, child: _Child, lease: Lease) -> object:
+        """Wait for a message. Raises `EOFError` if the child has died."""
         while not child.pipe.poll():
             # A fork of the child can hold the pipe open, so the process is checked too.
             if not child.process.is_alive() and not child.pipe.poll():
@@ -184,8 +188,7 @@ class _Supervisor:
             self._expires_at.value = lease.expires_at
             if lease.stop_reason:  # `kill` misses a process that is still being started
                 _kill_group(child.process)
-        message = child.pipe.recv()
-        return message if isinstance(message, HandlerResult) else None
+        return child.pipe.recv()
 
 
 def _describe_exit(exit_code: int | None) -> str:

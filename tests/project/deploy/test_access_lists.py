@@ -248,6 +248,7 @@ SCRIPT_CASES = {
     "call_close": ScriptCase("client", ""),
     "finish_and_claim": ScriptCase("client", "1|k|60000|||{job}|released|{claim.fence}||", Scenario.claim_job),
     "job_create": ScriptCase("client", "{new_id}|p|k|x|", caller="c"),
+    "job_progress": ScriptCase("client", "{job}|{claim.fence}|0.5 half", Scenario.claim_job),
     "job_renew": ScriptCase("client", "{job}|{claim.fence}|90000", Scenario.claim_job),
     "job_watch": ScriptCase("client", "{job}|listener", Scenario.claim_job),
     "waiter_leave": ScriptCase("client", "waiter|interrupt"),

@@ -1,0 +1,36 @@
+-- Checks that claims are still live, and stores their progress. Writes no event and renews no lease.
+-- Flags:     allow-oom
+-- Arguments: per claim: job ID, fence, progress ('<fraction> <message>', or '' to only check)
+-- Reply:     effect; per claim, '' or its error
+-- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
+-- Cost:      O(1) per claim, for at most Limits.batch_jobs claims
+-- Retry:     stores the same progress again
+local Limits = require('limits')
+local Options = require('engine.options')
+local Records = require('engine.records')
+local Script = require('lib.script')
+local ARGUMENTS_PER_CLAIM = 3
+local MAX_BYTES = 32 + 4 * Limits.reason -- a number and a message in UTF-8
+
+local function report(ctx, job_id, fence, progress)
+  if #progress > MAX_BYTES then return 'INVALID_ARGUMENT progress' end
+  local job = Records.read_visible(ctx, job_id)
+  if not job then return 'JOB_NOT_FOUND' end
+  local problem = Records.check_lease(ctx, job, fence)
+  if problem or progress == '' then return problem end
+  -- The fence ties the value to this attempt, so the next claim need not clear it.
+  redis.call('HSET', job.key, 'progress', fence .. ' ' .. progress)
+end
+
+return Script.tool(function(ctx, args, first)
+  local count = (#args - first + 1) / ARGUMENTS_PER_CLAIM
+  if not Options.in_range(count, 1, Limits.batch_jobs) then return nil, 'INVALID_ARGUMENT batch' end
+  local effect, problems = 'unchanged', {}
+  for n = first, #args, ARGUMENTS_PER_CLAIM do
+    local job_id, fence, progress = unpack(args, n, n + ARGUMENTS_PER_CLAIM - 1)
+    local problem = report(ctx, job_id, fence, progress)
+    if not problem and progress ~= '' then effect = 'written' end
+    problems[#problems + 1] = problem or ''
+  end
+  return { effect, unpack(problems) }
+end, { batch = true })
