@@ -10,10 +10,12 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
+from urllib.parse import parse_qsl, urlencode
 
 _NO_SPAN = nullcontext()
 _api: Any = None
 _next_check_at = 0.0
+_MAX_CONTEXT_BYTES = 1024  # as in options.lua
 _TRACE_HEADERS = (b"traceparent", b"tracestate")
 
 
@@ -25,7 +27,27 @@ def span(name: str, **fields: str) -> AbstractContextManager[Any]:
 
 def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextManager[Any]:
     """Return a context manager that continues the trace named in a request's ASGI headers."""
-    return _NO_SPAN if find_api() is None else _attach_context(headers)
+    if find_api() is None:
+        return _NO_SPAN
+    return attach_context(urlencode([header for header in headers if header[0] in _TRACE_HEADERS]))
+
+
+def export_context() -> str:
+    """Return the current trace context and baggage as a query string, or an empty string if there is none."""
+    get_current = getattr(sys.modules.get("opentelemetry.context"), "get_current", None)
+    if get_current is None or not get_current():
+        return ""
+    from opentelemetry.propagate import inject
+
+    carrier: dict[str, str] = {}
+    inject(carrier)
+    text = urlencode(carrier)
+    return text if len(text) <= _MAX_CONTEXT_BYTES else urlencode({"traceparent": carrier.get("traceparent", "")})
+
+
+def attach_context(exported: str) -> AbstractContextManager[Any]:
+    """Return a context manager that restores a result of `export_context`, if this process uses OpenTelemetry."""
+    return _attach_context(exported) if exported and "opentelemetry.context" in sys.modules else _NO_SPAN
 
 
 def find_api(refresh: bool = False) -> Any:
@@ -58,12 +80,11 @@ def _start_span(trace: Any, name: str, fields: Mapping[str, str]) -> Iterator[An
 
 
 @contextmanager
-def _attach_context(headers: Iterable[tuple[bytes, bytes]]) -> Iterator[None]:
+def _attach_context(exported: str) -> Iterator[None]:
     from opentelemetry import context
     from opentelemetry.propagate import extract
 
-    carrier = {name.decode("latin-1"): value.decode("latin-1") for name, value in headers if name in _TRACE_HEADERS}
-    token = context.attach(extract(carrier))
+    token = context.attach(extract(dict(parse_qsl(exported))))
     try:
         yield
     finally:

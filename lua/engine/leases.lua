@@ -7,6 +7,7 @@ local Groups = require('engine.groups')
 local Index = require('engine.index')
 local Limits = require('limits')
 local Memo = require('lib.memo')
+local Options = require('engine.options')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
 local Watchers = require('engine.watchers')
@@ -29,8 +30,9 @@ local function checked(reply)
   return reply
 end
 
-local function encode_options(max_attempts, group, group_limit)
+local function encode_options(max_attempts, trace, group, group_limit)
   local text = ' ' .. (is_count(max_attempts) and max_attempts or TEXT[Limits.attempts])
+    .. ' ' .. (Options.is_trace(trace) and trace or '')
   return group and text .. ' ' .. int(group_limit or 1) .. ' ' .. ENCODED[group] or text
 end
 
@@ -62,8 +64,10 @@ end
 local function lease(ctx, batch, queue, job_id, group, group_limit)
   local key = ctx.prefix .. 'job:' .. job_id
   local state, prev, attempts = unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts')))
-  local fence, max_attempts, watchers -- a job with `fence` or `max_attempts` also has `attempts`
-  if attempts then fence, max_attempts, watchers = unpack(call('HMGET', key, 'fence', 'max_attempts', 'watchers')) end
+  local fence, max_attempts, trace, watchers -- a job with any of the first three also has `attempts`
+  if attempts then
+    fence, max_attempts, trace, watchers = unpack(call('HMGET', key, 'fence', 'max_attempts', 'trace', 'watchers'))
+  end
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
   local expired = state == 'claimed' and Records.read(ctx, job_id)
   if expired and Records.has_live_lease(ctx, expired) then return restore_lease(ctx, queue, expired) end
@@ -84,7 +88,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
     or Events.append(ctx, 'job.claimed', job_id, queue.project, prev, claim)
   call('HSET', key, 'state', 'claimed', 'last_event', event, 'owner', ctx.actor, 'fence', fence,
     'lease_until', batch.lease_until_text, 'attempts', attempts, 'holder', ctx.holder, 'changed_at', ctx.now_text)
-  local options = (max_attempts or group) and encode_options(max_attempts, group, group_limit) or ''
+  local options = (max_attempts or trace or group) and encode_options(max_attempts, trace, group, group_limit) or ''
   add_to_batch(batch, queue, job_id, fence, attempts, batch.lease_until_text, options, payload)
   if queue.wakeups > 0 then queue.wakeups = queue.wakeups - 1 end
   if watchers and not Records.has_attempts_left(attempts, max_attempts) then
@@ -197,7 +201,7 @@ function Leases.replay(ctx, stored_claims)
     if job and job.fence == fence and Records.has_live_lease(ctx, job) and Auth.covers(ctx, job.project) then
       local payload = call('GET', ctx.prefix .. 'payload:' .. job_id)
       if payload then
-        local options = encode_options(job.max_attempts, job.group, job.group_limit)
+        local options = encode_options(job.max_attempts, call('HGET', job.key, 'trace'), job.group, job.group_limit)
         add_to_batch(batch, job, job_id, fence, job.attempts, job.lease_until, options, payload)
       end
     end

@@ -2,6 +2,7 @@
 local Limits = require('limits')
 local MAX_DELAY_MS = Limits.delay * 1000
 local BYTES_PER_CHARACTER = 4
+local MAX_TRACE_BYTES = 1024
 local RANGES = {
   priority = { -Limits.priority, Limits.priority },
   delay_ms = { 0, MAX_DELAY_MS },
@@ -18,7 +19,13 @@ function Options.in_range(value, minimum, maximum)
   return value and value >= minimum and value <= maximum and value % 1 == 0
 end
 
+-- Whether a value is a URL-encoded trace context, which has none of the separators in a list of claims.
+function Options.is_trace(value)
+  return type(value) == 'string' and #value <= MAX_TRACE_BYTES and value:find('^[%w%%&=+._~-]+$')
+end
+
 local function is_valid(name, value)
+  if name == 'trace' then return Options.is_trace(value) end
   if RANGES[name] then return type(value) == 'number' and Options.in_range(value, unpack(RANGES[name])) end
   if name == 'after' then return type(value) == 'string' and select(2, value:gsub('%S+', '')) <= Limits.after end
   if name == 'error' or name == 'result' then return type(value) == 'string' and #value <= Limits[name] end

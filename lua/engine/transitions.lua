@@ -38,6 +38,7 @@ end
 
 local function index_with_options(ctx, queue, job, event, options)
   if job.priority ~= 0 then set_optional(job, 'priority', int(job.priority)) end
+  if options.trace then call('HSET', job.key, 'attempts', '0', 'trace', options.trace) end
   if options.max_attempts then set_optional(job, 'attempts', '0', 'max_attempts', int(options.max_attempts)) end
   if options.group then set_group(job, options) end
   if options.unique_key then

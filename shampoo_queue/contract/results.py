@@ -29,6 +29,7 @@ class Meta(NamedTuple):
         project: The claimed job's project.
         group: The claimed job's concurrency group, if it has one.
         group_limit: The job's limit for that group.
+        trace: The OpenTelemetry context in which the claimed job was created, as a query string.
         duplicate: Nothing was created, because the returned job already has the `unique_key`.
     """
 
@@ -43,6 +44,7 @@ class Meta(NamedTuple):
     project: str = ""
     group: str | None = None
     group_limit: int | None = None
+    trace: str = ""
     duplicate: bool = False
 
 

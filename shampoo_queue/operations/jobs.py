@@ -38,6 +38,7 @@ from shampoo_queue.operations.failures import encode_error
 from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.commands import Operation
+from shampoo_queue.trace import export_context
 
 log = logging.getLogger("shampoo_queue")
 
@@ -102,10 +103,10 @@ class ClaimReply(NamedTuple):
             job_id, fence, attempts, lease_until_ms, project, *options = entry.split(" ")
             if lease_until_ms != previous_ms:  # Usually the same for the whole batch, and slow to format.
                 previous_ms, lease_until = lease_until_ms, format_timestamp(int(lease_until_ms))
-            max_attempts = int(options[0]) if options else _MAX_ATTEMPTS
+            max_attempts, trace = (int(options[0]), options[1]) if options else (_MAX_ATTEMPTS, "")
             more = self.more == 1 or entry is not entries[-1]
-            group, group_limit = (unquote(options[2]), int(options[1])) if len(options) > 1 else (None, None)
-            scope = unquote(project), group, group_limit
+            group, group_limit = (unquote(options[3]), int(options[2])) if len(options) > 2 else (None, None)
+            scope = unquote(project), group, group_limit, trace
             claims.append(
                 JobClaimResult(
                     meta=Meta(
@@ -211,6 +212,8 @@ class _Create(ToolScript[JobCreateResult]):
         options = arguments.get("options", {})
         if "lane_id" in arguments:
             options = options | {"lane_id": encode_id(arguments["lane_id"])}
+        if trace := export_context():  # Not among the arguments, so a retry from another span has the same digest.
+            options = options | {"trace": trace}
         packed = orjson.dumps(options).decode() if options else ""
         return (new_id(), arguments.get("project", ""), arguments["kind"], arguments.get("payload", ""), packed)
 

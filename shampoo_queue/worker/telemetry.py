@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import logging
 import re
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from math import inf
 from typing import Any
@@ -13,13 +14,12 @@ from typing import Any
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ToolError
-from shampoo_queue.trace import find_api
+from shampoo_queue.trace import attach_context, find_api
 from shampoo_queue.worker.leases import Lease
 
 log = logging.getLogger("shampoo_queue.worker")
 lifecycle_log = log.getChild("lifecycle")  # start-up and shutdown, shown even where job lines are not
 
-_NO_SPAN = nullcontext()
 _PLAIN_WORD = re.compile(r"[!#-<>-\[\]-~]+")  # visible ASCII except for ", = and the backslash
 
 
@@ -133,14 +133,19 @@ def start_span(lease: Lease) -> None:
     if api := find_api():
         claim = lease.claim
         attributes = {"shampoo.job.id": claim.job_id, "shampoo.job.attempt": claim.attempts}
-        lease.span = api.get_tracer("shampoo_queue").start_span(f"shampoo.job {claim.kind}", attributes=attributes)
+        with attach_context(claim.meta.trace):
+            lease.span = api.get_tracer("shampoo_queue").start_span(f"shampoo.job {claim.kind}", attributes=attributes)
 
 
 def use_span(lease: Lease) -> AbstractContextManager[Any]:
-    """Make the job's span current, so that it becomes the parent of the handler's spans."""
-    if lease.span is None:
-        return _NO_SPAN
-    context: AbstractContextManager[Any] = find_api().use_span(
-        lease.span, end_on_exit=False, record_exception=False, set_status_on_exception=False
-    )
-    return context
+    """Restore the context in which the job was created, and make the job's span the parent of the handler's spans."""
+    return attach_context(lease.claim.meta.trace) if lease.span is None else _use_span(lease)
+
+
+@contextmanager
+def _use_span(lease: Lease) -> Iterator[None]:
+    with (
+        attach_context(lease.claim.meta.trace),
+        find_api().use_span(lease.span, end_on_exit=False, record_exception=False, set_status_on_exception=False),
+    ):
+        yield

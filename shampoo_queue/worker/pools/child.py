@@ -3,7 +3,7 @@
 The protocol on the pipe to the parent:
 
 1. The parent sends the `Hooks`. The child replies ``"ready"``, or a `HandlerResult` if an import or a hook fails.
-2. For each job the parent sends the `Job` fields, and the child replies with a `HandlerResult`.
+2. For each job the parent sends the `Job` fields and the trace context, and the child replies with a `HandlerResult`.
 3. During a job the child may send ``"check"``. The parent replies with None or with an exception to raise.
 4. During a job the child may send a `Progress`, which gets no reply.
 """
@@ -27,6 +27,7 @@ import psutil
 from shampoo_queue.clock import now
 from shampoo_queue.contract import Progress
 from shampoo_queue.signals import install_signal_handlers
+from shampoo_queue.trace import attach_context
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke
 from shampoo_queue.worker.job import DetachedLink, Job, Lost
@@ -95,8 +96,9 @@ def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_doubl
 
 def _run_next_job(pipe: Connection[Any, Any], function: Callable[[Job], Any], hooks: Hooks) -> HandlerResult:
     pid = os.getpid()
-    with closing(_ParentLink(pipe)) as link:
-        job = Job(link=link, **pipe.recv())
+    fields, trace = pipe.recv()
+    with closing(_ParentLink(pipe)) as link, attach_context(trace):
+        job = Job(link=link, **fields)
         try:
             return HandlerResult.from_value(invoke(function, hooks.middleware, job))
         except BaseException as error:

@@ -23,6 +23,7 @@ import psutil
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.signals import STOP_SIGNALS
+from shampoo_queue.trace import export_context
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.job import Lost
@@ -31,6 +32,7 @@ from shampoo_queue.worker.pools import OnFinished
 from shampoo_queue.worker.pools.child import kill_tree, run_child
 from shampoo_queue.worker.pools.threads import Runner, ThreadPool
 from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.telemetry import use_span
 
 log = logging.getLogger("shampoo_queue.worker")
 
@@ -136,7 +138,9 @@ class _Supervisor:
         if (job := lease.job) is None or not lease.begin():  # interrupted before there was a process to kill
             return HandlerResult("retry", reason=lease.stop_reason)
         self._expires_at.value = lease.expires_at
-        child.pipe.send({field.name: getattr(job, field.name) for field in fields(job) if field.init})
+        with use_span(lease):
+            trace = export_context() or lease.claim.meta.trace
+        child.pipe.send(({field.name: getattr(job, field.name) for field in fields(job) if field.init}, trace))
         while not isinstance(result := self._receive(child, lease), HandlerResult):
             if isinstance(result, Progress):
                 lease.progress = result
