@@ -26,9 +26,11 @@ from rich.text import Text
 from shampoo_queue import Event, Shampoo, ToolError, replay
 from shampoo_queue.cli import demo_worker, render, streams
 from shampoo_queue.cli.history import iter_events
-from shampoo_queue.cli.options import Command
+from shampoo_queue.cli.options import Command, current
 from shampoo_queue.cli.output import ExitStatus, progress
 from shampoo_queue.cli.render import pluralize
+from shampoo_queue.client.environment import DEFAULT_URL
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Fail, Job
 
 PROJECT = "demo"
@@ -46,21 +48,30 @@ Record = Mapping[str, Any]
 @click.option("--folder", type=click.Path(file_okay=False, path_type=Path), help="Keep the queue's data here.")
 @click.option("--workers", type=click.IntRange(min=2), default=4, show_default=True, help="Number of worker processes.")
 def demo(folder: Path | None, workers: int) -> ExitStatus:
-    """Run a self-checking demo on the embedded server.
+    """Run a self-checking demo.
 
     Worker processes hash the Python standard library. One is killed while it holds jobs, the others take over, and the
     results are checked.
+
+    It uses a temporary server, unless --url or the environment names one. There it creates a new profile, which it
+    leaves for you to inspect.
     """
+    url = current().resolve_url()
+    if folder and (current().url or current().url_file):
+        raise click.UsageError("--folder cannot be combined with --url or --url-file.")
+    if not folder and url.startswith("memory:"):
+        raise ConfigurationError("the demo's processes cannot share an in-memory queue: use a server")
     files = list_source_files()
-    profile = f"demo-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}"
+    profile = f"demo-{datetime.now():%Y%m%d-%H%M%S}-{os.urandom(3).hex()}"
     with (
         _defer_signals() as check_signals,
         nullcontext(folder) if folder else tempfile.TemporaryDirectory(prefix="shampoo-demo-") as directory,
     ):
-        url = f"embedded://{quote(str(Path(directory).absolute()))}"
+        if folder or (url == DEFAULT_URL and current().url is None):
+            url = f"embedded://{quote(str(Path(directory).absolute()))}"
         _print(f"Hashing {len(files):,} files with {workers} workers", "bold")
-        _print(f"Queue {url}, profile {profile}", "dim")
-        with Shampoo.connect(url, profile=profile) as queue, closing(Fleet(url, profile)) as fleet:
+        with Shampoo.connect(url, profile=profile, durability="memory") as queue, closing(Fleet(url, profile)) as fleet:
+            _print(f"Queue {queue.url}, profile {profile}", "dim")
             checks = Demo(queue, fleet, check_signals).run(files, workers)
     _print("")
     for description, violations in checks.items():
@@ -116,14 +127,16 @@ class Fleet:
     """
 
     def __init__(self, url: str, profile: str) -> None:
-        self._command = [sys.executable, "-m", demo_worker.__name__, url, profile]
+        # -P keeps files in the user's directory from shadowing modules. The URL stays out of the process list.
+        self._command = [sys.executable, "-P", "-m", demo_worker.__name__, profile]
+        self._env = os.environ | {"SHAMPOO_URL": url, "SHAMPOO_URL_FILE": ""}
         self._workers: dict[subprocess.Popen[bytes], threading.Thread] = {}
 
     def start(self, client_id: str) -> subprocess.Popen[bytes]:
         """Start a worker that runs as `client_id`."""
         process = subprocess.Popen(
             [*self._command, client_id],
-            cwd=Path(__file__).parents[2],  # files in the user's directory could shadow modules
+            env=self._env,
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""The worker that `shampoo demo` runs in subprocesses, with the arguments URL, PROFILE and CLIENT."""
+"""The worker that `shampoo demo` runs in subprocesses, with the arguments PROFILE and CLIENT."""
 
 import hashlib
 import os
@@ -23,11 +23,11 @@ def hash_file(job: Job) -> str:
         raise Fail(f"unreadable: {error.strerror}") from None
 
 
-def main(url: str, profile: str, client_id: str) -> None:
+def main(profile: str, client_id: str) -> None:
     """Run until stdin closes, which also happens if the demo is killed."""
     threading.Thread(target=_stop_at_eof, daemon=True).start()
     try:
-        with Shampoo.connect(url, profile=profile) as queue:
+        with Shampoo.connect(profile=profile, durability="memory") as queue:
             worker.run(queue, client_id)
     except ShampooError as error:
         sys.exit(f"error: {error}")

@@ -83,8 +83,8 @@ def job_show(job_id: str, payload: bool, history: bool) -> None:
             get_job(queue.operator, job_id, payload_bytes=contract.limit("payload") if payload else 0)
         )
         record = {**detail.job, "result": detail.result, "errors": [asdict(error) for error in detail.errors]}
-        if detail.progress:
-            record["progress"] = asdict(detail.progress)
+        if report := detail.progress:
+            record["progress"] = f"{report.fraction:.0%} {report.message}" if is_interactive() else asdict(report)
         _print_record(queue, job_id, {**record, "payload": detail.payload} if payload else record, history)
 
 

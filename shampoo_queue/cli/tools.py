@@ -144,12 +144,16 @@ def call() -> None:
 def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     invocation = current()
     arguments = _collect_arguments({name: value for name, value in options.items() if value is not None})
+    if tool.name == "job_create" and invocation.environment.principal is None:
+        invocation.project = options.get("project")  # so that a local principal is granted it
     environment = invocation.environment
     fence: Any = None if invocation.fence is None else parse_int(invocation.fence)
     # No process id in the default holder: a retry comes from another process.
     holder = environment.holder or f"{socket.gethostname()[:100]}/cli"
     with invocation.connect() as queue:
         client = queue.client(environment.principal)  # a named principal gets the tools' errors without hints
+        if tool.name == "job_create" and arguments.get("project") is None and arguments.get("lane_id") is None:
+            arguments["project"] = client.project
         try:
             result = client.call(tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
         except Unavailable as error:

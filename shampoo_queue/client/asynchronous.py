@@ -55,8 +55,8 @@ class AsyncShampoo(AsyncConnection):
         holder = self._environment.holder if holder is None else holder
         if client_id is None:
             caller = Caller(self.principal, holder)
-            return AsyncClient(caller, lambda operation: self.execute(self._with_setup(operation)))
-        return AsyncClient(Caller(client_id, holder), self.execute)
+            return AsyncClient(caller, lambda operation: self.execute(self._with_setup(operation)), self.project)
+        return AsyncClient(Caller(client_id, holder), self.execute, self._environment.project)
 
     @cached_property
     def registry(self) -> AsyncRegistry:
@@ -94,11 +94,13 @@ class AsyncClient:
     Attributes:
         caller: The identity to pass to low-level operations.
         execute: Runs a low-level operation on this client's connection.
+        project: The project that `enqueue` and `create_many` use for a job with neither a project nor a lane.
     """
 
-    def __init__(self, caller: Caller, execute: AsyncExecute) -> None:
+    def __init__(self, caller: Caller, execute: AsyncExecute, project: str | None = None) -> None:
         self.caller = caller
         self.execute = execute
+        self.project = project
 
     @property
     def client_id(self) -> str:
@@ -367,12 +369,14 @@ class AsyncClient:
 
         Args:
             kind: The type of work, up to 64 characters.
-            project: The job's project. Without a project or a lane, the job is untagged.
+            project: The job's project. Defaults to the lane's, or else the client's `project`. `""` means untagged.
             payload: Text for the executor, or a dict or list to send as JSON. Up to 1 MiB of UTF-8.
             lane_id: The lane the job belongs to.
             request_id: The idempotency key.
             **options: Any of `JobOptions`, such as `priority`, `delay_seconds` or `unique_key`.
         """
+        if project is None and lane_id is None:
+            project = self.project
         arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
         return await self.execute(jobs.create(self.caller, arguments, encode_job_options(options), request_id))
 
@@ -545,7 +549,7 @@ class AsyncClient:
         Returns:
             One result or error per job, in order.
         """
-        return await self.execute(batches.create_many(self.caller, jobs))
+        return await self.execute(batches.create_many(self.caller, jobs, self.project))
 
     async def claim_many(
         self, count: int, *, kind: str | None = None, lease_seconds: int | None = None

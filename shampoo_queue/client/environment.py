@@ -31,12 +31,11 @@ class Environment:
         values = {name: value for name, value in explicit.items() if value is not None}
         for field in fields(cls):
             if text := _read_variable("client" if field.name == "principal" else field.name):
-                values.setdefault(field.name, text)
-        if isinstance(seconds := values.get("durability_seconds"), str):
-            try:
-                values["durability_seconds"] = float(seconds)
-            except ValueError:
-                raise ConfigurationError("SHAMPOO_DURABILITY_SECONDS must be a number") from None
+                try:
+                    if field.name not in values:
+                        values[field.name] = float(text) if isinstance(field.default, float) else text
+                except ValueError:
+                    raise ConfigurationError(f"SHAMPOO_{field.name.upper()} must be a number") from None
         return cls(**values)
 
 

@@ -55,8 +55,8 @@ class Shampoo(SyncConnection):
         holder = self._environment.holder if holder is None else holder
         if client_id is None:
             caller = Caller(self.principal, holder)
-            return Client(caller, lambda operation: self.execute(self._with_setup(operation)))
-        return Client(Caller(client_id, holder), self.execute)
+            return Client(caller, lambda operation: self.execute(self._with_setup(operation)), self.project)
+        return Client(Caller(client_id, holder), self.execute, self._environment.project)
 
     @cached_property
     def registry(self) -> Registry:
@@ -92,11 +92,13 @@ class Client:
     Attributes:
         caller: The identity to pass to low-level operations.
         execute: Runs a low-level operation on this client's connection.
+        project: The project that `enqueue` and `create_many` use for a job with neither a project nor a lane.
     """
 
-    def __init__(self, caller: Caller, execute: SyncExecute) -> None:
+    def __init__(self, caller: Caller, execute: SyncExecute, project: str | None = None) -> None:
         self.caller = caller
         self.execute = execute
+        self.project = project
 
     @property
     def client_id(self) -> str:
@@ -361,12 +363,14 @@ class Client:
 
         Args:
             kind: The type of work, up to 64 characters.
-            project: The job's project. Without a project or a lane, the job is untagged.
+            project: The job's project. Defaults to the lane's, or else the client's `project`. `""` means untagged.
             payload: Text for the executor, or a dict or list to send as JSON. Up to 1 MiB of UTF-8.
             lane_id: The lane the job belongs to.
             request_id: The idempotency key.
             **options: Any of `JobOptions`, such as `priority`, `delay_seconds` or `unique_key`.
         """
+        if project is None and lane_id is None:
+            project = self.project
         arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
         return self.execute(jobs.create(self.caller, arguments, encode_job_options(options), request_id))
 
@@ -537,7 +541,7 @@ class Client:
         Returns:
             One result or error per job, in order.
         """
-        return self.execute(batches.create_many(self.caller, jobs))
+        return self.execute(batches.create_many(self.caller, jobs, self.project))
 
     def claim_many(
         self, count: int, *, kind: str | None = None, lease_seconds: int | None = None

@@ -42,10 +42,15 @@ _Item = tuple[int, ScriptArgs]  # An encoded job or outcome, after its position 
 _Resume = Callable[[], Operation[Any]]
 
 
-def create_many(caller: Caller, new_jobs: Iterable[Fields]) -> Operation[list[JobCreateResult | ToolError]]:
-    """Create jobs, and return one result or error per job, in order."""
+def create_many(
+    caller: Caller, new_jobs: Iterable[Fields], project: str | None = None
+) -> Operation[list[JobCreateResult | ToolError]]:
+    """Create jobs, by default in `project`, and return one result or error per job, in order."""
     # Copy the input first: if iterating it raises, nothing must have been sent.
     copies = [dict(job) if isinstance(job, (dict, Mapping)) else job for job in new_jobs]
+    for job in copies if project else ():
+        if isinstance(job, dict) and job.get("project") is None and job.get("lane_id") is None:
+            job["project"] = project
     results: list[Any] = [None] * len(copies)
     chunks = split_batches(_encode_items(copies, _encode_job, results), _job_size, MAX_JOBS_PER_SCRIPT)
     return _create((_Request(caller, jobs.CREATE.script, (), items) for items in chunks), results)

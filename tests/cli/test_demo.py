@@ -62,10 +62,13 @@ def eventually(condition: Callable[[], bool], within: float = 60.0) -> None:
         time.sleep(0.02)
 
 
-def test_demo_survives_a_killed_worker(cli: Cli, files: list[Path], tmp_path: Path) -> None:
-    result = cli.run("demo", "--workers", "2", "--folder", str(tmp_path / "queue"), env={"FORCE_COLOR": "1"})
+def test_demo_survives_a_killed_worker(cli: Cli, files: list[Path]) -> None:
+    before = cli.queue.contents()
+    result = cli.run("demo", "--workers", "2", "--url", cli.queue.engine.url, env={"FORCE_COLOR": "1"})
+    assert cli.queue.contents() == before
     output = result.out.decode()
     assert result.status == 0, output + result.err
+    assert f"Queue {cli.queue.shampoo.url}, profile demo-" in output
     assert output.count("\nok  ") == 5
     assert "all 300 jobs finished exactly once" in output
     killed = re.search(r"Killed worker-2 \(pid \d+\) while it held (\d+) job", output)
@@ -81,7 +84,7 @@ def test_demo_survives_a_killed_worker(cli: Cli, files: list[Path], tmp_path: Pa
 def test_wrong_digest_fails_the_demo_and_leaves_no_files(cli: Cli, files: list[Path], tmp_path: Path) -> None:
     files[7] = Path("/proc/self/stat")  # differs for every reader
     with patch("tempfile.tempdir", str(tmp_path)):
-        result = cli.run("demo", "--workers", "2")
+        result = cli.run("demo", "--workers", "2", env={"SHAMPOO_URL": None})
     assert result.status == 1
     assert re.findall(rb"FAILED +(.*): see", result.out) == [b"the stored digests match a sequential run"]
     assert str(tmp_path / "shampoo-demo-").encode() in result.out

@@ -58,10 +58,11 @@ def test_as_overrides_shampoo_client(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize("env", [{}, {"SHAMPOO_CLIENT": ""}])
-def test_call_requires_a_caller(cli: Cli, env: dict[str, str]) -> None:
-    result = cli.run("call", "job_claim", env=env)
-    assert (result.status, result.out) == (2, b"")
-    assert "Missing option '--as' (or set SHAMPOO_CLIENT)" in result.err
+def test_as_is_optional_on_the_embedded_server(cli: Cli, env: dict[str, str]) -> None:
+    for options, project in [((), "default"), (("--project", "shop"), "shop")]:
+        job_id = cli.done("call", "job_create", "--kind", "k", *options, env=env)["job_id"]
+        assert cli.done("call", "job_claim", env=env)["job_id"] == job_id
+        assert cli.done("job", "show", job_id)["project"] == project
 
 
 @pytest.mark.parametrize("position", [0, 1, 3])
