@@ -94,8 +94,8 @@ local function serve_round(ctx, batch, filter, count)
 end
 
 -- Claims up to `count` jobs of a kind ('' for any), skipping the projects up to `cursor`. Returns the batch:
---   claims     per job: `<job ID> <fence> <attempts> <lease_until> <project>`, then `max_attempts` if it has that or
---              a group, then `<group_limit> <group>` if it has a group; names are percent-encoded
+--   claims     per job: `<job ID> <fence> <attempts> <lease_until> <project>`, then `<max_attempts> <trace>` if it has
+--              either or a group, then `<group_limit> <group>` if it has a group; names are percent-encoded
 --   contents   per job: its kind and its payload
 --   more       whether other jobs may be claimable; if the batch is empty, the client must call again with `cursor`
 -- If it met corrupt jobs in the caller's queues, `quarantined` has their IDs, separated by spaces.

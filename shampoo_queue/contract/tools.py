@@ -299,6 +299,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
             "due_at": "",
             "result": "",
             "errors": [],
+            "progress": None,
         },
     ),
     Tool(

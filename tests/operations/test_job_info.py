@@ -44,6 +44,7 @@ def test_job_info_follows_the_lifecycle(queue: Queue, clock: Clock) -> None:
         "changed_at": format_timestamp(start),
         "due_at": format_timestamp(start + 2_000),
         "errors": [],
+        "progress": None,
     }
     assert not info.ended
     clock.advance(2)

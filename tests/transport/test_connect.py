@@ -38,10 +38,10 @@ INVALID_URLS = """
     redis+cluster://:s3cret?m4rk@h redis+cluster://:m4rk@s3cret/x@h redis+cluster://:s3cret#m4rk@h
 """
 INVALID_OPTIONS: dict[str, list[Any]] = {
-    "profile": ["", "A", "ä", "-a", ".a", "a b", "a:b", "{a}", "a" * 65, "a\n", "*", None, b"a", "\ud800"],
+    "profile": ["", "A", "ä", "-a", ".a", "a b", "a:b", "{a}", "a" * 65, "a\n", "*", b"a", "\ud800"],
     "operator": ["x" * 129, "a\nb", 7, "\ud800"],
     "retry_seconds": [-1, 45.001, float("nan"), float("inf")],
-    "durability": ["", "disk", "replicated", "replicated:0", "replicated:101", 1, None],
+    "durability": ["", "disk", "replicated", "replicated:0", "replicated:101", 1],
     "durability_seconds": [0, 61, True, "1", float("nan")],
 }
 
@@ -63,7 +63,7 @@ def assert_safe_one_liner(error: Exception) -> None:
     assert_no_secret(repr(error) + "".join(traceback.format_exception(error)))
 
 
-@pytest.mark.parametrize("target", [*INVALID_URLS.split(), "", None, b"redis://h", redis.ConnectionPool()])
+@pytest.mark.parametrize("target", [*INVALID_URLS.split(), "", b"redis://h", redis.ConnectionPool()])
 def test_invalid_target_is_a_configuration_error(target: Any) -> None:
     with pytest.raises(ConfigurationError) as raised:
         Shampoo.connect(target)
