@@ -1,6 +1,6 @@
--- Sets or removes a kind's concurrency limit, or pauses or resumes the kind. Running jobs continue.
+-- Sets or removes a kind's concurrency or rate limit, or pauses or resumes the kind. Running jobs continue.
 -- Flags:     allow-oom
--- Arguments: kind; 'limit' and a number, or 'paused' and '1' ('' unsets either); cursor ('' at first)
+-- Arguments: kind; 'limit' and a number, 'rate' and a rate, or 'paused' and '1' ('' unsets each); cursor ('' at first)
 -- Reply:     effect; a cursor to call again with, while the kind's existing leases are still being counted, or ''
 -- Errors:    LIMIT_REACHED
 -- Cost:      one page of queues
@@ -18,6 +18,8 @@ local Waiters = require('engine.waiters')
 local call = redis.call
 
 local PAGE_SIZE = 500
+local CONCURRENCY = { index = 'limits', usage = 'running:', flag = 'limited', event = 'kind.limited' }
+local RATE = { index = 'rate_limits', usage = 'rate_log:', flag = 'throttled', event = 'kind.rate_limited' }
 
 local function count_leases(ctx, kind, cursor)
   if not Controls.limit(ctx, kind) then return '' end
@@ -29,38 +31,40 @@ local function count_leases(ctx, kind, cursor)
   return names[PAGE_SIZE] or ''
 end
 
-local function set_effective_limit(ctx, kind, limit)
-  local key = ctx.prefix .. 'limits'
+-- Updates the index that claims read. Removing a limit also removes the record of its usage.
+local function set_effective_limit(ctx, storage, kind, limit)
+  local key = ctx.prefix .. storage.index
   if limit == '' then
     call('HDEL', key, kind)
-    call('UNLINK', ctx.prefix .. 'running:' .. kind)
+    call('UNLINK', ctx.prefix .. storage.usage .. kind)
   else
     call('HSET', key, kind, limit)
   end
-  Context.set_control(ctx, 'limited', call('EXISTS', key) == 1 and '1')
+  Context.set_control(ctx, storage.flag, call('EXISTS', key) == 1 and '1')
 end
 
 return Script.operator(Index.buffered(function(ctx, kind, field, value, cursor)
   if ctx.replay then return { 'replayed', ctx.replay } end
-  local key = ctx.prefix .. 'kind:' .. kind
-  local limit, paused, prev = unpack(call('HMGET', key, 'limit', 'paused', 'last_event'))
-  local settings = { limit = limit or '', paused = paused or '' }
+  local key, storage = ctx.prefix .. 'kind:' .. kind, field == 'rate' and RATE or CONCURRENCY
+  local limit, rate, paused, prev = unpack(call('HMGET', key, 'limit', 'rate', 'paused', 'last_event'))
+  local settings, index = { limit = limit or '', rate = rate or '', paused = paused or '' }, ctx.prefix .. storage.index
   if cursor ~= '' or settings[field] == value then return { 'unchanged', count_leases(ctx, kind, cursor) } end
-  if settings.limit == '' and not paused and call('HLEN', ctx.prefix .. 'limits') >= Limits.limited_kinds then
+  if call('HEXISTS', index, kind) == 0 and call('HLEN', index) >= Limits.limited_kinds then
     return nil, 'LIMIT_REACHED'
   end
 
   local event
-  if field == 'limit' then
-    event = Events.record(ctx, 'kind.limited', kind, { from = limit, to = value, prev = prev })
-  else
+  if field == 'paused' then
     event = Events.record(ctx, paused and 'kind.resumed' or 'kind.paused', kind, { prev = prev })
+  else
+    event = Events.record(ctx, storage.event, kind, { from = settings[field], to = value, prev = prev })
   end
   settings[field] = value
-  call('HSET', key, 'limit', settings.limit, 'last_event', event)
-  if settings.paused == '' then call('HDEL', key, 'paused') else call('HSET', key, 'paused', '1') end
-  set_effective_limit(ctx, kind, settings.paused == '' and settings.limit or '0')
+  call('HSET', key, 'last_event', event)
+  if value == '' then call('HDEL', key, field) else call('HSET', key, field, value) end
+  set_effective_limit(ctx, storage, kind, field == 'rate' and value or settings.paused == '' and settings.limit or '0')
   cursor = count_leases(ctx, kind, '')
+  if field == 'rate' and value ~= '' then Index.watch_rate(ctx, kind, 0) end
   Waiters.wake_for_kind(ctx, kind, math.huge)
   Idempotency.store(ctx, cursor)
   return { 'written', cursor }

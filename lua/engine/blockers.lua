@@ -4,6 +4,7 @@ local Auth = require('lib.auth')
 local Controls = require('engine.controls')
 local Groups = require('engine.groups')
 local Queues = require('engine.queues')
+local Throttle = require('engine.throttle')
 local Views = require('engine.views')
 local call = redis.call
 local MAX_SAMPLED = 100
@@ -20,8 +21,8 @@ local function freeing_lease(leases, excess)
 end
 
 -- `running` still includes the expired leases that have not been promoted.
-function Blockers.kind_full(ctx, kind)
-  local excess, leases = -Controls.capacity(ctx, kind), {}
+local function kind_full(ctx, kind)
+  local excess, leases = -Controls.free_slots(ctx, kind), {}
   if excess < 0 then return end
   for _, project in ipairs(call('HRANDFIELD', ctx.prefix .. 'running:' .. kind, MAX_SAMPLED) or {}) do
     for _, index in ipairs({ 'leases', 'last_leases' }) do
@@ -35,6 +36,13 @@ function Blockers.kind_full(ctx, kind)
   end
   local lease = freeing_lease(leases, excess)
   return 'kind_full', lease and Auth.covers(ctx, lease.project) and lease.ends_at
+end
+
+-- Checks a kind's rate and concurrency limits. An end time is withheld if it would reveal another project's claim.
+function Blockers.kind(ctx, kind)
+  local ends_at, job_id = Throttle.blocked_until(ctx, kind)
+  if ends_at then return 'rate_limited', (ctx.star or Views.job(ctx, job_id)) and ends_at end
+  return kind_full(ctx, kind)
 end
 
 -- A job also waits while the first job of its group does, which may have a lower limit.

@@ -51,11 +51,13 @@ end
 function Checks.profile(ctx)
   local key, profile = ctx.profile_key, read_hash(ctx.profile_key)
   local drained, limited = exists(ctx.prefix .. 'drained'), exists(ctx.prefix .. 'limits')
+  local throttled = exists(ctx.prefix .. 'rate_limits')
   local quotas = profile.quotas or profile.payload_max or profile.max_jobs or profile.max_bytes
   expect(ctx, HASH, key, 'drained', drained and '1')
   expect(ctx, HASH, key, 'limited', limited and '1')
+  expect(ctx, HASH, key, 'throttled', throttled and '1')
   expect(ctx, HASH, key, 'quotas', quotas and '1')
-  expect(ctx, HASH, key, 'controls', (profile.paused or drained or limited or quotas) and '1')
+  expect(ctx, HASH, key, 'controls', (profile.paused or drained or limited or throttled or quotas) and '1')
   if exists(ctx.history_key) and not profile.schema then expect(ctx, HASH, key, 'schema', Limits.schema) end
   if exists(ctx.prefix .. 'ended_parents') then return expect(ctx, HASH, key, 'next_due', '0') end
   local due = exists(ctx.prefix .. 'unblocking') and 0 or math.huge

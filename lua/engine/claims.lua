@@ -9,6 +9,7 @@ local Queues = require('engine.queues')
 local Timers = require('engine.timers')
 local call, int, TEXT = redis.call, Codec.int, Codec.TEXT
 local MAX_STEPS = 3 * Limits.batch_jobs -- jobs, queues and projects that one call looks at
+local MAX_BLOCKED = 2 * Limits.limited_kinds -- kinds at a concurrency limit, and kinds at a rate limit
 local Claims = {}
 
 -- Costs O(grants), however many other projects have work.
@@ -40,7 +41,7 @@ end
 local function next_kind(ctx, project, filter)
   if ctx.controls and Controls.is_drained(ctx, 'project', project) then return nil end
   if filter ~= '' then return (not ctx.controls or Controls.capacity(ctx, filter) > 0) and filter or nil end
-  local last = ctx.controls and ctx.controls.limited and int(Limits.limited_kinds + 1) or '1'
+  local last = ctx.controls and (ctx.controls.limited or ctx.controls.throttled) and int(MAX_BLOCKED + 1) or '1'
   local kinds, first = call('ZRANGE', ctx.prefix .. 'kinds:' .. project, '0', last, 'WITHSCORES'), nil
   for n = 1, #kinds, 2 do
     if Controls.capacity(ctx, kinds[n]) > 0 then

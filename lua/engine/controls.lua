@@ -5,6 +5,7 @@
 --   drained          `principal:<client ID>`, `holder:<holder>` and `project:<project>`
 local Counters = require('engine.counters')
 local Queues = require('engine.queues')
+local Throttle = require('engine.throttle')
 local int = require('lib.codec').int
 local call = redis.call
 local Controls = {}
@@ -35,14 +36,20 @@ function Controls.limit(ctx, kind)
   return ctx.controls and ctx.controls.limited and tonumber((lookup(ctx, 'limits', kind) or ''):match('^%d+$'))
 end
 
--- Returns how many more jobs of a kind may be claimed.
-function Controls.capacity(ctx, kind)
+-- Returns how many more jobs a kind's concurrency limit allows.
+function Controls.free_slots(ctx, kind)
   local limit = Controls.limit(ctx, kind)
   if not limit then return math.huge end
   local running = ctx.controls.running or {}
   running[kind] = running[kind] or tonumber(call('HGET', ctx.prefix .. 'running:' .. kind, '*')) or 0
   ctx.controls.running = running
   return limit - running[kind]
+end
+
+-- Returns how many more jobs of a kind may be claimed.
+function Controls.capacity(ctx, kind)
+  if not ctx.controls then return math.huge end
+  return math.min(Controls.free_slots(ctx, kind), Throttle.allowance(ctx, kind))
 end
 
 -- Brings `running` up to date with a queue's leases. It is idempotent, so it also backfills a new limit.

@@ -183,7 +183,8 @@ function Expected.project(ctx, project, add)
 end
 
 function Expected.kind(ctx, kind, add)
-  add(HASH, ctx.prefix .. 'limits', kind.id, kind.paused and '0' or kind.limit ~= '' and kind.limit)
+  add(HASH, ctx.prefix .. 'limits', kind.id, kind.paused and '0' or kind.limit)
+  add(HASH, ctx.prefix .. 'rate_limits', kind.id, kind.rate)
 end
 
 function Expected.task(ctx, task, add) add_to_listing(ctx, task, add, 'tasks') end

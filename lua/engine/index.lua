@@ -17,6 +17,7 @@ local Groups = require('engine.groups')
 local Hooks = require('engine.hooks')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
+local Throttle = require('engine.throttle')
 local Waiters = require('engine.waiters')
 local int = Codec.int
 local call, pcall, unpack = redis.call, pcall, unpack
@@ -44,6 +45,13 @@ function Index.delay_group(ctx, job, delay_ms)
   local ends_at = ctx.now + delay_ms
   Groups.delay(ctx, job.project, job.group, ends_at)
   if ends_at < ctx.next_due then Index.set_next_due(ctx, ends_at) end
+end
+
+-- Wakes up to `count` waiters after the call if a kind's rate allows claims, or else sets a timer for when it does.
+function Index.watch_rate(ctx, kind, count)
+  local at, rate = Throttle.blocked_until(ctx, kind), Throttle.rates(ctx)[kind]
+  if at and at < ctx.next_due then Index.set_next_due(ctx, at) end
+  rate.wakeups = not at and math.min((rate.wakeups or 0) + count, Throttle.allowance(ctx, kind))
 end
 
 -- Indexes an unfinished job that has no live lease. It is not claimable before `due_at`, if that is given.
@@ -146,6 +154,9 @@ local function wake_waiters(ctx)
     local woken = Waiters.wake(ctx, queue.project, queue.kind, queue.wakeups)
     local unused_slots = queue.freed_slots and queue.freed_slots - woken or 0
     if unused_slots > 0 then Waiters.wake_for_kind(ctx, queue.kind, unused_slots) end
+  end
+  for kind, rate in pairs(Throttle.rates(ctx)) do
+    if rate.wakeups then Waiters.wake_for_kind(ctx, kind, rate.wakeups) end
   end
   if ctx.check_timer_polls then Waiters.assign_timer_polls(ctx) end
 end

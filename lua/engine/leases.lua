@@ -11,6 +11,7 @@ local Options = require('engine.options')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
 local Watchers = require('engine.watchers')
+local Throttle = require('engine.throttle')
 local int, TEXT = Codec.int, Codec.TEXT
 local byte, call, try_call, type, unpack = string.byte, redis.call, redis.pcall, type, unpack
 local MARKER_BYTE = byte(Groups.MARKER)
@@ -189,6 +190,9 @@ function Leases.take(ctx, batch, queue, count, max_score)
   if #batch.claims > size_before then
     Index.set_timer(ctx, queue, batch.lease_until, batch.lease_until_text)
     if ctx.controls then Controls.recount(ctx, queue) end
+    if ctx.controls and Throttle.charge(ctx, queue.kind, batch.claims, size_before + 1) then
+      Index.watch_rate(ctx, queue.kind, 1) -- the allowance may have grown since waiters were last woken
+    end
   end
   return empty
 end

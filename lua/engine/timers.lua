@@ -10,6 +10,7 @@ local Groups = require('engine.groups')
 local Index = require('engine.index')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
+local Throttle = require('engine.throttle')
 local call, int = redis.call, Codec.int
 local MAX_PROMOTED = 100
 local TIMER_INDEXES = { 'leases', 'last_leases', 'delayed' }
@@ -97,6 +98,7 @@ function Timers.promote(ctx)
     Controls.recount(ctx, queue)
   end
   Index.set_next_due(ctx, unblocking and 0 or math.min(next_delay_end, first_score(ctx.prefix .. 'timers')))
+  for kind in pairs(Throttle.rates(ctx)) do Index.watch_rate(ctx, kind, math.huge) end
   return #due
 end
 

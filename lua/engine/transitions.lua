@@ -9,6 +9,7 @@ local Index = require('engine.index')
 local Options = require('engine.options')
 local Queues = require('engine.queues')
 local Results = require('engine.results')
+local Throttle = require('engine.throttle')
 local Timers = require('engine.timers')
 local Unique = require('engine.unique')
 local call, int, TEXT, NONE = redis.call, Codec.int, Codec.TEXT, Options.NONE
@@ -117,6 +118,9 @@ end
 
 -- Returns a claimed job to the queue and refunds the attempt.
 function Transitions.defer(ctx, job, options)
+  -- A claim that only sorts a job into its group does no work. Any other may have used the rate-limited resource.
+  local regrouped = options.group and (options.group ~= job.group or (options.group_limit or 1) ~= job.group_limit)
+  if regrouped and Throttle.refund(ctx, job) then Index.watch_rate(ctx, job.kind, 1) end
   return_to_queue(ctx, job, 'job.deferred', int(math.max(0, (tonumber(job.attempts) or 0) - 1)), options)
 end
 

@@ -14,8 +14,9 @@ local Context = { FIRST_ARGUMENT = 6 }
 
 -- `controls` marks a profile that has a pause, drain, limit or quota. Other profiles never pay for reading them.
 local function read_controls(profile_key)
-  local paused, drained, limited, quotas = unpack(call('HMGET', profile_key, 'paused', 'drained', 'limited', 'quotas'))
-  return { paused = paused, drained = drained, limited = limited, quotas = quotas }
+  local paused, drained, limited, throttled, quotas =
+    unpack(call('HMGET', profile_key, 'paused', 'drained', 'limited', 'throttled', 'quotas'))
+  return { paused = paused, drained = drained, limited = limited, throttled = throttled, quotas = quotas }
 end
 
 function Context.open(keys, args)
@@ -42,7 +43,8 @@ function Context.profile_name(ctx) return ctx.prefix:match('{(.*)}') end
 function Context.set_control(ctx, field, value)
   if value then call('HSET', ctx.profile_key, field, value) else call('HDEL', ctx.profile_key, field) end
   local controls = read_controls(ctx.profile_key)
-  ctx.controls = (controls.paused or controls.drained or controls.limited or controls.quotas) and controls
+  ctx.controls = (controls.paused or controls.drained or controls.limited or controls.throttled or controls.quotas)
+    and controls
   if ctx.controls then call('HSET', ctx.profile_key, 'controls', '1') else call('HDEL', ctx.profile_key, 'controls') end
 end
 

@@ -64,7 +64,7 @@ end
 local function explain_queue(ctx, search, queue, grouped)
   local control = Blockers.controls(ctx, queue)[1]
   if control then return control end
-  search.kinds[queue.kind] = search.kinds[queue.kind] or { Blockers.kind_full(ctx, queue.kind) }
+  search.kinds[queue.kind] = search.kinds[queue.kind] or { Blockers.kind(ctx, queue.kind) }
   local reason, ends_at = unpack(search.kinds[queue.kind])
   if reason or search.job_id then return reason, ends_at end
   for _, entry in ipairs(find_candidates(ctx, search, queue, grouped)) do

@@ -50,7 +50,7 @@ return Script.query(function(ctx, job_id)
     if ctx.operator then claimer, others[#others + 1], partial = find_claimer(ctx, job.project) end
   end
   if not reason and others[1] then reason = table.remove(others, 1) end
-  if not reason then reason, ends_at = Blockers.kind_full(ctx, job.kind) end
+  if not reason then reason, ends_at = Blockers.kind(ctx, job.kind) end
   local event = History.get(ctx, tonumber(job.last_event))
   return {
     ctx.now_text, Views.row(job), reason or 'claimable', ends_at or '', others, is_due and job.ready_at or '',

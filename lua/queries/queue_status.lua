@@ -3,12 +3,13 @@
 -- Arguments: cursor
 -- Reply:     time, next cursor ('' at the end), number of damaged jobs (-1 without star scope); per queue: its counts
 --            (see engine.stats), its kind's concurrency limit (0 for none), whether the kind is paused, and
---            whether any pause or drain keeps the caller from claiming (each 1 or 0)
+--            whether any pause or drain keeps the caller from claiming (each 1 or 0), and its kind's rate limit or ''
 -- Cost:      O(grants), and O(log N) per queue
 local Blockers = require('engine.blockers')
 local Controls = require('engine.controls')
 local Script = require('lib.script')
 local Stats = require('engine.stats')
+local Throttle = require('engine.throttle')
 local call = redis.call
 
 return Script.query(function(ctx, cursor)
@@ -18,8 +19,8 @@ return Script.query(function(ctx, cursor)
     local limit = Controls.limit(ctx, queue.kind)
     local paused = limit == 0
     if paused then limit = tonumber(call('HGET', ctx.prefix .. 'kind:' .. queue.kind, 'limit')) end
-    local stopped = Blockers.controls(ctx, queue)[1]
-    rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0, stopped and 1 or 0 }
+    local stopped, rate = Blockers.controls(ctx, queue)[1], Throttle.rates(ctx)[queue.kind]
+    rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0, stopped and 1 or 0, rate and rate.text or '' }
   end
   return { ctx.now_text, next_cursor, ctx.star and call('ZCARD', ctx.prefix .. 'damaged') or -1, rows }
 end)

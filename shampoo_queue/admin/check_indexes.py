@@ -20,6 +20,7 @@ _MEMBER_FAMILIES = {
     "joined": "quorum",
     "newest": "quorum",
     "limits": "kind",
+    "rate_limits": "kind",
 }
 _INDEXES = (
     *_MEMBER_FAMILIES,

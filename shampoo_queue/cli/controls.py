@@ -14,6 +14,7 @@ from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.options import Command, Group, current, parse_int
 from shampoo_queue.cli.output import emit, emit_list, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.controls import MAX_CONCURRENCY
 from shampoo_queue.operations.settings import get_setting
 
 DRAIN_POLL_SECONDS = 1.0
@@ -156,34 +157,47 @@ def _wait_for_leases(queue: Shampoo, target: str, name: str) -> None:
 
 @click.group(cls=Group)
 def kind() -> None:
-    """Manage concurrency limits for job kinds."""
+    """Manage concurrency and rate limits for job kinds."""
 
 
 @kind.command("limit")
 @click.argument("kind")
-@click.argument("limit", type=click.IntRange(min=1))
-def kind_limit(kind: str, limit: int) -> None:
-    """Allow at most LIMIT running jobs of KIND in the profile.
+@click.argument("limit", type=click.IntRange(1, MAX_CONCURRENCY), required=False)
+@click.option("--rate", metavar="RATE", help="Most claims in any period, such as 100/m or 5/10s. Units: s, m, h, d.")
+def kind_limit(kind: str, limit: int | None, rate: str | None) -> None:
+    """Allow at most LIMIT running jobs of KIND, or limit their rate.
 
-    Jobs that are already running are not affected.
+    Both limits apply to the whole profile, and setting one keeps the other. Running jobs are not affected.
     """
+    given = {name: value for name, value in (("limit", limit), ("rate", rate)) if value is not None}
+    if not given:
+        raise click.UsageError("Specify LIMIT, --rate or both.")
     with current().connect() as queue:
-        emit({"kind": kind, "limit": limit, "changed": queue.ops.limit_kind(kind, limit)}, committed=True)
+        changed = rate is not None and queue.ops.rate_limit_kind(kind, rate)
+        changed |= limit is not None and queue.ops.limit_kind(kind, limit)
+        emit({"kind": kind, **given, "changed": changed}, committed=True)
 
 
 @kind.command("unlimit")
 @click.argument("kind")
-def kind_unlimit(kind: str) -> None:
-    """Remove the limit on KIND."""
+@click.option("--concurrency", is_flag=True, help="Remove only the concurrency limit.")
+@click.option("--rate", is_flag=True, help="Remove only the rate limit.")
+def kind_unlimit(kind: str, concurrency: bool, rate: bool) -> None:
+    """Remove the limits on KIND."""
+    both = not (concurrency or rate)
     with current().connect() as queue:
-        emit({"kind": kind, "changed": queue.ops.limit_kind(kind, None)}, committed=True)
+        changed = (both or rate) and queue.ops.rate_limit_kind(kind, None)
+        changed |= (both or concurrency) and queue.ops.limit_kind(kind, None)
+        emit({"kind": kind, "changed": changed}, committed=True)
 
 
 @kind.command("list")
 def kind_list() -> None:
     """List the kinds that have a limit."""
     with current().connect() as queue:
-        emit_list("kinds", [{"kind": name, "limit": limit} for name, limit in queue.ops.kind_limits().items()])
+        limits, rates = queue.ops.kind_limits(), queue.ops.rate_limits()
+    rows = [{"kind": name, "limit": limits.get(name), "rate": rates.get(name)} for name in sorted(limits | rates)]
+    emit_list("kinds", rows)
 
 
 @click.command(cls=Command)

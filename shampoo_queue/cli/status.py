@@ -186,7 +186,8 @@ def _kinds_table(snapshot: Status, max_rows: int) -> Table:
         for name in UNFINISHED_STATUSES:
             bar.append(render.bar(kind[name] / largest, bar_width, STATE_COLORS[name]))
             counts.append(Text(f"{kind[name]:,}", STATE_COLORS[name]) if kind[name] else Text("-", "dim"))
-        rows.append((kind["kind"], bar, *counts, "paused" if kind["paused"] else kind["limit"] or ""))
+        limits = ", ".join(str(limit) for limit in (kind["limit"], kind["rate"]) if limit)
+        rows.append((kind["kind"], bar, *counts, "paused" if kind["paused"] else limits))
     numeric = (*UNFINISHED_STATUSES, "limit")
     return _note_omitted(render.table(("kind", "", *numeric), rows, numeric=numeric, flexible={"kind", ""}), len(kinds))
 

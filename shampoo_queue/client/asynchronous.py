@@ -748,6 +748,8 @@ class AsyncOps(Namespace[AsyncExecute]):
 
     limit_kind = bind_async(Controls, Controls.limit_kind)
     kind_limits = bind_async(Controls, Controls.kind_limits)
+    rate_limit_kind = bind_async(Controls, Controls.rate_limit_kind)
+    rate_limits = bind_async(Controls, Controls.rate_limits)
     pause_kind = bind_async(Controls, Controls.pause_kind)
     resume_kind = bind_async(Controls, Controls.resume_kind)
     pause_profile = bind_async(Controls, Controls.pause_profile)

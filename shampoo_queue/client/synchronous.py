@@ -734,6 +734,8 @@ class Ops(Namespace[SyncExecute]):
 
     limit_kind = bind_sync(Controls, Controls.limit_kind)
     kind_limits = bind_sync(Controls, Controls.kind_limits)
+    rate_limit_kind = bind_sync(Controls, Controls.rate_limit_kind)
+    rate_limits = bind_sync(Controls, Controls.rate_limits)
     pause_kind = bind_sync(Controls, Controls.pause_kind)
     resume_kind = bind_sync(Controls, Controls.resume_kind)
     pause_profile = bind_sync(Controls, Controls.pause_profile)

@@ -21,6 +21,7 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "job.deferred": ("project", "from", "to", "attempts", "fence"),
     "job.requeued": ("project", "from", "to", "attempts", "fence"),
     "kind.limited": ("from", "to"),
+    "kind.rate_limited": ("from", "to"),
     "kind.paused": (),
     "kind.resumed": (),
     "project.limited": ("from", "to", "reason"),

@@ -295,10 +295,11 @@ class Counts(TypedDict):
 
 
 class KindCounts(Counts):
-    """The counts for one kind, and its concurrency limit."""
+    """The counts for one kind, its concurrency `limit` and its `rate` limit."""
 
     kind: str
     limit: int | None
+    rate: str | None
     paused: bool
 
 

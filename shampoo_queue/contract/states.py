@@ -22,6 +22,7 @@ ExplainReason = Literal[
     "group_full",
     "group_delayed",
     "kind_full",
+    "rate_limited",
     "kind_paused",
     "project_drained",
     "profile_paused",

@@ -392,7 +392,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
         events=(),
         example={},
         example_result={
-            "kinds": [{"kind": "delivery", **_COUNTS, "limit": None, "paused": False}],
+            "kinds": [{"kind": "delivery", **_COUNTS, "limit": None, "rate": None, "paused": False}],
             "projects": [{"project": "shared-ops", **_COUNTS, "jobs": 4, "bytes": 400}],
             "total": _COUNTS,
             "partial": False,

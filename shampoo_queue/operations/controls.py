@@ -24,9 +24,10 @@ from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
 
 DRAINABLE = ("principal", "holder", "project")
+MAX_CONCURRENCY = 1_000_000
 
-_MAX_CONCURRENCY = 1_000_000
 _MAX_BULK_SIZE = 1_000
+_RATE = re.compile(r"([1-9][0-9]{0,5})/([1-9][0-9]{0,3})?(s|sec|second|m|min|minute|h|hour|d|day)")
 _PAUSED = "0"  # A paused kind is stored as a concurrency limit of zero.
 
 
@@ -113,13 +114,29 @@ class Controls:
         Raises:
             LimitReached: 50 kinds are already limited or paused.
         """
-        if limit is not None and (not is_integer(limit) or not 1 <= limit <= _MAX_CONCURRENCY):
-            raise InvalidArgument(f"limit must be an integer from 1 to {_MAX_CONCURRENCY:,}")
+        if limit is not None and (not is_integer(limit) or not 1 <= limit <= MAX_CONCURRENCY):
+            raise InvalidArgument(f"limit must be an integer from 1 to {MAX_CONCURRENCY:,}")
         return self._set_kind(kind, "limit", str(limit or ""))
 
     def kind_limits(self) -> Operation[dict[str, int]]:
         """Return the concurrency limits of the kinds that are not paused."""
         return {kind: decode_int(limit) for kind, limit in (yield from self._read_limits()) if limit != _PAUSED}
+
+    def rate_limit_kind(self, kind: str, rate: str | None) -> Operation[bool]:
+        """Limit how often jobs of a kind are claimed across the profile, independently of its concurrency limit.
+
+        Args:
+            kind: The kind to limit.
+            rate: The most claims in any period, such as ``100/m`` or ``5/10s``, in s, m, h or d. None removes it.
+
+        Raises:
+            LimitReached: 50 kinds already have a rate limit.
+        """
+        return self._set_kind(kind, "rate", "" if rate is None else _encode_rate(rate))
+
+    def rate_limits(self) -> Operation[dict[str, str]]:
+        """Return the rate limits by kind."""
+        return dict((yield from self._read_limits("rate_limits")))
 
     def pause_kind(self, kind: str) -> Operation[bool]:
         """Stop new claims of a kind.
@@ -181,8 +198,8 @@ class Controls:
             _, cursor = yield from self._operator.run_script("kind_set", kind, field, value, decode_text(cursor))
         return decode_text(effect) != "unchanged"
 
-    def _read_limits(self) -> Operation[list[tuple[str, str]]]:
-        reply = yield Command(("HGETALL", build_key(self._profile, "limits")))
+    def _read_limits(self, family: str = "limits") -> Operation[list[tuple[str, str]]]:
+        reply = yield Command(("HGETALL", build_key(self._profile, family)))
         return sorted(decode_hash(reply).items())
 
 
@@ -208,6 +225,14 @@ def _capture_error(operation: Operation[None]) -> Operation[CallError | None]:
     except CallError as error:
         return error
     return None
+
+
+def _encode_rate(rate: object) -> str:
+    match, maximum = isinstance(rate, str) and _RATE.fullmatch(rate), contract.limit("rate")
+    if not match or int(match[1]) > maximum:
+        raise InvalidArgument(f"rate must be 1 to {maximum:,} claims per s, m, h or d, such as '100/m' or '5/10s'")
+    count, units, unit = match.groups("")
+    return f"{count}/{units}{unit[0]}"
 
 
 def _check_kind(kind: object) -> str:

@@ -33,7 +33,7 @@ _REPLAYED_FIELDS = {
     "quorum": ("project", "state", "created_at"),
     "task": ("state", "created_at"),
     "token": ("state", "client_id", "created_at"),
-    "kind": ("limit", "paused"),
+    "kind": ("limit", "rate", "paused"),
     "project": ("max_jobs", "max_bytes", "drained"),
     "holder": ("drained",),
     "profile": ("paused", *SETTINGS),
@@ -45,6 +45,7 @@ _CHANGED_FIELD = {
     "lane.merged": "merge_state",
     "principal.conductor_set": "conductor",
     "kind.limited": "limit",
+    "kind.rate_limited": "rate",
 }
 # The states in which each job event is allowed. Operators can also cancel or requeue a queued job.
 _JOB_SOURCE_STATES = {

@@ -41,7 +41,7 @@ class Status:
         kinds: The 1,000 largest kinds.
         projects: The 1,000 largest projects, each with the fields of `ProjectCounts` and ``drained``.
         throughput: Event counts for the last full ``minute``, the last ``hour`` and each of its ``minutes``.
-        controls: The pauses, concurrency limits, drains and quotas in effect.
+        controls: The pauses, concurrency and rate limits, drains and quotas in effect.
         history: The number of ``events``, their estimated ``bytes``, and the ID of the ``newest``.
         scripts: A digest of this client's Lua scripts.
     """
@@ -101,19 +101,23 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
     by_kind: dict[str, list[QueueCounts]] = defaultdict(list)
     by_project: dict[str, list[QueueCounts]] = defaultdict(list)
     limits: dict[str, int | None] = {}
+    rates: dict[str, str | None] = {}
     paused: dict[str, bool] = {}
     cursor = b""
     for _ in itertools.count() if thorough else range(MAX_QUEUE_PAGES):
         now, cursor, damaged, rows = yield from run_query(scope, "queue_status", decode_text(cursor))
-        for row, limit, is_paused, _ in rows:
+        for row, limit, is_paused, _, rate in rows:
             queue = QueueCounts.parse(row)
             by_kind[queue.kind].append(queue)
             by_project[queue.project].append(queue)
             limits[queue.kind], paused[queue.kind] = limit or None, bool(is_paused)
+            rates[queue.kind] = decode_text(rate) or None
         if not cursor:
             break
     kinds = [
-        KindCounts(kind=kind, **_sum_counts(queues, int(now)), limit=limits[kind], paused=paused[kind])
+        KindCounts(
+            kind=kind, **_sum_counts(queues, int(now)), limit=limits[kind], rate=rates[kind], paused=paused[kind]
+        )
         for kind, queues in sorted(by_kind.items())
     ]
     projects = [
@@ -133,11 +137,11 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
 
 
 def has_due_jobs(scope: Scope, kinds: Container[str]) -> Operation[bool]:
-    """Return whether jobs of these kinds are claimable, or will be once a slot is free or their group's delay ends."""
+    """Return whether jobs of these kinds are claimable, or will be once a limit or their group's delay allows it."""
     cursor = b""
     while True:
         _, cursor, _, rows = yield from run_query(scope, "queue_status", decode_text(cursor))
-        queues = (QueueCounts.parse(row) for row, _, _, stopped in rows if not stopped)
+        queues = (QueueCounts.parse(row) for row, _, _, stopped, _ in rows if not stopped)
         if any(queue.kind in kinds and queue.queued + queue.expired for queue in queues):
             return True
         if not cursor:
@@ -237,6 +241,7 @@ def _read_controls(controls: Controls, stored: Mapping[str, str]) -> Operation[d
         "paused": stored.get("paused"),
         "paused_kinds": (yield from controls.paused_kinds()),
         "limited_kinds": (yield from controls.kind_limits()),
+        "rate_limits": (yield from controls.rate_limits()),
         "drained": drained,
         "quotas": {name: decode_int(stored[name]) for name in _QUOTAS if stored.get(name, "").isdigit()},
     }

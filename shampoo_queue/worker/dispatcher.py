@@ -415,7 +415,9 @@ class Dispatcher:
             return True
         if blocked and not self._logged_blocked:
             self._logged_blocked = True
-            lifecycle_log.info("waiting for due jobs that are held back by a concurrency limit or a group delay")
+            lifecycle_log.info(
+                "waiting for due jobs that are held back by a concurrency limit, a rate limit or a group delay"
+            )
         return blocked
 
     def _advance_shutdown(self) -> None:

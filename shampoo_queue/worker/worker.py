@@ -224,7 +224,7 @@ class Worker:
             holder: This process's name in the history. Defaults to host and pid.
             concurrency: Overrides the constructor's value.
             burst: Return as soon as no job is running or due. It waits for jobs that are held back by a concurrency
-                limit or a group delay, but not for delayed, blocked, paused or drained ones.
+                or rate limit or a group delay, but not for delayed, blocked, paused or drained ones.
             grace_seconds: Overrides the constructor's value.
             signals: In the main thread, stop on SIGTERM, SIGINT or SIGHUP. Another signal, at least a second
                 later, skips the grace period.

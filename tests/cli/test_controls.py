@@ -14,12 +14,27 @@ def test_kind_limit_commands(cli: Cli) -> None:
     assert not cli.done("kind", "limit", "render", "2")["changed"]
     assert cli.done("kind", "limit", "a b:%", "1")["changed"]
     assert cli.done("kind", "list") == {
-        "kinds": [{"kind": "a b:%", "limit": 1}, {"kind": "render", "limit": 2}],
+        "kinds": [{"kind": "a b:%", "limit": 1, "rate": None}, {"kind": "render", "limit": 2, "rate": None}],
         "count": 2,
     }
     assert cli.done("kind", "unlimit", "render") == {"kind": "render", "changed": True}
     assert not cli.done("kind", "unlimit", "render")["changed"]
     assert [kind["kind"] for kind in cli.done("kind", "list")["kinds"]] == ["a b:%"]
+
+
+def test_rate_and_concurrency_limits_are_independent(cli: Cli) -> None:
+    assert cli.run("kind", "limit", "k").status == 2
+    for command, expected in (
+        ("limit k --rate 100/min", [(None, "100/m")]),
+        ("limit k 2", [(2, "100/m")]),
+        ("unlimit k --rate", [(2, None)]),
+        ("limit k 3 --rate 5/10s", [(3, "5/10s")]),
+        ("unlimit k --concurrency", [(None, "5/10s")]),
+        ("unlimit k", []),
+    ):
+        assert cli.done("kind", *command.split())["changed"]
+        assert [(row["limit"], row["rate"]) for row in cli.done("kind", "list")["kinds"]] == expected
+        assert "None" not in on_terminal(cli, "kind", "list")
 
 
 def test_settings_are_changed_and_reset(cli: Cli) -> None:

@@ -49,6 +49,7 @@ def run_every_operation(queue: Queue, clock: Clock) -> dict[str, str]:
     ops.cancel(untagged, "enough")
     ops.limit_kind("k", 4)
     ops.limit_kind("k", None)
+    ops.rate_limit_kind("k", "9/s")
     ops.pause_kind("k")
     ops.resume_kind("k")
     for what, name in (("principal", "w"), ("holder", "w/1"), ("project", PROJECT)):
@@ -122,6 +123,7 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
         ("job.failed", untagged, "operator", {"project": "", "from": "queued", "to": "failed"} | cancelled),
         ("kind.limited", "k", "operator", {"from": "", "to": "4"}),
         ("kind.limited", "k", "operator", {"from": "4", "to": ""}),
+        ("kind.rate_limited", "k", "operator", {"from": "", "to": "9/s"}),
         ("kind.paused", "k", "operator", {}),
         ("kind.resumed", "k", "operator", {}),
         ("principal.drained", "w", "operator", {}),

@@ -158,6 +158,7 @@ def test_status_lists_active_controls(queue: Queue) -> None:
         "paused": "upgrade",
         "paused_kinds": ["k"],
         "limited_kinds": {"l": 2},
+        "rate_limits": {},
         "drained": {"principals": ["all"], "holders": ["h/1"], "projects": ["", "a"]},
         "quotas": {"max_jobs": 9},
     }

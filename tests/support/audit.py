@@ -240,10 +240,11 @@ class History:
         return expected | {"to": state, "attempts": job.get("attempts", "")}
 
     def _apply_kind(self, action: str, event: Fields, kind: Fields) -> Fields:
-        if action != "limited":
+        field = {"limited": "limit", "rate_limited": "rate"}.get(action)
+        if not field:
             return self._set_flag(action == "paused", "paused", kind)
-        expected = {"from": kind.get("limit", ""), "to": event["to"]}
-        kind["limit"] = event["to"]
+        expected = {"from": kind.get(field, ""), "to": event["to"]}
+        kind[field] = event["to"]
         return expected
 
     def _set_flag(self, enabled: bool, field: str, entity: Fields) -> Fields:
@@ -352,8 +353,9 @@ def _check_profile(keys: ProfileKeys, history: History) -> Iterator[str]:
         expected["schema"] = str(SCHEMA)
     if history.has_quotas or (history.checkpoint and "quotas" in stored):  # a trimmed event may have set it
         expected["quotas"] = "1"
-    expected |= {flag: "1" for flag, index in (("drained", "drained"), ("limited", "limits")) if keys[index]}
-    if expected.keys() & {"paused", "drained", "limited", "quotas"}:
+    flags = {"drained": "drained", "limited": "limits", "throttled": "rate_limits"}
+    expected |= {flag: "1" for flag, index in flags.items() if keys[index]}
+    if expected.keys() & {"paused", "quotas", *flags}:
         expected["controls"] = "1"
     for name in ("pruned", "checkpoint", "offset", "next_due", "idle_until"):  # checked where they are used
         if name in stored:
@@ -628,6 +630,10 @@ def _check_limits(keys: ProfileKeys, history: History) -> Iterator[str]:
     kinds = history.entities["kind"].items()
     expected = {(kind, "0" if "paused" in fields else fields["limit"]) for kind, fields in kinds if _is_limited(fields)}
     yield from _compare("limits", {"": set(keys.single("limits", {}).items())}, {"": expected})
+    rates = {kind: fields["rate"] for kind, fields in kinds if fields.get("rate")}
+    yield from _compare("rate_limits", {"": set(keys.single("rate_limits", {}).items())}, {"": set(rates.items())})
+    for kind in keys["rate_log"].keys() - rates.keys():
+        yield f"kind {kind} has a rate log but no rate limit"
 
 
 def _is_limited(kind: Fields) -> bool:

@@ -66,6 +66,7 @@ class SampleProfile:
     def _add_controls(self) -> None:
         ops = self.shampoo.ops
         ops.limit_kind("build", 100)
+        ops.rate_limit_kind("build", "1000/s")
         ops.pause_kind("build")
         ops.resume_kind("build")
         ops.pause_kind("paused")
@@ -114,7 +115,7 @@ class SampleProfile:
         self.shampoo.ops.requeue(ids["requeued"])
         self.shampoo.ops.cancel(ids["cancelled"], "not needed")
         boss.job_create(kind="build", lane_id=ids["open_lane"])
-        boss.job_create(kind="build", project="p", delay_seconds=3600)
+        boss.enqueue(kind="build", project="p", delay_seconds=3600, unique_key="nightly")
         boss.job_create(kind="odd:kind", project="q:r", payload="x")
         boss.job_create(kind="build", project="")
 

@@ -62,7 +62,7 @@ CLIENT_WRITES = words(
     "blocked dependents ended_parents "
     "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
     "exhausted failed damaged grouped group_leases group_slots group_blocked group_delays unblocking counts running "
-    "unique "
+    "unique rate_log "
     "errors result waiting waiter wake sleepers lane lanes newest replay schedule schedules"
 )
 CLIENT_COMMANDS = words(
@@ -78,7 +78,7 @@ OPERATOR_COMMANDS = words(
 EXPECTED = {
     "client": Permissions(
         commands=CLIENT_COMMANDS,
-        readable=CLIENT_WRITES | words("principal joined quorum task limits project drained"),
+        readable=CLIENT_WRITES | words("principal joined quorum task limits rate_limits project drained"),
         writable=CLIENT_WRITES,
     ),
     "read": Permissions(commands=READER_COMMANDS, readable=set(PROFILE_KEYS), writable=set()),
@@ -343,13 +343,16 @@ def test_role_can_use_groups_timers_waiters_and_controls(
 ) -> None:
     ops = scenario.queue.shampoo.ops
     ops.limit_kind("k", 5)
+    ops.rate_limit_kind("k", "100/s")
     ops.drain("holder", "other")
     ops.change_setting("max_jobs", 100)
     with assert_no_denials(server), Shampoo.connect(urls[role], profile=PROFILE) as shampoo:
         conductor, worker = shampoo.client("c"), shampoo.client("w")
         poll = scripts.script("waiter_poll").function
         server.call("FCALL", poll, 1, scenario.queue.key("profile"), "w", "", "", "", "", "idle", "k")
-        conductor.create_many([{"kind": "k", "project": "p", "group": "g", "max_attempts": n} for n in (2, 1)])
+        conductor.create_many(
+            [{"kind": "k", "project": "p", "group": "g", "max_attempts": n, "unique_key": str(n)} for n in (2, 1)]
+        )
         assert server.call("EXISTS", scenario.queue.key("wake", "idle"))
         worker.defer(worker.job_claim(), delay_seconds=0.02)
         worker.release(worker.job_claim())  # exhausts the second job
