@@ -2,7 +2,14 @@
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import TypedDict
+from typing import Protocol, TypedDict
+
+
+class JobReference(Protocol):
+    """A `JobHandle`, or the result of creating a job."""
+
+    @property
+    def job_id(self) -> str: ...
 
 
 class JobOptions(TypedDict, total=False):
@@ -17,7 +24,7 @@ class JobOptions(TypedDict, total=False):
         group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
         unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job
             is returned with `meta.duplicate` set, and nothing is created.
-        after: The IDs of up to 100 jobs of the same project that must complete first. If one fails or is exhausted,
+        after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is exhausted,
             this job fails. A missing or hidden one raises `JobNotFound`.
     """
 
@@ -28,4 +35,4 @@ class JobOptions(TypedDict, total=False):
     group: str | None
     group_limit: int | None
     unique_key: str | None
-    after: Sequence[str] | None
+    after: Sequence[str | JobReference] | None

@@ -78,6 +78,7 @@ def encode_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def _encode_parents(after: Any) -> str:
     is_list = isinstance(after, Collection) and not isinstance(after, str)
+    after = [getattr(job, "job_id", job) for job in after] if is_list else []
     if not (is_list and all(isinstance(job_id, str) for job_id in after) and len(set(after)) <= limit("after")):
         raise InvalidArgument(f"after must be a list of at most {limit('after')} job IDs")
     return " ".join(map(encode_id, dict.fromkeys(after)))

@@ -65,3 +65,13 @@ def test_endless_chain_is_reported(app: App, inline: InlineWorker, monkeypatch: 
         inline.drain()
     with app.testing() as fresh:
         assert fresh.drain() == []
+
+
+def test_handles_can_be_dependencies(app: App, inline: InlineWorker) -> None:
+    @app.job
+    def step() -> None:
+        pass
+
+    first = step.options(delay_seconds=60).enqueue()
+    second = step.options(after=[first]).enqueue()
+    assert [job.job_id for job in inline.drain()] == [first.job_id, second.job_id]
