@@ -42,7 +42,7 @@ class _Decorator(Protocol):
     @overload
     def __call__(
         self, function: Callable[P, Coroutine[Any, Any, R]], /
-    ) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+    ) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...
     @overload
     def __call__(self, function: Callable[P, T], /) -> JobFunction[P, T, T]: ...
 
@@ -81,7 +81,7 @@ class App:
         atexit.register(self.connection.close)
 
     @overload
-    def job(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+    def job(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...
     @overload
     def job(self, function: Callable[P, T], /) -> JobFunction[P, T, T]: ...
     @overload

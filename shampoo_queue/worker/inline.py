@@ -87,7 +87,7 @@ class InlineWorker:
 
     def _run(self, claim: JobClaimResult, run_coroutine: RunCoroutine) -> None:
         handler, middleware, started_at = self._handlers[claim.kind], self._hooks.middleware, time.monotonic()
-        job = Job.from_claim(claim, _InlineLink(self._client, claim))
+        job = Job.from_claim(claim, _InlineLink(self._client))
         for on_claim in self._hooks.on_claim:
             on_claim(job)
         try:
@@ -105,9 +105,8 @@ class InlineWorker:
 
 
 class _InlineLink(DetachedLink):
-    def __init__(self, client: Client, claim: JobClaimResult) -> None:
+    def __init__(self, client: Client) -> None:
         self._client = client
-        self._claim = claim
 
     @property
     def client(self) -> Client:
