@@ -84,6 +84,7 @@ nav:
   - Overview: index.md
   - Tutorial: tutorial.md
   - Guides:
+      - how-to/app.md
       - how-to/connect.md
       - how-to/workers.md
       - how-to/run-workers.md

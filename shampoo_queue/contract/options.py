@@ -24,7 +24,8 @@ class JobOptions(TypedDict, total=False):
         group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
         unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job
             is returned with `meta.duplicate` set, and nothing is created.
-        after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is exhausted,
+        after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is
+            exhausted,
             this job fails. A missing or hidden one raises `JobNotFound`.
     """
 

@@ -14,8 +14,9 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client
+from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
+from shampoo_queue.operations.waiting import new_waiter
 from tests.project.docs.pages import find_blocks, find_commands
 from tests.support.cli import Cli, plain
 from tests.support.http_server import RunningServer
@@ -34,7 +35,7 @@ def conductor(queue: Queue) -> Client:
     return queue.principal("conductor-1", "shop", conductor=True)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/how-to/connect.md", "docs/how-to/job-options.md"])
+@pytest.mark.parametrize("page", ["docs/how-to/connect.md", "docs/how-to/job-options.md"])
 def test_program_prints_the_documented_output(page: str) -> None:
     (program,) = find_blocks(page, "python")
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
@@ -114,3 +115,26 @@ def test_testing_guide() -> None:
     exec("".join(find_blocks("docs/how-to/testing.md", "python")), namespace)
     namespace["test_greets_by_name"]()
     namespace["test_order_is_claimed_once"]()
+
+
+def test_app_guide() -> None:
+    module, usage, test = find_blocks("docs/how-to/app.md", "python")
+    namespace: dict[str, Any] = {"__name__": "shop"}
+    exec(compile(module + test, "shop.py", "exec", dont_inherit=True), namespace)
+    with namespace["app"].testing():
+        exec(usage, namespace)
+    namespace["test_receipt_is_sent_the_next_day"]()
+
+
+def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
+    module, program = find_blocks("README.md", "python")
+    Path("tasks.py").write_text(module)
+    command = [sys.executable, "-W", "error", "-c", program.replace("timeout=10", "timeout=90")]
+    with (
+        Shampoo.connect() as queue,
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as caller,
+    ):
+        assert queue.client().wait_for_work(new_waiter(), ["add"], 60)
+        subprocess.run([sys.executable, "-m", "shampoo_queue.cli", "work", "tasks:app", "--burst"], check=True)
+        assert caller.communicate() == ("5\n", "")
