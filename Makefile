@@ -21,11 +21,11 @@ demo: $(VENV)/.runtime ## run a small fleet on the embedded server
 test: $(VENV)/.test ## run the tests that need only Python; TESTS=path selects some, COVERAGE=1 records coverage
 	$(PYTEST) -m "not integration and not slow" $(TESTS)
 
-test-integration: interop $(VENV)/.docs ## run the integration tests: Redis, Cluster, Sentinel, faults, browser
+test-integration: interop $(VENV)/.dev $(VENV)/.docs ## run the integration tests: Redis, Cluster, Sentinel, faults, browser
 	$(PYTEST) -m "integration and not slow" $(TESTS)
 
 test-all: TIER = all
-test-all: interop $(VENV)/.docs ## run every test, including the slow ones
+test-all: interop $(VENV)/.dev $(VENV)/.docs ## run every test, including the slow ones
 	$(PYTEST) $(TESTS)
 
 prerequisites:
