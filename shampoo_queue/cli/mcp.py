@@ -10,6 +10,7 @@ import click
 
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.options import Command, caller_options, current, require_extra
+from shampoo_queue.client.environment import LOCAL_SCHEMES
 from shampoo_queue.contract.errors import ConfigurationError
 
 
@@ -37,8 +38,10 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
     environment = invocation.environment
     client_id = environment.principal
     if token is None and client_id is None:
+        if not invocation.resolve_url().startswith(LOCAL_SCHEMES):  # a forgotten token must not widen an agent's rights
+            raise click.UsageError("Set SHAMPOO_TOKEN, or name a principal with --as; 'shampoo init' creates one.")
         client = click.get_current_context().with_resource(invocation.connect()).client()
-        client.grants()  # sets up a local queue, or fails with instructions
+        client.grants()  # sets up the local principal
         client_id = client.client_id
     require_extra("mcp", "mcp", "cachetools", "limits", "starlette", "prometheus_client")
     from shampoo_queue.server.mcp import stdio

@@ -7,7 +7,7 @@ import shlex
 from contextlib import suppress
 from typing import Any, Self
 
-from shampoo_queue.client.environment import DEFAULT_NAME, Environment, read_url
+from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, Environment, read_url
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, Denied, NotDurable, Unauthenticated
 from shampoo_queue.operations.caller import Caller, Operator
@@ -54,7 +54,7 @@ class Connection:
         self._route = resolve_route(read_url() if target is None else target, profile)
         self._environment = environment
         self._url_is_explicit = isinstance(target, str)
-        self._needs_local_principal = environment.principal is None and self.url.startswith(("embedded:", "memory:"))
+        self._needs_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
         self._open(level)
 
     def _open(self, level: DurabilityLevel) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 from shampoo_queue.contract.errors import ConfigurationError
 
 DEFAULT_URL = "embedded://"
+LOCAL_SCHEMES = ("embedded://", "memory://")
 DEFAULT_NAME = "default"  # of the profile, the principal and the project
 DURABILITY_SECONDS = 3.0
 

@@ -65,7 +65,7 @@ def test_integer_arguments_are_not_coerced(client: Client) -> None:
 
 def test_malformed_client_id_is_unauthenticated(queue: Queue) -> None:
     client_id: Any
-    for client_id in ("w" * 129, "\ud800", "\0w", "", 7, None):
+    for client_id in ("w" * 129, "\ud800", "\0w", "", 7):
         with pytest.raises(errors.Unauthenticated):
             queue.shampoo.client(client_id).job_claim()
 

@@ -123,7 +123,8 @@ def test_closed_stdout_exits_quietly(queue: Queue) -> None:
 def test_startup_errors_do_not_reveal_the_token(server: RunningServer, queue: Queue, worker: str) -> None:
     revoked = revoke(queue, worker)
     for options, token, status in (
-        ([], None, 2),
+        ([], None, 0),
+        (["--url", "redis://127.0.0.1:1"], None, 2),
         (["--as", "nobody"], None, 1),
         (["--as", "worker", "--url", "redis://127.0.0.1:1"], None, 3),
         (["--as", "worker"], revoked, 2),
