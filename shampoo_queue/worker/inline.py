@@ -12,6 +12,7 @@ from typing import Any
 
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import JobClaimResult, JobInfo
+from shampoo_queue.contract.results import Progress
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.transport import scripts
@@ -87,7 +88,7 @@ class InlineWorker:
 
     def _run(self, claim: JobClaimResult, run_coroutine: RunCoroutine) -> None:
         handler, middleware, started_at = self._handlers[claim.kind], self._hooks.middleware, time.monotonic()
-        job = Job.from_claim(claim, _InlineLink(self._client))
+        job = Job.from_claim(claim, _InlineLink(self._client, claim))
         for on_claim in self._hooks.on_claim:
             on_claim(job)
         try:
@@ -105,9 +106,13 @@ class InlineWorker:
 
 
 class _InlineLink(DetachedLink):
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, claim: JobClaimResult) -> None:
+        self._claim = claim
         self._client = client
 
     @property
     def client(self) -> Client:
         return self._client
+
+    def report(self, progress: Progress) -> None:
+        self._client.progress(self._claim, progress.fraction, progress.message)

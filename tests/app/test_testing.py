@@ -75,3 +75,13 @@ def test_handles_can_be_dependencies(app: App, inline: InlineWorker) -> None:
     first = step.options(delay_seconds=60).enqueue()
     second = step.options(after=[first]).enqueue()
     assert [job.job_id for job in inline.drain()] == [first.job_id, second.job_id]
+
+
+def test_progress_is_visible_through_a_handle(app: App, inline: InlineWorker) -> None:
+    @app.job
+    def halfway() -> float:
+        current_job().progress(0.5)
+        progress = app.handle(current_job().job_id).info().progress
+        return progress.fraction if progress else 0
+
+    assert halfway.enqueue().result() == 0.5
