@@ -180,15 +180,17 @@ def _kinds_table(snapshot: Status, max_rows: int) -> Table:
     kinds: Sequence[Mapping[str, Any]] = snapshot.kinds
     largest = max(map(count_unfinished, kinds)) or 1
     bar_width = min(BAR_WIDTH, render.terminal_width() // 10)
+    # Most profiles use no dependencies, and a narrow terminal needs the space.
+    statuses = [name for name in UNFINISHED_STATUSES if name != "blocked" or snapshot.jobs[name]]
     rows = []
     for kind in kinds[:max_rows]:
         bar, counts = Text(overflow="crop"), []
-        for name in UNFINISHED_STATUSES:
+        for name in statuses:
             bar.append(render.bar(kind[name] / largest, bar_width, STATE_COLORS[name]))
             counts.append(Text(f"{kind[name]:,}", STATE_COLORS[name]) if kind[name] else Text("-", "dim"))
         limits = ", ".join(str(limit) for limit in (kind["limit"], kind["rate"]) if limit)
         rows.append((kind["kind"], bar, *counts, "paused" if kind["paused"] else limits))
-    numeric = (*UNFINISHED_STATUSES, "limit")
+    numeric = (*statuses, "limit")
     return _note_omitted(render.table(("kind", "", *numeric), rows, numeric=numeric, flexible={"kind", ""}), len(kinds))
 
 
