@@ -12,7 +12,7 @@ from tests.support.cli import Cli, on_terminal, plain
 
 def test_status_json(populated: Cli) -> None:
     data = populated.done("status")
-    counted = {name: data["jobs"][name] for name in ("queued", "claimed", "exhausted", "delayed", "expired")}
+    counted = {name: data["jobs"][name] for name in ("queued", "claimed", "exhausted", "delayed", "blocked", "expired")}
     assert counted == {"queued": 12, "claimed": 1, "exhausted": 1, "delayed": 0, "blocked": 0, "expired": 0}
     assert [row["kind"] for row in data["kinds"]] == ["k", "l"]
     (project,) = data["projects"]
@@ -49,7 +49,7 @@ def test_top_on_a_terminal(populated: Cli) -> None:
     colored = on_terminal(populated, "top", "--count", "1", columns=120)
     output = plain(colored)
     assert colored != output
-    assert re.search(r"^12 queued +0 delayed +1 claimed +0 expired +1 exhausted", output, re.MULTILINE)
+    assert re.search(r"^12 queued +0 delayed +0 blocked +1 claimed +0 expired +1 exhausted", output, re.MULTILINE)
     assert re.search(r"^paused kinds: l *$", output, re.MULTILINE)
     assert re.search(r"^k +█+ +12 ", output, re.MULTILINE)
     assert re.search(r"^l .* paused *$", output, re.MULTILINE)

@@ -7,6 +7,7 @@ import pytest
 from shampoo_queue import Client, admin
 from shampoo_queue.admin.export import export_pages
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
+from shampoo_queue.worker import Worker
 from tests.operations.helpers import MISSING_ID
 from tests.operations.waiters import Waiters
 from tests.support.queue import Clock, Queue
@@ -165,6 +166,13 @@ def test_idle_workers_continue_the_steps_and_wake_each_other(queue: Queue, clien
     for _ in range(2):
         waiters.wait("c", "another", "unrelated")
     assert waiters.notifications("idle") == 1
+
+
+def test_burst_worker_runs_the_jobs_that_it_releases(queue: Queue) -> None:
+    client, worker = queue.principal("c", "", conductor=True), Worker()
+    enqueue(client, fan_out(client, enqueue(client)))
+    worker.handles("k")(lambda _job: None)
+    assert worker.run(queue.shampoo, client_id="c", burst=True).completed == 3
 
 
 def test_pruning_a_completed_parent_strands_no_dependent(queue: Queue, client: Client, clock: Clock) -> None:

@@ -16,7 +16,7 @@ from tests.support.sample_profile import SampleProfile, sample, sample_cache
 __all__ = ["sample", "sample_cache"]
 
 # A consistent profile at rest has none of these.
-TRANSIENT = {"damaged", "group_delays", "operators", "unblocking", *audit.TEMPORARY_FAMILIES}
+TRANSIENT = {"damaged", "ended_parents", "group_delays", "operators", "unblocking", *audit.TEMPORARY_FAMILIES}
 # Fields with no second source to compare against.
 UNVERIFIABLE_FIELDS = {"result_ref", "result_commit", "expires_at", "group_limit", "checkpoint", *audit.LANE_LINKS}
 
@@ -40,6 +40,8 @@ def corruptions(key_type: str, content: Any) -> Iterator[Any]:
 
 @pytest.mark.parametrize("family", sorted(BY_NAME.keys() - TRANSIENT))
 def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
+    if family in ("blocked", "dependents"):
+        sample.boss.enqueue(kind="k", project="p", after=sample.queue.create(sample.boss, project="p"))
     if family in ("carried", "checkpoint"):
         set_retention(sample.queue, keep_history=60)
         trim_history(sample.queue)

@@ -47,7 +47,8 @@ def create_sample_jobs(queue: Queue, clock: Clock) -> None:
             for client, lease in ((worker, 50), (worker, 50), (worker, 3_600), (clients["all"], 3_600)):
                 queue.create(conductor, kind=kind, project=project)
                 assert client.job_claim(kind=kind, lease_seconds=lease)
-            queue.create(conductor, 2, kind=kind, project=project)
+            parents = queue.create(conductor, 2, kind=kind, project=project)
+    conductor.enqueue(kind="k", project=PROJECTS[-1], after=parents)
     conductor.create_many(
         {"kind": kind, "project": project, "delay_seconds": 900} for kind in KINDS for project in PROJECTS
     )
@@ -72,6 +73,8 @@ def expected_status(job: dict[str, str], now_ms: int) -> str:
         return "exhausted"
     if state == "claimed":
         return "expired"
+    if "blocked_by" in job:
+        return "blocked"
     return "delayed" if int(job.get("due_at") or 0) > now_ms else "queued"
 
 
