@@ -45,6 +45,8 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
     if family in ("carried", "checkpoint"):
         set_retention(sample.queue, keep_history=60)
         trim_history(sample.queue)
+    if family == "result":
+        sample.star.complete(sample.star.job_claim(), result="1")
     if family == "errors":
         sample.star.fail(sample.star.job_claim(), error=AttemptError("E", "x"))
     profile, snapshot = sample.queue.profile, sample.queue.snapshot()
