@@ -26,7 +26,8 @@ def corruptions(key_type: str, content: Any) -> Iterator[Any]:
     if key_type == "hash":
         yield content | {"stray": "1"}
         finished = content.get("state") in ("completed", "failed")
-        for name in content.keys() - UNVERIFIABLE_FIELDS - ({"lease_until"} if finished else set()):
+        job_template = {"kind", "payload", "options"} if "cron" in content else set()
+        for name in content.keys() - UNVERIFIABLE_FIELDS - job_template - ({"lease_until"} if finished else set()):
             yield content | {name: "x"}
     elif key_type == "string":
         yield content + "x"
@@ -49,6 +50,8 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
         sample.star.complete(sample.star.job_claim(), result="1")
     if family == "errors":
         sample.star.fail(sample.star.job_claim(), error=AttemptError("E", "x"))
+    if family in ("schedule", "schedules"):
+        sample.boss.add_schedule("s", "* * * * *", project="q:r")
     profile, snapshot = sample.queue.profile, sample.queue.snapshot()
     assert audit.problems(profile, snapshot) == []
     key = min(key for key in snapshot if key.split(":")[2] == family)

@@ -673,6 +673,11 @@ def _check_other_indexes(keys: ProfileKeys, history: History) -> Iterator[str]:
 def _check_schedules(keys: ProfileKeys, history: History) -> Iterator[str]:
     """Schedules are listed, and have the owner and expression of their last event."""
     stored = {name: "{owner} {cron} {timezone}".format_map(fields) for name, fields in keys["schedule"].items()}
+    numbers = {"version", "next_at", "last_at", "declared_at"}
+    for name, fields in keys["schedule"].items():
+        complete = fields.keys() == {*numbers, "owner", "cron", "timezone", "kind", "payload", "options"}
+        if not complete or not all(fields[field].isdigit() for field in numbers):
+            yield f"schedule {name} is malformed"
     if dict(keys.single("schedules", [])) != dict.fromkeys(stored, 0):
         yield "`schedules` differs from the stored schedules"
     for name in {*history.schedules, *(() if history.checkpoint else stored)}:
