@@ -58,7 +58,10 @@ def schedule_list() -> None:
 @click.argument("name")
 @_project_option
 def schedule_remove(name: str, project: str | None) -> None:
-    """Remove a schedule, as an operator or with --as as a principal. Its jobs are kept."""
+    """Remove a schedule, keeping its jobs.
+
+    With --as, the principal needs the rights to add it.
+    """
     with current().connect() as queue:
         project = queue.project if project is None else project
         scope = queue.client().caller if current().caller else queue.operator
