@@ -666,7 +666,7 @@ class AsyncClient:
         *,
         timezone: str = "UTC",
         kind: str | None = None,
-        project: str = "",
+        project: str | None = None,
         payload: Any = "",
         **options: Unpack[JobOptions],
     ) -> bool:
@@ -677,7 +677,7 @@ class AsyncClient:
             cron: Five fields, such as `"0 9 * * 1-5"`, or six with the seconds first.
             timezone: An IANA name, such as `"Europe/Berlin"`.
             kind: The kind of the jobs. Defaults to `name`.
-            project: The project of the jobs.
+            project: The project of the jobs. The default is the same as for `enqueue`.
             payload: Their payload, as for `enqueue`, up to 16 KiB.
             **options: As for `enqueue`, except `run_at` and `after`.
 
@@ -685,11 +685,13 @@ class AsyncClient:
             Denied: The caller may not call `job_create` in the project.
             QuotaExceeded: The project already has 500 schedules.
         """
+        project = (self.project or "") if project is None else project
         definition = schedules.define(name if kind is None else kind, cron, timezone, project, payload, **options)
         return await self.execute(schedules.add(self.caller, name, definition))
 
-    async def remove_schedule(self, name: str, *, project: str = "") -> bool:
+    async def remove_schedule(self, name: str, *, project: str | None = None) -> bool:
         """Remove a schedule, and return whether it existed. Raises `Denied` as `add_schedule` does."""
+        project = (self.project or "") if project is None else project
         return await self.execute(schedules.remove(self.caller, name, project))
 
     async def fire_schedules(self, declared: Sequence[Mapping[str, Any]] = (), *, replace: bool = False) -> FireResult:

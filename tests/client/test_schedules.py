@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client
+from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded
 from tests.support.cli import Cli, on_terminal
 from tests.support.queue import Clock, Queue
@@ -129,7 +129,7 @@ def test_schedules_follow_the_grants(queue: Queue, worker: Client) -> None:
 )
 def test_invalid_schedule_is_rejected(owner: Client, change: dict[str, Any]) -> None:
     with pytest.raises(InvalidArgument):
-        owner.add_schedule(**{"name": "s"} | OLD | change)
+        owner.add_schedule(**{"name": "s", **OLD, **change})
 
 
 def test_full_project_fires_every_schedule_and_rejects_more(clock: Clock, owner: Client) -> None:
@@ -173,6 +173,14 @@ def test_rolling_deployment_and_rollback(queue: Queue, clock: Clock, owner: Clie
     assert (fired, queue.events().count("profile.scheduled")) == (2, 2)
     clock.advance(61)
     assert fire(owner, OLD) == 1
+
+
+def test_schedule_defaults_to_the_clients_project() -> None:
+    with Shampoo.connect("memory://", profile="schedules", project="shop") as shampoo:
+        client = shampoo.client()
+        client.add_schedule("s", MINUTELY, payload={"a": 1})
+        assert [(each["project"], each["payload"]) for each in client.schedules()] == [("shop", '{"a":1}')]
+        assert client.remove_schedule("s")
 
 
 def test_commands(queue: Queue, owner: Client) -> None:
