@@ -128,8 +128,9 @@ def test_schedules_follow_the_grants(queue: Queue, worker: Client) -> None:
     [{"cron": "0 0 30 2 *"}, {"timezone": "Europe"}, {"payload": "x" * 16_385}, {"after": []}, {"name": "code:k"}],
 )
 def test_invalid_schedule_is_rejected(owner: Client, change: dict[str, Any]) -> None:
+    arguments: dict[str, Any] = {"name": "s", **OLD, **change}
     with pytest.raises(InvalidArgument):
-        owner.add_schedule(**{"name": "s", **OLD, **change})
+        owner.add_schedule(**arguments)
 
 
 def test_full_project_fires_every_schedule_and_rejects_more(clock: Clock, owner: Client) -> None:

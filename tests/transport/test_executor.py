@@ -50,6 +50,8 @@ class Simulator:
                 self.now += action.seconds
             elif isinstance(action, executor.Recover):
                 self.recoveries += 1
+            elif not isinstance(action, pipeline.Pipeline):
+                pytest.fail(f"cannot simulate {action}")
             elif self.reachable:
                 self._exchange(action)
             else:
