@@ -104,9 +104,8 @@ class App:
         if cron is None and timezone is not None:
             raise ConfigurationError("timezone needs cron, such as cron='0 9 * * 1-5'")
         handler_options = {name: settings.pop(name) for name in HandlerOptions.__optional_keys__ & settings.keys()}
-        job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, settings.pop("kind", None)).options(
-            **settings
-        )
+        kind = settings.pop("kind", None)
+        job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, kind).options(**settings)
         self.worker.handles(job.kind, **handler_options)(job.handler)
         if cron is not None:
             try:

@@ -31,16 +31,14 @@ class LazyConnection:
 
     def open(self) -> tuple[Shampoo, Client]:
         """Return the blocking queue and its default client."""
-        return self._opened.get(Shampoo) or self._connect(Shampoo, self.url, Environment.read(**self.settings))
+        return self._opened.get(Shampoo) or self._connect(Shampoo, Environment.read(**self.settings))
 
     def open_async(self) -> tuple[AsyncShampoo, AsyncClient]:
         """Return the asyncio queue and its default client, without waiting for the server."""
-        return self._opened.get(AsyncShampoo) or self._connect(
-            AsyncShampoo, self.url, Environment.read(**self.settings)
-        )
+        return self._opened.get(AsyncShampoo) or self._connect(AsyncShampoo, Environment.read(**self.settings))
 
-    def _connect(self, factory: type, url: str | None, environment: Environment) -> tuple[Any, Any]:
-        queue = factory(url, environment)
+    def _connect(self, factory: type, environment: Environment) -> tuple[Any, Any]:
+        queue = factory(self.url, environment)
         # Threads may race here, and the first one wins. A lock could be inherited by a fork while it is held.
         opened = self._opened.setdefault(factory, (queue, queue.client()))
         if opened[0] is not queue:
@@ -60,8 +58,8 @@ class LazyConnection:
         saved = self._opened, self.inline, self.url
         self._opened, self.url = {}, f"memory://{name}"
         try:
-            self._connect(AsyncShampoo, self.url, environment)
-            self.inline = worker.inline(self._connect(Shampoo, self.url, environment)[0])
+            self._connect(AsyncShampoo, environment)
+            self.inline = worker.inline(self._connect(Shampoo, environment)[0])
             yield self.inline
         finally:
             self.close()

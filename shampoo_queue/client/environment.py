@@ -31,10 +31,10 @@ class Environment:
         """Take each setting from its argument unless that is None, then from its variable, then from its default."""
         values = {name: value for name, value in explicit.items() if value is not None}
         for field in fields(cls):
-            if text := _read_variable("client" if field.name == "principal" else field.name):
+            text = _read_variable("client" if field.name == "principal" else field.name)
+            if text and field.name not in values:
                 try:
-                    if field.name not in values:
-                        values[field.name] = float(text) if isinstance(field.default, float) else text
+                    values[field.name] = float(text) if isinstance(field.default, float) else text
                 except ValueError:
                     raise ConfigurationError(f"SHAMPOO_{field.name.upper()} must be a number") from None
         return cls(**values)
