@@ -20,6 +20,9 @@ INVALID_ID = "-"
 
 JOB_OPTIONS = frozenset(JobOptions.__annotations__)
 
+# For payloads and results. Not orjson, which turns NaN into null and rejects large integers.
+encode_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _UUID_VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
@@ -131,7 +134,7 @@ def encode_payload(payload: Any) -> Any:
     if not isinstance(payload, (dict, list)):
         return payload
     try:
-        return json.dumps(payload, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        return encode_json(payload)
     except (TypeError, ValueError, RecursionError) as error:
         raise InvalidArgument(f"payload cannot be encoded as JSON: {error}") from None
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import json
 import logging
 import traceback
 from collections import deque
@@ -28,6 +27,7 @@ from shampoo_queue.contract.errors import (
     Unauthenticated,
     Unavailable,
 )
+from shampoo_queue.operations.arguments import encode_json
 from shampoo_queue.operations.jobs import JobOutcome, check_result
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner
@@ -75,7 +75,7 @@ class HandlerResult(NamedTuple):
             value.close()
         try:
             if not isinstance(value, str):
-                text = value.json_text if isinstance(value, Result) else _encode_json(value)
+                text = value.json_text if isinstance(value, Result) else encode_json(value)
                 return cls("complete", result=check_result(text))
             if (size := len(value.encode())) <= limit("result_ref"):
                 return cls("complete", result_ref=value)
@@ -129,8 +129,6 @@ class HandlerResult(NamedTuple):
 
 
 _COMPLETE = HandlerResult("complete")
-# Not orjson, which turns NaN into null and rejects large integers.
-_encode_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
 class HandlerTraceback(Exception):
