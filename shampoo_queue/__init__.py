@@ -1,7 +1,9 @@
 """A distributed work queue on Redis, with fenced leases, per-project authorization and a full history."""
 
+from importlib import import_module
+from typing import TYPE_CHECKING
+
 from shampoo_queue import contract
-from shampoo_queue.app import App, JobFunction, JobHandle
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.contract import AttemptError, Meta, ToolResult, errors
 from shampoo_queue.contract.errors import (
@@ -18,7 +20,19 @@ from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.operations.registry import Principal, Quorum, Task
 from shampoo_queue.operations.replay import replay
 from shampoo_queue.version import __version__
-from shampoo_queue.worker import current_job
+
+if TYPE_CHECKING:
+    from shampoo_queue.app import App, JobFunction, JobHandle
+    from shampoo_queue.worker import current_job
+else:
+    # Imported on first use, so that short CLI commands do not load the worker.
+    _LAZY_NAMES = {"App": "app", "JobFunction": "app", "JobHandle": "app", "current_job": "worker"}
+
+    def __getattr__(name: str) -> object:
+        if name not in _LAZY_NAMES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"{__name__}.{_LAZY_NAMES[name]}"), name)
+
 
 __all__ = [
     "App",
