@@ -128,7 +128,7 @@ def test_usage_error_exits_2_and_writes_nothing(cli: Cli, line: str, hint: str) 
         ("principal list --operator \udcff", "2 invalid_argument"),
         ("token revoke \udcff", "1 unknown_token"),
         ("token issue w --expires 999999999999d", "2 invalid_argument"),
-        ("kind limit k 1000001", "2 invalid_argument"),
+        ("kind limit k 5 --rate often", "2 invalid_argument"),
         (f"job show {UNKNOWN_ID}", "1 job_not_found"),
         (f"lane show {UNKNOWN_ID}", "1 unknown_lane"),
         (f"explain {UNKNOWN_ID}", "1 job_not_found"),

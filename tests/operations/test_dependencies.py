@@ -48,22 +48,22 @@ def test_job_is_claimable_once_all_parents_have_completed(client: Client) -> Non
 
 
 @pytest.mark.parametrize("late", [False, True])
-@pytest.mark.parametrize("ending", ["fail", "cancel", "release", "expire"])
+@pytest.mark.parametrize("outcome", ["fail", "cancel", "release", "expire"])
 def test_dependent_fails_and_names_its_parent(
-    queue: Queue, client: Client, clock: Clock, ending: str, late: bool
+    queue: Queue, client: Client, clock: Clock, outcome: str, late: bool
 ) -> None:
     parent = enqueue(client, max_attempts=1)
     claim = client.job_claim(lease_seconds=1)
     child = None if late else enqueue(client, parent)
-    if ending == "cancel":
+    if outcome == "cancel":
         queue.shampoo.ops.cancel(parent, "unwanted")
-    elif ending == "expire":
+    elif outcome == "expire":
         clock.advance(1)
         assert late or not client.job_claim()
     else:
-        getattr(client, ending)(claim)
+        getattr(client, outcome)(claim)
     job = client.job(child or enqueue(client, parent))
-    cause = "failed" if ending in ("fail", "cancel") else "is exhausted"
+    cause = "failed" if outcome in ("fail", "cancel") else "is exhausted"
     assert (job.status, job.reason) == ("failed", f"dependency {parent} {cause}")
 
 

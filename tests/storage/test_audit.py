@@ -16,7 +16,15 @@ from tests.support.sample_profile import SampleProfile, sample, sample_cache
 __all__ = ["sample", "sample_cache"]
 
 # A consistent profile at rest has none of these.
-TRANSIENT = {"damaged", "ended_parents", "group_delays", "operators", "unblocking", *audit.TEMPORARY_FAMILIES}
+TRANSIENT = {
+    "damaged",
+    "ended_parents",
+    "group_delays",
+    "operators",
+    "rate_log",
+    "unblocking",
+    *audit.TEMPORARY_FAMILIES,
+}
 # Fields with no second source to compare against.
 UNVERIFIABLE_FIELDS = {"result_ref", "result_commit", "expires_at", "group_limit", "checkpoint", *audit.LANE_LINKS}
 
@@ -27,7 +35,8 @@ def corruptions(key_type: str, content: Any) -> Iterator[Any]:
         yield content | {"stray": "1"}
         finished = content.get("state") in ("completed", "failed")
         job_template = {"kind", "payload", "options"} if "cron" in content else set()
-        for name in content.keys() - UNVERIFIABLE_FIELDS - job_template - ({"lease_until"} if finished else set()):
+        superseded = {"lease_until", "ready_at"} if finished else {"ready_at"} if "lease_until" in content else set()
+        for name in content.keys() - UNVERIFIABLE_FIELDS - job_template - superseded:
             yield content | {name: "x"}
     elif key_type == "string":
         yield content + "x"
@@ -71,6 +80,7 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
         ("waiter:w", ("hash", {"client_id": "nobody", "kinds": "k"}, 1000)),
         ("wake:w", ("list", ["x"], 1000)),
         ("wake:w", ("list", ["work"], -1)),
+        ("rate_log:k", ("zset", [("x 1", 1)], -1)),
         ("replay:s:c", ("string", "x", 1000)),
     ],
 )

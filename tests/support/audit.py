@@ -633,7 +633,7 @@ def _check_limits(keys: ProfileKeys, history: History) -> Iterator[str]:
     rates = {kind: fields["rate"] for kind, fields in kinds if fields.get("rate")}
     yield from _compare("rate_limits", {"": set(keys.single("rate_limits", {}).items())}, {"": set(rates.items())})
     for kind in keys["rate_log"].keys() - rates.keys():
-        yield f"kind {kind} has a rate log but no rate limit"
+        yield f"kind {kind} has a rate_log but no rate limit"
 
 
 def _is_limited(kind: Fields) -> bool:
