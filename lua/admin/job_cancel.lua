@@ -1,20 +1,19 @@
 -- Fails an unfinished job, even if it is claimed. A principal needs the rights of job_create.
 -- Flags:     allow-oom
--- Arguments: job ID, reason; 'principal' unless the caller is an operator
+-- Arguments: job ID, reason
 -- Reply:     effect
 -- Errors:    DENIED, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL
 -- Cost:      O(log N), and one step of engine.cascade
 -- Retry:     returns the first result
 local Auth = require('lib.auth')
 local Cascade = require('engine.cascade')
-local Context = require('lib.context')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Records = require('engine.records')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 
-local cancel = Index.buffered(function(ctx, job_id, reason)
+return Script.scoped(Index.buffered(function(ctx, job_id, reason)
   if not ctx.conductor then return nil, 'DENIED' end
   if ctx.replay then return { 'replayed' } end
   local job = Records.read_visible(ctx, job_id)
@@ -26,10 +25,4 @@ local cancel = Index.buffered(function(ctx, job_id, reason)
   Idempotency.store(ctx, '')
   Cascade.step(ctx)
   return { 'written' }
-end)
-local as_principal, as_operator = Script.tool(cancel), Script.operator(cancel)
-
-return function(keys, args)
-  local run = args[Context.FIRST_ARGUMENT + 2] == 'principal' and as_principal or as_operator
-  return run(keys, args)
-end
+end))

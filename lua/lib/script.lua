@@ -41,10 +41,11 @@ function Script.operator(body, options)
   end, body, options)
 end
 
--- A write whose first argument is 'operator', or '' for a principal.
+-- A write by an operator or a principal. The first argument selects which, as for `query`.
 function Script.scoped(body, guard_key)
-  local as_operator = Script.operator(body, { guard_key = guard_key, tokens = true })
-  local as_principal = Script.tool(body)
+  local function run(ctx, _, ...) return body(ctx, ...) end
+  local as_operator = Script.operator(run, { guard_key = guard_key, tokens = true })
+  local as_principal = Script.tool(run)
   return function(keys, args) return (args[FIRST] == 'operator' and as_operator or as_principal)(keys, args) end
 end
 

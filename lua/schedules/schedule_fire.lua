@@ -15,7 +15,7 @@ local Transitions = require('engine.transitions')
 local Unique = require('engine.unique')
 local int = require('lib.codec').int
 
-return Script.scoped(Index.buffered(function(ctx, _, id, version, tick, next_tick, job_id)
+return Script.scoped(Index.buffered(function(ctx, id, version, tick, next_tick, job_id)
   if not Schedules.is_tick(ctx, next_tick) then return nil, 'INVALID_ARGUMENT tick' end
   local schedule = Schedules.read(ctx, id)
   local is_current = schedule.version == version and schedule.next_at == tonumber(tick)

@@ -9,7 +9,7 @@ local Auth = require('lib.auth')
 local Schedules = require('engine.schedules')
 local Script = require('lib.script')
 
-return Script.scoped(function(ctx, _, project, name)
+return Script.scoped(function(ctx, project, name)
   if not (ctx.operator or ctx.conductor and Auth.granted(ctx, project)) then return nil, 'DENIED' end
   return { Schedules.remove(ctx, Schedules.read(ctx, Schedules.id(project, name))) }
-end, 'operators')
+end)

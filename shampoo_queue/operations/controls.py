@@ -66,7 +66,8 @@ class Controls:
             JobNotFound: The job does not exist.
             JobAlreadyTerminal: The job has already finished.
         """
-        yield from self._operator.run_script("job_cancel", encode_id(job_id), _check_reason(reason, min_length=1))
+        reason = _check_reason(reason, min_length=1)
+        yield from self._operator.run_script("job_cancel", "operator", encode_id(job_id), reason)
 
     def requeue_many(self, job_ids: Iterable[str]) -> Operation[BulkResult]:
         """Requeue up to 1,000 jobs, each independently of the others.
@@ -243,7 +244,7 @@ def _check_kind(kind: object) -> str:
 
 def cancel_job(caller: Caller, job_id: str, reason: str) -> Operation[None]:
     """Cancel a job as a principal, which needs the right to create it."""
-    yield from caller.run_once("job_cancel", encode_id(job_id), _check_reason(reason, min_length=1), "principal")
+    yield from caller.run_once("job_cancel", "", encode_id(job_id), _check_reason(reason, min_length=1))
 
 
 def _check_reason(reason: object, *, min_length: int = 0) -> str:

@@ -144,7 +144,7 @@ def _decode_get(record: Record, events: Events) -> Iterator[Item]:
 
 
 def _decode_control(record: Record, events: Events) -> Iterator[Item]:
-    job_id, *_ = record.arguments
+    job_id = record.arguments[1 if record.script == "job_cancel" else 0]  # job_cancel starts with its scope
     yield Item(job_id, record.script.removeprefix("job_"), record.result)
 
 
