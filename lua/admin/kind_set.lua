@@ -62,7 +62,8 @@ return Script.operator(Index.buffered(function(ctx, kind, field, value, cursor)
   settings[field] = value
   call('HSET', key, 'last_event', event)
   if value == '' then call('HDEL', key, field) else call('HSET', key, field, value) end
-  set_effective_limit(ctx, storage, kind, field == 'rate' and value or settings.paused == '' and settings.limit or '0')
+  local concurrency = settings.paused == '' and settings.limit or '0'
+  set_effective_limit(ctx, storage, kind, storage == RATE and settings.rate or concurrency)
   cursor = count_leases(ctx, kind, '')
   if field == 'rate' and value ~= '' then Index.watch_rate(ctx, kind, 0) end
   Waiters.wake_for_kind(ctx, kind, math.huge)

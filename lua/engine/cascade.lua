@@ -44,7 +44,7 @@ local function visit(ctx, job_id, parent_id, status)
   end
 end
 
--- Visits up to `count` dependents, and returns how many. A failure spares the jobs that began to wait after it.
+-- Visits up to `count` dependents, and returns how many. A failure does not affect jobs requeued after it.
 local function visit_dependents(ctx, entry, ended_at, count)
   local parent_id, status = entry:match('^(%S*) ?(.*)')
   local key, final = Dependencies.key(ctx, parent_id), status == 'completed' or status == 'missing'

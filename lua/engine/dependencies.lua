@@ -3,7 +3,7 @@
 --   dependents:<parent>   job IDs, by the event at which they began to wait, or 0 once the parent has failed them
 --   ended_parents         `<parent> <status>` with dependents left to visit, by the newest event when it ended
 --
--- A job's `blocked_by` lists the parents that have not completed. A failed job keeps its links, so that this is still
+-- A job's `blocked_by` lists the parents that have not completed. A failed job keeps its links, so that the list is
 -- right if it is requeued after a parent was pruned. A link that `blocked_by` does not confirm is ignored.
 local Events = require('lib.events')
 local call = redis.call

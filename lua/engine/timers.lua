@@ -92,12 +92,12 @@ function Timers.promote(ctx)
   end
   Index.flush(ctx)
   local next_delay_end = Groups.end_delays(ctx)
-  local unblocking = Groups.continue_unblocking(ctx) or Dependencies.pending(ctx)
+  local unfinished = Groups.continue_unblocking(ctx) or Dependencies.pending(ctx)
   for _, queue in ipairs(queues) do
     reschedule(ctx, queue)
     Controls.recount(ctx, queue)
   end
-  Index.set_next_due(ctx, unblocking and 0 or math.min(next_delay_end, first_score(ctx.prefix .. 'timers')))
+  Index.set_next_due(ctx, unfinished and 0 or math.min(next_delay_end, first_score(ctx.prefix .. 'timers')))
   for kind in pairs(Throttle.rates(ctx)) do Index.watch_rate(ctx, kind, math.huge) end
   return #due
 end

@@ -13,7 +13,7 @@ function Watchers.add(job, listener)
   return true
 end
 
--- Notifies and removes the watchers. The empty field stays, as the reason why the job is `extended`.
+-- Notifies and removes the watchers. The empty field stays, so that `shampoo doctor` still expects `extended`.
 function Watchers.notify(ctx, job)
   for listener in job.watchers:gmatch('%S+') do Waiters.notify(ctx, listener, job.id) end
   redis.call('HSET', job.key, 'watchers', '')
