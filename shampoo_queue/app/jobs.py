@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from functools import update_wrapper
-from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
 from shampoo_queue.app.codec import Codec
 from shampoo_queue.app.connection import LazyConnection
@@ -17,6 +17,7 @@ from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
 from shampoo_queue.operations.arguments import encode_job_options
 from shampoo_queue.worker import Job
+from shampoo_queue.worker.invoke import ensure_current_job
 
 P = ParamSpec("P")
 T = TypeVar("T")  # what a direct call returns
@@ -102,7 +103,14 @@ class JobFunction(Generic[P, T, R]):
         self.handler = _build_handler(function, self._codec)
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._function(*args, **kwargs)
+        if inspect.iscoroutinefunction(self._function):
+            return cast(T, self._call_async(*args, **kwargs))
+        with ensure_current_job(self.kind):
+            return self._function(*args, **kwargs)
+
+    async def _call_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        with ensure_current_job(self.kind):
+            return await cast(Any, self._function(*args, **kwargs))
 
     def options(self, **options: Unpack[EnqueueOptions]) -> Self:
         """Return a copy that enqueues with these options. Raises `InvalidArgument` if one is unknown or invalid."""

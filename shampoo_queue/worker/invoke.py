@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any
@@ -14,7 +14,7 @@ from shampoo_queue.worker.job import Job
 
 log = logging.getLogger("shampoo_queue.worker")
 
-_current_job: ContextVar[Job] = ContextVar("job")  # never reset: the pools run each job in a new context
+_current_job: ContextVar[Job] = ContextVar("job")  # the pools run each job in a new context
 
 
 def current_job() -> Job:
@@ -22,6 +22,16 @@ def current_job() -> Job:
     if (job := _current_job.get(None)) is None:
         raise RuntimeError("current_job() works only in a handler that a worker runs; pass the job to other threads")
     return job
+
+
+@contextmanager
+def ensure_current_job(kind: str) -> Iterator[None]:
+    """Outside a handler, make `current_job` return a job that belongs to no queue."""
+    token = _current_job.set(_current_job.get(None) or Job(kind=kind))
+    try:
+        yield
+    finally:
+        _current_job.reset(token)
 
 
 def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, *, inline: bool = False) -> Any:

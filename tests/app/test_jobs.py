@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import threading
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ from uuid import UUID, uuid4
 import pytest
 from pydantic import BaseModel, Field, SecretStr, field_validator
 
-from shampoo_queue import App, ConfigurationError, JobFailed, ToolError
+from shampoo_queue import App, ConfigurationError, JobFailed, ToolError, current_job
 from shampoo_queue.contract.errors import InvalidArgument
 
 pytestmark = pytest.mark.usefixtures("inline")
@@ -152,6 +153,22 @@ def test_rejected_bulk_job_does_not_hide_the_others(app: App) -> None:
     with pytest.raises(ToolError) as caught:
         app.job(echo_of(str)).enqueue_many([("small",), ("x" * 2**20,)])
     assert caught.value.result[0].result() == "small"
+
+
+def test_direct_call_has_a_current_job(app: App) -> None:
+    @app.job
+    def inner() -> str:
+        current_job().progress(0.5)
+        return current_job().kind
+
+    @app.job
+    async def outer() -> str:
+        return inner()
+
+    assert inner() == "inner"
+    assert asyncio.run(outer()) == outer.enqueue().result() == "outer"
+    with pytest.raises(RuntimeError):
+        current_job()
 
 
 def test_cancel(app: App) -> None:
