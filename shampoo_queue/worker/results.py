@@ -148,7 +148,10 @@ def _describe(error: BaseException) -> AttemptError:
     name, text = "an exception", ""
     with suppress(BaseException):  # both can run the exception's own code
         name = str(type(error).__name__)
-        text = "".join(traceback.format_exception(error)).rstrip()
+        start = error.__traceback__
+        while start and start.tb_next and start.tb_frame.f_globals.get("__name__", "").startswith("shampoo_queue."):
+            start = start.tb_next  # the worker's own frames are the same for every job
+        text = "".join(traceback.format_exception(type(error), error, start)).rstrip()
     return AttemptError(name, _safe_str(error, limit("error_message")), text)
 
 

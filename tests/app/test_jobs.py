@@ -171,6 +171,12 @@ def test_direct_call_has_a_current_job(app: App) -> None:
         current_job()
 
 
+def test_traceback_starts_in_the_application(app: App) -> None:
+    with pytest.raises(JobFailed) as caught:
+        app.job(kind="divide", attempts=1)(lambda: 1 / 0).enqueue().result()
+    assert __file__ in caught.value.traceback.splitlines()[1]
+
+
 def test_cancel(app: App) -> None:
     handle = app.job(add).enqueue(1)
     assert handle.cancel("not needed")
