@@ -131,9 +131,19 @@ def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> O
 
     while not (job := (yield from jobs.get_job(caller, job_id))).ended:
         if time.monotonic() >= deadline:
-            raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds; it is {job.status}")
+            raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds; {_describe(job)}")
         yield Watch(job.job_id, waiter, register)
     return job
+
+
+def _describe(job: JobInfo) -> str:
+    """Say why a job may not have ended yet."""
+    if job.errors:
+        last = job.errors[-1]
+        return f"it is {job.status}, and attempt {last.attempt} failed with {last.type}: {last.message}"
+    if job.status == "queued":
+        return f"it is queued: is a worker running for kind {safe_name(job.kind)}? See: shampoo explain {job.job_id}"
+    return f"it is {job.status}"
 
 
 def unwrap_result(job: JobInfo) -> Any:

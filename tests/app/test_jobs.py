@@ -18,6 +18,7 @@ from pydantic import BaseModel, Field, SecretStr, field_validator
 
 from shampoo_queue import App, ConfigurationError, JobFailed, ToolError, current_job
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.worker.inline import InlineWorker
 
 pytestmark = pytest.mark.usefixtures("inline")
 
@@ -175,6 +176,18 @@ def test_traceback_starts_in_the_application(app: App) -> None:
     with pytest.raises(JobFailed) as caught:
         app.job(kind="divide", attempts=1)(lambda: 1 / 0).enqueue().result()
     assert __file__ in caught.value.traceback.splitlines()[1]
+
+
+def test_timeout_names_the_error_of_a_job_that_is_being_retried(app: App, inline: InlineWorker) -> None:
+    handle = app.job(kind="divide", backoff=[3600])(lambda: 1 / 0).enqueue()
+    inline.drain(seconds=1)
+    with pytest.raises(TimeoutError, match="attempt 1 failed with ZeroDivisionError"):
+        app.client.result(handle.job_id, timeout=0)
+
+
+def test_timeout_suggests_a_worker_for_an_unclaimed_job(app: App) -> None:
+    with pytest.raises(TimeoutError, match=r"is a worker running for kind 'add'.*shampoo explain"):
+        app.client.result(app.job(add).enqueue(1).job_id, timeout=0)
 
 
 def test_cancel(app: App) -> None:
