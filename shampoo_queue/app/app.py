@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Protocol, TypedDict, Unpack, overload
+from uuid import UUID
 
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, P, R, T
@@ -126,9 +127,9 @@ class App:
         """The underlying client."""
         return self.connection.open()[1]
 
-    def handle(self, job_id: str) -> JobHandle[Any]:
+    def handle(self, job_id: str | UUID) -> JobHandle[Any]:
         """Return a handle for a job of any kind. Its result is plain JSON; `JobFunction.handle` gives a typed one."""
-        return JobHandle(job_id, self.connection)
+        return JobHandle(str(job_id), self.connection)
 
     def run(self, *, kinds: Sequence[str] = (), **options: Any) -> Stats:
         """Run a worker in this process, for some `kinds` or all. See `Worker.run` for options, such as `burst`."""

@@ -10,6 +10,7 @@ from copy import copy
 from dataclasses import dataclass, field
 from functools import update_wrapper
 from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
+from uuid import UUID
 
 from shampoo_queue.app.codec import Codec
 from shampoo_queue.app.connection import LazyConnection
@@ -150,9 +151,9 @@ class JobFunction(Generic[P, T, R]):
         queue, client = self._connection.open_async()
         return self._to_handles(await client.create_many(self._build_call(queue.project, call) for call in calls))
 
-    def handle(self, job_id: str) -> JobHandle[R]:
+    def handle(self, job_id: str | UUID) -> JobHandle[R]:
         """Return the handle for one of this function's jobs."""
-        return JobHandle(job_id, self._connection, self._codec.decode_result)
+        return JobHandle(str(job_id), self._connection, self._codec.decode_result)
 
     def build_job(self, default_project: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Validate a call, and return it as the arguments of `Client.enqueue`."""

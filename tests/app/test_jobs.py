@@ -190,6 +190,12 @@ def test_timeout_suggests_a_worker_for_an_unclaimed_job(app: App) -> None:
         app.client.result(app.job(add).enqueue(1).job_id, timeout=0)
 
 
+def test_handle_accepts_a_uuid(app: App) -> None:
+    job = app.job(add)
+    job_id = UUID(job.enqueue(1).job_id)
+    assert job.handle(job_id).result() == app.handle(job_id).result() == 2
+
+
 def test_cancel(app: App) -> None:
     handle = app.job(add).enqueue(1)
     assert handle.cancel("not needed")
