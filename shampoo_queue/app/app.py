@@ -101,6 +101,8 @@ class App:
         """
         if function is None:
             return partial(self.job, **settings)
+        if unknown := settings.keys() - (known := JobSettings.__optional_keys__):
+            raise InvalidArgument(f"unknown option {min(unknown)!r}: choose from {', '.join(sorted(known))}")
         cron, timezone = settings.pop("cron", None), settings.pop("timezone", None)
         if cron is None and timezone is not None:
             raise ConfigurationError("timezone needs cron, such as cron='0 9 * * 1-5'")

@@ -87,6 +87,9 @@ class Codec:
         """Return the result to store, if any. Raises `Fail`, because a retry would repeat the job's side effects."""
         if value is None and self._adapters.returns_none:
             return None
+        if inspect.iscoroutine(value):
+            value.close()
+            raise Fail(f"{self._name} returned a coroutine: await it, and use async def in the job's decorators too")
         try:
             text = _encode(self._adapters.result, value)
         except Exception as error:

@@ -196,6 +196,16 @@ def test_handle_accepts_a_uuid(app: App) -> None:
     assert job.handle(job_id).result() == app.handle(job_id).result() == 2
 
 
+def test_unknown_setting_lists_the_worker_options_too(app: App) -> None:
+    with pytest.raises(InvalidArgument, match=r"'max_retries'.* attempts, backoff, .*cron"):
+        app.job(max_retries=3)(add)  # type: ignore[call-overload]
+
+
+def test_plain_wrapper_of_an_async_function_is_explained(app: App) -> None:
+    with pytest.raises(JobFailed, match="async def"):
+        app.job(kind="wrapped")(lambda: asyncio.sleep(0)).enqueue().result()
+
+
 def test_cancel(app: App) -> None:
     handle = app.job(add).enqueue(1)
     assert handle.cancel("not needed")
