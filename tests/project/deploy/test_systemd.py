@@ -72,7 +72,7 @@ def test_units_are_valid_and_sandboxed(tmp_path: Path) -> None:
 @pytest.mark.parametrize("command", SERVICES)
 def test_service_is_supervised_and_has_time_to_stop(command: str) -> None:
     settings = read_settings(SERVICES[command])
-    arguments = expand_arguments(command, SHAMPOO_WORKER="examples.count_primes:worker")
+    arguments = expand_arguments(command, SHAMPOO_WORKER="examples.count_primes:app")
     assert parse_command(arguments) == command
     assert int(settings["TimeoutStopSec"]) >= shutdown_seconds(arguments)
     assert int(settings["WatchdogSec"]) > 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import re
 import shlex
@@ -17,11 +16,10 @@ from zlib import crc32
 
 import pytest
 
-from examples import agent, count_primes, text_statistics
+from examples import agent, count_primes
 from shampoo_queue import Shampoo
 from shampoo_queue.cli.app import run
 from shampoo_queue.contract import JobInfo
-from shampoo_queue.worker import Fail, Job
 from tests.support.queue import Clock, Queue
 
 ROOT = Path(__file__).parents[3]
@@ -57,8 +55,7 @@ class Terminals:
 def shampoo(tmp_path: Path) -> Iterator[Shampoo]:
     """A new queue, after the README's setup commands."""
     with Shampoo.connect(f"embedded://{tmp_path}/data") as queue:
-        setup = re.findall(r"```sh\n(.*?)```", README.read_text("utf-8"), re.DOTALL)[0]
-        for command in setup.splitlines()[1:]:
+        for command in re.findall(r"^shampoo principal add .*", README.read_text("utf-8"), re.MULTILINE):
             assert run([*shlex.split(command)[1:], "--url", queue.url]) == 0
         yield queue
 
@@ -86,16 +83,11 @@ def run_with_worker(terminals: Terminals, worker: str, producer: str) -> tuple[i
     return result
 
 
-def list_jobs(shampoo: Shampoo) -> list[JobInfo]:
+def list_jobs(shampoo: Shampoo, client_id: str = "conductor-1") -> list[JobInfo]:
     """Every job of the profile, oldest first."""
-    conductor = shampoo.client("conductor-1")
+    conductor = shampoo.client(client_id)
     created = [event.entity_id for event in shampoo.history(limit=1000) if event.event == "job.created"]
     return [conductor.job(job_id) for job_id in created]
-
-
-def counts(path: Path) -> str:
-    text = path.read_bytes().decode()
-    return json.dumps({"lines": text.count("\n"), "words": len(re.findall(r"\S+", text)), "characters": len(text)})
 
 
 def primes(below: int) -> list[int]:
@@ -105,15 +97,6 @@ def primes(below: int) -> list[int]:
         if sieve[number]:
             sieve[number * number :: number] = bytes(len(range(number * number, below, number)))
     return [number for number in range(below) if sieve[number]]
-
-
-def test_text_statistics_counts_real_files(shampoo: Shampoo, terminals: Terminals) -> None:
-    code, lines = run_with_worker(terminals, *commands("text_statistics.py"))
-    assert (code, lines) == (0, [f"{path.name}: {counts(path)}" for path in DOCUMENTS])
-    jobs = list_jobs(shampoo)
-    assert [(job.state, job.attempts, job.result_ref) for job in jobs] == [
-        ("completed", 1, counts(p)) for p in DOCUMENTS
-    ]
 
 
 def test_in_batches_completes_every_job(shampoo: Shampoo, terminals: Terminals) -> None:
@@ -127,7 +110,7 @@ def test_count_primes_matches_a_sieve(shampoo: Shampoo, terminals: Terminals) ->
     code, lines = run_with_worker(terminals, *commands("count_primes.py"))
     expected = primes(500_000)
     assert (code, lines) == (0, [f"{len(expected):,} primes below 500,000, counted in 10 jobs"])
-    values = [int(job.result_ref) for job in list_jobs(shampoo)]
+    values = [int(job.result) for job in list_jobs(shampoo, "default")]
     assert values == [sum(n // count_primes.CHUNK_SIZE == chunk for n in expected) for chunk in range(10)]
 
 
@@ -154,21 +137,10 @@ def test_agent_and_conductor_merge_a_lane(shampoo: Shampoo, terminals: Terminals
     assert submitted == ["worker-1", "conductor-1"]
 
 
-@pytest.mark.parametrize("main", [text_statistics.main, count_primes.main, agent.main])
-def test_usage_is_printed_without_arguments(main: Callable[[list[str]], int]) -> None:
+@pytest.mark.parametrize("main", [count_primes.main, agent.main])
+def test_usage_is_printed_without_arguments(main: Callable[[list[str]], object]) -> None:
     with pytest.raises(SystemExit, match=f"python -m {main.__module__} "):
         main([])
-
-
-def test_handlers_run_without_a_queue(tmp_path: Path) -> None:
-    (tmp_path / "a").write_bytes(b"one two\nthree\n")
-    counted = text_statistics.statistics(Job(payload=json.dumps({"path": str(tmp_path / "a")})))
-    assert json.loads(counted) == {"lines": 2, "words": 3, "characters": 14}
-    with pytest.raises(Fail, match="cannot read missing: No such file"):
-        text_statistics.statistics(Job(payload='{"path": "/nowhere/missing"}'))
-    assert count_primes.count_primes(Job(payload='{"first": 0, "last": 30}')) == "10"
-    with pytest.raises(Fail):
-        count_primes.count_primes(Job(payload='{"first": 3, "last": 2}'))
 
 
 @pytest.fixture
