@@ -8,6 +8,7 @@ local FIELDS = {
   'group_limit', 'fence', 'lease_until', 'due_at', 'created_at', 'changed_at', 'result_ref', 'reason', 'last_event',
   'unique_key', 'after', 'blocked_by',
 }
+local NO_PROJECT = '\n' -- not a valid name, so its grant is not already known, like that of a hidden project
 local Views = {}
 
 local function derive_status(ctx, job)
@@ -30,7 +31,7 @@ function Views.job(ctx, job_id)
   local values = redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'ready_at', unpack(FIELDS))
   local job = { id = job_id, ready_at = values[1] }
   for n, field in ipairs(FIELDS) do job[field] = values[n + 1] end
-  if not (Auth.covers(ctx, job.project or '') and job.state) then return nil end
+  if not (Auth.covers(ctx, job.project or NO_PROJECT) and job.state) then return nil end
   job.status = derive_status(ctx, job)
   job.changed_at, job.max_attempts = job.changed_at or job.created_at, job.max_attempts or tostring(Limits.attempts)
   job.ready_at = job.lease_until or job.due_at or job.ready_at or job.changed_at
