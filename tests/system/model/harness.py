@@ -7,15 +7,15 @@ from datetime import datetime
 from typing import Any
 
 from shampoo_queue import Client, JobOutcome, Shampoo, ToolError
-from shampoo_queue.contract import JobClaimResult, Meta, Result
+from shampoo_queue.contract import AttemptError, JobClaimResult, Meta, Result
 from shampoo_queue.contract.errors import CallError
 from tests.support.queue import Queue
 from tests.system.model.model import Model, Response
-from tests.system.model.order import Job
+from tests.system.model.order import RATE_PERIOD_MS, Job
 from tests.system.model.registry import Fields, Rejected, format_time
 
 JOB_FIELDS = ("kind", "project", "state", "owner", "holder", "attempts", "fence", "result_ref", "reason", "payload")
-OPTION_FIELDS = ("priority", "max_attempts", "group", "group_limit")
+OPTION_FIELDS = ("priority", "max_attempts", "group", "group_limit", "unique_key", "after", "status")
 OPERATIONS = {"completed": "job_complete", "failed": "job_complete", "released": "job_release", "deferred": "job_defer"}
 
 
@@ -34,7 +34,13 @@ class Harness:
             self.expire()  # the queue can only remember that a timer was due if a script ran at that time
         self.trace.append(f"{ms:+} ms")
         self.clock.set(self.clock.now + ms)
+        delayed_groups = len(self.model.group_delays)
         self.model.set_time(self.clock.now)
+        self.model.coverage["parent's last lease expired"] += len(self.model.ended)
+        # Dependents fail, and a delayed group rejoins the rotation, only when a script notices.
+        if self.model.ended or len(self.model.group_delays) < delayed_groups:
+            self.expire()
+            self.model.settle_dependents()
 
     def call(self, client_id: str, tool: str, arguments: Fields, **options: Any) -> Any:
         """Call a tool. The options are `request_id`, `fence` and `holder`."""
@@ -78,6 +84,7 @@ class Harness:
 
         def predict(actual: Any) -> Any:
             results = [self._predict(client_id, OPERATIONS[item["outcome"]], item, item["fence"]) for item in outcomes]
+            self.model.settle_dependents()
             chosen = map(find_new_id, actual[len(outcomes) :])
             batch: list[Job] = []
             for _ in range(count):
@@ -92,6 +99,17 @@ class Harness:
             return results
 
         return self._check(f"{client_id} finish_and_claim {outcomes} {count} {request}", run, predict)
+
+    def fire_schedules(self, client_id: str) -> Any:
+        """Fire the due schedules. The result is the new jobs' IDs."""
+        client, ops = self._client(client_id), self.queue.shampoo.ops
+
+        def predict(actual: Any) -> Any:
+            job_ids = [] if isinstance(actual, str) else actual
+            fired = {(client.job(job_id).project, ops.payload(job_id)): job_id for job_id in job_ids}
+            return self._predict(client_id, "fire_schedules", {"fired": fired})
+
+        return self._check(f"{client_id} fire_schedules", lambda: client.fire_schedules()["job_ids"], predict)
 
     def operate(self, action: str, *args: Any) -> Any:
         """Run an operator action, named after the model's method."""
@@ -168,6 +186,7 @@ class Harness:
         actual = capture(run)
         self.trace.append(f"{description} -> {actual}")
         self.assert_equal(actual, capture(lambda: predict(actual)))
+        self.model.settle_dependents()
         return actual
 
 
@@ -190,7 +209,7 @@ def call_tool(client: Client, tool: str, arguments: Fields, **options: Any) -> R
 def find_new_id(actual: Response | Fields | str) -> str:
     """Return the job or lane ID in a result, or an empty string."""
     result = actual.result if isinstance(actual, Response) else actual
-    return "" if isinstance(result, str) else result.get("job_id") or result.get("lane_id", "")
+    return result.get("job_id") or result.get("lane_id", "") if isinstance(result, dict) else ""
 
 
 def read_history(shampoo: Shampoo) -> list[Any]:
@@ -217,26 +236,42 @@ def _operate(shampoo: Shampoo, action: str, args: Sequence[Any]) -> Any:
             return registry.add_principal(client_id, conductor=conductor, grants=grants)
         case "set_live", (client_id, live):
             return (registry.enable_principal if live else registry.disable_principal)(client_id)
+        case "rate_limit_kind", (kind, count):
+            return shampoo.ops.rate_limit_kind(kind, count and f"{count}/{RATE_PERIOD_MS // 1000}s")
         case "add_task", (task_id,):
             registry.add_task(task_id)
             return None
     return getattr(shampoo.ops if action in ("requeue", "cancel", "limit_kind") else registry, action)(*args)
 
 
-def _call_method(client: Client, operation: str, fields: Fields, fence: int | None) -> Result:
-    if operation == "job_create":
-        return client.enqueue(**_to_arguments(fields))
+def _call_method(client: Client, operation: str, fields: Fields, fence: int | None) -> Any:
     arguments = _to_arguments(fields)
+    match operation:
+        case "job_create":
+            return client.enqueue(**arguments)
+        case "job_cancel" | "remove_schedule":
+            return getattr(client, operation.removeprefix("job_"))(**arguments)
+        case "add_schedule":
+            cron = f"*/{arguments.pop('period')} * * * * *"
+            return client.add_schedule(cron=cron, payload=fields["name"], **arguments)
+        case "job_get":
+            job = client.job(**arguments)
+            return {
+                **{name: getattr(job, name) for name in ("status", "reason", "result")},
+                "errors": [(error.attempt, error.message) for error in job.errors],
+                "progress": job.progress and job.progress.fraction,
+            }
     claim = _build_claim(arguments.pop("job_id"), fence)
     method = "fail" if arguments.pop("outcome", "") == "failed" else operation.removeprefix("job_")
-    result: Result = getattr(client, method)(claim, **arguments)
-    return result
+    return getattr(client, method)(claim, **arguments)
 
 
 def _to_arguments(fields: Fields) -> Fields:
     arguments = dict(fields)
     if "delay" in fields:
         arguments["delay_seconds"] = arguments.pop("delay") / 1000
+    if "error" in fields:
+        arguments["error"] = AttemptError("ValueError", fields["error"])
     if "run_at" in fields:
         arguments["run_at"] = datetime.fromisoformat(format_time(fields["run_at"]))
     return arguments
@@ -251,7 +286,10 @@ def _build_outcome(fields: Fields) -> JobOutcome:
     return JobOutcome(_build_claim(arguments.pop("job_id"), arguments.pop("fence")), **arguments)
 
 
-def _dump(result: Result | ToolError) -> Any:
+def _dump(result: object) -> Any:
     if isinstance(result, ToolError):
         return result.code
-    return {name: value for name, value in result.model_dump().items() if (name, value) != ("idempotent", False)}
+    if not isinstance(result, Result):
+        return result
+    fields = {name: value for name, value in result.model_dump().items() if (name, value) != ("idempotent", False)}
+    return fields | {"duplicate": True} if result.meta.duplicate else fields

@@ -5,7 +5,8 @@ from __future__ import annotations
 from tests.system.model.order import ClaimOrder, Job
 from tests.system.model.registry import Fields, Rejected, format_time, require
 
-OPTIONAL_FIELDS = ("payload", "priority", "max_attempts")
+OPTIONAL_FIELDS = ("payload", "priority", "max_attempts", "unique_key", "after")
+KEPT_ERRORS = 5
 
 
 class Jobs(ClaimOrder):
@@ -23,11 +24,50 @@ class Jobs(ClaimOrder):
         job = Job(
             self.new_id, fields["kind"], project, **{name: fields[name] for name in OPTIONAL_FIELDS if name in fields}
         )
+        for parent_id in job.after:
+            require(self._get_visible_job({"job_id": parent_id}).project == project, "invalid_argument")
+        if holder := self._find_key_holder(job):
+            self.coverage[f"duplicate of a {holder.status} job"] += 1
+            return {"job_id": holder.job_id, "state": "queued", "duplicate": True}
+        job.blocked_by = [parent_id for parent_id in job.after if self.jobs[parent_id].state != "completed"]
         assert self.new_id not in self.jobs
         self.jobs[self.new_id] = job
         self._enqueue(job, fields)
         self._record_job_event(job, "job.created", None)
+        if ended := [parent_id for parent_id in job.blocked_by if self.jobs[parent_id].has_ended()]:
+            self.coverage["parent had already failed"] += 1
+            self._fail_dependent(job, ended[0], self.jobs[ended[0]].status)
         return {"job_id": job.job_id, "state": "queued"}
+
+    def _find_key_holder(self, job: Job) -> Job | None:
+        key = job.project, job.kind, job.unique_key
+        rivals = [other for other in self.jobs.values() if (other.project, other.kind, other.unique_key) == key]
+        if not (job.unique_key and rivals):
+            return None
+        holders = [other for other in rivals if not other.has_ended()]
+        assert len(holders) <= 1
+        self.coverage[f"key freed: {rivals[-1].status}"] += not holders and rivals[-1] is not job
+        return holders[0] if holders else None
+
+    def settle_dependents(self) -> None:
+        """Release or fail the dependents of the jobs that have ended, and then theirs."""
+        while self.ended:
+            self.ended.sort()
+            _, parent_id, status = self.ended.pop(0)
+            dependents = [job for job in self.jobs.values() if parent_id in job.blocked_by]
+            for job in sorted(dependents, key=lambda job: job.queued_by):
+                self.coverage[f"parent {status}"] += job.state == "queued"
+                if status == "completed":
+                    job.blocked_by.remove(parent_id)
+                    if job.state == "queued" and not job.blocked_by and job.timer <= self.now:
+                        self.make_ready(job)
+                elif job.state == "queued":
+                    self.coverage["failure passed down a chain"] += bool(self.jobs[parent_id].blocked_by)
+                    self._fail_dependent(job, parent_id, status)
+
+    def _fail_dependent(self, job: Job, parent_id: str, status: str) -> None:
+        self._finish(job, "failed", f"dependency {parent_id} {'failed' if status == 'failed' else 'is exhausted'}")
+        self._record_job_event(job, "job.failed", "queued", "system", job.reason)
 
     def job_claim(self, fields: Fields) -> Fields:
         """Take the job that the queue chose if that is legal. Otherwise take a legal one, so that results differ."""
@@ -44,6 +84,10 @@ class Jobs(ClaimOrder):
         job.attempts += 1
         job.fence = max(job.fence + 1, self.now)
         job.timer = job.lease_until = self.now + fields.get("lease_seconds", 300) * 1000
+        job.progress = None
+        if job.kind in self.rates:
+            self.rated_claims.append((job, job.fence, self.now))
+        self.coverage["dependent claimed"] += bool(job.after)
         self._record_job_event(job, "job.claimed", previous)
         self.rotation[kind, job.project] = self.tick
         result = {"job_id": job.job_id, "kind": job.kind, "payload": job.payload, "attempts": job.attempts}
@@ -54,9 +98,27 @@ class Jobs(ClaimOrder):
         job.timer = job.lease_until = self.now + fields["lease_seconds"] * 1000
         return {"job_id": job.job_id, "lease_until": format_time(job.lease_until)}
 
+    def job_progress(self, fields: Fields) -> None:
+        self._get_leased_job(fields).progress = fields["fraction"]
+
+    def job_cancel(self, fields: Fields) -> None:
+        require(self.principal.conductor, "denied")
+        job = self._get_visible_job(fields)
+        require(job.project in self.principal.grants, "denied")
+        self.coverage[f"cancel of a {job.status} job"] += 1
+        self.cancel(job.job_id, fields["reason"], self.client_id)
+
+    def job_get(self, fields: Fields) -> Fields:
+        job = self._get_visible_job(fields)
+        output = {"result": job.result, "errors": job.errors, "progress": job.progress if job.is_running() else None}
+        self.coverage.update(f"{name} read" for name in output if output[name])
+        return {"status": job.status, "reason": job.reason, **output}
+
     def job_defer(self, fields: Fields) -> Fields:
         job = self._get_leased_job(fields)
         job.attempts -= 1
+        if "group" in fields and (fields["group"], fields.get("group_limit", 1)) != (job.group, job.group_limit):
+            self.rated_claims = [claim for claim in self.rated_claims if claim[:2] != (job, job.fence)]
         self._enqueue(job, fields)
         self._record_job_event(job, "job.deferred", "claimed", reason=fields.get("reason", ""))
         return {"job_id": job.job_id, "state": "queued"}
@@ -87,7 +149,8 @@ class Jobs(ClaimOrder):
         require(is_conductor or job.is_running(), "lease_expired")
         self._finish(job, outcome, fields.get("reason", ""))
         self._delay_group(job, fields)
-        job.result_ref = fields.get("result_ref", "")
+        self._store_error(job, fields)
+        job.result_ref, job.result = fields.get("result_ref", ""), fields.get("result", "")
         self._record_job_event(job, f"job.{outcome}", "claimed", reason=job.reason)
         return result
 
@@ -97,8 +160,13 @@ class Jobs(ClaimOrder):
         require(self.fence in (None, job.fence), "lease_expired")
         require(job.owner == self.client_id or self.principal.conductor, "job_not_claimed")
         self._enqueue(job, fields)
+        self._store_error(job, fields)
         self._record_job_event(job, "job.released", "claimed", reason=fields.get("reason", ""))
         return {"job_id": job.job_id, "state": "queued"}
+
+    def _store_error(self, job: Job, fields: Fields) -> None:
+        if "error" in fields:
+            job.errors = [*job.errors, (job.attempts, fields["error"])][-KEPT_ERRORS:]
 
     def _enqueue(self, job: Job, fields: Fields) -> None:
         job.state, job.lease_until, job.owner, job.holder, job.reason = "queued", 0, "", "", ""
@@ -106,7 +174,10 @@ class Jobs(ClaimOrder):
         if "group" in fields:
             job.group, job.group_limit = fields["group"], fields.get("group_limit", 1)
         job.timer = fields.get("run_at", self.now + fields.get("delay", 0))
-        if job.timer <= self.now or job.attempts >= job.max_attempts:
+        job.queued_by = len(self.events)
+        if job.blocked_by:  # its time is only compared with the clock once its parents have completed
+            job.timer = job.timer if fields.keys() & {"delay", "run_at"} else 0
+        elif job.timer <= self.now or job.attempts >= job.max_attempts:
             self.make_ready(job)
             job.regrouped = job.fence > 0 and (job.group != group or job.group_limit < group_limit)
         self._delay_group(job, fields)
@@ -131,20 +202,25 @@ class Jobs(ClaimOrder):
         self.record_event(
             event, job.job_id, job.project, actor or self.client_id, to=job.state, reason=reason, **fields
         )
+        self.note_end(job)
 
     def requeue(self, job_id: str) -> None:
         job = self._get_job(job_id)
         require(job.state == "failed" or job.is_exhausted(), "job_not_requeueable")
+        if self._find_key_holder(job):
+            self.coverage["requeue finds its key taken"] += 1
+            raise Rejected("unique_key_in_use")
+        self.coverage["requeue blocks a dependent again"] += bool(job.blocked_by)
         previous, job.attempts, job.result_ref = job.state, 0, ""
         self._enqueue(job, {})
         self._record_job_event(job, "job.requeued", previous, "operator")
 
-    def cancel(self, job_id: str, reason: str) -> None:
+    def cancel(self, job_id: str, reason: str, actor: str = "operator") -> None:
         job = self._get_job(job_id)
         require(not job.is_terminal(), "job_already_terminal")
         previous = job.state
         self._finish(job, "failed", reason)
-        self._record_job_event(job, "job.failed", previous, "operator", reason)
+        self._record_job_event(job, "job.failed", previous, actor, reason)
 
     def limit_kind(self, kind: str, limit: int | None) -> bool:
         previous = self.limits.get(kind)
@@ -155,6 +231,14 @@ class Jobs(ClaimOrder):
         return previous != limit and self.record_event(
             "kind.limited", kind, **{"from": str(previous or ""), "to": str(limit or "")}
         )
+
+    def rate_limit_kind(self, kind: str, count: int | None) -> bool:
+        previous = self.rates.pop(kind, None)
+        if count is None:
+            self.rated_claims = [claim for claim in self.rated_claims if claim[0].kind != kind]
+        else:
+            self.rates[kind] = count
+        return previous != count and self.record_event("kind.rate_limited", kind)
 
     def _get_job(self, job_id: str) -> Job:
         require(job_id in self.jobs, "job_not_found")

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from tests.system.model.arguments import normalize_arguments
-from tests.system.model.jobs import Jobs
 from tests.system.model.registry import Fields, Rejected, format_time, require
+from tests.system.model.schedules import Schedules
 
 IDEMPOTENCY_WINDOW_MS = 600_000
 
@@ -23,7 +23,7 @@ class Response(NamedTuple):
     replayed: bool
 
 
-class Model(Jobs):
+class Model(Schedules):
     """Adds validation, authentication and request IDs to the tools. `now` is the server time in milliseconds."""
 
     def __init__(self, now: int) -> None:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from math import ceil, inf
 
 from tests.system.model.lanes import Lanes
+
+RATE_PERIOD_MS = 2000
 
 
 @dataclass
@@ -19,6 +22,10 @@ class Job:
     max_attempts: int = 5
     group: str = ""
     group_limit: int = 0
+    unique_key: str = ""
+    after: Sequence[str] = ()
+    blocked_by: list[str] = field(default_factory=list)
+    queued_by: int = 0  # the position of the event that last queued it
     state: str = "queued"
     owner: str = ""
     holder: str = ""
@@ -26,6 +33,9 @@ class Job:
     fence: int = 0
     lease_until: int = 0
     result_ref: str = ""
+    result: str = ""
+    errors: list[tuple[int, str]] = field(default_factory=list)  # attempt and message
+    progress: float | None = None
     reason: str = ""
     timer: int = 0  # when its delay or lease ends; 0 once that has happened, whatever the clock does later
     ready_tick: int = 0
@@ -46,15 +56,28 @@ class Job:
     def due_at(self) -> int:
         return self.timer if self.state == "queued" else 0
 
+    @property
+    def status(self) -> str:
+        if self.is_terminal() or self.is_running():
+            return self.state
+        if self.is_exhausted():
+            return "exhausted"
+        if self.state == "claimed":
+            return "expired"
+        return "blocked" if self.blocked_by else "delayed" if self.timer else "queued"
+
     def is_terminal(self) -> bool:
         return self.state in ("completed", "failed")
+
+    def has_ended(self) -> bool:
+        return self.is_terminal() or self.is_exhausted()
 
     def is_running(self) -> bool:
         return self.state == "claimed" and self.timer > 0
 
     def is_ready(self) -> bool:
-        """Whether it is claimable, apart from concurrency limits."""
-        return not self.is_terminal() and not self.timer and self.attempts < self.max_attempts
+        """Whether it is claimable, apart from concurrency and rate limits."""
+        return not (self.is_terminal() or self.timer or self.blocked_by) and self.attempts < self.max_attempts
 
     def is_exhausted(self) -> bool:
         return not self.is_terminal() and not self.timer and self.attempts >= self.max_attempts
@@ -68,6 +91,11 @@ class ClaimOrder(Lanes):
         self.jobs: dict[str, Job] = {}
         self.limits: dict[str, int] = {}
         self.group_delays: dict[tuple[str, str], int] = {}  # when they end, by project and group
+        self.rates: dict[str, int] = {}  # claims per RATE_PERIOD_MS, by kind
+        self.rated_claims: list[tuple[Job, int, int]] = []  # job, fence and time
+        self.past_claims: set[tuple[str, int]] = set()  # job ID and fence of those that have left the window once
+        self.ended: list[tuple[int, str, str]] = []  # event count, job ID and status, until dependents have settled
+        self.coverage = Counter[str]()  # how often each rule applied
         self.tick = 0
         self.rotation: dict[tuple[str, str], int] = {}  # when a (kind filter, project) last got work or was served
         self.last_change: dict[str, int] = {}  # by project
@@ -75,13 +103,21 @@ class ClaimOrder(Lanes):
     def set_time(self, now: int) -> None:
         """Set the clock, and end the delays and leases that are over."""
         self.now, previous = now, 0
-        for job in sorted((job for job in self.jobs.values() if 0 < job.timer <= now), key=lambda job: job.timer):
+        self.past_claims |= {(job.job_id, fence) for job, fence, at in self.rated_claims if at <= now - RATE_PERIOD_MS}
+        due = [job for job in self.jobs.values() if 0 < job.timer <= now and not job.blocked_by]
+        for job in sorted(due, key=lambda job: job.timer):
             if job.timer != previous:
                 self.tick, previous = self.tick + 1, job.timer
             self.make_ready(job)
+            self.note_end(job)
         for project, group in [name for name, ends_at in self.group_delays.items() if ends_at <= now]:
             del self.group_delays[project, group]
             self.last_change[project] = self.tick + 1
+
+    def note_end(self, job: Job) -> None:
+        """If a job has ended, remember to settle its dependents."""
+        if job.has_ended() and any(job.job_id in other.blocked_by for other in self.jobs.values()):
+            self.ended.append((len(self.events), job.job_id, job.status))
 
     def make_ready(self, job: Job) -> None:
         """Put a job at the back of its priority, and its project at the back of each rotation that it is not in."""
@@ -121,11 +157,23 @@ class ClaimOrder(Lanes):
         blocked = [job for job in ready if job.group and by_group[job.project, job.group] >= job.group_limit]
         blocked += [job for job in ready if (job.project, job.group) in self.group_delays]
         allowed = [job for job in ready if job not in blocked and by_kind[job.kind] < self.limits.get(job.kind, inf)]
+        throttled, maybe_throttled = self._find_throttled_kinds()
+        self.coverage["rate limit holds a job"] += any(job.kind in throttled for job in allowed)
+        self.coverage["rate limit holds a dependent"] += any(job.kind in throttled and job.after for job in allowed)
+        allowed = [job for job in allowed if job.kind not in throttled]
 
         def is_behind(job: Job, other: Job) -> bool:
             return (job.project, job.group) == (other.project, other.group) and other.best_rank <= job.rank
 
-        return allowed, [job for job in allowed if not any(is_behind(job, other) for other in blocked)]
+        required = [job for job in allowed if not any(is_behind(job, other) for other in blocked)]
+        return allowed, [job for job in required if job.kind not in maybe_throttled]
+
+    def _find_throttled_kinds(self) -> list[set[str]]:
+        """Return the kinds that are at their rate, and those that may be because the clock has stepped back."""
+        recent = [(job, fence) for job, fence, at in self.rated_claims if at > self.now - RATE_PERIOD_MS]
+        certain = Counter(job.kind for job, fence in recent if (job.job_id, fence) not in self.past_claims)
+        possible = Counter(job.kind for job, _ in recent)
+        return [{kind for kind, count in self.rates.items() if used[kind] >= count} for used in (certain, possible)]
 
     def _latest_position(self, kind: str, project: str, ready: list[Job]) -> int:
         """A project whose jobs all wait for groups may leave the rotation, and rejoin when one of its jobs changes."""

@@ -62,7 +62,7 @@ class Registry:
     ) -> bool:
         """Append an expected event and return True."""
         common = {"event": event, "entity_id": entity_id, "project": project, "actor": actor, "at": self.now}
-        self.events.append(common | fields | ({} if actor == "operator" else self.options))
+        self.events.append(common | fields | ({} if actor in ("operator", "system") else self.options))
         return True
 
     def add_principal(self, name: str, conductor: bool, grants: Iterable[str]) -> bool:

@@ -1,0 +1,43 @@
+"""Unique keys, dependencies, rate limits, schedules and job outcomes match the model when they are combined."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.queue import Queue
+from tests.system.model.workload import SchedulingWorkload
+
+# A run must reach each of these, or it proves too little.
+SITUATIONS = {
+    *(f"duplicate of a {status} job" for status in ("queued", "blocked", "claimed")),
+    *(f"{rule} {status}" for rule in ("key freed:", "parent") for status in ("completed", "failed", "exhausted")),
+    *(f"cancel of a {status} job" for status in ("queued", "blocked", "claimed")),
+    *(f"{output} read" for output in ("result", "errors", "progress")),
+    "dependent claimed",
+    "parent had already failed",
+    "parent's last lease expired",
+    "failure passed down a chain",
+    "requeue blocks a dependent again",
+    "requeue finds its key taken",
+    "rate limit holds a job",
+    "rate limit holds a dependent",
+    "tick",
+    "missed ticks",
+    "tick without rights",
+    "tick finds its key taken",
+}
+MIN_ROUNDS, MAX_ROUNDS, STEPS_PER_ROUND = 2, 20, 500
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 10))])
+def test_combined_features_match_the_model(queue: Queue, seed: int) -> None:
+    workload = SchedulingWorkload(queue, project_count=1 + seed % 3, seed=seed)
+    # Random job IDs break ties, so the seed does not determine how long it takes to reach everything.
+    for rounds in range(1, MAX_ROUNDS + 1):
+        for _ in range(STEPS_PER_ROUND):
+            workload.step()
+        workload.harness.compare_state()
+        missing = {name for name in SITUATIONS if not workload.model.coverage[name]}
+        if rounds >= MIN_ROUNDS and not missing:
+            break
+    assert not missing
