@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from itertools import chain, zip_longest
+from itertools import chain, compress, zip_longest
 
 from tests.soak.history import Entity, History
 from tests.soak.invariants import (
@@ -18,8 +18,11 @@ from tests.soak.invariants import (
 )
 from tests.soak.linearizability import Counterexample, find_counterexample
 from tests.soak.model import ACCEPTED, UNKNOWN, Call, apply_to_job, apply_to_lane
+from tests.soak.scheduling import check_scheduling
 
 MAX_PRINTED_CALLS = 30
+COUNTED_ACTIONS = {"duplicate": "duplicates", "progress": "progress_calls", "cancel": "cancellations"}
+OUTPUTS = ("results_read", "errors_read", "progress_read")
 
 
 @dataclass(frozen=True)
@@ -56,10 +59,11 @@ class CheckResult:
 
 def check_history(history: History) -> CheckResult:
     """Check every job, every lane, and every claim that returned nothing."""
-    return CheckResult(_count(history), sorted(_find_violations(history), key=lambda violation: violation.call_count))
+    counts = _count(history)
+    return CheckResult(counts, sorted(_find_violations(history, counts), key=lambda violation: violation.call_count))
 
 
-def _find_violations(history: History) -> Iterator[Violation]:
+def _find_violations(history: History, counts: Counter[str]) -> Iterator[Violation]:
     traces = {job_id: trace_job(job, history.repeated) for job_id, job in history.jobs.items()}
     for label, entities, model in (("job", history.jobs, apply_to_job), ("lane", history.lanes, apply_to_lane)):
         for entity_id, entity in entities.items():
@@ -72,7 +76,11 @@ def _find_violations(history: History) -> Iterator[Violation]:
             if messages:
                 yield Violation(f"{label} {entity_id}", messages, counterexample, len(entity.calls))
     timeline = sorted(chain.from_iterable(traces.values()), key=lambda phase: phase.event.number)
-    for job_id, message in chain(check_concurrency_limits(history, timeline), check_priorities(history, timeline)):
+    for job_id, message in chain(
+        check_concurrency_limits(history, timeline),
+        check_priorities(history, timeline),
+        check_scheduling(history, timeline, counts),
+    ):
         yield Violation(f"job {job_id}", [message])
     for claim in find_missed_claims(history, traces):
         yield Violation("empty claim", [f"a job was claimable throughout {claim}"])
@@ -87,17 +95,22 @@ def _count(history: History) -> Counter[str]:
     counts = Counter(jobs=len(history.jobs), lanes=len(history.lanes), empty_claims=len(history.empty_claims))
     counts.update(calls=history.dropped_calls, lost_replies=history.dropped_calls)
     for entity in (*history.jobs.values(), *history.lanes.values()):
-        counts["calls"] += len(entity.calls)
+        calls = [call for call in entity.calls if call.role != "system" and call.action != "read_output"]
+        counts["calls"] += len(calls)
+        counts.update(COUNTED_ACTIONS[call.action] for call in calls if call.action in COUNTED_ACTIONS)
+        for call in entity.calls:
+            if call.action == "read_output":
+                counts.update(compress(OUTPUTS, call.result))
         counts["spanning_a_clock_step"] += _spans_clock_step(history, entity)
         counts["events"] += len(entity.events)
-        counts["concurrent_calls"] += _count_concurrent_calls(entity)
+        counts["concurrent_calls"] += _count_concurrent_calls(calls)
         counts["lost_replies"] += sum(call.result is UNKNOWN for call in entity.calls)
         counts["rejections"] += sum(isinstance(call.result, str) and call.result != ACCEPTED for call in entity.calls)
     return counts
 
 
-def _count_concurrent_calls(entity: Entity) -> int:
-    calls = sorted(entity.calls, key=lambda call: call.start)
+def _count_concurrent_calls(calls: list[Call]) -> int:
+    calls = sorted(calls, key=lambda call: call.start)
     latest_end, count = 0.0, 0
     for call, following in zip_longest(calls, calls[1:]):
         count += call.start < latest_end or (following is not None and following.start < call.end)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from shampoo_queue import JobOutcome, Shampoo, admin
+from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations.retention import Retention
 from tests.soak.journal import RecordingQueue
 from tests.soak.workload import BATCH_SIZE
@@ -16,7 +18,7 @@ KEEP_EVENTS = 2_000
 
 
 def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
-    """Complete every claimable job and cancel the exhausted ones, recording the calls in `directory`."""
+    """Complete every claimable job and cancel those that can never run, recording the calls in `directory`."""
     with RecordingQueue.open(url, profile, directory / "cleanup.journal", operator="operator") as queue:
         client = queue.client("cleanup")
         deadline = time.monotonic() + DRAIN_SECONDS
@@ -26,19 +28,32 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
                 _, claims = client.finish_and_claim([JobOutcome(claim, "completed") for claim in claims], BATCH_SIZE)
             counts = queue.ops.status(thorough=False).jobs
             if counts["exhausted"]:
-                _cancel_exhausted(queue)
+                queue.ops.cancel_many([job["job_id"] for job in _list_jobs(queue, "exhausted")], "no attempts left")
             elif any(counts[status] for status in ("queued", "delayed", "claimed", "expired")):
+                time.sleep(0.1)
+            elif counts["blocked"]:
+                _cancel_requeued_dependents(queue)
                 time.sleep(0.1)
             else:
                 return []
         return [f"jobs are unfinished after {DRAIN_SECONDS:g} seconds: {counts}"]
 
 
-def _cancel_exhausted(queue: Shampoo) -> None:
+def _cancel_requeued_dependents(queue: Shampoo) -> None:
+    """Cancel the jobs that were requeued after a parent had failed. No other job may stay blocked."""
+    for job in list(_list_jobs(queue, "blocked")):
+        parents = filter(None, map(queue.ops.job, job["blocked_by"]))
+        if queue.history(job["job_id"])[-1].event == "job.requeued" and any(
+            parent["state"] == "failed" and int(parent["event"]) < int(job["event"]) for parent in parents
+        ):
+            queue.ops.cancel_many([job["job_id"]], "its parent was not requeued")
+
+
+def _list_jobs(queue: Shampoo, status: str) -> Iterator[JobRecord]:
     cursor: str | None = None
     while cursor != "":  # a page can be empty before the scan is complete
-        page = queue.ops.jobs(status="exhausted", cursor=cursor)
-        queue.ops.cancel_many([job["job_id"] for job in page.entries], "no attempts left")
+        page = queue.ops.jobs(status=status, cursor=cursor)
+        yield from page.entries
         cursor = page.cursor
 
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from tests.soak.model import ACCEPTED, UNKNOWN, Claim, Options
 
 ACTIONS = {"released": "release", "deferred": "defer"}
+STATE, ATTEMPTS, CHANGED_AT = 5, 8, 17  # positions in a job's row
 
 
 class Record(NamedTuple):
@@ -56,6 +57,12 @@ class Event(NamedTuple):
     request_id: str
     number: int  # its position in the whole history
     version: int = 0  # its position among the entity's events, from 1
+    holder: str = ""
+
+    @property
+    def is_tick(self) -> bool:
+        """Whether a schedule created the job."""
+        return self.holder.startswith("schedule/")
 
 
 class Item(NamedTuple):
@@ -99,7 +106,10 @@ def find_empty_kind(record: Record) -> str | None:
 def _decode_create(record: Record, events: Events) -> Iterator[Item]:
     for (job_id, project, kind, _, encoded), result in _split_batch(record, record.arguments):
         delay_ms, options = _parse_options(encoded)
-        yield Item(job_id, "create", result, delay_ms, options=options, project=project, kind=kind)
+        if result and result.startswith("="):
+            yield Item(result[1:], "duplicate", ACCEPTED, (project, kind, options.unique_key))
+        else:
+            yield Item(job_id, "create", result, delay_ms, options=options, project=project, kind=kind)
 
 
 def _decode_finish_and_claim(record: Record, events: Events) -> Iterator[Item]:
@@ -133,14 +143,20 @@ def _decode_renew(record: Record, events: Events) -> Iterator[Item]:
     yield Item(job_id, "renew", record.result, int(lease_ms), int(fence), at_ms=at_ms)
 
 
+def _decode_progress(record: Record, events: Events) -> Iterator[Item]:
+    for n, (job_id, fence) in enumerate(zip(record.arguments[::3], record.arguments[1::3], strict=True), 1):
+        result = (record.reply[n].decode().lower() or ACCEPTED) if record.succeeded else record.result
+        yield Item(job_id, "progress", result, fence=int(fence))
+
+
 def _decode_get(record: Record, events: Events) -> Iterator[Item]:
     _, job_id, *_ = record.arguments
-    result = record.result
-    if record.succeeded:
-        _, row, *_ = record.reply
-        _, _, _, _, _, state, _, _, attempts, *_, changed_at, _, _, _ = row
-        result = (state.decode(), int(attempts or 0), int(changed_at))
-    yield Item(job_id, "read", result)
+    if not record.succeeded:
+        yield Item(job_id, "read", record.result)
+        return
+    _, row, progress, _, _, errors, result = record.reply
+    yield Item(job_id, "read", (row[STATE].decode(), int(row[ATTEMPTS] or 0), int(row[CHANGED_AT])))
+    yield Item(job_id, "read_output", (result.decode(), len(errors), progress.decode().partition(" ")[2]))
 
 
 def _decode_control(record: Record, events: Events) -> Iterator[Item]:
@@ -182,12 +198,14 @@ def _split_batch(record: Record, fields: Sequence[Any]) -> Iterable[tuple[Sequen
 def _parse_status(status: str) -> str:
     if status.startswith("!"):
         return status[1:].partition(" ")[0].lower()
-    return status if status == "idempotent" else ACCEPTED
+    return status if status == "idempotent" or status.startswith("=") else ACCEPTED
 
 
 def _parse_options(encoded: str) -> tuple[int, Options]:
     """Return the delay in milliseconds, and the other options."""
     options = json.loads(encoded) if encoded else {}
+    if "after" in options:
+        options["after"] = options["after"].split()
     return options.get("delay_ms", 0), Options(**{name: options[name] for name in options if name in Options._fields})
 
 
@@ -195,6 +213,7 @@ DECODERS = {
     "job_create": _decode_create,
     "finish_and_claim": _decode_finish_and_claim,
     "job_renew": _decode_renew,
+    "job_progress": _decode_progress,
     "job_get": _decode_get,
     "job_cancel": _decode_control,
     "job_requeue": _decode_control,

@@ -8,7 +8,7 @@ from typing import Any
 from tests.soak.decoding import Event
 from tests.soak.history import Entity, History, ServerClock
 from tests.soak.invariants import EVENT_OF_ACTION
-from tests.soak.model import ACCEPTED, UNKNOWN, Call, Claim
+from tests.soak.model import ACCEPTED, ACTIONS_WITHOUT_EVENT, UNKNOWN, Call, Claim
 from tests.soak.workload import ROLES
 
 LEASE_MS = 10_000
@@ -33,7 +33,7 @@ class Timeline:
         until: float | None = None,
     ) -> Timeline:
         """Append a call that starts at `at`, and returns a millisecond after `until` (by default, after `at`)."""
-        has_event = action == "claim" or (result in (ACCEPTED, UNKNOWN) and action != "renew")
+        has_event = action == "claim" or (result in (ACCEPTED, UNKNOWN) and action not in ACTIONS_WITHOUT_EVENT)
         version = 1 + sum(call.version > 0 for call in self.calls) if has_event else 0
         start, end = at * NS_PER_MS, ((until or at) + 1) * NS_PER_MS
         latest = at if has_event else until or at

@@ -17,8 +17,8 @@ from typing import NamedTuple
 from shampoo_queue import Shampoo
 from tests.soak.clock import RepeatedTimes
 from tests.soak.decoding import DECODERS, Event, Item, Record, find_empty_kind, merge_repeats
-from tests.soak.model import ACCEPTED, UNKNOWN, Call
-from tests.soak.workload import ROLES
+from tests.soak.model import ACCEPTED, ACTIONS_WITHOUT_EVENT, UNKNOWN, Call
+from tests.soak.workload import ROLES, SCHEDULE
 
 MIN_RETRY_DELAY_NS = 10_000_000  # the library never resends a call sooner
 
@@ -95,6 +95,7 @@ def read_events(queue: Shampoo, after: int) -> Iterator[Event]:
                     fence=event.fence or 0,
                     request_id=event.request_id or "",
                     number=int(event.id),
+                    holder=event.holder or "",
                 )
 
 
@@ -105,7 +106,10 @@ def build_history(records: Iterable[Record], events: Iterable[Event], repeated: 
     for raw_event in events:
         entity = (history.jobs if raw_event.name.startswith("job") else history.lanes)[raw_event.entity_id]
         entity.events.append(raw_event._replace(version=len(entity.events) + 1))
-        by_request[raw_event.request_id].append(entity.events[-1])
+        if raw_event.is_tick or raw_event.actor == "system":
+            _add_implied_call(entity, entity.events[-1])
+        else:
+            by_request[raw_event.request_id].append(entity.events[-1])
 
     decoded = [
         (record, list(_match_events(record, by_request[record.request_id]))) for record in merge_repeats(records)
@@ -137,11 +141,21 @@ def build_history(records: Iterable[Record], events: Iterable[Event], repeated: 
     return history
 
 
+def _add_implied_call(job: Entity, event: Event) -> None:
+    """Add a call for a tick or a dependent's failure. `scheduling` checks that the queue had a reason for it."""
+    action, at_ms = "create" if event.is_tick else "cancel", event.at_ms
+    job.calls.append(Call(0, inf, event.actor, "system", action, 0, 0, ACCEPTED, at_ms, at_ms, event.version))
+    if event.is_tick:
+        job.kind, job.project = SCHEDULE["kind"], SCHEDULE["project"]
+
+
 def _match_events(record: Record, events: list[Event]) -> Iterator[tuple[Item, Event | None]]:
     """Pair a call's items with their events. One batch can name a job under two fences, and claim it again."""
     by_entity = {(event.entity_id, event.name == "job.claimed"): event for event in events}
     for item in DECODERS[record.script](record, events):
-        event = None if item.action in ("read", "renew") else by_entity.get((item.entity_id, item.action == "claim"))
+        event = (
+            None if item.action in ACTIONS_WITHOUT_EVENT else by_entity.get((item.entity_id, item.action == "claim"))
+        )
         yield item, event if event and item.fence in (0, event.fence) else None
 
 

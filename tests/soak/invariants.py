@@ -13,7 +13,7 @@ from tests.soak.clock import RepeatedTimes
 from tests.soak.decoding import Event
 from tests.soak.history import EmptyClaim, Entity, History, ServerClock
 from tests.soak.model import ACCEPTED, Call, Options
-from tests.soak.workload import KIND_LIMITS
+from tests.soak.workload import KIND_LIMITS, RATED_KIND
 
 EVENT_OF_ACTION = {
     "create": "created",
@@ -138,7 +138,8 @@ def check_priorities(history: History, timeline: list[Phase]) -> Iterator[tuple[
 
 
 def _waits_only_for_time(phase: Phase) -> bool:
-    return phase.state != "finished" and phase.attempts < phase.options.max_attempts and not phase.options.group
+    options = phase.options
+    return phase.state != "finished" and phase.attempts < options.max_attempts and not (options.group or options.after)
 
 
 def find_missed_claims(history: History, traces: dict[str, list[Phase]]) -> Iterator[EmptyClaim]:
@@ -161,7 +162,7 @@ def _find_claimable_intervals(job: Entity, phases: list[Phase], clock: ServerClo
     renewed = {call.fence for call in job.calls if call.action == "renew"}
     for phase, following in zip_longest(phases, phases[1:]):
         call = phase.call
-        if not call or job.kind in KIND_LIMITS or not _waits_only_for_time(phase):
+        if not call or job.kind in (*KIND_LIMITS, RATED_KIND) or not _waits_only_for_time(phase):
             continue
         if phase.state == "claimed" and (call.lease_uncertain or phase.fence in renewed):
             continue

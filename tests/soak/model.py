@@ -6,12 +6,15 @@ changes nothing, it returns the same state object.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 ACCEPTED = "accepted"
 UNKNOWN = None  # the reply was lost
 TERMINAL_STATES = ("completed", "failed")
 MAX_ATTEMPTS = 5
+KEPT_ERRORS = 5
+ACTIONS_WITHOUT_EVENT = ("read", "read_output", "duplicate", "renew", "progress")
 LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
 REVIEW_STATES = {"submit": "pending", "approve": "approved", "request-changes": "changes_requested"}
 
@@ -25,13 +28,17 @@ class Claim(NamedTuple):
 
 
 class Options(NamedTuple):
-    """The options of a new or deferred job, other than a relative delay."""
+    """The options of a new job or an outcome, other than a relative delay."""
 
     priority: int = 0
     run_at_ms: int = 0
     max_attempts: int = MAX_ATTEMPTS
     group: str = ""
     group_limit: int = 1
+    unique_key: str = ""
+    after: Sequence[str] = ()
+    result: str = ""
+    error: object = None
 
 
 class Call(NamedTuple):
@@ -82,10 +89,20 @@ class Job(NamedTuple):
     fence: int = 0
     lease_until: int = 0
     lease_uncertain: bool = False
+    result: str = ""
+    error_count: int = 0
 
 
 def apply_to_job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
     """Return the expected result of a call and the job's new state."""
+    expected, new = _apply(job, call, now)
+    if job and new and new is not job and (job.error_count or call.options.error or call.options.result):
+        error_count = min(KEPT_ERRORS, job.error_count + bool(call.options.error))
+        new = new._replace(result=call.options.result, error_count=error_count)
+    return expected, new
+
+
+def _apply(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
     if call.action == "create":
         return (
             ("already exists", job) if job else (ACCEPTED, Job("queued", now, call.due_at, call.options.max_attempts))
@@ -94,14 +111,30 @@ def apply_to_job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None
         return "job_not_found", job
     if call.action == "read":
         return (job.state, job.attempts, job.changed_at), job
+    if call.action == "read_output":  # the workload's progress message is the fence of its attempt
+        *_, message = call.result
+        return (job.result, job.error_count, str(job.fence) if message and _is_live(job, call, now) else ""), job
+    if call.action == "duplicate":
+        return "its key is free" if job.state in TERMINAL_STATES or _is_exhausted(job, call, now) else ACCEPTED, job
     if call.action == "claim":
         return _claim(job, call, now)
     if call.action == "cancel":
         return ("job_already_terminal", job) if job.state in TERMINAL_STATES else _finish(job, "failed", now)
     if call.action == "requeue":
-        exhausted = job.state != "completed" and job.attempts >= job.max_attempts and not _is_live(job, call, now)
-        return _enqueue(job, call, now, 0) if exhausted or job.state == "failed" else ("job_not_requeueable", job)
+        return _requeue(job, call, now)
     return _use_claim(job, call, now)
+
+
+def _is_exhausted(job: Job, call: Call, now: int) -> bool:
+    return job.state != "completed" and job.attempts >= job.max_attempts and not _is_live(job, call, now)
+
+
+def _requeue(job: Job, call: Call, now: int) -> tuple[Any, Job]:
+    if job.state != "failed" and not _is_exhausted(job, call, now):
+        return "job_not_requeueable", job
+    if call.result == "unique_key_in_use":  # this depends on other jobs
+        return call.result, job
+    return _enqueue(job, call, now, 0)
 
 
 def _claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
@@ -118,8 +151,8 @@ def _claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
 
 
 def _use_claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
-    """Apply a renewal, a release, a deferral, or an outcome (``completed`` or ``failed``)."""
-    overrides = call.role == "conductor" and call.action not in ("renew", "defer")
+    """Apply a renewal, a progress report, a release, a deferral, or an outcome (``completed`` or ``failed``)."""
+    overrides = call.role == "conductor" and call.action not in ("renew", "progress", "defer")
     authorized = job.owner == call.client or overrides
     fence_matches = call.fence in (0, job.fence)
     if job.state in TERMINAL_STATES and call.action != "release":
@@ -137,6 +170,8 @@ def _use_claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
         return "lease_expired", job
     if call.action == "defer":
         return _enqueue(job, call, now, job.attempts - 1)
+    if call.action == "progress":
+        return ACCEPTED, job
     if call.action == "renew":
         return ACCEPTED, job._replace(lease_until=now + call.argument)
     return _finish(job, call.action, now)

@@ -23,7 +23,15 @@ from tests.soak.fleet import Fleet
 from tests.soak.history import build_history, read_events
 from tests.soak.journal import read_journals
 from tests.soak.receiver import run_receiver
-from tests.soak.workload import KIND_LIMITS, RoundConfig, open_quorum, register_principals
+from tests.soak.workload import (
+    CLAIMS_PER_SECOND,
+    KIND_LIMITS,
+    RATED_KIND,
+    SCHEDULE,
+    RoundConfig,
+    open_quorum,
+    register_principals,
+)
 from tests.support.servers import Server
 
 PROFILE = "soak"
@@ -63,6 +71,7 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
         queue.ops.change_setting("keep_history", cleanup.KEEP_EVENTS)
         for kind, limit in KIND_LIMITS.items():
             queue.ops.limit_kind(kind, limit)
+        queue.ops.rate_limit_kind(RATED_KIND, f"{CLAIMS_PER_SECOND}/s")
         injector = FaultInjector(fleet, server, faults, seed)
         report = Report(faults=injector.counts)
         journals = directory / "journals"
@@ -87,9 +96,12 @@ def _run_round(
 ) -> CheckResult:
     last_event = queue.execute(Retention(queue.operator, queue.profile).usage()).seq
     injector.reset_clock()
+    queue.client("c1").add_schedule(**SCHEDULE)
     fleet.start_round(config)
     injector.run(seconds)
-    problems = fleet.stop_round() + cleanup.finish_remaining_jobs(config.url, config.profile, Path(config.directory))
+    problems = fleet.stop_round()
+    queue.client("c1").remove_schedule(SCHEDULE["name"], project=SCHEDULE["project"])
+    problems += cleanup.finish_remaining_jobs(config.url, config.profile, Path(config.directory))
     # A history is large and is freed all at once, so check it in a throwaway process without garbage collection.
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), gc.disable) as pool:
         result = pool.submit(_check_round, config, last_event, injector.repeated_times).result()

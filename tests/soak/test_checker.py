@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import JobOutcome, Shampoo, ToolError
+from shampoo_queue.contract import AttemptError
 from tests.soak.checker import CheckResult, check_history
 from tests.soak.cleanup import finish_remaining_jobs
 from tests.soak.clock import RepeatedTimes
@@ -20,6 +21,7 @@ from tests.soak.workload import open_quorum, register_principals
 
 CLAIMS = 2  # position in a finish_and_claim reply
 FENCE, ATTEMPTS, LEASE_UNTIL = 1, 2, 3  # positions in one claim
+PROGRESS, ERRORS, RESULT = 2, 5, 6  # positions in a job_get reply
 
 
 @dataclass
@@ -66,6 +68,9 @@ class Recording:
         _, row, *_ = self.records[self.find_record("job_get")].reply
         row[:] = [new if value == old else value for value in row]
 
+    def edit_output(self, position: int, value: Any, nth: int) -> None:
+        self.records[self.find_record("job_get", nth)].reply[position] = value
+
     def swap_events(self) -> None:
         first, second = self.find_event("job.released"), self.find_event("job.completed")
         self.events[first], self.events[second] = self.events[second], self.events[first]
@@ -90,13 +95,15 @@ def run_job(queue: Shampoo) -> str:
     job_id = conductor.job_create(kind="k", project="p").job_id
     stale = first.job_claim()
     first.renew(stale)
+    first.progress(stale, 0.5, str(stale.fence))
     conductor.job(job_id)
-    first.release(stale)
+    first.release(stale, error=AttemptError("ValueError", "bad"))
     current = second.job_claim()
     for client, claim in ((first, stale), (outsider, current)):
         with pytest.raises(ToolError):
             client.complete(claim)
-    second.complete(current)
+    second.complete(current, result="5")
+    conductor.job(job_id)
     assert not second.job_claim()
     return job_id
 
@@ -160,6 +167,10 @@ JOB_CORRUPTIONS: dict[str, Callable[[Recording], object]] = {
     "wrong lease in claim": lambda r: r.increment_claim_field(LEASE_UNTIL),
     "wrong state in read": lambda r: r.edit_read(b"claimed", b"completed"),
     "wrong attempts in read": lambda r: r.edit_read(b"1", b"2"),
+    "progress of another attempt": lambda r: r.edit_output(PROGRESS, b"0.5 7", nth=0),
+    "lost error": lambda r: r.edit_output(ERRORS, [], nth=1),
+    "wrong result": lambda r: r.edit_output(RESULT, b"6", nth=1),
+    "rejected progress": lambda r: r.set_reply("job_progress", "lease_expired"),
     "accepted stale completion": lambda r: r.set_reply("completed", [b"written", b"ok"]),
     "rejected completion": lambda r: r.set_reply("completed", "lease_expired", nth=2),
     "rejected release": lambda r: r.set_reply("release", "job_not_claimed"),

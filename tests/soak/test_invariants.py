@@ -11,6 +11,7 @@ from tests.soak.helpers import CLAIMED, COMPLETED, NS_PER_MS, QUEUED, RELEASED, 
 from tests.soak.history import EmptyClaim, History
 from tests.soak.invariants import check_events_match_calls
 from tests.soak.model import Options
+from tests.soak.workload import CLAIMS_PER_SECOND, RATED_KIND
 
 
 def create(**options: Any) -> Timeline:
@@ -73,6 +74,45 @@ def test_group_limit(first: Timeline, at: int, is_violation: bool) -> None:
     history = build_job_history(first=first, second=create(group="g").claim(at, "w2", 1))
     history.jobs["second"].kind = "other"
     assert ("group p/g exceeds its limit of 1" in find_messages(history)) == is_violation
+
+
+@pytest.mark.parametrize("at", [11_999, 12_000])
+def test_unique_key_is_held_until_the_last_lease_expires(at: int) -> None:
+    first = create(unique_key="u", max_attempts=1).claim(2_000, "w1", 1)
+    second = Timeline().call(at, "c1", "create").amend(options=Options(unique_key="u"))
+    history = build_job_history(first=first.call(at, "c2", "duplicate", argument=("p", "k", "u")), second=second)
+    expected = "has the unique key of unfinished job first" if at < 12_000 else "not linearizable"
+    assert find_messages(history) == {UNFINISHED, expected}
+
+
+@pytest.mark.parametrize(
+    "outcome, message",
+    [("completed", "failed although no parent had"), ("failed", "claimed before its parents had completed")],
+)
+def test_dependents_follow_their_parent(outcome: str, message: str) -> None:
+    dependent = create(after=["parent"])
+    history = build_job_history(
+        parent=CLAIMED.call(3_000, "w1", outcome),
+        claimed=dependent.claim(4_000, "w1", 1),
+        failed=dependent.call(4_000, "operator", "cancel").amend(client="system"),
+    )
+    assert find_messages(history) == {UNFINISHED, message}
+
+
+@pytest.mark.parametrize("at", [2_999, 3_000])
+def test_rate_limit(at: int) -> None:
+    history = build_job_history(**{str(n): CLAIMED for n in range(CLAIMS_PER_SECOND)}, last=QUEUED.claim(at, "w1", 1))
+    for job in history.jobs.values():
+        job.kind = RATED_KIND
+    assert (f"more than {CLAIMS_PER_SECOND} claims in one second" in find_messages(history)) == (at < 3_000)
+
+
+@pytest.mark.parametrize("at", [1_999, 2_000])
+def test_one_job_per_tick(at: int) -> None:
+    history = build_job_history(first=QUEUED, second=Timeline().call(at, "c1", "create"))
+    for job in history.jobs.values():
+        job.events[0] = job.events[0]._replace(holder="schedule/every-second")
+    assert ("a second job for one tick" in find_messages(history)) == (at < 2_000)
 
 
 def test_kind_limit() -> None:

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.soak.__main__ import main
-from tests.soak.checker import check_history
+from tests.soak.checker import COUNTED_ACTIONS, OUTPUTS, check_history
 from tests.soak.helpers import CLAIMED, RELEASED, build_job_history
-from tests.soak.runner import Report
+from tests.soak.runner import Report, run_soak
+from tests.support.servers import valkey
 
 
 @pytest.fixture(autouse=True)
@@ -34,6 +35,14 @@ def test_short_soak_passes(options: list[str], tmp_path: Path, capsys: pytest.Ca
     for counted in ("jobs", "lanes", "kill-client", "kill-server", "step-clock"):
         assert re.search(rf"[1-9][\d,]* {counted}", output), output
     assert not list(tmp_path.glob("soak-*"))
+
+
+@pytest.mark.slow
+def test_one_round_exercises_every_feature(tmp_path: Path) -> None:
+    *_, report = run_soak(tmp_path, valkey(), seconds=20, seed=7, faults=[])
+    assert report.violations == []
+    scheduling = ("reused_keys", "claimed_dependents", "failed_dependents", "claims_at_the_rate_limit", "ticks")
+    assert [name for name in (*scheduling, *COUNTED_ACTIONS.values(), *OUTPUTS) if not report.counts[name]] == []
 
 
 def test_violation_fails_the_run_and_prints_the_shortest_history_first(

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from shampoo_queue import Client, EngineError, JobOutcome, Shampoo, ToolError
-from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract import AttemptError, JobClaimResult
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.soak import clock
@@ -34,7 +34,11 @@ from tests.soak.journal import RecordingQueue
 PROJECTS = ("p", "q")
 KINDS = ("batch", "single", "handler")
 KIND_LIMITS = {"limited": 3}  # only claims for any kind take these jobs
+RATED_KIND, CLAIMS_PER_SECOND = "rated", 10  # likewise
+SCHEDULE: dict[str, Any] = {"name": "every-second", "cron": "* * * * * *", "kind": "handler", "project": "p"}
 GROUP_COUNT = 12
+UNIQUE_KEY_COUNT = 20
+FAN_OUT = 130  # more dependents than one script settles
 CONDUCTORS = ("c1", "c2")
 WORKERS = ("w1", "w2", "w3", "cleanup")
 ASSIGNEE = "w1"
@@ -81,6 +85,8 @@ class Session:
     def __init__(self, config: RoundConfig, principal: str) -> None:
         self.config, self.principal = config, principal
         self.rng = random.Random(config.seed)
+        self.parents: dict[str, deque[str]] = {project: deque(maxlen=50) for project in PROJECTS}
+        self.next_burst_at = 0.0
         self.stopped = threading.Event()
         clock.use_scripts(config.profile, Path(config.lua_folder))
         self.queue = self._connect()
@@ -120,8 +126,11 @@ def produce_jobs(session: Session) -> None:
     pending: deque[str] = deque()
     while not session.stopped.is_set():
         with session.ignore_errors():
-            results = client.create_many([_generate_job(session) for _ in range(rng.randrange(20, 300))])
-            job_ids = [result.job_id for result in results if not isinstance(result, ToolError)]
+            jobs, job_ids = _generate_batch(session), []
+            for job, result in zip(jobs, client.create_many(jobs), strict=True):
+                if not isinstance(result, ToolError):
+                    job_ids.append(result.job_id)
+                    session.parents[job["project"]].append(result.job_id)
             recent = [*recent[-200:], *rng.sample(job_ids, min(20, len(job_ids)))]
             pending.extend(job_ids[:1])
         for _ in range(rng.randrange(12)):
@@ -130,6 +139,19 @@ def produce_jobs(session: Session) -> None:
         if len(pending) > MAX_PENDING_BATCHES:
             with session.ignore_errors(), suppress(TimeoutError):
                 client.wait(pending.popleft(), timeout=1)
+
+
+def _generate_batch(session: Session) -> list[dict[str, Any]]:
+    rng = session.rng
+    jobs = [_generate_job(session) for _ in range(rng.randrange(20, 300))]
+    if time.monotonic() > session.next_burst_at:  # by time, so that a fast machine builds no backlog
+        session.next_burst_at = time.monotonic() + 3
+        for job in jobs[-2 * CLAIMS_PER_SECOND :]:
+            job["kind"] = RATED_KIND
+    if session.parents["p"] and rng.random() < 0.05:
+        for job in jobs[1:FAN_OUT]:
+            job |= {"project": "p", "after": [session.parents["p"][-1]]}
+    return jobs
 
 
 def _generate_job(session: Session) -> dict[str, Any]:
@@ -145,6 +167,10 @@ def _generate_job(session: Session) -> dict[str, Any]:
         job["max_attempts"] = rng.randint(1, 2)
     if rng.random() < 0.15:
         job |= _choose_group(rng)
+    if rng.random() < 0.1:
+        job["unique_key"] = f"u{rng.randrange(UNIQUE_KEY_COUNT)}"
+    if rng.random() < 0.1 and (parents := session.parents[job["project"]]):
+        job["after"] = rng.choices(parents, k=rng.randint(1, 3))
     if rng.random() < 0.02:
         job["kind"] = rng.choice(list(KIND_LIMITS))
     if rng.random() < 0.01:
@@ -158,7 +184,7 @@ def _choose_group(rng: random.Random) -> dict[str, Any]:
 
 
 def _interfere(session: Session, job_id: str) -> None:
-    match session.rng.randrange(6):
+    match session.rng.randrange(7):
         case 0:
             session.client.enqueue(**_generate_job(session))
         case 1:
@@ -169,6 +195,8 @@ def _interfere(session: Session, job_id: str) -> None:
             # Never requeue a job that a worker failed: a retry of that call would be rejected despite its event.
             session.queue.ops.cancel(job_id, "random cancellation")
             session.queue.ops.requeue(job_id)
+        case 4:
+            session.client.cancel(job_id)
         case _:
             session.client.job(job_id)
 
@@ -211,6 +239,8 @@ def process_batches(session: Session) -> None:
                     else:
                         client.renew_many(claims[:10])
                 with session.ignore_errors():
+                    client.job(rng.choice(claims).job_id)
+                with session.ignore_errors():
                     rival.result()
                 outcomes = []
             claims = ()
@@ -223,13 +253,14 @@ def process_batches(session: Session) -> None:
 
 def _choose_outcome(rng: random.Random, claim: JobClaimResult) -> JobOutcome:
     if rng.random() < 0.9:
-        return JobOutcome(claim, "completed")
+        return JobOutcome(claim, "completed", result=rng.choice((None, str(rng.random()))))
+    error = rng.choice((None, AttemptError("ValueError", "random failure")))
     if rng.random() < 0.3:
-        return JobOutcome(claim, "failed", reason="random failure")
+        return JobOutcome(claim, "failed", reason="random failure", error=error)
     if rng.random() < 0.5:
         group = rng.choice(({}, _choose_group(rng)))
         return JobOutcome(claim, "deferred", delay_seconds=rng.choice((0, 0.1)), **group)
-    return JobOutcome(claim, "released", delay_seconds=round(rng.uniform(0, 0.5), 3))
+    return JobOutcome(claim, "released", delay_seconds=round(rng.uniform(0, 0.5), 3), error=error)
 
 
 def process_single_jobs(session: Session) -> None:
@@ -243,6 +274,9 @@ def process_single_jobs(session: Session) -> None:
                 _finish(client, rng, claim)
             if rng.random() < 0.01:
                 outsider.job_claim()
+            if rng.random() < 0.02:  # race the workers for ticks, and the producer for unique keys
+                client.fire_schedules()
+                session.queue.client("c2").enqueue(kind=rng.choice(KINDS), project="p", unique_key="u0")
             claim = client.claim_wait(rng.choice((None, "single", "single")), lease_seconds=LEASE_SECONDS, timeout=0.5)
             if claim.claimed and rng.random() < 0.02:
                 heapq.heappush(stalled, (time.monotonic() + rng.uniform(0, MAX_STALL_SECONDS), claim.job_id, claim))
@@ -255,6 +289,9 @@ def process_single_jobs(session: Session) -> None:
 
 
 def _finish(client: Client, rng: random.Random, claim: JobClaimResult) -> None:
+    if rng.random() < 0.1:
+        client.progress(claim, rng.random(), str(claim.fence))
+        client.job(claim.job_id)
     fence = claim.fence if rng.random() < 0.8 else None
     if rng.random() < 0.1:
         client.job_release(job_id=claim.job_id, fence=fence)
@@ -269,11 +306,13 @@ def run_worker(session: Session) -> None:
     worker, rng = Worker(grace_seconds=1), session.rng
 
     @worker.handles("handler", lease_seconds=LEASE_SECONDS, concurrency=32, backoff=(0.1,))
-    async def handle(job: Job) -> str:
+    async def handle(job: Job) -> object:
+        if rng.random() < 0.05:
+            job.progress(0.5, str(job.fence))
         await asyncio.sleep(rng.uniform(0, 0.01))
         if rng.random() < 0.02:
             raise rng.choice((Fail("random failure"), Release(delay=0.1), ValueError()))
-        return "done"
+        return rng.choice(("done", {"fence": job.fence}))
 
     _run_until_stopped(session, worker, lambda: worker.run(session.queue, session.principal, signals=False))
 
