@@ -6,13 +6,17 @@ import random
 from collections.abc import Iterator
 from typing import Any
 
+from shampoo_queue.contract import AttemptError
 from tests.contract.argument_cases import REQUIRED
 from tests.system.model.arguments import INVALID_CALLS
 from tests.system.security.worlds import (
+    CLAIM_METHODS,
     CONDUCTOR_ONLY_QUORUM,
+    CRON,
     GRANTS,
     HIDDEN_PROJECTS,
     KINDS,
+    METHODS,
     PROJECTS,
     Call,
     World,
@@ -25,6 +29,7 @@ _INVALID_IDS = ("", "*", "\n", "urn:uuid:", "x" * 500, "00000000-0000-4000-8000-
 _JOB_TOOLS = ["job_claim", "job_complete", "job_release", "defer"]
 _TOOLS = [
     *_JOB_TOOLS,
+    *METHODS,
     "job_create",
     "enqueue",
     "lane_create",
@@ -33,14 +38,24 @@ _TOOLS = [
     "lane_review",
     "lane_set_state",
 ]
-_CONDUCTOR_TOOLS = _TOOLS + ["job_create", "enqueue"] * 3
-_WORKER_TOOLS = _TOOLS + [*_JOB_TOOLS, "job_claim", "lane_list", "lane_review"] * 2
+_CONDUCTOR_TOOLS = _TOOLS + ["job_create", "enqueue", "enqueue", "add_schedule", "cancel"] * 3
+_WORKER_TOOLS = _TOOLS + [*_JOB_TOOLS, "job_claim", "job_claim", "lane_list", "lane_review", "progress"] * 2
 
 
 def probe_hidden_entries(world: World) -> Iterator[Call]:
     """Call each tool that takes an ID on hidden entries in each state. Random calls could miss a combination."""
     for n in range(1, 5):
-        yield Call("w", "defer", {"job_id": f"$hidden job {n}"}, fence_offset=0)
+        job = f"$hidden job {n}"
+        for method in CLAIM_METHODS:
+            yield Call("w", method, {"job_id": job, **({"fraction": 1} if method == "progress" else {})}, None, 0)
+        for method in ("job", "cancel"):
+            yield from (Call(client_id, method, {"job_id": job}) for client_id in ("w", "boss"))
+        for project in ("p", HIDDEN_PROJECTS[0]):
+            yield Call("boss", "enqueue", {"kind": "k", "project": project, "after": [job], "unique_key": "u"})
+    schedule = {"name": "s", "project": HIDDEN_PROJECTS[0]}
+    yield Call("boss", "add_schedule", {**schedule, "cron": CRON, "kind": "k"})
+    yield Call("boss", "remove_schedule", schedule)
+    yield Call("boss", "schedules", {})
     for tool, arguments in REQUIRED.items():
         for name in arguments.keys() & {"job_id", "lane_id", "quorum_id"}:
             labels = [label for label in world.ids if label.startswith(f"hidden {name.removesuffix('_id')}")]
@@ -63,10 +78,11 @@ def generate_call(world: World, rng: random.Random) -> Call:
     arguments = _generate_arguments(world, rng, conductor)[tool]
     if "job_id" not in arguments:
         return Call(client_id, tool, arguments, request_id)
-    if world.claims and rng.random() < 0.5:  # act as the owner of a recent claim, so that some calls succeed
+    # Act as the owner of a recent claim, so that some calls succeed.
+    if world.claims and tool != "cancel" and rng.random() < 0.5:
         label = rng.choice(list(world.claims)[-6:])
         client_id, arguments["job_id"] = world.claims[label][0], f"${label}"
-    fence_offsets = (0, 0, 0, -1) if tool == "defer" else (None, None, None, 0, -1)
+    fence_offsets = (0, 0, 0, -1) if tool in CLAIM_METHODS else (None, None, None, 0, -1)
     return Call(client_id, tool, arguments, request_id, rng.choice(fence_offsets))
 
 
@@ -82,7 +98,16 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
     state = pick("open", "in_progress", "in_progress", "done", "cancelled", "none")
     return {
         "defer": {"job_id": job, **sometimes(0.5, delay_seconds=2, group="g")},
-        "enqueue": {"kind": pick(*KINDS), "project": project, **random_options(rng)},
+        "enqueue": {"kind": pick(*KINDS), "project": project, **random_options(rng), **sometimes(0.5, after=[job])},
+        "progress": {"job_id": job, "fraction": 0.5},
+        "complete": {"job_id": job, "result": "[1]"},
+        "release": {"job_id": job, "error": AttemptError("ValueError", "visible")},
+        "job": {"job_id": job},
+        "cancel": {"job_id": job},
+        "add_schedule": {"name": "s", "project": project, "cron": CRON, "kind": "k", **sometimes(0.5, unique_key="u")},
+        "remove_schedule": {"name": "s", "project": project},
+        "schedules": {},
+        "fire_schedules": {},
         "job_claim": sometimes(0.5, kind=pick(*KINDS, "hidden-kind"), lease_seconds=pick(60, 600, 3_600)),
         "job_complete": {"job_id": job, "outcome": pick("completed", "failed"), **sometimes(0.5, result_ref="r")},
         "job_create": {"kind": pick(*KINDS), **sometimes(0.5, project=project), **sometimes(0.2, lane_id=lane)},

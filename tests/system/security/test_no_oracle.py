@@ -20,6 +20,7 @@ from tests.support.servers import Server, valkey
 from tests.system.security.calls import WORKERS, generate_call, probe_hidden_entries
 from tests.system.security.worlds import (
     KINDS,
+    METHODS,
     Call,
     World,
     add_hidden_controls,
@@ -81,11 +82,11 @@ def compare_step(full: World, empty: World, rng: random.Random) -> None:
 @pytest.mark.parametrize(
     ("name", "lanes", "steps"),
     [
-        ("python", True, 400),
-        ("python", False, 400),  # without hidden lanes, the conductor's lane_list is compared too
-        ("http", True, 150),
+        ("python", True, 700),
+        ("python", False, 700),  # without hidden lanes, the conductor's lane_list is compared too
+        ("http", True, 250),
         *(pytest.param("python", lanes, 1_200, marks=pytest.mark.slow) for lanes in (True, False)),
-        *(pytest.param(name, True, 150, marks=pytest.mark.slow) for name in ("cli", "mcp-http")),
+        *(pytest.param(name, True, 250, marks=pytest.mark.slow) for name in ("cli", "mcp-http")),
     ],
 )
 def test_hidden_entries_have_no_visible_effect(
@@ -94,7 +95,8 @@ def test_hidden_entries_have_no_visible_effect(
     full, empty = create_worlds(open_interface(name), open_interface(name), lanes=lanes)
     compare_behavior(full, empty, steps, seed=f"{name} {lanes} {steps}")
     assert len(full.codes) >= 10 and full.codes["ok"] > steps / 4, "the calls are not varied enough"
-    assert steps < 400 or (full.successes["enqueue"] and full.successes["defer"])
+    if steps >= 700:
+        assert [name for name in (*METHODS, "after", "unique_key", "tick") if not full.successes[name]] == []
 
 
 def test_generated_request_ids_do_not_count_other_callers(open_interface: OpenInterface) -> None:
@@ -136,6 +138,8 @@ def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> No
     for world in (full, empty):
         for tool, arguments in REQUIRED.items():  # load the scripts
             world.observe(Call("nobody", tool, arguments))
+        # Setting the profile's earliest timer costs a command, so make that timer the same in both worlds.
+        world.observe(Call("boss", "enqueue", {"kind": "timer", "project": "p", "delay_seconds": 1}))
     rng = random.Random(11)
     for call in chain(probe_hidden_entries(full), (generate_call(full, rng) for _ in range(200))):
         hidden, missing = measure_cost(full, call), measure_cost(empty, call)
@@ -145,13 +149,15 @@ def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> No
 
 
 def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) -> None:
-    compare_costs(*worlds)
+    scans = ("schedules", "fire_schedules")  # they filter one index of all schedules
+    compare_costs(*worlds, exempt=scans)
     add_hidden_controls(*worlds)
-    # Every call reads whether the profile has any controls, so give both worlds one.
+    # Every call reads whether the profile has any controls, so give both worlds some.
     for world in worlds:
         world.queue.shampoo.ops.limit_kind("unused", 1)
+        world.queue.shampoo.ops.rate_limit_kind("unused", "1/s")
     # Calls that add or take work also read the profile-wide quotas, drains and waiters.
-    compare_costs(*worlds, exempt=("job_claim", "job_create", "enqueue"))
+    compare_costs(*worlds, exempt=(*scans, "job_claim", "job_create", "enqueue"))
 
 
 def test_missing_entry_is_padded_with_a_dummy_read(worlds: Worlds) -> None:

@@ -1,7 +1,7 @@
 """Pairs of profiles that differ only in entries their callers may not see.
 
-One world has hidden jobs in every state, lanes, quorums, principals, tokens, waiters and limits. In the other, the
-same labels refer to IDs that do not exist. Every hidden name and label contains "hidden".
+One world has hidden jobs in every state, lanes, quorums, principals, tokens, waiters, schedules and limits. In the
+other, the same labels refer to IDs that do not exist. Every hidden name and label contains "hidden".
 """
 
 from __future__ import annotations
@@ -15,8 +15,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from shampoo_queue.contract import JobClaimResult, Meta
-from shampoo_queue.contract.errors import QuotaExceeded
+from pydantic_core import to_jsonable_python
+
+from shampoo_queue.contract import AttemptError, JobClaimResult, Meta
+from shampoo_queue.contract.errors import CallError, QuotaExceeded
 from shampoo_queue.operations.caller import Caller
 from tests.support.audit import TEMPORARY_FAMILIES
 from tests.support.interfaces import Http, Interface, Outcome, capture_outcome, iter_stored, normalize
@@ -25,11 +27,15 @@ PROJECTS = ("", "p", "q")
 KINDS = ("k", "l", "k:l")
 HIDDEN_PROJECTS = ("hidden", "hidden:p", "hidden-q")
 CONDUCTOR_ONLY_QUORUM = "hidden quorum 3"  # in a granted project, but no caller participates
+CLAIM_METHODS = ("defer", "progress", "complete", "release")
+METHODS = (*CLAIM_METHODS, "job", "cancel", "add_schedule", "remove_schedule", "schedules", "fire_schedules")
+CRON = "*/2 * * * * *"
 # "boss" is the conductor.
 GRANTS = {"boss": PROJECTS, "w": ("p",), "v": ("", "q"), "member": ("p",), "many": ("p", *(f"g{n}" for n in range(9)))}
 
 # Profile-wide bookkeeping and lower bounds depend on when any call last ran, and token IDs are random.
-_NOT_COMPARABLE = re.compile(r'^\["(profile", \["(?!schema)|timers"|kinds:|tokens?[:"])|"token\.issued"')
+# Schedule events name their profile and link to its previous event.
+_NOT_COMPARABLE = re.compile(r'^\["(profile", \["(?!schema)|timers"|kinds:|tokens?[:"])|"token\.issued"|scheduled"')
 # Scores in these indexes come from a profile-wide counter, so only their order is comparable.
 _ORDERED_FAMILIES = ("ready", "rotation", "grouped", "group_blocked")
 
@@ -46,7 +52,7 @@ return woken
 
 @dataclass(frozen=True)
 class Call:
-    """A call of a tool, `enqueue` or `defer`.
+    """A call of a tool or a client method.
 
     ``$label`` arguments refer to entries, and ``fence_offset`` is relative to the job's last fence.
     """
@@ -81,10 +87,7 @@ class World:
 
     def observe(self, call: Call) -> str:
         """Make a call and return all that the caller sees, including the HTTP status, headers and body size."""
-        arguments = {
-            name: self.ids[value[1:]] if isinstance(value, str) and value.startswith("$") else value
-            for name, value in call.arguments.items()
-        }
+        arguments = {name: self._resolve(value) for name, value in call.arguments.items()}
         _, last_fence = self.claims.get(str(call.arguments.get("job_id"))[1:], ("", 7))
         fence = None if call.fence_offset is None else last_fence + call.fence_offset
         outcome = self._send(call, arguments, fence)
@@ -94,6 +97,11 @@ class World:
             entry_id = (outcome.result or {}).get(f"{noun}_id")
             if entry_id and entry_id not in self._labels:
                 self.add_label(noun, entry_id)
+        for job_id in (outcome.result or {}).get("job_ids", ()):
+            self.add_label("job", job_id)
+            self.successes["tick"] += 1
+        if outcome.code == "ok":
+            self.successes.update(call.arguments.keys() & {"after", "unique_key"})
         if outcome.fence is not None:
             self.claims[self._labels[outcome.result["job_id"]]] = call.client_id, outcome.fence
         observed: list[Any] = [vars(outcome)]
@@ -102,13 +110,23 @@ class World:
             observed += [response.status_code, {**response.headers, "date": "", "x-request-id": ""}]
         return self._normalize(observed)
 
+    def _resolve(self, value: Any) -> Any:
+        if isinstance(value, list):
+            return list(map(self._resolve, value))
+        return self.ids[value[1:]] if isinstance(value, str) and value.startswith("$") else value
+
     def _send(self, call: Call, arguments: dict[str, Any], fence: int | None) -> Outcome:
         client = self.queue.shampoo.client(call.client_id, holder="h")
         if call.tool == "enqueue":
             return capture_outcome(lambda: client.enqueue(**arguments, request_id=call.request_id))
-        if call.tool == "defer":
-            claim = JobClaimResult(meta=Meta(fence=fence), claimed=True, job_id=arguments.pop("job_id"))
-            return capture_outcome(lambda: client.defer(claim, **arguments))
+        if call.tool in CLAIM_METHODS:
+            arguments["claim"] = JobClaimResult(meta=Meta(fence=fence), claimed=True, job_id=arguments.pop("job_id"))
+        if call.tool in METHODS:
+            try:
+                result = to_jsonable_python(getattr(client, call.tool)(**arguments))
+            except CallError as error:
+                return Outcome(error.code, error.message)
+            return Outcome("ok", "", result if isinstance(result, dict) else {"value": result})
         text = json.dumps(arguments)
         return self.interface.call(call.client_id, call.tool, text, request_id=call.request_id, fence=fence)
 
@@ -156,9 +174,10 @@ def create_worlds(first: Interface, second: Interface, *, lanes: bool = True) ->
 
 
 def add_hidden_controls(full: World, empty: World) -> None:
-    """Add a limit, a quota, a drain and waiters that concern only hidden entries."""
+    """Add limits, a quota, a drain and waiters that concern only hidden entries."""
     ops = full.queue.shampoo.ops
     ops.limit_kind("hidden-kind", 1)
+    ops.rate_limit_kind("hidden-kind", "2/10s")
     ops.change_project_setting("hidden", "max_jobs", 30)
     ops.drain("project", "hidden-q")
     for kind in ("", "k"):
@@ -173,24 +192,28 @@ def promote_timers(*worlds: World) -> None:
 
 
 def random_options(rng: random.Random) -> dict[str, Any]:
-    """Return options for `enqueue`. Hidden and visible jobs use the same group name."""
-    options = {"priority": rng.choice((-1, 9)), "delay_seconds": 2, "max_attempts": 2, "group": "g"}
+    """Return options for `enqueue`. Hidden and visible jobs use the same group name and unique key."""
+    options = {"priority": rng.choice((-1, 9)), "delay_seconds": 2, "max_attempts": 2, "group": "g", "unique_key": "u"}
     return {name: value for name, value in options.items() if rng.random() < 0.4}
 
 
 def run_hidden_activity(full: World, empty: World, rng: random.Random) -> None:
-    """Create, complete, release or defer a hidden job."""
+    """Create, complete, release or defer a hidden job, or fire the hidden schedules."""
     promote_timers(full, empty)
     boss, worker = full.queue.shampoo.client("hidden-boss"), full.queue.shampoo.client("hidden-worker")
     kind = rng.choice((*KINDS, *["hidden-kind"] * 3))
-    if rng.random() < 1 / 3:
+    if rng.random() < 0.1:
+        worker.fire_schedules()
+    elif rng.random() < 1 / 3:
         with suppress(QuotaExceeded):
-            boss.enqueue(kind=kind, project=rng.choice(HIDDEN_PROJECTS), **random_options(rng))
+            project = rng.choice(HIDDEN_PROJECTS)
+            parent = boss.enqueue(kind=kind, project=project, **random_options(rng))
+            boss.enqueue(kind=kind, project=project, after=[parent.job_id])
     elif claim := worker.job_claim(kind=kind):
         if rng.random() < 0.5:
-            worker.complete(claim)
+            worker.complete(claim, result='"hidden"')
         elif rng.random() < 0.5:
-            worker.release(claim)
+            worker.release(claim, error=AttemptError("hidden", "hidden"))
         else:
             worker.defer(claim, delay_seconds=2, group="g")
     _align_event_numbers(full, empty)
@@ -231,9 +254,11 @@ def _add_hidden_entries(world: World, lanes: bool) -> None:
         for kind in ("k", "hidden-kind"):
             for job_id in queue.create(boss, 4, kind, project=project, payload="hidden"):
                 world.add_label("hidden job", job_id)
-            worker.complete(worker.job_claim(kind=kind), result_ref="hidden")
-            worker.job_claim(kind=kind, lease_seconds=3_600)
-            worker.release(worker.job_claim(kind=kind), reason="hidden")
+            worker.complete(worker.job_claim(kind=kind), result_ref="hidden", result='"hidden"')
+            worker.progress(worker.job_claim(kind=kind, lease_seconds=3_600), 0.5, "hidden")
+            worker.release(worker.job_claim(kind=kind), reason="hidden", error=AttemptError("hidden", "hidden"))
+            boss.enqueue(kind=kind, project=project, unique_key="u", after=[job_id])
+        boss.add_schedule("s", CRON, kind="k", project=project)
     for project in (*HIDDEN_PROJECTS[:2], "p"):
         quorum_id = registry.open_quorum(project, ["hidden-worker"])
         world.add_label("hidden quorum", quorum_id)
