@@ -33,7 +33,9 @@ def _quote(*names: str) -> str:
 
 def _describe_type(schema: Mapping[str, Any]) -> str:
     variants = [variant for variant in schema.get("anyOf", [schema]) if variant.get("type") != "null"]
-    return " or ".join(_quote(*variant["enum"]) if "enum" in variant else variant["type"] for variant in variants)
+    return " or ".join(
+        _quote(*variant["enum"]) if "enum" in variant else variant.get("type", "object") for variant in variants
+    )
 
 
 def _render_tool(tool: contract.Tool) -> str:

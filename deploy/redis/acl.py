@@ -19,8 +19,8 @@ GLOBAL_PREFIX = keys.prefix(keys.GLOBAL_PROFILE)
 ALL_KEYS = {key.name for key in keys.KEYS}
 SERVER_KEYS = {"carried", "checkpoint", "maintenance", "token"}
 # Only operators write these. Clients read the first set, and servers both.
-POLICY_KEYS = {"drained", "joined", "limits", "principal", "project", "quorum", "rate_limits", "task"}
-LISTING_KEYS = {"holder", "kind", "principals", "quorums", "tasks", "tokens"}
+POLICY_KEYS = {"drained", "limits", "principal", "project", "rate_limits", "task"}
+LISTING_KEYS = {"holder", "kind", "principals", "tasks", "tokens"}
 CLIENT_KEYS = ALL_KEYS - SERVER_KEYS - POLICY_KEYS - LISTING_KEYS - {"operators"}
 
 BASE_COMMANDS = {"evalsha", "fcall", "info", "script|load", "time"}

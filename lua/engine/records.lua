@@ -54,11 +54,11 @@ function Records.is_exhausted(ctx, job)
     and not Records.has_attempts_left(job.attempts, job.max_attempts)
 end
 
--- Returns an error unless the caller holds the job's live lease under this fence.
+-- Returns an error unless the caller holds the job's live lease, under this fence unless it is ''.
 function Records.check_lease(ctx, job, fence)
   if Records.is_finished(job) then return 'JOB_ALREADY_TERMINAL' end
   if job.state ~= 'claimed' then return 'JOB_NOT_CLAIMED' end
-  if fence ~= job.fence then return 'LEASE_EXPIRED' end
+  if fence ~= '' and fence ~= job.fence then return 'LEASE_EXPIRED' end
   if job.owner ~= ctx.actor then return 'JOB_NOT_CLAIMED' end
   if not Records.has_live_lease(ctx, job) then return 'LEASE_EXPIRED' end
 end

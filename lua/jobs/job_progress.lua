@@ -10,16 +10,15 @@ local Options = require('engine.options')
 local Records = require('engine.records')
 local Script = require('lib.script')
 local ARGUMENTS_PER_CLAIM = 3
-local MAX_BYTES = 32 + 4 * Limits.reason -- a number and a message in UTF-8
 
 local function report(ctx, job_id, fence, progress)
-  if #progress > MAX_BYTES then return 'INVALID_ARGUMENT progress' end
+  if #progress > Limits.progress then return 'INVALID_ARGUMENT progress' end
   local job = Records.read_visible(ctx, job_id)
   if not job then return 'JOB_NOT_FOUND' end
   local problem = Records.check_lease(ctx, job, fence)
   if problem or progress == '' then return problem end
   -- The fence ties the value to this attempt, so the next claim need not clear it.
-  redis.call('HSET', job.key, 'progress', fence .. ' ' .. progress)
+  redis.call('HSET', job.key, 'progress', job.fence .. ' ' .. progress)
 end
 
 return Script.tool(function(ctx, args, first)

@@ -1,10 +1,11 @@
 -- Sets the end of a live lease to a time from now. Writes no event.
 -- Flags:     allow-oom
--- Arguments: job ID, fence, lease in ms
+-- Arguments: job ID, fence or '', lease in ms; optionally progress, as for job_progress
 -- Reply:     effect, lease_until
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
 -- Cost:      O(log N)
--- Retry:     renews again
+-- Retry:     with a request ID, returns the lease's end if it is still live; otherwise renews again
+local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Limits = require('limits')
 local Options = require('engine.options')
@@ -13,17 +14,21 @@ local Records = require('engine.records')
 local Script = require('lib.script')
 local int = require('lib.codec').int
 
-return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms)
+return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progress)
   if not Options.in_range(tonumber(lease_ms), 1, Limits.lease_max * 1000) then return nil, 'INVALID_ARGUMENT lease' end
+  if progress and #progress > Limits.progress then return nil, 'INVALID_ARGUMENT progress' end
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
   local problem = Records.check_lease(ctx, job, fence)
   if problem then return nil, problem end
+  if ctx.replay then return { 'replayed', job.lease_until } end
 
   local queue, lease_until = Queues.get(ctx, job.project, job.kind), ctx.now + lease_ms
   local text = int(lease_until)
   redis.call('ZADD', Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue), text, job_id)
   redis.call('HSET', job.key, 'lease_until', text)
   if lease_until < tonumber(job.lease_until) then Index.set_timer(ctx, queue, lease_until, text) end
+  if progress then redis.call('HSET', job.key, 'progress', job.fence .. ' ' .. progress) end
+  Idempotency.store(ctx, '')
   return { 'written', text }
 end))

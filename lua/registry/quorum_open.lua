@@ -1,15 +1,22 @@
--- Opens a quorum.
+-- Opens a quorum. A principal must be a conductor with an explicit grant for the project.
 -- Flags:     none
 -- Arguments: quorum ID, project, the client IDs of its participants
--- Reply:     effect; 1 if the call made a change, else 0
--- Errors:    UNKNOWN_PRINCIPAL
+-- Reply:     effect, quorum ID
+-- Errors:    INVALID_ARGUMENT, DENIED, UNKNOWN_PRINCIPAL
 -- Cost:      O(participants)
--- Retry:     returns the first result
+-- Retry:     returns the first result. The client chooses the ID, so even a very late copy opens nothing twice.
+local Auth = require('lib.auth')
+local Idempotency = require('lib.idempotency')
+local Limits = require('limits')
 local Registry = require('lib.registry')
+local Script = require('lib.script')
 
-return Registry.script(function(ctx, quorum_id, project, ...)
-  if Registry.read(ctx, 'quorum', quorum_id) then return 'replayed' end
+return Script.scoped(function(ctx, quorum_id, project, ...)
   local participants = { ... }
+  if project == '*' or #participants > Limits.participants then return nil, 'INVALID_ARGUMENT quorum' end
+  if ctx.replay then return { 'replayed', ctx.replay } end
+  if not (ctx.operator or ctx.conductor and Auth.granted(ctx, project)) then return nil, 'DENIED' end
+  if Registry.read(ctx, 'quorum', quorum_id) then return { 'replayed', quorum_id } end
   for _, client_id in ipairs(participants) do
     if not Registry.read(ctx, 'principal', client_id) then return nil, 'UNKNOWN_PRINCIPAL' end
   end
@@ -17,5 +24,6 @@ return Registry.script(function(ctx, quorum_id, project, ...)
   local event = { project = project, to = 'open' }
   local quorum = Registry.create(ctx, 'quorum', quorum_id, 'opened', event, 'state', 'open', 'project', project)
   for _, client_id in ipairs(participants) do Registry.add_member(ctx, quorum, client_id) end
-  return 'written'
+  Idempotency.store(ctx, quorum_id)
+  return { 'written', quorum_id }
 end)

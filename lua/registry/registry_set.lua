@@ -1,8 +1,8 @@
--- Sets the state of a principal, quorum or task, or a principal's conductor role.
+-- Sets the state of a principal or task, or a principal's conductor role.
 -- Flags:     allow-oom
 -- Arguments: family, ID, field, value
 -- Reply:     effect; 1 if the call made a change, else 0
--- Errors:    UNKNOWN_PRINCIPAL, UNKNOWN_QUORUM, UNKNOWN_TASK
+-- Errors:    UNKNOWN_PRINCIPAL, UNKNOWN_TASK
 -- Cost:      O(1)
 -- Retry:     returns the first result
 local Registry = require('lib.registry')

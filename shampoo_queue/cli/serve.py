@@ -34,7 +34,7 @@ Exit status:
 @click.option("--behind-proxy", is_flag=True, help="Trust a proxy to terminate TLS and set X-Forwarded-For.")
 @click.option("--allow-host", "hosts", metavar="NAME", multiple=True, help="Also accept this Host header. Repeatable.")
 @click.option("--allow-origin", "origins", metavar="ORIGIN", multiple=True, help="Allow this CORS origin. Repeatable.")
-@click.option("--with-extensions", is_flag=True, help="Also expose job_renew, job_get and the other extension tools.")
+@click.option("--with-extensions", is_flag=True, help="Offer the extension tools over MCP too, as HTTP always does.")
 @click.option("--open-metrics", is_flag=True, help="Serve /metrics to loopback clients without a token.")
 @click.option("--jwt-issuer", metavar="URL", help="Also accept JSON Web Tokens from this issuer.")
 @click.option("--jwt-audience", metavar="URL", help="Required JWT audience, ideally this server's URL.")

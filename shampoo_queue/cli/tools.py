@@ -17,9 +17,9 @@ from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownT
 from shampoo_queue.contract.schemas import non_null_schema
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
 
-TOOLS = {tool.name: tool for tool in contract.TOOLS}
 # The potentially large arguments, for which "-" means stdin.
-STDIN_ARGUMENTS = ("payload", "result_ref")
+STDIN_ARGUMENTS = ("payload", "result", "result_ref")
+METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean": "true|false"}
 # JSON escaping can turn one payload byte into six.
 MAX_ARGS_BYTES = 8 * contract.limit("payload")
 
@@ -32,7 +32,7 @@ def tools(name: str | None, text: bool) -> None:
 
     The JSON output includes the JSON Schemas.
     """
-    selected = contract.TOOLS if name is None else (_find_tool(name),)
+    selected = contract.ALL_TOOLS if name is None else (_find_tool(name),)
     if is_interactive() or (text and not current().json):
         from shampoo_queue.cli import render
 
@@ -44,9 +44,9 @@ def tools(name: str | None, text: bool) -> None:
 
 
 def _find_tool(name: str) -> contract.Tool:
-    if name not in TOOLS:
+    if name not in contract.BY_NAME:
         raise UnknownTool(f"there is no tool {contract.safe_name(name)}")
-    return TOOLS[name]
+    return contract.BY_NAME[name]
 
 
 def _describe_as_json(tool: contract.Tool) -> dict[str, Any]:
@@ -99,26 +99,25 @@ class ToolGroup(Group):
     """Builds a subcommand for each tool. Validation is left to the library, so errors match the other interfaces."""
 
     def list_commands(self, _context: click.Context) -> list[str]:
-        return list(TOOLS)
+        return list(contract.BY_NAME)
 
     def get_command(self, context: click.Context, cmd_name: str) -> click.Command | None:
-        if context.resilient_parsing and cmd_name not in TOOLS:
+        if context.resilient_parsing and cmd_name not in contract.BY_NAME:
             return None
         tool = _find_tool(cmd_name)
+        names = [name for name in tool.arguments.model_fields if name != "fence"]  # every tool has --fence
         return BaseCommand(
             tool.name,
             callback=partial(_call_tool, tool),
-            params=[*(_build_option(tool, name) for name in tool.arguments.model_fields), *_call_options()],
+            params=[*(_build_option(tool, name) for name in names), *_call_options()],
             help=f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
         )
 
 
 def _build_option(tool: contract.Tool, name: str) -> click.Option:
-    is_integer = non_null_schema(tool, name)["type"] == "integer"
     return click.Option(
         [f"--{name.replace('_', '-')}", name],
-        type=parse_int if is_integer else str,
-        metavar="NUMBER" if is_integer else "TEXT",
+        metavar=METAVARS.get(non_null_schema(tool, name).get("type", ""), "JSON"),
         help=_describe_argument(tool, name) + (" ('-' reads stdin)" if name in STDIN_ARGUMENTS else ""),
     )
 
@@ -143,8 +142,8 @@ def call() -> None:
 
 def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     invocation = current()
-    arguments = _collect_arguments({name: value for name, value in options.items() if value is not None})
-    if tool.name == "job_create" and invocation.environment.principal is None:
+    arguments = _collect_arguments(tool, {name: value for name, value in options.items() if value is not None})
+    if tool.name in ("job_create", "job_enqueue", "quorum_open") and invocation.environment.principal is None:
         invocation.project = options.get("project")  # so that a local principal is granted it
     environment = invocation.environment
     fence: Any = None if invocation.fence is None else parse_int(invocation.fence)
@@ -152,7 +151,11 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     holder = environment.holder or f"{socket.gethostname()[:100]}/cli"
     with invocation.connect() as queue:
         client = queue.client(environment.principal)  # a named principal gets the tools' errors without hints
-        if tool.name == "job_create" and arguments.get("project") is None and arguments.get("lane_id") is None:
+        if (
+            tool.name in ("job_create", "job_enqueue")
+            and arguments.get("project") is None
+            and arguments.get("lane_id") is None
+        ):
             arguments["project"] = client.project
         try:
             result = client.call(tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
@@ -178,17 +181,28 @@ def _print_result(result: ToolResult, *, committed: bool) -> None:
     emit(result, committed=committed)
 
 
-def _collect_arguments(options: dict[str, Any]) -> dict[str, Any]:
+def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str, Any]:
     """Return the tool's arguments, from either `--args` or the individual options."""
     if (text := current().arguments) is not None:
         if options:
             names = ", ".join(f"--{name.replace('_', '-')}" for name in options)
             raise click.UsageError(f"--args cannot be combined with {names}.")
         return _parse_object(streams.read_stdin("--args", MAX_ARGS_BYTES, "utf-8-sig") if text == "-" else text)
-    return {
-        name: streams.read_stdin(name, contract.limit(name)) if value == "-" and name in STDIN_ARGUMENTS else value
-        for name, value in options.items()
-    }
+    return {name: _parse_value(tool, name, text) for name, text in options.items()}
+
+
+def _parse_value(tool: contract.Tool, name: str, text: str) -> Any:
+    """Parse an option's value, which is JSON unless the argument is text or an integer."""
+    if text == "-" and name in STDIN_ARGUMENTS:
+        text = streams.read_stdin(name, contract.limit(name))
+    json_type = non_null_schema(tool, name).get("type")
+    if json_type in ("string", "integer"):
+        return text if json_type == "string" else parse_int(text)
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        example = {"array": '["a", "b"]', "boolean": "false", "number": "0.5"}.get(str(json_type), '{"key": "value"}')
+        raise InvalidArgument(f"{name} must be JSON, such as '{example}'") from None
 
 
 def _parse_object(text: str) -> dict[str, Any]:

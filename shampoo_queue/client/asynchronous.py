@@ -26,11 +26,11 @@ from shampoo_queue.contract import (
     ToolResult,
 )
 from shampoo_queue.contract.errors import ToolError
-from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations import batches, jobs, lanes, queries, schedules, stats, waiting
+from shampoo_queue.contract.results import JobRecord, LaneInfo, LaneRecord, LaneSummary, QuorumResult
+from shampoo_queue.operations import batches, extensions, jobs, lanes, queries, schedules, stats, waiting
 from shampoo_queue.operations.arguments import check_progress, encode_job_options, encode_options, encode_payload
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.controls import Controls, cancel_job
+from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, explain_claim, explain_job
 from shampoo_queue.operations.history import Event, event_before, events_after
 from shampoo_queue.operations.jobs import JobOutcome
@@ -121,20 +121,20 @@ class AsyncClient:
         fence: int | None = None,
         holder: str | None = None,
     ) -> ToolResult:
-        """Call one of the nine tools by name.
+        """Call one of the nine tools, or an extension tool, by name.
 
         Args:
             tool: The tool's name, such as `"job_claim"`.
             arguments: The tool's arguments. A value of `None` counts as omitted.
             request_id: The idempotency key.
-            fence: The claim's fencing token, for `job_complete` and `job_release`.
+            fence: The claim's fencing token, for a tool that acts on a claim.
             holder: Overrides the client's holder for this call.
 
         Returns:
             The tool's JSON result as a dict, with the fence and request ID in its `meta` attribute.
 
         Raises:
-            ToolError: The tool does not exist or rejected the call.
+            CallError: The tool does not exist or rejected the call.
         """
         return await self.execute(
             call_tool(self.caller, tool, arguments, request_id=request_id, fence=fence, holder=holder)
@@ -388,7 +388,47 @@ class AsyncClient:
             JobNotFound: The job is missing or outside the caller's grants.
             JobAlreadyTerminal: The job has already finished.
         """
-        await self.execute(cancel_job(self.caller, job_id, reason))
+        await self.execute(extensions.CANCEL.run(self.caller, {"job_id": job_id, "reason": reason}))
+
+    async def retry(self, job_id: str) -> None:
+        """Queue a failed, cancelled or exhausted job again, with all its attempts. Rights are as for `cancel`.
+
+        Raises:
+            JobNotRequeueable: The job is neither failed nor exhausted.
+            UniqueKeyInUse: Another unfinished job now has its unique key.
+        """
+        await self.execute(extensions.RETRY.run(self.caller, {"job_id": job_id}))
+
+    # Lanes and quorums
+
+    async def lane_get(self, lane_id: str) -> LaneInfo:
+        """Return a lane with its job counts. This reads every job of the lane; `job(job_id).lane` does not.
+
+        Raises:
+            UnknownLane: The lane is missing, or the caller neither sees it nor holds a live lease on one of its jobs.
+        """
+        return await self.execute(lanes.get_lane(self.caller, lane_id))
+
+    async def quorum_open(
+        self, project: str, participants: list[str] | None = None, *, request_id: str | None = None
+    ) -> QuorumResult:
+        """Open a quorum for a project's lanes, with up to 1,000 principals as participants.
+
+        Raises:
+            Denied: The caller is not a conductor or has no explicit grant for the project.
+            UnknownPrincipal: A participant does not exist.
+        """
+        arguments = {"project": project, "participants": participants}
+        return await self.execute(extensions.OPEN_QUORUM.run(self.caller, arguments, request_id=request_id))
+
+    async def quorum_close(self, quorum_id: str) -> QuorumResult:
+        """Close a quorum to new lanes. Rights are as for `quorum_open`; a hidden quorum raises `UnknownQuorum`."""
+        return await self.execute(extensions.CLOSE_QUORUM.run(self.caller, {"quorum_id": quorum_id}))
+
+    async def quorum_set_participant(self, quorum_id: str, client_id: str, *, participant: bool = True) -> QuorumResult:
+        """Add a principal to a quorum, or remove it. Errors are those of `quorum_open` and `quorum_close`."""
+        arguments = {"quorum_id": quorum_id, "client_id": client_id, "participant": participant}
+        return await self.execute(extensions.SET_PARTICIPANT.run(self.caller, arguments))
 
     # Working with a claim
 
@@ -781,7 +821,7 @@ class AsyncOps(Namespace[AsyncExecute]):
         detail = await self.execute(queries.or_none(query))
         return detail.payload if detail else ""
 
-    async def lane(self, lane_id: str) -> queries.LaneRecord | None:
+    async def lane(self, lane_id: str) -> LaneRecord | None:
         """Return a lane, or `None` if it does not exist."""
         detail = await self.execute(queries.or_none(queries.get_lane(self.operator, lane_id)))
         return detail.lane if detail else None
@@ -821,7 +861,7 @@ class AsyncOps(Namespace[AsyncExecute]):
         assignee: str | None = None,
         limit: int = 100,
         cursor: str | None = None,
-    ) -> queries.Page[queries.LaneSummary]:
+    ) -> queries.Page[LaneSummary]:
         """Return one page of lanes, newest first. Filters and paging work as in `jobs`."""
         filters = {"state": state, "project": project, "quorum_id": quorum_id, "assignee": assignee}
         return await self.execute(queries.list_lanes(self.operator, limit=limit, cursor=cursor, **filters))

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from datetime import datetime
 from typing import Annotated, Any, ClassVar, Literal
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
 from pydantic_core import PydanticCustomError
 
+from shampoo_queue.contract.failures import AttemptError
 from shampoo_queue.contract.limits import limit
 from shampoo_queue.contract.states import JobStatus
 
@@ -37,6 +40,13 @@ def _check_unicode(text: str) -> str:
     except UnicodeEncodeError:
         raise PydanticCustomError("string_unicode", "must be valid Unicode text") from None
     return text
+
+
+def _parse_time(value: object) -> datetime:
+    with suppress(ValueError):
+        if (moment := datetime.fromisoformat(str(value))).tzinfo:
+            return moment
+    raise PydanticCustomError("timestamp", "must be an ISO 8601 time with a zone, such as 2030-01-31T09:00:00Z")
 
 
 def _clamp_page_size(number: int) -> int:
@@ -139,14 +149,67 @@ class LaneSetStateArguments(Arguments):
 
 # Extension tools
 
+Attempts = Annotated[int, Field(ge=1, le=limit("attempts"))]
+ClientIds = Annotated[list[Link], Field(max_length=limit("participants"))]
+Delay = Annotated[float, Field(ge=0, le=limit("delay"))]
+Group = Annotated[str, Field(min_length=1, max_length=limit("group"), pattern=_NO_CONTROLS)]
+GroupLimit = Annotated[int, Field(ge=1, le=limit("group_limit"))]
+JsonContainer = dict[str, Any] | list[Any]
+Priority = Annotated[int, Field(ge=-limit("priority"), le=limit("priority"))]
+Timestamp = Annotated[datetime, BeforeValidator(_parse_time)]
+UniqueKey = Annotated[str, Field(min_length=1, max_length=limit("unique_key"), pattern=_NO_CONTROLS)]
 
-class JobRenewArguments(Arguments):
+
+class JobArguments(Arguments):
     job_id: JobId
+
+
+class ClaimArguments(JobArguments):
+    fence: int | None = Field(None, description="the claim's fencing token, which job_get also returns")
+
+
+class JobEnqueueArguments(JobCreateArguments):
+    payload: str | JsonContainer | None = Field(None, description="text, or an object or array to store as JSON")  # type: ignore[assignment]
+    priority: Priority | None = Field(None, description="higher goes first within the project; default 0")
+    delay_seconds: Delay | None = Field(None, description="how long until the job is claimable")
+    run_at: Timestamp | None = Field(None, description="when the job becomes claimable, instead of a delay")
+    max_attempts: Attempts | None = Field(None, description="how often the job can be claimed; default 5")
+    group: Group | None = Field(None, description="a concurrency group within the project")
+    group_limit: GroupLimit | None = Field(None, description="how many jobs of the group may run at once; default 1")
+    unique_key: UniqueKey | None = Field(None, description="no second unfinished job of this kind gets the same key")
+    after: list[Text] | None = Field(None, max_length=limit("after"), description="jobs that must complete first")
+
+
+class JobRenewArguments(ClaimArguments):
     lease_seconds: LeaseSeconds | None = Field(None, description="seconds from now until expiry; default 300")
+    progress: float | None = Field(None, ge=0, le=1, description="the fraction of the work that is done")
+    message: Text | None = Field(None, description="the current step, stored with progress")
 
 
-class JobGetArguments(Arguments):
-    job_id: JobId
+class JobFinishArguments(ClaimArguments):
+    outcome: Literal["completed", "failed", "released"] = Field(description="failed is final; released is retried")
+    result: JsonContainer | str | int | float | bool | None = Field(None, description="a completed job's output")
+    result_ref: ResultRef | None = Field(None, description="opaque reference to output that is stored elsewhere")
+    error: AttemptError | None = Field(
+        None, description="what went wrong: type and message, and optionally detail, status and duration_ms"
+    )
+    reason: Text | None = Field(None, description="why the job failed or was released; defaults to the error")
+    delay_seconds: Delay | None = Field(None, description="how long until a released job is claimable again")
+
+
+class JobDeferArguments(ClaimArguments):
+    delay_seconds: Delay | None = Field(None, description="how long until the job is claimable again")
+    group: Group | None = Field(None, description="moves the job to this concurrency group")
+    group_limit: GroupLimit | None = Field(None, description="how many jobs of the group may run at once; default 1")
+    reason: Text | None = Field(None, description="recorded in the history")
+
+
+class JobCancelArguments(JobArguments):
+    reason: str | None = Field(None, min_length=1, max_length=limit("reason"), description="stored with the job")
+
+
+class JobGetArguments(JobArguments):
+    wait_seconds: float | None = Field(None, ge=0, le=limit("wait_max"), description="how long to wait for it to end")
 
 
 class JobListArguments(Arguments):
@@ -169,5 +232,19 @@ class QueueStatusArguments(Arguments):
     pass
 
 
-class JobExplainArguments(Arguments):
-    job_id: JobId
+class LaneGetArguments(Arguments):
+    lane_id: LaneId
+
+
+class QuorumOpenArguments(Arguments):
+    project: Project = Field(description="the project of its lanes; empty means untagged")
+    participants: ClientIds | None = Field(None, description="the principals that can see its lanes")
+
+
+class QuorumArguments(Arguments):
+    quorum_id: Text = Field(description="the quorum's ID, from quorum_open")
+
+
+class QuorumSetParticipantArguments(QuorumArguments):
+    client_id: Link = Field(description="the principal to add or remove")
+    participant: bool | None = Field(None, description="false removes the principal; default true")

@@ -3,7 +3,7 @@
     ShampooError
     ├── CallError               has a code, a message and an HTTP status
     │   ├── ToolError           raised by the tools; one subclass per error code of the contract
-    │   ├── OperatorError       raised by `registry` and `ops`
+    │   ├── OperatorError       raised by `registry`, `ops`, and the tools for retries and quorums
     │   └── RequestError        raised by the server before a request reaches a tool
     ├── JobFailed               raised by `result` for a job that did not complete
     └── ConfigurationError      an invalid URL, profile or option
@@ -201,7 +201,7 @@ class Internal(ToolError, code="internal", message="internal error", http=500):
 
 
 class OperatorError(CallError):
-    """A `registry` or `ops` call was rejected."""
+    """A `registry` or `ops` call, or an extension tool that does the same, was rejected."""
 
 
 class UnknownPrincipal(OperatorError, code="unknown_principal", message="unknown principal", http=404):
@@ -217,7 +217,7 @@ class PrincipalExists(
 
 
 class UnknownQuorum(OperatorError, code="unknown_quorum", message="unknown quorum", http=404):
-    """No quorum has this id."""
+    """The quorum is missing or outside the caller's grants."""
 
 
 class UnknownTask(OperatorError, code="unknown_task", message="unknown task", http=404):

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from pydantic import ConfigDict, StrictInt, with_config
 
+
+@with_config(ConfigDict(extra="forbid"))  # Not strict, so that a tool argument can be a dict.
 @dataclass(frozen=True, slots=True)
 class AttemptError:
     """The cause of a failed attempt, to store with the job. Text that is too long is truncated.
@@ -20,8 +23,8 @@ class AttemptError:
     type: str
     message: str
     detail: str = ""
-    status: int | None = None
-    duration_ms: int | None = None
+    status: StrictInt | None = None
+    duration_ms: StrictInt | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -46,6 +46,7 @@ LIMITS: dict[str, Limit] = {
     "replay_bucket": Limit(32, "results", "caller-chosen request IDs in each of a principal's 4,096 buckets"),
     "token_ttl": Limit(315_360_000, "seconds", "the longest lifetime of an expiring token"),
     "reason": Limit(512, "characters", "a reason in history"),
+    "progress": Limit(2_080, "UTF-8 bytes", "a stored progress report: its fraction and message"),
     "errors": Limit(5, "errors", "failed attempts kept with a job; older ones are dropped"),
     "error": Limit(10_240, "bytes of JSON", "the error of one attempt"),
     "error_type": Limit(128, "bytes of JSON", "an error's type"),
@@ -60,6 +61,7 @@ LIMITS: dict[str, Limit] = {
     "schedule_declared": Limit(30_000, "milliseconds", "how long a worker's confirmation of a schedule lasts"),
     "schedule_abandoned": Limit(2_592_000_000, "milliseconds", "retention of an undeclared schedule's missed tick"),
     "waiter_kinds": Limit(16, "kinds", "kinds per waiter; a waiter with more is woken for any kind"),
+    "wait_max": Limit(30, "seconds", "the longest wait of job_get"),
     "wait_poll": Limit(8_000, "milliseconds", "the longest interval between a waiter's polls"),
 }
 

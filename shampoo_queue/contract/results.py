@@ -176,6 +176,27 @@ class LaneSetStateResult(Result):
 # Extension tools
 
 
+class JobEnqueueResult(JobCreateResult):
+    """A new job or, if `duplicate` is set, the unfinished job that already has the `unique_key`."""
+
+    duplicate: bool
+
+
+class JobStateResult(Result):
+    """A job's new state. `idempotent` is set if it had already finished with this outcome."""
+
+    job_id: str
+    state: Literal["queued", "completed", "failed"]
+    idempotent: bool = False
+
+
+class QuorumResult(Result):
+    """A quorum, and whether the call changed it."""
+
+    quorum_id: str
+    changed: bool
+
+
 class JobRenewResult(Result):
     """A lease's new expiry time."""
 
@@ -191,11 +212,50 @@ class Progress:
     message: str = ""
 
 
+class LaneSummary(TypedDict):
+    """The fields of a lane that listings show, in the order of `lane_list.lua`."""
+
+    lane_id: str
+    quorum_id: str
+    project: str
+    state: str
+    review_state: str
+    merge_state: str
+    assignee: str
+    task_id: str
+    result_commit: str
+    created_at: str
+    changed_at: str
+
+
+class LaneRecord(LaneSummary):
+    """All the fields of a lane."""
+
+    depends_on: str
+    repo: str
+    branch: str
+    base_ref: str
+    worktree: str
+
+
+class LaneInfo(LaneEntry, Result):
+    """All the fields of a lane. `jobs` counts its stored jobs by status, if they are within the caller's grants."""
+
+    depends_on: str
+    repo: str
+    branch: str
+    base_ref: str
+    worktree: str
+    jobs: dict[JobStatus, int]
+
+
 class JobInfo(Result):
     """A job's current state. Unset fields are empty strings.
 
     Attributes:
         status: The `state`, or more precisely `delayed`, `blocked`, `expired`, `exhausted` or `damaged`.
+        fence: The fencing token of its latest claim, or 0.
+        lane: Its lane, if the caller can see that lane or holds this job's live lease.
         result: The JSON text that the job was completed with.
         reason: Why the job failed.
         due_at: When a delayed job becomes claimable.
@@ -211,6 +271,10 @@ class JobInfo(Result):
     status: JobStatus
     attempts: int
     max_attempts: int
+    owner: str
+    fence: int
+    lease_until: str
+    lane: LaneRecord | None
     result: str
     result_ref: str
     reason: str

@@ -25,7 +25,7 @@ class Tool:
         lifecycle: The state changes it makes.
         error_codes: Its errors other than `COMMON_ERRORS`, in the order they are checked.
         events: The events it can record.
-        extension: Whether it is an opt-in addition to the nine tools of the specification.
+        extension: Whether it is an addition to the nine tools of the specification.
     """
 
     name: str
@@ -86,7 +86,26 @@ _COUNTS = {
     "oldest_since": _TIMESTAMP,
     "oldest_seconds": 1.5,
 }
+_LANE = {
+    "assignee": "worker-1",
+    "changed_at": _TIMESTAMP,
+    "created_at": _TIMESTAMP,
+    "lane_id": _UUID,
+    "merge_state": "",
+    "project": "shared-ops",
+    "quorum_id": _UUID,
+    "result_commit": "",
+    "review_state": "",
+    "state": "open",
+    "task_id": "",
+}
 _WITHIN_GRANTS = "A job outside the caller's grants is reported as not found."
+_LEASE_OWNER = f"Only for the owner of an unexpired lease and, if a fence is given, of that claim. {_WITHIN_GRANTS}"
+_LEASE_ERRORS = ("request_id_reused", "job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired")
+_EXPLICIT_GRANT = (
+    "Requires the conductor role and an explicit grant for the project; a * grant is not enough. "
+    "An entry outside the caller's grants is reported as missing."
+)
 _READ_ONLY = "Read-only; no event is recorded."
 
 ALL_TOOLS: tuple[Tool, ...] = (
@@ -193,24 +212,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
         error_codes=(),
         events=(),
         example={"limit": 20, "quorum_id": _UUID},
-        example_result={
-            "count": 1,
-            "lanes": [
-                {
-                    "assignee": "worker-1",
-                    "changed_at": _TIMESTAMP,
-                    "created_at": _TIMESTAMP,
-                    "lane_id": _UUID,
-                    "merge_state": "",
-                    "project": "shared-ops",
-                    "quorum_id": _UUID,
-                    "result_commit": "",
-                    "review_state": "",
-                    "state": "open",
-                    "task_id": "",
-                }
-            ],
-        },
+        example_result={"count": 1, "lanes": [_LANE]},
     ),
     Tool(
         name="lane_merge",
@@ -257,25 +259,103 @@ ALL_TOOLS: tuple[Tool, ...] = (
         example_result={"lane_id": _UUID, "state": "in_progress"},
     ),
     Tool(
+        name="job_enqueue",
+        extension=True,
+        access="Write · Conductor only",
+        summary="Create a job with a priority, delay, concurrency group, unique key or dependencies.",
+        arguments=arguments.JobEnqueueArguments,
+        result=results.JobEnqueueResult,
+        boundaries="The same as for job_create. The jobs in after must belong to the same project.",
+        lifecycle="The job starts as queued. If an unfinished job of the same project and kind has the unique_key, "
+        "that job is returned with duplicate:true instead.",
+        error_codes=(
+            "denied",
+            "request_id_reused",
+            "lane_not_found",
+            "project_mismatch",
+            "job_not_found",
+            "quota_exceeded",
+        ),
+        events=("job.created", "job.failed"),
+        example={"kind": "report", "payload": {"month": 3}, "project": "shared-ops", "priority": 10},
+        example_result={"job_id": _UUID, "state": "queued", "duplicate": False},
+    ),
+    Tool(
         name="job_renew",
         extension=True,
         access="Write · Advanced",
-        summary="Renew the lease on a claimed job.",
+        summary="Renew the lease on a claimed job, and optionally report progress.",
         arguments=arguments.JobRenewArguments,
         result=results.JobRenewResult,
-        boundaries="Only for the owner of an unexpired lease. The claim's fence is required, as call metadata rather "
-        "than as an argument. A job outside the caller's grants is reported as not found.",
+        boundaries=_LEASE_OWNER,
         lifecycle="The lease expires lease_seconds from now, which can also shorten it. No event is recorded.",
-        error_codes=("job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired"),
+        error_codes=_LEASE_ERRORS,
         events=(),
         example={"job_id": _UUID, "lease_seconds": 300},
         example_result={"job_id": _UUID, "lease_until": _TIMESTAMP},
     ),
     Tool(
+        name="job_finish",
+        extension=True,
+        access="Write · Advanced",
+        summary="Complete a claimed job with a JSON result, or fail or release it with an error.",
+        arguments=arguments.JobFinishArguments,
+        result=results.JobStateResult,
+        boundaries="The same as for job_complete or, if the outcome is released, job_release.",
+        lifecycle="completed and failed are final; repeating one returns idempotent:true and keeps the first result. "
+        "A released job is claimable after delay_seconds, if it has attempts left.",
+        error_codes=(*_LEASE_ERRORS, "quota_exceeded"),
+        events=("job.completed", "job.failed", "job.released"),
+        example={"job_id": _UUID, "outcome": "completed", "result": {"commit": "abc123"}},
+        example_result={"job_id": _UUID, "state": "completed"},
+    ),
+    Tool(
+        name="job_defer",
+        extension=True,
+        access="Write · Advanced",
+        summary="Return a claimed job to the queue without using up an attempt.",
+        arguments=arguments.JobDeferArguments,
+        result=results.JobReleaseResult,
+        boundaries=_LEASE_OWNER,
+        lifecycle="The job becomes queued, and its attempt count goes down by one.",
+        error_codes=_LEASE_ERRORS,
+        events=("job.deferred",),
+        example={"job_id": _UUID, "delay_seconds": 60},
+        example_result={"job_id": _UUID, "state": "queued"},
+    ),
+    Tool(
+        name="job_cancel",
+        extension=True,
+        access="Write · Conductor only",
+        summary="Cancel a job that has not finished.",
+        arguments=arguments.JobCancelArguments,
+        result=results.JobStateResult,
+        boundaries=_EXPLICIT_GRANT,
+        lifecycle="The job becomes failed, even if it is claimed. So do the jobs that depend on it.",
+        error_codes=("denied", "request_id_reused", "job_not_found", "job_already_terminal"),
+        events=("job.failed",),
+        example={"job_id": _UUID, "reason": "no longer needed"},
+        example_result={"job_id": _UUID, "state": "failed"},
+    ),
+    Tool(
+        name="job_retry",
+        extension=True,
+        access="Write · Conductor only",
+        summary="Queue a failed, cancelled or exhausted job again.",
+        arguments=arguments.JobArguments,
+        result=results.JobStateResult,
+        boundaries=_EXPLICIT_GRANT,
+        lifecycle="The job becomes queued, with all its attempts.",
+        error_codes=("denied", "request_id_reused", "job_not_found", "job_not_requeueable", "unique_key_in_use"),
+        events=("job.requeued",),
+        example={"job_id": _UUID},
+        example_result={"job_id": _UUID, "state": "queued"},
+    ),
+    Tool(
         name="job_get",
         extension=True,
         access="Read · Basic",
-        summary="Return a job's current state and the errors of its failed attempts.",
+        summary="Return a job's state, fence, lane, progress, errors and result (as JSON text). Can wait for its end.",
         arguments=arguments.JobGetArguments,
         result=results.JobInfo,
         boundaries=_WITHIN_GRANTS,
@@ -297,6 +377,10 @@ ALL_TOOLS: tuple[Tool, ...] = (
             "created_at": _TIMESTAMP,
             "changed_at": _TIMESTAMP,
             "due_at": "",
+            "owner": "worker-1",
+            "fence": 1_800_000_000_000,
+            "lease_until": "",
+            "lane": None,
             "result": "",
             "errors": [],
             "progress": None,
@@ -405,7 +489,7 @@ ALL_TOOLS: tuple[Tool, ...] = (
         extension=True,
         access="Read · Basic",
         summary="Explain whether the caller could claim a job now, and if not, why.",
-        arguments=arguments.JobExplainArguments,
+        arguments=arguments.JobArguments,
         result=results.JobExplainResult,
         boundaries=_WITHIN_GRANTS,
         lifecycle=_READ_ONLY,
@@ -430,6 +514,71 @@ ALL_TOOLS: tuple[Tool, ...] = (
             "deferred": False,
             "now": _TIMESTAMP,
         },
+    ),
+    Tool(
+        name="lane_get",
+        extension=True,
+        access="Read · Basic",
+        summary="Return a lane with its repo, branch and worktree, and its job counts by status.",
+        arguments=arguments.LaneGetArguments,
+        result=results.LaneInfo,
+        boundaries="For callers that see the lane in lane_list, or hold a live lease on one of its jobs. Others get "
+        "unknown_lane. Only jobs within the caller's grants are counted.",
+        lifecycle=_READ_ONLY,
+        error_codes=("unknown_lane",),
+        events=(),
+        example={"lane_id": _UUID},
+        example_result={
+            **_LANE,
+            "depends_on": "",
+            "repo": "saphira-memory",
+            "branch": "feat-x",
+            "base_ref": "main",
+            "worktree": "",
+            "jobs": {"claimed": 1, "completed": 2},
+        },
+    ),
+    Tool(
+        name="quorum_open",
+        extension=True,
+        access="Write · Conductor only",
+        summary="Open a quorum: a group of principals that work on lanes of one project.",
+        arguments=arguments.QuorumOpenArguments,
+        result=results.QuorumResult,
+        boundaries="Requires the conductor role and an explicit grant for the project; a * grant is not enough.",
+        lifecycle="The quorum starts as open. Its project never changes.",
+        error_codes=("denied", "request_id_reused", "unknown_principal"),
+        events=("quorum.opened", "quorum.participant_added"),
+        example={"project": "shared-ops", "participants": ["worker-1"]},
+        example_result={"quorum_id": _UUID, "changed": True},
+    ),
+    Tool(
+        name="quorum_close",
+        extension=True,
+        access="Write · Conductor only",
+        summary="Close a quorum to new lanes.",
+        arguments=arguments.QuorumArguments,
+        result=results.QuorumResult,
+        boundaries=_EXPLICIT_GRANT,
+        lifecycle="Closing is final. Existing lanes and jobs are not affected.",
+        error_codes=("denied", "request_id_reused", "unknown_quorum"),
+        events=("quorum.closed",),
+        example={"quorum_id": _UUID},
+        example_result={"quorum_id": _UUID, "changed": True},
+    ),
+    Tool(
+        name="quorum_set_participant",
+        extension=True,
+        access="Write · Conductor only",
+        summary="Add a principal to a quorum, or remove it.",
+        arguments=arguments.QuorumSetParticipantArguments,
+        result=results.QuorumResult,
+        boundaries=_EXPLICIT_GRANT,
+        lifecycle="A participant sees the quorum's lanes if it also has a grant for the project.",
+        error_codes=("denied", "request_id_reused", "unknown_quorum", "unknown_principal", "limit_reached"),
+        events=("quorum.participant_added", "quorum.participant_removed"),
+        example={"quorum_id": _UUID, "client_id": "worker-2"},
+        example_result={"quorum_id": _UUID, "changed": True},
     ),
 )
 

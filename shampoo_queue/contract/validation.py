@@ -10,6 +10,7 @@ from pydantic import ValidationError
 from shampoo_queue.contract.arguments import Arguments
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.limits import limit
+from shampoo_queue.contract.schemas import non_null_schema
 from shampoo_queue.contract.tools import Tool
 
 
@@ -44,6 +45,10 @@ def _describe_error(tool: Tool, error: ValidationError) -> str:
     name = str(first["loc"][0])
     context = first.get("ctx", {})
     match first["type"]:
+        case _ if name == "error":
+            return "error must be an object with type and message, and optionally detail, status and duration_ms"
+        case _ if len(first["loc"]) > 1 and isinstance(first["loc"][1], int):
+            return f"{name} must be a list of IDs"
         case "missing":
             return f"{name} is required"
         case _ if first["input"] is None:
@@ -66,10 +71,11 @@ def _describe_error(tool: Tool, error: ValidationError) -> str:
         case "int_type":
             return f"{name} must be a whole number"
         case "greater_than_equal" | "less_than_equal":
-            return f"{name} must be from {limit('lease_min')} to {limit('lease_max')}"
+            schema = non_null_schema(tool, name)
+            return f"{name} must be from {schema['minimum']} to {schema['maximum']}"
         case "literal_error":
             return f"{name} must be {context['expected']}"
-        case "too_many_bytes":
+        case "too_many_bytes" | "timestamp":
             return f"{name} {first['msg']}"
-        case other:  # pragma: no cover - the current models produce no other error type
-            return f"{name} is not acceptable ({other})"
+        case _:
+            return f"{name} is invalid: {first['msg']}"

@@ -131,12 +131,15 @@ def encode_options(
 
 def encode_payload(payload: Any) -> Any:
     """Encode a dict or list as JSON. Other values are left to the validation of `job_create`."""
-    if not isinstance(payload, (dict, list)):
-        return payload
+    return encode_value("payload", payload) if isinstance(payload, (dict, list)) else payload
+
+
+def encode_value(label: str, value: Any) -> str:
+    """Return a value as compact JSON. `label` is the argument's name."""
     try:
-        return encode_json(payload)
+        return encode_json(value)
     except (TypeError, ValueError, RecursionError) as error:
-        raise InvalidArgument(f"payload cannot be encoded as JSON: {error}") from None
+        raise InvalidArgument(f"{label} cannot be encoded as JSON: {error}") from None
 
 
 def encode_reason(reason: Any) -> str:

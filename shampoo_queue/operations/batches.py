@@ -17,11 +17,8 @@ from shampoo_queue.contract.errors import Internal, InvalidArgument, NotDurable,
 from shampoo_queue.contract.script_errors import parse_script_error
 from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import (
-    JOB_OPTIONS,
     ScriptArgs,
     check_integer,
-    encode_job_options,
-    encode_payload,
 )
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.jobs import ClaimReply, FinishResult, JobOutcome
@@ -261,11 +258,7 @@ def _encode_items(values: Iterable[Any], encode: Callable[[Any], ScriptArgs], re
 def _encode_job(job: Any) -> ScriptArgs:
     if not isinstance(job, dict):
         raise InvalidArgument("a job must be a mapping of enqueue arguments")
-    job["payload"] = encode_payload(job.get("payload"))
-    if JOB_OPTIONS.isdisjoint(job):
-        return jobs.CREATE.encode(jobs.CREATE.validate(job))
-    options = encode_job_options({name: job.pop(name) for name in JOB_OPTIONS.intersection(job)})
-    return jobs.CREATE.encode(jobs.CREATE.validate(job) | {"options": options})
+    return jobs.CREATE.encode(jobs.validate_job(job))
 
 
 def _item_size(item: _Item) -> int:

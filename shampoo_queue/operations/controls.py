@@ -16,7 +16,7 @@ from shampoo_queue.contract.errors import (
     Unavailable,
 )
 from shampoo_queue.operations.arguments import check_fence, check_name, encode_id, is_integer, is_unicode
-from shampoo_queue.operations.caller import Caller, Operator
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.queries import ClaimList, list_claims
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
@@ -57,7 +57,7 @@ class Controls:
             UniqueKeyInUse: Another unfinished job now has its unique key.
             LeaseExpired: The job was claimed again after ``fence``.
         """
-        yield from self._operator.run_script("job_requeue", encode_id(job_id), check_fence(fence))
+        yield from self._operator.run_script("job_requeue", "operator", encode_id(job_id), check_fence(fence))
 
     def cancel(self, job_id: str, reason: str) -> Operation[None]:
         """Mark an unfinished job as failed, with a reason of 1 to 512 characters.
@@ -240,11 +240,6 @@ def _check_kind(kind: object) -> str:
     if not isinstance(kind, str) or not re.fullmatch(contract.KIND, kind) or not is_unicode(kind):
         raise InvalidArgument(f"kind must be 1 to {contract.limit('kind')} characters, with no control characters")
     return kind
-
-
-def cancel_job(caller: Caller, job_id: str, reason: str) -> Operation[None]:
-    """Cancel a job as a principal, which needs the right to create it."""
-    yield from caller.run_once("job_cancel", "", encode_id(job_id), _check_reason(reason, min_length=1))
 
 
 def _check_reason(reason: object, *, min_length: int = 0) -> str:

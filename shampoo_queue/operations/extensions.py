@@ -1,55 +1,130 @@
-"""Implement the extension tools on top of the job operations and queries."""
+"""The extension tools. Each write is one script, like the nine tools; a query can take several."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
-from shampoo_queue.contract import limit
+from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.contract.results import JobExplainResult
-from shampoo_queue.operations import explain, history, jobs, queries, stats
+from shampoo_queue.contract.results import JobEnqueueResult, JobExplainResult, JobStateResult, QuorumResult
+from shampoo_queue.operations import explain, history, jobs, lanes, queries, stats, waiting
+from shampoo_queue.operations.arguments import ScriptArgs, encode_id, encode_value, new_id
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.tool_script import Fields
+from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.storage.commands import Operation
 
-
-def _renew_job(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:
-    if fence is None:
-        raise InvalidArgument("job_renew needs the fence of the claim")
-    lease_seconds = arguments.get("lease_seconds", limit("lease_default"))
-    return (yield from jobs.renew_lease(caller, arguments["job_id"], fence, lease_seconds)).model_dump()
+_AS_PRINCIPAL = ""  # The first argument of a script that operators can run too.
+# The arguments of `job_finish` that an outcome would silently ignore.
+_UNUSED = {"completed": ("error", "reason", "delay_seconds"), "failed": ("delay_seconds",), "released": ("result_ref",)}
 
 
-def _get_job(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:
-    return (yield from jobs.get_job(caller, arguments["job_id"])).model_dump()
+class _Enqueue(ToolScript[JobEnqueueResult]):
+    def validate(self, arguments: Any) -> dict[str, Any]:
+        return jobs.validate_job(super().validate(arguments))
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return jobs.CREATE.encode(arguments)
+
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobEnqueueResult:
+        job = jobs.CREATE.build_result(arguments, reply, request_id)
+        return JobEnqueueResult(**dict(job), duplicate=job.meta.duplicate)
 
 
-def _with_limit(arguments: Fields) -> Fields:
-    return {"limit": limit("list_default"), **arguments}
+class _Finish(jobs.FinishScript):
+    def validate(self, arguments: Any) -> dict[str, Any]:
+        fields = {"outcome": "deferred", **super().validate(arguments)}
+        for name in _UNUSED.get(fields["outcome"], ()):
+            if fields.get(name):
+                raise InvalidArgument(f"{name} cannot be used with the outcome {fields['outcome']}")
+        if "result" in fields:
+            fields["result"] = encode_value("result", fields["result"])
+        if error := fields.get("error"):
+            fields.setdefault("reason", f"{error.type}: {error.message}")
+        claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
+        item = jobs.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
+        options = jobs.outcome_options(item)
+        return claim | {"outcome": item.outcome, "result_ref": item.result_ref or "", "options": options}
 
 
-def _list_jobs(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:
-    page = yield from queries.list_jobs(caller, **_with_limit(arguments))
+class _Cancel(ToolScript[JobStateResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), arguments.get("reason", "cancelled"))
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        return {"job_id": arguments["job_id"], "state": "failed"}
+
+
+class _Retry(ToolScript[JobStateResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), "")
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        return {"job_id": arguments["job_id"], "state": "queued"}
+
+
+class _OpenQuorum(ToolScript[QuorumResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (_AS_PRINCIPAL, new_id(), arguments["project"], *sorted(set(arguments.get("participants", ()))))
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        _effect, quorum_id = reply
+        return {"quorum_id": quorum_id.decode(), "changed": True}
+
+
+class _ChangeQuorum(ToolScript[QuorumResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        quorum = (_AS_PRINCIPAL, encode_id(arguments["quorum_id"]))
+        if self is CLOSE_QUORUM:
+            return (*quorum, "close")
+        return (*quorum, "add" if arguments.get("participant", True) else "remove", arguments["client_id"])
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        _effect, changed = reply
+        return {"quorum_id": arguments["quorum_id"], "changed": bool(changed)}
+
+
+ENQUEUE = _Enqueue("job_enqueue", JobEnqueueResult, "job_create")
+FINISH = _Finish("job_finish", JobStateResult, "finish_and_claim")
+DEFER = _Finish("job_defer", JobStateResult, "finish_and_claim")
+CANCEL = _Cancel("job_cancel", JobStateResult)
+RETRY = _Retry("job_retry", JobStateResult, "job_requeue")
+OPEN_QUORUM = _OpenQuorum("quorum_open", QuorumResult)
+CLOSE_QUORUM = _ChangeQuorum("quorum_close", QuorumResult, "quorum_change")
+SET_PARTICIPANT = _ChangeQuorum("quorum_set_participant", QuorumResult, "quorum_change")
+SCRIPTS: list[ToolScript[Any]] = [ENQUEUE, FINISH, DEFER, CANCEL, RETRY, OPEN_QUORUM, CLOSE_QUORUM, SET_PARTICIPANT]
+
+
+def _get_job(caller: Caller, job_id: str, wait_seconds: float = 0) -> Operation[Fields]:
+    return (yield from waiting.watch_job(caller, job_id, wait_seconds)).model_dump()
+
+
+def _get_lane(caller: Caller, lane_id: str) -> Operation[Fields]:
+    return (yield from lanes.get_lane(caller, lane_id)).model_dump()
+
+
+def _list_jobs(caller: Caller, limit: int = limit("list_default"), **filters: Any) -> Operation[Fields]:
+    page = yield from queries.list_jobs(caller, limit=limit, **filters)
     return {"jobs": list(page.entries), "cursor": page.cursor, "now": page.now}
 
 
-def _read_history(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:
-    page = yield from history.job_history(caller, **_with_limit(arguments))
+def _read_history(caller: Caller, limit: int = limit("list_default"), **arguments: Any) -> Operation[Fields]:
+    page = yield from history.job_history(caller, limit=limit, **arguments)
     return {"events": list(page.events), "cursor": page.cursor, "now": page.now}
 
 
-def _count_jobs(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:
+def _count_jobs(caller: Caller) -> Operation[Fields]:
     return (yield from stats.count_jobs(caller)).model_dump()
 
 
-def _explain_job(caller: Caller, arguments: Fields, fence: int | None) -> Operation[Fields]:
-    return (yield from explain.explain_job(caller, **arguments)).model_dump(include=set(JobExplainResult.model_fields))
+def _explain_job(caller: Caller, job_id: str) -> Operation[Fields]:
+    return (yield from explain.explain_job(caller, job_id)).model_dump(include=set(JobExplainResult.model_fields))
 
 
-# A handler takes the caller, the validated arguments and the fence, and returns the fields of the result.
-HANDLERS: dict[str, Callable[[Caller, Fields, int | None], Operation[Fields]]] = {
-    "job_renew": _renew_job,
+# A query takes the caller and the validated arguments as keywords, and returns the fields of the result.
+QUERIES: dict[str, Callable[..., Operation[Fields]]] = {
     "job_get": _get_job,
+    "lane_get": _get_lane,
     "job_list": _list_jobs,
     "job_history": _read_history,
     "queue_status": _count_jobs,

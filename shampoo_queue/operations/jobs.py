@@ -26,11 +26,13 @@ from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, 
 from shampoo_queue.contract.script_errors import parse_script_error
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import (
+    JOB_OPTIONS,
     ScriptArgs,
-    check_fence,
-    check_integer,
     encode_id,
+    encode_job_options,
     encode_options,
+    encode_payload,
+    encode_reason,
     new_id,
 )
 from shampoo_queue.operations.caller import Caller
@@ -141,7 +143,7 @@ def encode_outcome(item: Any) -> ScriptArgs:
     """Validate a `JobOutcome` and return its script arguments."""
     if not isinstance(item, JobOutcome):
         raise InvalidArgument("outcomes must be JobOutcome objects")
-    fence, options = require_fence(item.claim), _outcome_options(item)
+    fence, options = require_fence(item.claim), outcome_options(item)
     if item.result_ref is not None:
         COMPLETE.validate({"job_id": "", "outcome": "completed", "result_ref": item.result_ref})
     return _pack_outcome(item.claim.job_id, item.outcome, str(fence), item.result_ref or "", options)
@@ -177,7 +179,17 @@ def check_result(text: Any) -> str:
     return text
 
 
-def _outcome_options(item: JobOutcome) -> Fields:
+def validate_job(job: dict[str, Any]) -> dict[str, Any]:
+    """Validate the arguments of `enqueue`, consuming the dict, and return them as `CREATE` encodes them."""
+    job["payload"] = encode_payload(job.get("payload"))
+    if JOB_OPTIONS.isdisjoint(job):
+        return CREATE.validate(job)
+    options = encode_job_options({name: job.pop(name) for name in JOB_OPTIONS.intersection(job)})
+    return CREATE.validate(job) | {"options": options}
+
+
+def outcome_options(item: JobOutcome) -> Fields:
+    """Validate an outcome, and return its options as `options.lua` names them."""
     if item.outcome != "deferred" and (item.group is not None or item.group_limit is not None):
         raise InvalidArgument("only a deferred job can be given a group")
     if item.outcome != "completed" and item.result is not None:
@@ -245,7 +257,9 @@ class _Claim(ToolScript[JobClaimResult]):
         return batch.decode(meta, arguments["lease_seconds"], damaged)[0]
 
 
-class _Finish(ToolScript[Any]):
+class FinishScript(ToolScript[Any]):
+    """A tool that records the outcome of one claim."""
+
     def is_idempotent(self, arguments: Fields) -> bool:
         return self is COMPLETE and "fence" in arguments
 
@@ -261,11 +275,33 @@ class _Finish(ToolScript[Any]):
         return decode_outcome(outcome, status.decode(), decode_meta(reply, request_id))
 
 
+class _Renew(ToolScript[JobRenewResult]):
+    def validate(self, arguments: Any) -> dict[str, Any]:
+        fields = {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
+        if fields.get("message") and "progress" not in fields:
+            raise InvalidArgument("message needs progress, a number from 0 to 1")
+        return fields
+
+    def is_idempotent(self, arguments: Fields) -> bool:
+        return "fence" in arguments
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        lease = (encode_id(arguments["job_id"]), arguments.get("fence", ""), str(arguments["lease_seconds"] * 1000))
+        if "progress" not in arguments:
+            return lease
+        return (*lease, f"{arguments['progress']} {encode_reason(arguments.get('message'))}")
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        _effect, lease_until_ms = reply
+        return {"job_id": arguments["job_id"], "lease_until": format_timestamp(int(lease_until_ms))}
+
+
 CREATE = _Create("job_create", JobCreateResult)
 CLAIM = _Claim("job_claim", JobClaimResult, "finish_and_claim")
-COMPLETE: ToolScript[JobCompleteResult] = _Finish("job_complete", JobCompleteResult, "finish_and_claim")
-RELEASE: ToolScript[JobReleaseResult] = _Finish("job_release", JobReleaseResult, "finish_and_claim")
-SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, CLAIM, COMPLETE, RELEASE)
+COMPLETE: ToolScript[JobCompleteResult] = FinishScript("job_complete", JobCompleteResult, "finish_and_claim")
+RELEASE: ToolScript[JobReleaseResult] = FinishScript("job_release", JobReleaseResult, "finish_and_claim")
+RENEW = _Renew("job_renew", JobRenewResult)
+SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, CLAIM, COMPLETE, RELEASE, RENEW)
 
 
 # The next three operations omit empty options. The call then has the same digest as the plain tool call, so it can be
@@ -279,14 +315,14 @@ def create(caller: Caller, arguments: Fields, options: Fields, request_id: str |
 
 def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
     """Mark a job as completed or failed, using the claim's fence."""
-    fence, options = require_fence(item.claim), _outcome_options(item)
+    fence, options = require_fence(item.claim), outcome_options(item)
     arguments = {"job_id": item.claim.job_id, "outcome": item.outcome, "result_ref": item.result_ref}
     return COMPLETE.run(caller, arguments, fence=fence, extra=options and {"options": options})
 
 
 def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseResult]:
     """Release or defer a job, using the claim's fence."""
-    fence, options = require_fence(item.claim), _outcome_options(item)
+    fence, options = require_fence(item.claim), outcome_options(item)
     extra = {"outcome": item.outcome, "options": options} if options or item.outcome == "deferred" else None
     return RELEASE.run(caller, {"job_id": item.claim.job_id}, fence=fence, extra=extra)
 
@@ -295,15 +331,7 @@ def renew(caller: Caller, claim: JobClaimResult, lease_seconds: int | None = Non
     """Renew a claim's lease, by default for its original duration."""
     fence = require_fence(claim)
     seconds = claim.meta.lease_seconds if lease_seconds is None else lease_seconds
-    seconds = check_integer("lease_seconds", seconds, limit("lease_min"), limit("lease_max"))
-    return (yield from renew_lease(caller, claim.job_id, fence, seconds))
-
-
-def renew_lease(caller: Caller, job_id: str, fence: int, lease_seconds: int) -> Operation[JobRenewResult]:
-    """Make a job's lease expire `lease_seconds` from now."""
-    arguments = (encode_id(job_id), check_fence(fence), str(lease_seconds * 1000))
-    _effect, lease_until_ms = yield from caller.run_script("job_renew", *arguments)
-    return JobRenewResult(job_id=job_id, lease_until=format_timestamp(int(lease_until_ms)))
+    return (yield from RENEW.run(caller, {"job_id": claim.job_id, "lease_seconds": seconds}, fence=fence))
 
 
 def report_progress(
@@ -327,7 +355,10 @@ def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
     job: Fields = {**detail.job, "errors": detail.errors, "progress": detail.progress, "result": detail.result}
     if job["state"] not in JOB_STATES:
         raise Internal("the job's record is corrupt")
-    return JobInfo.model_validate({name: job[name] for name in JobInfo.model_fields if name in job})
+    found = (yield from queries.or_none(queries.get_lane(caller, job["lane_id"], job_id))) if job["lane_id"] else None
+    return JobInfo(
+        lane=found.lane if found else None, **{name: job[name] for name in JobInfo.model_fields if name in job}
+    )
 
 
 def require_fence(claim: Any) -> int:

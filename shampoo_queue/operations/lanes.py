@@ -1,22 +1,26 @@
-"""Encode the arguments and decode the replies of the five lane tools."""
+"""Encode the arguments and decode the replies of the lane tools."""
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from shampoo_queue.contract import (
     LANE_STATES,
     LaneCreateResult,
-    LaneEntry,
     LaneListResult,
     LaneMergeResult,
     LaneReviewResult,
     LaneSetStateResult,
     limit,
 )
+from shampoo_queue.contract.results import LaneInfo, LaneSummary
+from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
+from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript
-from shampoo_queue.storage.codec import decode_text, decode_timestamp
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Operation
 
 
 class _Create(ToolScript[LaneCreateResult]):
@@ -52,9 +56,7 @@ class _List(ToolScript[LaneListResult]):
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _now, rows = reply
-        lanes = [dict(zip(LaneEntry.model_fields, map(decode_text, row), strict=True)) for *row, _seq in rows]
-        for lane in lanes:
-            lane |= {name: decode_timestamp(lane[name]) for name in ("created_at", "changed_at")}
+        lanes = [queries.parse_row(LaneSummary, row) for row in rows]
         return {"lanes": lanes, "count": len(lanes)}
 
 
@@ -89,3 +91,16 @@ SET_STATE = _SetState("lane_set_state", LaneSetStateResult)
 REVIEW = _Review("lane_review", LaneReviewResult)
 MERGE = _Merge("lane_merge", LaneMergeResult)
 SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, LIST, SET_STATE, REVIEW, MERGE)
+
+
+def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
+    """Return a lane with its job counts. Counting also finds a lease that gives the caller access to the lane."""
+    counts = Counter(dict.fromkeys(queries.STATUSES, 0))
+    detail, cursor = None, b"0"
+    while cursor:
+        statuses, held, cursor = yield from queries.run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
+        counts.update(map(decode_text, statuses))
+        if held and not detail:
+            detail = yield from queries.or_none(queries.get_lane(caller, lane_id, held.decode()))
+    detail = detail or (yield from queries.get_lane(caller, lane_id))
+    return LaneInfo.model_validate({**detail.lane, "jobs": counts})

@@ -22,7 +22,7 @@ from typing import Any, Generic, NamedTuple, TypedDict, TypeVar, cast, get_args
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
-from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.contract.results import JobRecord, LaneRecord, LaneSummary
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.arguments import check_progress, encode_id, is_integer, is_unicode
 from shampoo_queue.operations.caller import Caller, CallHeader, Operator
@@ -53,35 +53,6 @@ _DECODERS: dict[str, Callable[[str], object]] = {
     **dict.fromkeys(("after", "blocked_by"), str.split),
     **dict.fromkeys(("lease_until", "due_at", "created_at", "changed_at"), decode_timestamp),
 }
-
-
-# The fields of the next two types are declared in the order the scripts return them.
-
-
-class LaneSummary(TypedDict):
-    """The fields of a lane that listings show."""
-
-    lane_id: str
-    quorum_id: str
-    project: str
-    state: str
-    review_state: str
-    merge_state: str
-    assignee: str
-    task_id: str
-    result_commit: str
-    created_at: str
-    changed_at: str
-
-
-class LaneRecord(LaneSummary):
-    """All the fields of a lane."""
-
-    depends_on: str
-    repo: str
-    branch: str
-    base_ref: str
-    worktree: str
 
 
 class HolderSummary(TypedDict):
@@ -334,14 +305,14 @@ def _summarize_holder(client_id: str, holder: str, jobs: Sequence[JobRecord]) ->
 # Lanes
 
 
-def get_lane(scope: Scope, lane_id: str) -> Operation[LaneDetail]:
-    """Return a lane.
+def get_lane(scope: Scope, lane_id: str, job_id: str = "") -> Operation[LaneDetail]:
+    """Return a lane. A live lease on its job ``job_id`` gives access to a caller who is not in its quorum.
 
     Raises:
         UnknownLane: The lane is missing or outside the scope.
     """
     _, *fields = LaneRecord.__annotations__
-    now, row = yield from run_query(scope, "lane_get", encode_id(lane_id), *fields)
+    now, row = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, *fields)
     return LaneDetail(parse_row(LaneRecord, (lane_id, *row)), parse_time(now))
 
 

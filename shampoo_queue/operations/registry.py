@@ -123,12 +123,12 @@ class RegistryOperations:
             LimitReached: The principal already has 1,000 grants.
         """
         check_name("project", project, empty=True)
-        return self._change("member_add", "principal", check_name("client_id", client_id), project)
+        return self._change("grant_add", check_name("client_id", client_id), project)
 
     def revoke(self, client_id: str, project: str) -> Operation[bool]:
         """Remove a grant and return whether the principal had it."""
         check_name("project", project, empty=True)
-        return self._change("member_remove", "principal", check_name("client_id", client_id), project)
+        return self._change("grant_remove", check_name("client_id", client_id), project)
 
     def set_conductor(self, client_id: str, conductor: bool = True) -> Operation[bool]:
         """Add or remove the conductor role and return whether it changed."""
@@ -165,20 +165,22 @@ class RegistryOperations:
             raise InvalidArgument("project must not be '*'")
         client_ids = _check_names("participant", participants, limit("participants"))
         quorum_id = new_id()
-        yield from self._change("quorum_open", quorum_id, project, *client_ids)
+        yield from self._operator.run_script("quorum_open", "operator", quorum_id, project, *client_ids)
         return quorum_id
 
     def close_quorum(self, quorum_id: str) -> Operation[bool]:
         """Close a quorum to new lanes and return whether it was open."""
-        return self._change("registry_set", "quorum", encode_id(quorum_id), "state", "closed")
+        return self._change("quorum_change", "operator", encode_id(quorum_id), "close")
 
     def add_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
         """Add a principal to a quorum and return whether it is a new participant."""
-        return self._change("member_add", "quorum", encode_id(quorum_id), check_name("client_id", client_id))
+        check_name("client_id", client_id)
+        return self._change("quorum_change", "operator", encode_id(quorum_id), "add", client_id)
 
     def remove_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
         """Remove a principal from a quorum and return whether it was a participant."""
-        return self._change("member_remove", "quorum", encode_id(quorum_id), check_name("client_id", client_id))
+        check_name("client_id", client_id)
+        return self._change("quorum_change", "operator", encode_id(quorum_id), "remove", client_id)
 
     def quorums(self) -> Operation[list[Quorum]]:
         """Return all quorums, oldest first."""

@@ -1,4 +1,4 @@
-"""The steps that the nine tools share: validate, add a request ID, run the script, decode its reply."""
+"""The steps that the tools share: validate, add a request ID, run the script, decode its reply."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from shampoo_queue.contract import BY_NAME, Meta, Result, validate_arguments
-from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, NotDurable, Unavailable
 from shampoo_queue.operations.arguments import ScriptArgs, check_fence, check_holder
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.request_ids import call_digest, check_request_id, is_final, slot_of
@@ -84,8 +84,10 @@ class ToolScript(Generic[R]):
         try:
             fields = self.validate(arguments)
             slot = reservation.slot if reservation else slot_of(check_request_id(request_id))
-            if fence is not None:
-                fields["fence"] = check_fence(fence)
+            if fence is not None and fields.setdefault("fence", fence) != fence:
+                raise InvalidArgument("the fence argument differs from the fence sent with the call")
+            if "fence" in fields:
+                fields["fence"] = check_fence(fields["fence"])
             if extra:
                 fields.update(extra)
             holder = caller.holder if holder is None else check_holder(holder)
@@ -103,7 +105,7 @@ class ToolScript(Generic[R]):
             if reservation and self.tool.name == "job_claim":  # Without its request ID, nobody can recover the job.
                 yield from caller.run_script("waiter_leave", "", "", reservation.slot, request_id)
             raise
-        except ToolError as error:
+        except CallError as error:
             error.request_id = request_id if isinstance(request_id, str) else None
             if isinstance(error, NotDurable):
                 error.result = self.build_result(fields, error.result, request_id)

@@ -8,12 +8,12 @@ from typing import Any
 
 from shampoo_queue.contract import BY_NAME, Meta, Result, ToolResult, safe_name, validate_arguments
 from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, UnknownTool
-from shampoo_queue.operations import jobs, lanes
+from shampoo_queue.operations import extensions, jobs, lanes
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.extensions import HANDLERS
+from shampoo_queue.operations.request_ids import check_request_id
 from shampoo_queue.storage.commands import Operation
 
-_SCRIPTS = {script.tool.name: script for script in (*jobs.SCRIPTS, *lanes.SCRIPTS)}
+_SCRIPTS = {script.tool.name: script for script in (*jobs.SCRIPTS, *lanes.SCRIPTS, *extensions.SCRIPTS)}
 
 
 def call_tool(
@@ -24,7 +24,6 @@ def call_tool(
     request_id: str | None = None,
     fence: int | None = None,
     holder: str | None = None,
-    extensions: bool = False,
 ) -> Operation[ToolResult]:
     """Call a tool with a dict of arguments and return its result as a dict.
 
@@ -32,27 +31,28 @@ def call_tool(
         caller: The calling principal.
         name: The tool's name.
         arguments: The tool's arguments, not yet validated.
-        request_id: The idempotency key. Extension tools are safe to repeat, so they only echo it.
+        request_id: The idempotency key.
         fence: The claim's fencing token.
-        holder: Overrides the caller's holder. Ignored by extension tools.
-        extensions: Whether extension tools may be called.
+        holder: Overrides the caller's holder.
 
     Raises:
-        ToolError: The tool does not exist or the call failed.
+        CallError: The tool does not exist or the call failed.
     """
     tool = BY_NAME.get(name) if isinstance(name, str) else None
-    if tool is None or (tool.extension and not extensions):
+    if tool is None:
         # Like every error of the nine tools, this one has a request ID.
         with caller.request_ids.reserve() as reservation:
             request_id = request_id if isinstance(request_id, str) else reservation.request_id
             raise UnknownTool(f"there is no tool {safe_name(name)}", request_id=request_id)
     if arguments is None:
         arguments = {}
-    if not tool.extension:
+    if name in _SCRIPTS:
         run = partial(_SCRIPTS[name].run, caller, arguments, request_id=request_id, fence=fence, holder=holder)
         return (yield from _run_as_dict(run))
-    result = ToolResult((yield from HANDLERS[name](caller, validate_arguments(tool, arguments).provided(), fence)))
-    result.meta = Meta(request_id)
+    if holder is not None:
+        caller = Caller(caller.client_id, holder, caller.request_ids)
+    result = ToolResult((yield from extensions.QUERIES[name](caller, **validate_arguments(tool, arguments).provided())))
+    result.meta = Meta(None if request_id is None else check_request_id(request_id))
     return result
 
 

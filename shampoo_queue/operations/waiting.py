@@ -119,6 +119,14 @@ def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
 
 def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> Operation[JobInfo]:
     """Return a job once it has ended. Raise `TimeoutError` after `timeout` seconds."""
+    job = yield from watch_job(caller, job_id, timeout)
+    if not job.ended:
+        raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds; it is {job.status}")
+    return job
+
+
+def watch_job(caller: Caller, job_id: str, timeout: float | None) -> Operation[JobInfo]:
+    """Return a job once it has ended, or as it is after `timeout` seconds."""
     deadline, waiter = _deadline_after(timeout), new_waiter()
 
     def register(listener: str) -> Operation[float]:
@@ -129,9 +137,7 @@ def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> O
             return 0.0
         return min(_poll_seconds(delay_ms), deadline - time.monotonic())
 
-    while not (job := (yield from jobs.get_job(caller, job_id))).ended:
-        if time.monotonic() >= deadline:
-            raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds; {_describe(job)}")
+    while not (job := (yield from jobs.get_job(caller, job_id))).ended and time.monotonic() < deadline:
         yield Watch(job.job_id, waiter, register)
     return job
 

@@ -15,7 +15,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
-from shampoo_queue.contract import Meta, Tool, ToolResult, argument_schema, limit, result_schema
+from shampoo_queue.contract import ALL_TOOLS, BY_NAME, Meta, Tool, ToolResult, argument_schema, limit, result_schema
 from shampoo_queue.contract.errors import BadRequest, CallError, Denied, InvalidArgument
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.jobs import RELEASE
@@ -35,8 +35,8 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     """Return the API's routes, the most frequently used first."""
     routes: list[BaseRoute] = [
         Route("/v1/tools/{tool}", partial(_call_tool, service), methods=["POST"]),
-        _serve_document("/v1/tools", partial(_list_tools, service.tools.values())),
-        _serve_document("/v1/openapi.json", partial(openapi.build_document, service.tools.values())),
+        _serve_document("/v1/tools", partial(_list_tools, ALL_TOOLS)),
+        _serve_document("/v1/openapi.json", partial(openapi.build_document, ALL_TOOLS)),
     ]
     if verifier := service.auth.verifier:
         for path in (_OAUTH_METADATA_PATH, f"{_OAUTH_METADATA_PATH}/mcp"):
@@ -56,7 +56,7 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
     tool = request.path_params["tool"]
     context = await service.auth.identify_request(request)
     call = partial(service.call, context, interface="http")
-    if tool not in service.tools:
+    if tool not in BY_NAME:
         await call(tool, {})  # raises the appropriate error, whatever the body contains
     try:
         options = _parse_options(request.headers)

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from shampoo_queue.contract import COMMON_ERRORS, Tool, argument_schema, limit, result_schema
-from shampoo_queue.contract.errors import REQUEST_ERRORS, TOOL_ERRORS
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, REQUEST_ERRORS
 from shampoo_queue.version import __version__
 
 Json = dict[str, Any]
 
-_ERROR_TYPES = TOOL_ERRORS | REQUEST_ERRORS
+_ERROR_TYPES = ERRORS_BY_CODE | REQUEST_ERRORS
 _PROBE_ERRORS = ("bad_request", "method_not_allowed")
 _ROUTE_ERRORS = (*_PROBE_ERRORS, "denied", "unavailable", "internal")
 _CALL_ERRORS = (*_ROUTE_ERRORS, *REQUEST_ERRORS, *COMMON_ERRORS, "unknown_tool")

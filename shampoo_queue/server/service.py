@@ -12,7 +12,7 @@ from limits.strategies import FixedWindowRateLimiter
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.clock import now
-from shampoo_queue.contract import ALL_TOOLS, TOOLS, ToolResult, safe_name
+from shampoo_queue.contract import ALL_TOOLS, BY_NAME, TOOLS, ToolResult, safe_name
 from shampoo_queue.contract.errors import CallError, Denied, InvalidArgument, RateLimited, Unavailable, UnknownTool
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.operations.waiting import new_waiter, wait_for_work
@@ -31,7 +31,7 @@ class ToolService:
 
     Args:
         url: The Redis URL.
-        extensions: Whether to offer the extension tools as well as the nine standard ones.
+        extensions: Whether MCP offers the extension tools too. The HTTP API always does.
         verifier: Accepts JWTs in addition to access tokens.
         failed_per_minute: Authentication failures allowed per address and credential.
         calls_per_second: Calls allowed per principal in this process. None means unlimited.
@@ -52,7 +52,7 @@ class ToolService:
         retry_seconds: float = 5.0,
         durability: Mapping[str, Any] | None = None,
     ) -> None:
-        self.tools = {tool.name: tool for tool in (ALL_TOOLS if extensions else TOOLS)}
+        self.mcp_tools = ALL_TOOLS if extensions else TOOLS
         self.metrics = Metrics()
         self.backend = Backend(url, retry_seconds, **(durability or {}))
         self.auth = Authenticator(self.backend, self.metrics, verifier, failed_per_minute)
@@ -106,7 +106,7 @@ class ToolService:
                 then the tool's own errors.
         """
         started_at, code = now(), "ok"
-        label = tool if tool in self.tools else "other"
+        label = tool if tool in BY_NAME else "other"
         profile = context.identity.profile
         try:
             with (
@@ -130,7 +130,7 @@ class ToolService:
             self.metrics.record_call(label, interface, code, now() - started_at)
 
     async def _authorize(self, context: RequestContext, name: str, interface: Interface) -> None:
-        tool = self.tools.get(name)
+        tool = BY_NAME.get(name)
         tool_scope = "tools:read" if tool and not tool.writes else "tools"
         if not context.has_scope("ops:write" if interface == "ui" else tool_scope):
             await context.verify()
@@ -171,7 +171,7 @@ class ToolService:
 async def _execute(context: RequestContext, tool: str, arguments: Any, options: dict[str, Any]) -> ToolResult:
     """Run a tool. If it fails before its script can check the token, a bad token still takes precedence."""
     try:
-        return await context.execute(call_tool(context.caller, tool, arguments, extensions=True, **options))
+        return await context.execute(call_tool(context.caller, tool, arguments, **options))
     except InvalidArgument:
         await context.verify()
         raise

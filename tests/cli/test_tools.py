@@ -26,7 +26,7 @@ def create(cli: Cli, *arguments: str, **options: Any) -> str:
     return str(cli.done(*CREATE, *arguments, **options)["job_id"])
 
 
-@pytest.mark.parametrize("tool", contract.TOOLS, ids=lambda tool: tool.name)
+@pytest.mark.parametrize("tool", contract.ALL_TOOLS, ids=lambda tool: tool.name)
 def test_description_and_help_cover_every_argument(cli: Cli, tool: contract.Tool) -> None:
     description = " ".join(cli.run("tools", "--text", tool.name).out.decode().split())
     usage = cli.run("call", tool.name, "--help").out.decode()
@@ -53,14 +53,14 @@ def test_tools_text_shows_limits(cli: Cli) -> None:
 
 def test_tools_json_includes_schemas(cli: Cli) -> None:
     data = cli.done("tools", "--json")["tools"]
-    assert [tool["name"] for tool in data] == [tool.name for tool in contract.TOOLS]
+    assert [tool["name"] for tool in data] == [tool.name for tool in contract.ALL_TOOLS]
     for tool in data:
         assert tool["arguments"] == contract.argument_schema(tool["name"])
         assert tool["result"] == contract.result_schema(tool["name"])
         assert cli.done("--json", "tools", tool["name"]) == cli.done("tools", tool["name"]) == tool
 
 
-@pytest.mark.parametrize("name", ["nope", "job-claim", "job_renew", "JOB_CLAIM", "job_claim ", "", "\udcff", "ä" * 100])
+@pytest.mark.parametrize("name", ["nope", "job-claim", "JOB_CLAIM", "job_claim ", "", "\udcff", "ä" * 100])
 def test_unknown_tool_uses_the_contract_error(cli: Cli, name: str) -> None:
     for arguments in (["call", name], ["call", name, "--as", "w", "--kind", "k"], ["tools", name]):
         result = cli.run(*arguments)
@@ -275,3 +275,15 @@ def test_meta_wraps_the_result(cli: Cli) -> None:
     assert result.json["result"]["job_id"] == job_id
     assert result.json["meta"] == {"request_id": "r2", "fence": result.json["meta"]["fence"], "replayed": False}
     assert result.json["meta"]["fence"] > 1_700_000_000_000
+
+
+def test_options_take_json_values(cli: Cli) -> None:
+    def call(tool: str, *arguments: str) -> Any:
+        return cli.done("call", "--as", CREATE[CREATE.index("--as") + 1], tool, *arguments)
+
+    job = ("--job-id", create(cli))
+    call("job_claim")
+    call("job_renew", *job, "--progress", "0.5", "--fence", str(call("job_get", *job)["fence"]))
+    assert "result must be JSON" in cli.run("call", "job_finish", "--result", "{").err
+    call("job_finish", *job, "--outcome", "completed", "--result", '{"n": [1]}')
+    assert call("job_get", *job)["result"] == '{"n":[1]}'

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import typing
+import uuid
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import jsonschema  # type: ignore[import-untyped]
 import pytest
 
 from shampoo_queue import contract
-from shampoo_queue.contract import EXTENSIONS, argument_schema, result_schema, states
+from shampoo_queue.contract import EXTENSIONS, argument_schema, errors, result_schema, states
 from shampoo_queue.contract.errors import (
     InvalidArgument,
     LeaseExpired,
-    UnknownTool,
 )
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.explain import JOB_REASONS
@@ -26,16 +27,7 @@ from tests.support.sample_jobs import add_principals, create_sample_jobs
 
 def call(queue: Queue, client_id: str, tool: str, arguments: Any = None, **options: Any) -> Any:
     arguments = {} if arguments is None else arguments
-    return queue.shampoo.execute(call_tool(Caller(client_id), tool, arguments, extensions=True, **options))
-
-
-def test_extensions_are_separate_from_the_nine_tools() -> None:
-    names = [tool.name for tool in EXTENSIONS]
-    assert names == ["job_renew", "job_get", "job_list", "job_history", "queue_status", "job_explain"]
-    assert not set(names) & {tool.name for tool in contract.TOOLS}
-    assert [tool.name for tool in EXTENSIONS if tool.writes] == ["job_renew"]
-    for tool in EXTENSIONS:
-        assert tool.access in ("Read · Basic", "Write · Advanced") and not tool.events
+    return queue.shampoo.execute(call_tool(Caller(client_id), tool, arguments, **options))
 
 
 def test_schema_lists_every_explain_reason() -> None:
@@ -74,13 +66,13 @@ def test_results_match_the_schemas(queue: Queue, clock: Clock) -> None:
     assert renewed == {"job_id": claimed["job_id"], "lease_until": format_timestamp(clock.now + 60_000)}
 
 
-def test_job_renew_needs_the_current_fence(queue: Queue, clock: Clock) -> None:
+def test_job_renew_checks_a_given_fence(queue: Queue, clock: Clock) -> None:
     clients = add_principals(queue)
     queue.create(clients["boss"], project="a")
     claim = clients["a"].job_claim(lease_seconds=10)
     request = {"job_id": claim.job_id}
-    with pytest.raises(InvalidArgument, match="fence"):
-        call(queue, "a", "job_renew", request)
+    with pytest.raises(InvalidArgument, match="differs"):
+        call(queue, "a", "job_renew", request | {"fence": 1}, fence=claim.fence)
     for wrong in (True, "7", 10**18):
         with pytest.raises(InvalidArgument):
             call(queue, "a", "job_renew", request, fence=wrong)
@@ -110,6 +102,19 @@ def test_job_renew_needs_the_current_fence(queue: Queue, clock: Clock) -> None:
         ("job_explain", {"job_id": "\ud800"}),
         ("job_renew", {"job_id": "x", "lease_seconds": 0}),
         ("job_renew", {"job_id": "x", "lease_seconds": 3_601}),
+        ("job_renew", {"job_id": "x", "progress": float("nan")}),
+        ("job_renew", {"job_id": "x", "message": "xxx"}),
+        ("job_get", {"job_id": "x", "wait_seconds": 31}),
+        ("job_enqueue", {"kind": "k", "run_at": "2030-01-01T00:00:00"}),
+        ("job_enqueue", {"kind": "k", "after": [None]}),
+        ("job_enqueue", {"kind": "k", "priority": 101}),
+        ("job_enqueue", {"kind": "k", "payload": ["\ud800"]}),
+        ("job_finish", {"job_id": "x", "outcome": "completed", "result": ["\ud800"]}),
+        ("job_finish", {"job_id": "x", "outcome": "failed", "result": 0}),
+        ("job_finish", {"job_id": "x", "outcome": "failed", "delay_seconds": 5}),
+        ("job_finish", {"job_id": "x", "outcome": "failed", "error": {"type": "T", "message": "", "xxx": 1}}),
+        ("quorum_open", {"project": "*"}),
+        ("quorum_open", {"project": "a", "participants": "xxx"}),
     ],
     ids=str,
 )
@@ -126,6 +131,98 @@ def test_null_optional_arguments_count_as_omitted(queue: Queue) -> None:
     assert call(queue, "a", "job_list", nulls)["jobs"] == call(queue, "a", "job_list")["jobs"] != []
 
 
-def test_extensions_are_unknown_unless_enabled() -> None:
-    with pytest.raises(UnknownTool):
-        next(call_tool(Caller("a"), "job_list", {}))
+def test_executor_needs_only_arguments(queue: Queue, clock: Clock) -> None:
+    clients = add_principals(queue)
+    boss, agent = clients["boss"], clients["a"]
+    lane_id = boss.lane_create(quorum_id=boss.quorum_open("a").quorum_id, branch="fix").lane_id
+    new = {"kind": "k", "lane_id": lane_id, "payload": [1], "unique_key": "u", "run_at": format_timestamp(clock.now)}
+    job = {"job_id": boss.call("job_enqueue", new)["job_id"]}
+    assert boss.call("job_enqueue", new) == job | {"state": "queued", "duplicate": True}
+    assert agent.job_claim().payload == "[1]"
+    stale = job | {"fence": agent.call("job_get", job)["fence"]}
+    agent.call("job_finish", stale | {"outcome": "released", "error": {"type": "Busy", "message": "later"}})
+    agent.job_claim()
+    for tool, extra in (("job_renew", {}), ("job_defer", {}), ("job_finish", {"outcome": "failed"})):
+        with pytest.raises(LeaseExpired):
+            agent.call(tool, stale | extra)
+        with pytest.raises(errors.JobNotClaimed):
+            clients["all"].call(tool, job | extra)
+
+    agent.call("job_renew", job | {"progress": 0.5, "message": "half"})
+    info = agent.call("job_get", job | {"wait_seconds": 0.01})
+    assert (info["lane"]["branch"], info["errors"][0]["type"]) == ("fix", "Busy")
+    assert info["progress"] == {"fraction": 0.5, "message": "half"}
+    jsonschema.validate(info, result_schema("job_get"))
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(boss.call, "job_get", job | {"wait_seconds": 30})
+        agent.call("job_finish", job | {"outcome": "completed", "fence": info["fence"], "result": {"ok": True}})
+        assert waiting.result()["result"] == '{"ok":true}'
+
+
+def test_every_write_is_applied_once_per_request_id(queue: Queue, clock: Clock) -> None:
+    boss, tested = add_principals(queue)["boss"], set()
+
+    def call_twice(tool: str, **arguments: Any) -> Any:
+        first, events = boss.call(tool, arguments, request_id=tool), queue.events()
+        clock.advance(1)
+        again = boss.call(tool, arguments, request_id=tool)
+        assert again == first and again.meta.replayed and queue.events() == events
+        with pytest.raises(errors.RequestIdReused):
+            boss.call(tool, arguments, request_id=tool, holder="other")
+        jsonschema.validate(first, result_schema(tool))
+        tested.add(tool)
+        return first
+
+    quorum_id = call_twice("quorum_open", project="a", participants=["a", "a"])["quorum_id"]
+    call_twice("quorum_set_participant", quorum_id=quorum_id, client_id="a", participant=False)
+    call_twice("quorum_close", quorum_id=quorum_id)
+    job_id = call_twice("job_enqueue", kind="k", project="a")["job_id"]
+    boss.job_claim()
+    call_twice("job_renew", job_id=job_id)
+    call_twice("job_defer", job_id=job_id)
+    assert boss.job_claim().attempts == 1
+    call_twice("job_finish", job_id=job_id, outcome="released", delay_seconds=3_600)
+    assert boss.job(job_id).status == "delayed"
+    call_twice("job_cancel", job_id=job_id)
+    call_twice("job_retry", job_id=job_id)
+    assert tested == {tool.name for tool in EXTENSIONS if tool.writes}
+
+
+def test_only_a_live_lease_opens_a_lane_to_a_non_participant(queue: Queue, clock: Clock) -> None:
+    clients = add_principals(queue)
+    boss, agent = clients["boss"], clients["a"]
+    quorum_id = boss.quorum_open("a").quorum_id
+    lane_id = boss.lane_create(quorum_id=quorum_id, repo="r").lane_id
+    boss.create_many([{"kind": "k", "lane_id": lane_id}] * 100)
+    job_id = boss.enqueue(kind="last", lane_id=lane_id).job_id
+    agent.job_claim(kind="last", lease_seconds=1)
+    lane = agent.call("lane_get", {"lane_id": lane_id})
+    jsonschema.validate(lane, result_schema("lane_get"))
+    assert (lane["repo"], lane["jobs"]["queued"], lane["jobs"]["claimed"]) == ("r", 100, 1)
+    assert clients["all"].job(job_id).lane is None
+    assert not any(queue.principal("foreign", "b", conductor=True).lane_get(lane_id).jobs.values())
+
+    clock.advance(1)
+    assert agent.job(job_id).lane is None
+    with pytest.raises(errors.UnknownLane):
+        agent.lane_get(lane_id)
+    with pytest.raises(LeaseExpired):
+        agent.call("job_renew", {"job_id": job_id})
+    boss.quorum_set_participant(quorum_id, "a")
+    assert agent.lane_get(lane_id).jobs["expired"] == 1
+
+
+def test_quorums_and_retries_need_a_conductor_with_an_explicit_grant(queue: Queue) -> None:
+    clients = add_principals(queue)
+    star, foreign = queue.principal("wide", "*", conductor=True), queue.principal("foreign", "b", conductor=True)
+    quorum_id = clients["boss"].quorum_open("a").quorum_id
+    (job_id,) = queue.create(clients["boss"], project="a")
+    before = queue.contents()
+    for client in (clients["a"], star):
+        for method, argument in ((client.quorum_open, "a"), (client.quorum_close, quorum_id), (client.retry, job_id)):
+            with pytest.raises(errors.Denied):
+                method(argument)
+    for hidden in (quorum_id, str(uuid.uuid4()), "malformed"):
+        with pytest.raises(errors.UnknownQuorum, match=r"^unknown quorum$"):
+            foreign.quorum_set_participant(hidden, "foreign")
+    assert queue.contents() == before

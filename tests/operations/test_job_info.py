@@ -29,6 +29,10 @@ def test_job_info_follows_the_lifecycle(queue: Queue, clock: Clock) -> None:
     job_id = conductor.job_create(kind="k", project=PROJECT, payload="x", delay_seconds=2).job_id
     info = conductor.job(job_id)
     assert info.model_dump() == {
+        "owner": "",
+        "fence": 0,
+        "lease_until": "",
+        "lane": None,
         "job_id": job_id,
         "kind": "k",
         "project": PROJECT,

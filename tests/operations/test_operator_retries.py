@@ -54,7 +54,7 @@ def test_registry_changes(queue: Queue, clock: Clock) -> None:
     assert tested == {
         name
         for name in scripts.names()
-        if name.startswith(("principal_", "quorum_", "task_", "member_", "registry_set"))
+        if name.startswith(("principal_", "quorum_", "task_", "grant_add", "grant_remove", "registry_set"))
     }
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from shampoo_queue.contract import ALL_TOOLS
 from tests.server.helpers import (
     CLAIM,
     issue_token,
@@ -207,13 +208,11 @@ def test_pipelined_requests_with_an_upgrade_header_are_served_in_order(server: R
         assert [response.status for response in read_responses(connection, 3)] == [200, 400, 200]
 
 
-def test_extension_tools_are_opt_in(server: RunningServer, queue: Queue, conductor: str) -> None:
+def test_extension_tools_are_offered_by_default(server: RunningServer, conductor: str) -> None:
     job = {"job_id": server.call("job_create", {"kind": "k"}, conductor).json["job_id"]}
-    with RunningServer(queue.engine.url, extensions=True) as extended:
-        for instance, status, count in ((server, 404, 9), (extended, 200, 15)):
-            assert instance.call("job_get", job, conductor).status == status
-            tools = instance.request("GET", "/v1/tools").json["tools"]
-            assert len(tools) == count
-            assert all(tool["inputSchema"]["type"] == tool["outputSchema"]["type"] == "object" for tool in tools)
-            paths = instance.request("GET", "/v1/openapi.json").json["paths"]
-            assert [path for path in paths if "post" in paths[path]] == [f"/v1/tools/{tool['name']}" for tool in tools]
+    assert server.call("job_get", job, conductor).status == 200
+    tools = server.request("GET", "/v1/tools").json["tools"]
+    assert len(tools) == len(ALL_TOOLS)
+    assert all(tool["inputSchema"]["type"] == tool["outputSchema"]["type"] == "object" for tool in tools)
+    paths = server.request("GET", "/v1/openapi.json").json["paths"]
+    assert [path for path in paths if "post" in paths[path]] == [f"/v1/tools/{tool['name']}" for tool in tools]

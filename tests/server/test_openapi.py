@@ -38,7 +38,7 @@ def test_operation_has_every_error_and_valid_examples(tool: contract.Tool) -> No
     operation = DOCUMENT["paths"][f"/v1/tools/{tool.name}"]["post"]
     assert operation["operationId"] == tool.name
     for code in (*contract.COMMON_ERRORS, *tool.error_codes, *errors.REQUEST_ERRORS):
-        response = operation["responses"][str((errors.TOOL_ERRORS | errors.REQUEST_ERRORS)[code].http_status)]
+        response = operation["responses"][str((errors.ERRORS_BY_CODE | errors.REQUEST_ERRORS)[code].http_status)]
         response = resolve(response["$ref"]) if "$ref" in response else response
         schema = response["content"]["application/json"]["schema"]
         Draft202012Validator(schema).validate({"error": {"code": code, "message": ""}})

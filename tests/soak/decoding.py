@@ -160,7 +160,7 @@ def _decode_get(record: Record, events: Events) -> Iterator[Item]:
 
 
 def _decode_control(record: Record, events: Events) -> Iterator[Item]:
-    job_id = record.arguments[1 if record.script == "job_cancel" else 0]  # job_cancel starts with its scope
+    job_id = record.arguments[1 if record.script in ("job_cancel", "job_requeue") else 0]  # after their scope
     yield Item(job_id, record.script.removeprefix("job_"), record.result)
 
 

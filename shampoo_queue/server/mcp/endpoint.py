@@ -25,7 +25,7 @@ class McpEndpoint:
     def __init__(self, service: ToolService) -> None:
         self._service = service
         self._manager = StreamableHTTPSessionManager(
-            create_server(service.tools.values()),
+            create_server(service.mcp_tools),
             stateless=True,
             json_response=True,
             max_request_body_size=2 * MAX_BODY_BYTES,

@@ -40,7 +40,7 @@ async def serve_local(
     async with service:
         context = service.auth.trust(client_id, profile) if token is None else await service.auth.identify(token)
         await context.verify()
-        await _serve(service.tools.values(), partial(service.call, context, interface="mcp"), holder)
+        await _serve(service.mcp_tools, partial(service.call, context, interface="mcp"), holder)
 
 
 async def serve_remote(url: str, token: str, *, allow_http: bool = False, holder: str | None = None) -> None:

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import mcp_types
@@ -15,35 +16,46 @@ from mcp.server.lowlevel import Server
 from mcp.shared.exceptions import MCPError
 from starlette.requests import Request
 
-from shampoo_queue.contract import COMMON_ERRORS, Tool, ToolResult, argument_schema, limit, result_schema
+from shampoo_queue.contract import BY_NAME, COMMON_ERRORS, Tool, ToolResult, argument_schema, limit, result_schema
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, UnknownTool
 from shampoo_queue.operations.request_ids import check_request_id
 from shampoo_queue.server.http import format_error
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.version import __version__
 
-INSTRUCTIONS = f"""\
-This is a work queue shared by many workers. Call job_claim to get a job. If it returns claimed:true, do the work \
-described by kind and payload, then call job_complete with outcome completed or failed before lease_until. If you \
-cannot finish, call job_release so that another worker can claim the job. claimed:false means that no job is \
-available to you; try again later.
+_INTRODUCTION = f"""\
+This is a work queue shared by many workers. Call job_claim to get a job, and do the work described by its kind and \
+payload. claimed:false means that no job is available to you; try again later. payload is an opaque string, returned \
+byte for byte. Jobs and lanes that you cannot access are reported as not found.
 
-A claim is a lease. After lease_until (UTC), other workers can claim the job and job_complete fails with \
+A claim is a lease. After lease_until (UTC), other workers can claim the job and completing it fails with \
 lease_expired. Leases are not renewed automatically, so set lease_seconds high enough for the work, up to \
-{limit("lease_max"):,}. Completing a job ends its lease early. Each claim uses one of the job's {limit("attempts")} \
-attempts, so only claim jobs you will work on.
+{limit("lease_max"):,}. Each claim uses one of the job's {limit("attempts")} attempts, so only claim jobs you will \
+work on. To retry a call safely, send a unique string as _meta["shampoo/request_id"]; a retry with the same ID \
+returns the original result."""
 
-A claim's result includes a fencing token in _meta["shampoo/fence"]. Pass it back in _meta with job_complete and \
-job_release, so that a late call cannot affect a newer claim. If you cannot read or send _meta, never complete or \
-release a job whose lease may have expired: another conversation using the same principal may hold it by then. To \
-retry a call safely, send a unique string as _meta["shampoo/request_id"]; a retry with the same ID returns the \
-original result.
+INSTRUCTIONS = f"""{_INTRODUCTION}
 
-payload is an opaque string, returned byte for byte. Do not re-encode it when you pass it on. Jobs and lanes that you \
-cannot access are reported as not found."""
+When the work is done, call job_complete with outcome completed or failed. If you cannot finish, call job_release so \
+that another worker can claim the job. A claim's result includes a fencing token in _meta["shampoo/fence"]. Pass it \
+back in _meta with both, so that a late call cannot affect a newer claim. If you cannot use _meta, never complete or \
+release a job whose lease may have expired: another conversation using the same principal may hold it by then."""
 
-_DESTRUCTIVE = ("job_complete", "lane_merge", "lane_set_state")  # these record final outcomes
-_IDEMPOTENT = ("job_complete",)
+EXTENDED_INSTRUCTIONS = f"""{_INTRODUCTION}
+
+Right after claiming, call job_get for the job's fence and its lane, with repo, branch and worktree. If attempts \
+differs from your claim's, you have lost the job. Pass that fence to job_renew, job_finish and job_defer, so that a \
+late call cannot affect a newer claim. After lease_expired, stop working on the job; never fetch a newer fence.
+
+Call job_renew before lease_until to keep the job and report progress. End with job_finish: completed with a result, \
+failed with an error, or released for another attempt. job_defer postpones the job without using an attempt. \
+A lane's assignee submits it with lane_review.
+
+A conductor calls quorum_open with the executors as participants, then lane_create and job_enqueue, and waits for \
+results with job_get and wait_seconds."""
+
+_DESTRUCTIVE = ("job_complete", "job_finish", "job_cancel", "lane_merge", "lane_set_state", "quorum_close")
+_IDEMPOTENT = ("job_complete", "quorum_close", "quorum_set_participant")
 
 # Takes a tool name, its arguments, and the call options as keywords.
 CallTool = Callable[..., Awaitable[ToolResult]]
@@ -67,6 +79,7 @@ def create_server(tools: Iterable[Tool]) -> Server[Any]:
     """Build an SDK server. The transport must attach a `ToolCall` to each request."""
     logging.getLogger("mcp").setLevel(logging.CRITICAL)  # its tracebacks would quote client input
     descriptions = [_describe(tool) for tool in tools]
+    disabled = BY_NAME.keys() - {tool.name for tool in descriptions}
 
     async def list_tools(_context: Any, _params: Any) -> mcp_types.ListToolsResult:
         return mcp_types.ListToolsResult(tools=descriptions)
@@ -75,10 +88,10 @@ def create_server(tools: Iterable[Tool]) -> Server[Any]:
         "shampoo-queue",
         version=__version__,
         title="Shampoo queue",
-        instructions=INSTRUCTIONS,
+        instructions=INSTRUCTIONS if disabled else EXTENDED_INSTRUCTIONS,
         cache_hints={"tools/list": CacheHint(ttl_ms=300_000, scope="public")},
         on_list_tools=list_tools,
-        on_call_tool=_call_tool,
+        on_call_tool=partial(_call_tool, disabled),
         # Without this, the SDK lists all tools before every call.
         get_tool_input_schema={tool.name: tool.input_schema for tool in descriptions}.get,
     )
@@ -108,7 +121,12 @@ def _describe(tool: Tool) -> mcp_types.Tool:
     )
 
 
-async def _call_tool(context: Any, params: mcp_types.CallToolRequestParams) -> mcp_types.CallToolResult:
+async def _call_tool(
+    disabled: set[str], context: Any, params: mcp_types.CallToolRequestParams
+) -> mcp_types.CallToolResult:
+    if params.name in disabled:
+        hint = f"{params.name} is an extension tool; start the server with --with-extensions"
+        raise MCPError(code=mcp_types.INVALID_PARAMS, message=UnknownTool(hint).message)
     call: ToolCall = context.request.state.tool_call if isinstance(context.request, Request) else context.request
     call.dispatched = True
     try:

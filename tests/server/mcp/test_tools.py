@@ -18,6 +18,7 @@ from mcp.shared.exceptions import MCPError
 from mcp_types import CallToolResult, TextContent
 
 from shampoo_queue import contract
+from shampoo_queue.server.mcp.tools import create_server
 from tests.server.helpers import (
     revoke,
 )
@@ -152,6 +153,14 @@ async def test_unknown_tool_is_a_protocol_error(server: RunningServer, worker: s
                 await client.call_tool(name, {})
             assert caught.value.error.code == -32602
             assert len(caught.value.error.message) < 120
+            assert ("--with-extensions" in caught.value.error.message) == (name == "job_get")
+
+
+@pytest.mark.parametrize("tools", [contract.TOOLS, contract.ALL_TOOLS], ids=["nine", "all"])
+def test_instructions_match_the_listed_tools(tools: tuple[contract.Tool, ...]) -> None:
+    mentioned = {name for name in contract.BY_NAME if name in str(create_server(tools).instructions)}
+    assert mentioned <= {tool.name for tool in tools}
+    assert ("job_renew" in mentioned) == (tools == contract.ALL_TOOLS)
 
 
 async def test_extension_tools_work_when_enabled(queue: Queue, conductor: str) -> None:

@@ -15,7 +15,7 @@ from tests.support.interfaces import Interface
 
 NOW = 1_800_000_000_000  # the frozen clock, and therefore the fence of a job's first claim
 ONCE = {"request_id": "once"}
-UNKNOWN_TOOLS = ("nope", "JOB_CLAIM", "job_claim ", "job-claim", "job.claim", "__init__", "x" * 2_000, "ö", "job_renew")
+UNKNOWN_TOOLS = ("nope", "JOB_CLAIM", "job_claim ", "job-claim", "job.claim", "__init__", "x" * 2_000, "ö")
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,23 @@
+-- Returns the statuses of one page of a lane's jobs. A lane outside the caller's grants has none, like a missing one.
+-- Flags:     no-writes
+-- Arguments: lane ID, cursor ('0' at first)
+-- Reply:     the statuses, the ID of a job whose live lease the caller holds (or ''), the next cursor (or '')
+-- Cost:      O(log N + PAGE_SIZE)
+local Auth = require('lib.auth')
+local Script = require('lib.script')
+local Views = require('engine.views')
+local call = redis.call
+local PAGE_SIZE = 100
+
+return Script.query(function(ctx, lane_id, cursor)
+  local project = redis.pcall('HMGET', ctx.prefix .. 'lane:' .. lane_id, 'project')[1]
+  if not (Auth.covers(ctx, project or '') and project) then return { {}, '', '' } end
+  local key, statuses, held = ctx.prefix .. 'jobs_of:' .. lane_id, {}, ''
+  local job_ids = call('ZRANGE', key, '(' .. cursor, '+inf', 'BYSCORE', 'LIMIT', '0', PAGE_SIZE)
+  for _, job_id in ipairs(job_ids) do
+    local job = Views.job(ctx, job_id) or {}
+    statuses[#statuses + 1] = job.status
+    if job.status == 'claimed' and job.owner == ctx.actor then held = job_id end
+  end
+  return { statuses, held, job_ids[PAGE_SIZE] and call('ZSCORE', key, job_ids[PAGE_SIZE]) or '' }
+end)

@@ -1,0 +1,19 @@
+-- Adds a grant to a principal.
+-- Flags:     none
+-- Arguments: client ID, project
+-- Reply:     effect; 1 if the call made a change, else 0
+-- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED
+-- Cost:      O(1)
+-- Retry:     returns the first result
+local Limits = require('limits')
+local Registry = require('lib.registry')
+
+return Registry.script(function(ctx, client_id, project)
+  local record, problem = Registry.read(ctx, 'principal', client_id)
+  if not record then return nil, problem end
+  if Registry.has_member(record, project) then return 'unchanged' end
+  if Registry.count_members(record) >= Limits.grants then return nil, 'LIMIT_REACHED' end
+
+  Registry.add_member(ctx, record, project)
+  return 'written'
+end)
