@@ -20,8 +20,8 @@ from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.options import Command, current
 from shampoo_queue.cli.output import is_interactive
 from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
-from shampoo_queue.operations.queries import Holders
 from shampoo_queue.operations.stats import UNFINISHED_STATUSES, Status, count_unfinished
+from shampoo_queue.operations.workers import Workers
 
 BAR_WIDTH = 16
 SPARKLINE_MINUTES = 45
@@ -41,13 +41,13 @@ def status() -> None:
 
 @click.command(cls=Command)
 def who() -> None:
-    """List the processes that hold claims."""
+    """List live workers and other lease holders."""
     with current().inspect() as queue:
-        claims = queue.ops.holders()
+        listing = queue.ops.workers()
     if is_interactive():
-        render.show(_holders_table(claims, len(claims.holders)))
+        render.show(_workers_table(listing, len(listing.workers)))
     else:
-        streams.write_json({**asdict(claims), "count": len(claims.holders)})
+        streams.write_json({**asdict(listing), "count": len(listing.workers)})
 
 
 @click.command(cls=Command)
@@ -63,28 +63,28 @@ def who() -> None:
 def top(every: float, count: int | None) -> None:
     """Watch the queue live.
 
-    If stdout is not a terminal, prints the status and the holders as one line of JSON per refresh.
+    If stdout is not a terminal, prints the status and the workers as one line of JSON per refresh.
     """
     with current().inspect() as queue:
         samples = islice(_poll(queue, every), count)
         if not is_interactive():
-            for snapshot, claims in samples:
-                streams.write_json({**_as_json(snapshot), "holders": claims.holders, "more_holders": claims.more})
+            for snapshot, listing in samples:
+                streams.write_json({**_as_json(snapshot), "workers": listing.workers, "more_workers": listing.more})
             return
         console = render.make_console()
         # With --count, stay off the alternate screen so that the last frame remains visible.
         with Live(
             console=console, screen=count is None, auto_refresh=False, redirect_stdout=False, redirect_stderr=False
         ) as live:
-            for snapshot, claims in samples:
+            for snapshot, listing in samples:
                 max_rows = max(2, min(MAX_ROWS, (console.height - OVERVIEW_LINES) // 3))
-                live.update(Group(*_overview(snapshot, max_rows), "", _holders_table(claims, max_rows)), refresh=True)
+                live.update(Group(*_overview(snapshot, max_rows), "", _workers_table(listing, max_rows)), refresh=True)
 
 
-def _poll(queue: Shampoo, interval_seconds: float) -> Iterator[tuple[Status, Holders]]:
+def _poll(queue: Shampoo, interval_seconds: float) -> Iterator[tuple[Status, Workers]]:
     while True:
         next_at = time.monotonic() + interval_seconds
-        yield queue.ops.status(thorough=False), queue.ops.holders()
+        yield queue.ops.status(thorough=False), queue.ops.workers()
         if streams.wait_for_hangup(max(0.0, next_at - time.monotonic())):
             return
 
@@ -210,24 +210,24 @@ def _projects_table(snapshot: Status, max_rows: int) -> Table:
     return _note_omitted(table, len(snapshot.projects))
 
 
-def _holders_table(claims: Holders, max_rows: int) -> RenderableType:
-    if not claims.holders:
-        return "no claimed jobs"
+def _workers_table(listing: Workers, max_rows: int) -> RenderableType:
+    if not listing.workers:
+        return "no workers"
     rows = [
         (
-            render.format_caller(holder["client_id"], holder["holder"]),
-            f"{holder['claimed']:,}",
-            f"{holder['expired']:,}",
-            render.format_relative(holder["earliest_lease_until"], claims.now),
-            ", ".join(holder["kinds"]),
+            render.format_caller(worker["client_id"], worker["holder"]),
+            f"{worker['running']:,}" + (f"/{worker['concurrency']:,}" if worker["concurrency"] else ""),
+            f"{worker['expired']:,}",
+            render.format_relative(worker["last_seen"], listing.now),
+            ", ".join(worker["kinds"]),
         )
-        for holder in claims.holders[:max_rows]
+        for worker in listing.workers[:max_rows]
     ]
-    numeric = ("jobs", "expired", "next expiry")
-    table = render.table(("holder", *numeric, "kinds"), rows, numeric=numeric, flexible={"holder", "kinds"})
-    if claims.more:
-        table.caption = "partial list: there may be more holders"
-    return _note_omitted(table, len(claims.holders))
+    numeric = ("running", "expired", "last seen")
+    table = render.table(("worker", *numeric, "kinds"), rows, numeric=numeric, flexible={"worker", "kinds"})
+    if listing.more:
+        table.caption = "partial list: there may be more workers"
+    return _note_omitted(table, len(listing.workers))
 
 
 def _note_omitted(table: Table, total: int) -> Table:

@@ -38,6 +38,7 @@ from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.operations.schedules import FireResult, Schedule
 from shampoo_queue.operations.settings import Settings
 from shampoo_queue.operations.tools import call_tool, resume
+from shampoo_queue.operations.workers import Workers, list_workers
 from shampoo_queue.transport import scripts
 
 
@@ -852,9 +853,9 @@ class Ops(Namespace[SyncExecute]):
         filters = {"state": state, "project": project, "quorum_id": quorum_id, "assignee": assignee}
         return self.execute(queries.list_lanes(self.operator, limit=limit, cursor=cursor, **filters))
 
-    def holders(self) -> queries.Holders:
-        """Return the processes that hold claims, based on about the first 2,000 claims."""
-        return self.execute(queries.list_holders(self.operator))
+    def workers(self) -> Workers:
+        """Return the live workers, idle ones included, and any other process that holds a lease."""
+        return self.execute(list_workers(self.operator))
 
     def explain(self, job_id: str) -> JobExplanation:
         """Explain whether a job can be claimed now and, if not, why.

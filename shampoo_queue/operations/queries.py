@@ -14,11 +14,10 @@ import json
 import math
 import re
 import sys
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, NamedTuple, TypedDict, TypeVar, cast, get_args
+from typing import Any, Generic, NamedTuple, TypeVar, cast, get_args
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
@@ -40,8 +39,6 @@ PAGE_SECONDS = 1.0
 """How long a filtered listing searches before it returns a short page."""
 
 _MAX_PAGE_SIZE = 100
-_MAX_HOLDER_CLAIMS = 2_000
-_MAX_HOLDER_KINDS = 10
 _ASCENDING, _DESCENDING = 1, -1
 # The statuses that have an index, and the direction in which each is listed.
 _INDEX_ORDER = {"delayed": _ASCENDING} | dict.fromkeys(
@@ -53,18 +50,6 @@ _DECODERS: dict[str, Callable[[str], object]] = {
     **dict.fromkeys(("after", "blocked_by"), str.split),
     **dict.fromkeys(("lease_until", "due_at", "created_at", "changed_at"), decode_timestamp),
 }
-
-
-class HolderSummary(TypedDict):
-    """The claims of one process: live and expired leases, up to ten kinds, and the live lease that ends first."""
-
-    client_id: str
-    holder: str
-    claimed: int
-    expired: int
-    kinds: list[str]
-    earliest_lease_until: str
-    earliest_job_id: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,15 +88,6 @@ class ClaimList:
     """Claimed jobs, earliest lease expiry first. ``more`` means the list may be incomplete."""
 
     claims: tuple[JobRecord, ...]
-    more: bool
-    now: str
-
-
-@dataclass(frozen=True, slots=True)
-class Holders:
-    """The processes that hold claims, most live leases first. ``more`` means some claims were not counted."""
-
-    holders: tuple[HolderSummary, ...]
     more: bool
     now: str
 
@@ -276,30 +252,6 @@ def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None)
         more = more or bool(page.cursor)
     ordered = sorted(claims.values(), key=lambda job: (job["lease_until"], job["job_id"]))[:limit]
     return ClaimList(tuple(ordered), more or len(ordered) < len(claims), page.now)
-
-
-def list_holders(operator: Operator) -> Operation[Holders]:
-    """Group the first 2,000 claims by the process that holds them."""
-    scan = yield from list_claims(operator, limit=_MAX_HOLDER_CLAIMS)
-    groups: dict[tuple[str, str], list[JobRecord]] = defaultdict(list)
-    for job in scan.claims:
-        groups[job["owner"], job["holder"]].append(job)
-    holders = [_summarize_holder(client_id, holder, jobs) for (client_id, holder), jobs in groups.items()]
-    holders.sort(key=lambda row: (-row["claimed"], row["client_id"], row["holder"]))
-    return Holders(tuple(holders), scan.more, scan.now)
-
-
-def _summarize_holder(client_id: str, holder: str, jobs: Sequence[JobRecord]) -> HolderSummary:
-    live = [job for job in jobs if job["status"] == "claimed"]
-    return HolderSummary(
-        client_id=client_id,
-        holder=holder,
-        claimed=len(live),
-        expired=len(jobs) - len(live),
-        kinds=sorted({job["kind"] for job in jobs})[:_MAX_HOLDER_KINDS],
-        earliest_lease_until=live[0]["lease_until"] if live else "",
-        earliest_job_id=live[0]["job_id"] if live else "",
-    )
 
 
 # Lanes

@@ -90,6 +90,8 @@ KEYS = (
     Key("waiter", "hash", ("waiter",), "client ID, holder and kinds, or the kind it was woken for; has a TTL"),
     Key("wake", "list", ("waiter",), "a waiter's notifications: `work`, `timer` or a watched job's ID; has a TTL"),
     Key("sleepers", "zset", (), "waiters, scored by the time of their next poll; has a TTL"),
+    Key("heartbeats", "hash", ("client_id",), "a principal's workers: worker ID to its latest heartbeat; has a TTL"),
+    Key("workers", "zset", (), "client IDs, scored by the time of their latest heartbeat; has a TTL"),
     Key("schedule", "hash", ("project", "name"), "a cron schedule: its expression, job, owner and next tick"),
     Key("schedules", "zset", (), "`<project>:<name>` of every schedule, in lexical order"),
     Key("lane", "hash", ("lane_id",), "a lane"),

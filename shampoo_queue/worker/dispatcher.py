@@ -35,7 +35,15 @@ from shampoo_queue.worker.fetcher import Fetcher, Kinds
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import HookRunner, Hooks
 from shampoo_queue.worker.job import Job
-from shampoo_queue.worker.leases import DeadlineMonitor, Lease, LeaseLink, LeaseRenewer, LeaseSet, ProgressReporter
+from shampoo_queue.worker.leases import (
+    DeadlineMonitor,
+    Heartbeat,
+    Lease,
+    LeaseLink,
+    LeaseRenewer,
+    LeaseSet,
+    ProgressReporter,
+)
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.pools import Pool
 from shampoo_queue.worker.pools.processes import ProcessPool
@@ -117,6 +125,7 @@ class Dispatcher:
         kinds = [KindState(handler, self._create_pool(handler, hooks, loop)) for handler in handlers]
         self._slots = Slots(kinds, options.concurrency)
         self._stuck = StuckMonitor(self._slots, loop, self._fail)
+        self._heartbeat = Heartbeat(self._leases, self._client, self.stats().slots, options.concurrency)
 
     def _create_pool(self, handler: Handler, hooks: Hooks, loop: asyncio.AbstractEventLoop | None) -> Pool:
         if handler.runs_in == "async":
@@ -130,7 +139,7 @@ class Dispatcher:
     def start(self) -> None:
         """Start the dispatcher thread and its helpers."""
         trace.find_api(refresh=True)  # tracing may have been configured just now
-        for thread in (self._hooks, self._fetcher, self._renewer, self._progress, self._deadlines):
+        for thread in (self._hooks, self._fetcher, self._renewer, self._progress, self._deadlines, self._heartbeat):
             thread.start()
         if not self._burst:
             self._scheduler.start(self._client.execute)
@@ -466,7 +475,7 @@ class Dispatcher:
         self._fetcher.close()
         for kind in self._slots.kinds.values():
             kind.pool.close()
-        for thread in (self._renewer, self._progress, self._deadlines):
+        for thread in (self._renewer, self._progress, self._deadlines, self._heartbeat):
             thread.close()
             thread.join(JOIN_SECONDS)
         self._fetcher.join(JOIN_SECONDS)

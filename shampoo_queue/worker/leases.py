@@ -14,13 +14,15 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
 from random import uniform
+from secrets import token_hex
 from typing import Any
 
 from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, Progress
-from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.contract.errors import Internal, NotDurable, ShampooError, ToolError, Unavailable
 from shampoo_queue.operations.jobs import report_progress
+from shampoo_queue.operations.workers import remove_worker, send_heartbeat
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.job import Job, Lost
 from shampoo_queue.worker.outage import OutageBackoff
@@ -30,6 +32,7 @@ log = logging.getLogger("shampoo_queue.worker")
 MARGIN_SECONDS = 0.5  # allows for clock drift and for stopping the handler
 RENEWAL_BATCH_SIZE = 100
 PROGRESS_SECONDS = 0.25
+HEARTBEAT_SECONDS = 10.0
 CHECK_SECONDS = 2.0  # bounds how long a cancelled job keeps running
 MAX_SLEEP_SECONDS = 1.0  # thread timeouts do not advance while the machine is suspended
 WARNING_INTERVAL_SECONDS = 30.0
@@ -288,6 +291,29 @@ class ProgressReporter(_TimerThread):
             lease.sent_progress = progress
             if error:
                 self._on_lost(lease, error.message)
+
+
+class Heartbeat(_TimerThread):
+    """Keeps the worker in the list of live workers until closed. Errors are left to claims and renewals to report."""
+
+    def __init__(self, leases: LeaseSet, client: Client, slots: dict[str, int], concurrency: int | None) -> None:
+        super().__init__("shampoo-heartbeat")
+        self._leases = leases
+        self._client = client
+        self._kinds = list(slots)
+        self._concurrency = min(sum(slots.values()), concurrency or sys.maxsize)
+        self._id = token_hex(8)
+
+    def tick(self, late_seconds: float) -> float:
+        running = len(self._leases.unsettled())
+        with suppress(ShampooError):
+            self._client.execute(send_heartbeat(self._client.caller, self._id, self._kinds, self._concurrency, running))
+        return now() + HEARTBEAT_SECONDS
+
+    def run(self) -> None:
+        super().run()
+        with suppress(ShampooError):
+            self._client.execute(remove_worker(self._client.caller, self._id))
 
 
 class DeadlineMonitor(_TimerThread):

@@ -26,13 +26,13 @@ def test_top_prints_one_json_line_per_refresh(populated: Cli) -> None:
     assert result.status == 0, result.err
     first, second = json_lines(result.out)
     assert first["jobs"] == second["jobs"] and first["now"] <= second["now"]
-    assert [(row["client_id"], row["holder"]) for row in second["holders"]] == [("w", "host/1")]
+    assert [(row["client_id"], row["holder"]) for row in second["workers"]] == [("w", "host/1")]
 
 
 def test_who_lists_holders(populated: Cli) -> None:
     data = populated.done("who")
-    (row,) = data["holders"]
-    assert (row["client_id"], row["holder"], row["claimed"], row["expired"], row["kinds"]) == (
+    (row,) = data["workers"]
+    assert (row["client_id"], row["holder"], row["running"], row["expired"], row["kinds"]) == (
         "w",
         "host/1",
         1,
@@ -40,7 +40,7 @@ def test_who_lists_holders(populated: Cli) -> None:
         ["l"],
     )
     assert (data["count"], data["more"]) == (1, False)
-    assert row["earliest_lease_until"] > data["now"]
+    assert row["last_seen"] <= data["now"]
 
 
 @pytest.mark.usefixtures("clock")
@@ -53,14 +53,14 @@ def test_top_on_a_terminal(populated: Cli) -> None:
     assert re.search(r"^paused kinds: l *$", output, re.MULTILINE)
     assert re.search(r"^k +█+ +12 ", output, re.MULTILINE)
     assert re.search(r"^l .* paused *$", output, re.MULTILINE)
-    assert re.search(r"^w \(host/1\) +1 +0 +in 5 min", output, re.MULTILINE)
+    assert re.search(r"^w \(host/1\) +1 +0 +\S.* l\b", output, re.MULTILINE)
 
 
 def test_empty_profile_on_an_ascii_terminal(cli: Cli) -> None:
     output = cli.run("status", tty=True, encoding="ascii").out
     assert b"0 queued" in output
     assert b"_____" in output
-    assert on_terminal(cli, "who") == "no claimed jobs\n"
+    assert on_terminal(cli, "who") == "no workers\n"
 
 
 def test_long_tables_say_how_many_rows_are_omitted(cli: Cli) -> None:
@@ -76,7 +76,7 @@ def test_long_names_shrink_before_numbers(cli: Cli, columns: int) -> None:
     text = plain(on_terminal(cli, "status", columns=columns) + on_terminal(cli, "who", columns=columns))
     assert max(map(len, text.splitlines())) <= columns
     assert re.search(r"^k.* 11 +- +1 ", text, re.MULTILINE)
-    assert re.search(r"^w .* 1 +0 +in ", text, re.MULTILINE)
+    assert re.search(r"^w .* 1 +0 +\S+ s ago ", text, re.MULTILINE)
 
 
 def test_estimated_throughput_is_marked(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:

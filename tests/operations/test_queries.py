@@ -321,27 +321,6 @@ def test_own_claims_are_found_behind_hidden_claims_and_queued_jobs(unaudited: Qu
     assert ids(run(list_claims(WILDCARD, limit=None, owner="a")).claims) == [claim.job_id]
 
 
-def test_holders_summarize_claims_by_process(queue: Queue, clock: Clock) -> None:
-    conductor = add_principals(queue)["boss"]
-    for holder, kind, lease in (("idle", "k", 5), ("busy", "k", 5), ("busy", "l", 90), ("busy", "k", 60)):
-        (job_id,) = queue.create(conductor, kind=kind, project="a")
-        queue.shampoo.client("a", holder=holder).job_claim(lease_seconds=lease)
-    clock.advance(10)
-    result = queue.shampoo.ops.holders()
-    busy, idle = result.holders
-    assert busy == {
-        "client_id": "a",
-        "holder": "busy",
-        "claimed": 2,
-        "expired": 1,
-        "kinds": ["k", "l"],
-        "earliest_lease_until": format_timestamp(clock.now + 50_000),
-        "earliest_job_id": job_id,
-    }
-    assert (idle["claimed"], idle["expired"], idle["earliest_job_id"]) == (0, 1, "")
-    assert not result.more
-
-
 # Lanes
 
 

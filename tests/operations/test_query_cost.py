@@ -13,11 +13,11 @@ from shampoo_queue.operations.history import event_before, job_history, list_eve
 from shampoo_queue.operations.queries import (
     get_job,
     list_claims,
-    list_holders,
     list_jobs,
 )
 from shampoo_queue.operations.rates import read_rates
 from shampoo_queue.operations.stats import count_jobs
+from shampoo_queue.operations.workers import list_workers
 from shampoo_queue.storage.commands import Operation
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue
@@ -79,7 +79,7 @@ def test_wide_queue(unaudited: Queue, projects: int) -> None:
 
     pages = math.ceil(projects * 30 / 250)
     check(count_jobs(WILDCARD, thorough=True), calls=pages, commands=3_500)
-    check(list_holders(unaudited.shampoo.operator), calls=3 * pages, commands=1_000)
+    check(list_workers(unaudited.shampoo.operator), calls=3 * pages + 1, commands=1_000)
     check(explain_job(unaudited.shampoo.operator, claim.job_id), commands=20)
     check(explain_claim(unaudited.shampoo.operator, "star"), calls=pages, commands=3_600)
     check(explain_claim(unaudited.shampoo.operator, "star", "k1"), calls=pages, commands=3_600)

@@ -25,7 +25,7 @@ FAMILIES = {key.name: key for key in KEYS}
 MAX_ATTEMPTS = 5
 PRIORITY_STEP = 2**45
 # Key families that must have a TTL.
-TEMPORARY_FAMILIES = ("replay", "maintenance", "waiting", "waiter", "wake", "sleepers")
+TEMPORARY_FAMILIES = ("replay", "maintenance", "waiting", "waiter", "wake", "sleepers", "heartbeats", "workers")
 QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
 JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit", "unique_key", "extended", "watchers")

@@ -25,6 +25,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/ui/jobs/{job_id}", view(views.show_job)),
         Route("/ui/lanes", view(views.LaneBoard().show)),
         Route("/ui/lanes/{lane_id}", view(views.show_lane)),
+        Route("/ui/workers", view(views.show_workers)),
         Route("/ui/history", view(views.show_history)),
         Route("/ui/principals", view(views.show_principals)),
         Route("/ui/jobs/{job_id}/{action}", action(partial(actions.update_job, service)), methods=["POST"]),

@@ -15,6 +15,7 @@ from shampoo_queue.contract import LANE_STATES, limit
 from shampoo_queue.operations import explain, history, queries, rates, stats
 from shampoo_queue.operations.registry import RegistryOperations, Token
 from shampoo_queue.operations.tools import call_tool
+from shampoo_queue.operations.workers import list_workers
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
 from shampoo_queue.server.ui.rendering import render
@@ -149,6 +150,12 @@ async def show_lane(request: Request, session: Session) -> Response:
         before=before,
         choices=actions.list_lane_choices(context, await context.verify(), detail.lane),
     )
+
+
+async def show_workers(request: Request, session: Session) -> Response:
+    """Show the live workers and other lease holders."""
+    listing = await session.context.execute(list_workers(session.context.caller))
+    return render(request, "workers.html", session, now=listing.now, listing=listing)
 
 
 async def show_history(request: Request, session: Session) -> Response:

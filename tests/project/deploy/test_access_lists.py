@@ -63,7 +63,7 @@ CLIENT_WRITES = words(
     "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
     "exhausted failed damaged grouped group_leases group_slots group_blocked group_delays unblocking counts running "
     "unique rate_log "
-    "errors result waiting waiter wake sleepers lane lanes newest replay schedule schedules"
+    "errors result waiting waiter wake sleepers heartbeats workers lane lanes newest replay schedule schedules"
 )
 CLIENT_COMMANDS = words(
     "exists get getrange hexists hget hgetall hkeys hlen hmget hrandfield lrange scard srandmember strlen type "
@@ -251,6 +251,7 @@ SCRIPT_CASES = {
     "job_progress": ScriptCase("client", "{job}|{claim.fence}|0.5 half", Scenario.claim_job),
     "job_renew": ScriptCase("client", "{job}|{claim.fence}|90000", Scenario.claim_job),
     "job_watch": ScriptCase("client", "{job}|listener", Scenario.claim_job),
+    "worker_heartbeat": ScriptCase("client", "worker|4|0|k"),
     "waiter_leave": ScriptCase("client", "waiter|interrupt"),
     "waiter_poll": ScriptCase("client", "waiter|none"),
     "lane_create": ScriptCase("client", "{new_id}|{quorum}|||||||", caller="c"),

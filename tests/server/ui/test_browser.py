@@ -78,6 +78,7 @@ def test_pages_are_accessible_and_responsive(queue: Queue, drive: Drive) -> None
         "/ui",
         "/ui/jobs",
         "/ui/lanes",
+        "/ui/workers",
         "/ui/history",
         "/ui/principals",
         "/tools",

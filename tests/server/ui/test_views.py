@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from shampoo_queue.operations.workers import send_heartbeat
 from tests.server.ui.helpers import BIDI, MARKUP, Browser, ParsedPage, SignIn, check_page
 from tests.server.ui.sample_data import SampleData
 from tests.support.queue import Clock, Queue
@@ -72,6 +73,7 @@ def test_untrusted_text_is_escaped_on_every_page(queue: Queue, sign_in: SignIn) 
         "/ui/principals",
         f"/ui/lanes/{lane}",
         "/ui/lanes",
+        "/ui/workers",
         "/ui/jobs",
         *(f"/ui/jobs/{job_id}" for job_id in job_ids),
     ]:
@@ -163,6 +165,14 @@ def test_redis_health_requires_access_to_all_projects(sign_in: SignIn) -> None:
     text = sign_in("bob", "p").get("/ui").text
     for hidden in ("Round trip", "Memory", "Clients", "Commands", "Valkey", "Redis"):
         assert hidden not in text
+
+
+def test_idle_workers_are_shown_within_grants(queue: Queue, sign_in: SignIn) -> None:
+    for project in "pq":
+        worker = queue.principal(f"worker-{project}", project)
+        worker.execute(send_heartbeat(worker.caller, "1", ["<b>mail"], 37, 0))
+    text = ParsedPage(sign_in("ada", "p").get("/ui/workers").text).text
+    assert re.search(r"worker-p.*<b>mail\s+0\s+37", text, re.DOTALL) and "worker-q" not in text
 
 
 def test_idle_hour_shows_placeholders(sign_in: SignIn) -> None:

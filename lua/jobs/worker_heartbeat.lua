@@ -1,0 +1,34 @@
+-- Lists one of the caller's workers as live, or removes it. Workers beyond MAX_WORKERS per principal are not listed.
+-- Flags:     allow-oom
+-- Arguments: worker ID; unless the worker has stopped: its concurrency, number of running jobs, kinds...
+-- Reply:     effect, always 'unchanged' because a heartbeat need not be durable
+-- Cost:      O(kinds + log N)
+-- Retry:     harmless
+local Heartbeats = require('lib.heartbeats')
+local Script = require('lib.script')
+local call = redis.call
+local MAX_WORKERS, MAX_ID_BYTES, MAX_ENTRY_BYTES, SAMPLE_SIZE = 1000, 32, 4096, 5
+
+-- Live workers keep both keys from expiring, so each heartbeat clears a few entries that crashes left behind.
+local function remove_expired(ctx, key, index)
+  for _, worker_id in ipairs(call('HRANDFIELD', key, SAMPLE_SIZE) or {}) do
+    if not Heartbeats.is_live(ctx, call('HGET', key, worker_id)) then call('HDEL', key, worker_id) end
+  end
+  local expired = call('ZRANGE', index, '-inf', ctx.now - Heartbeats.TTL_MS, 'BYSCORE', 'LIMIT', 0, SAMPLE_SIZE)
+  if expired[1] then call('ZREM', index, unpack(expired)) end
+end
+
+return Script.tool(function(ctx, worker_id, concurrency, running, ...)
+  local key, index = Heartbeats.key(ctx, ctx.actor), ctx.prefix .. 'workers'
+  local entry = running and cjson.encode({ ctx.now_text, ctx.holder, concurrency, running, ... })
+  worker_id = (worker_id or ''):sub(1, MAX_ID_BYTES)
+  remove_expired(ctx, key, index)
+  call('HDEL', key, worker_id)
+  if entry and #entry <= MAX_ENTRY_BYTES and call('HLEN', key) < MAX_WORKERS then
+    call('HSET', key, worker_id, entry)
+    call('ZADD', index, ctx.now_text, ctx.actor)
+    call('PEXPIRE', key, Heartbeats.TTL_MS)
+    call('PEXPIRE', index, Heartbeats.TTL_MS)
+  end
+  return { 'unchanged' }
+end, { while_paused = true })

@@ -1,0 +1,98 @@
+"""Worker heartbeats, and the list of live workers."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import NamedTuple, TypedDict
+
+from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.queries import Scope, list_claims, parse_time, run_query
+from shampoo_queue.storage.codec import decode_int, decode_text
+from shampoo_queue.storage.commands import Operation
+
+_MAX_CLAIMS = 2_000
+_MAX_KINDS_BYTES = 3_000  # worker_heartbeat ignores an entry over 4 KiB
+
+
+class WorkerSummary(TypedDict):
+    """One process, with the number of its live (``running``) and expired leases.
+
+    For a process that holds leases but sends no heartbeats, such as an agent or a crashed worker, ``concurrency`` is
+    None and ``last_seen`` is the time of its latest claim.
+    """
+
+    client_id: str
+    holder: str
+    kinds: list[str]
+    concurrency: int | None
+    running: int
+    expired: int
+    last_seen: str
+
+
+@dataclass(frozen=True, slots=True)
+class Workers:
+    """Live workers and other lease holders, busiest first. ``more`` means the list may be incomplete."""
+
+    workers: tuple[WorkerSummary, ...]
+    more: bool
+    now: str
+
+
+class _Heartbeat(NamedTuple):
+    at: str
+    concurrency: int
+    running: int
+    kinds: list[str]
+
+
+def send_heartbeat(
+    caller: Caller, worker_id: str, kinds: Iterable[str], concurrency: int, running: int
+) -> Operation[None]:
+    """List a worker as live for the next 30 seconds. A very long list of kinds is truncated."""
+    listed = sorted(kinds)
+    while len(json.dumps(listed)) > _MAX_KINDS_BYTES:
+        listed.pop()
+    yield from caller.run_script("worker_heartbeat", worker_id, str(concurrency), str(running), *listed)
+
+
+def remove_worker(caller: Caller, worker_id: str) -> Operation[None]:
+    """Remove one of the caller's workers from the list."""
+    yield from caller.run_script("worker_heartbeat", worker_id)
+
+
+def list_workers(scope: Scope) -> Operation[Workers]:
+    """Return the live workers whose grants all lie within the scope, and the holders of its first 2,000 claims."""
+    more, rows = yield from run_query(scope, "worker_list")
+    scan = yield from list_claims(scope, limit=_MAX_CLAIMS)
+    heartbeats: dict[tuple[str, str], list[_Heartbeat]] = defaultdict(list)
+    claims: dict[tuple[str, str], list[JobRecord]] = defaultdict(list)
+    for client_id, entry in rows:
+        at, holder, concurrency, running, *kinds = json.loads(decode_text(entry))
+        heartbeat = _Heartbeat(parse_time(at), decode_int(concurrency), decode_int(running), kinds)
+        heartbeats[decode_text(client_id), holder].append(heartbeat)
+    for job in scan.claims:
+        claims[job["owner"], job["holder"]].append(job)
+    workers = [_summarize(*key, heartbeats[key], claims[key], partial=scan.more) for key in {*heartbeats, *claims}]
+    workers.sort(key=lambda row: (-row["running"], row["client_id"], row["holder"]))
+    return Workers(tuple(workers), bool(more) or scan.more, scan.now)
+
+
+def _summarize(
+    client_id: str, holder: str, heartbeats: list[_Heartbeat], jobs: list[JobRecord], *, partial: bool
+) -> WorkerSummary:
+    live = sum(job["status"] == "claimed" for job in jobs)
+    return WorkerSummary(
+        client_id=client_id,
+        holder=holder,
+        kinds=sorted({job["kind"] for job in jobs}.union(*(beat.kinds for beat in heartbeats))),
+        concurrency=sum(beat.concurrency for beat in heartbeats) or None,
+        # A heartbeat is seconds old, so its count only stands in for leases that were not read.
+        running=max(live, sum(beat.running for beat in heartbeats)) if partial else live,
+        expired=len(jobs) - live,
+        last_seen=max([beat.at for beat in heartbeats] + [job["changed_at"] for job in jobs]),
+    )

@@ -1,0 +1,98 @@
+"""The list of live workers."""
+
+from __future__ import annotations
+
+import threading
+
+import pytest
+
+from shampoo_queue import Shampoo
+from shampoo_queue.client import Client
+from shampoo_queue.operations.workers import list_workers, remove_worker, send_heartbeat
+from shampoo_queue.storage.codec import format_timestamp
+from shampoo_queue.worker import Worker
+from tests.support.queue import Clock, Queue
+from tests.support.servers import wait_until
+
+
+def beat(client: Client, worker_id: str = "1", running: int = 0) -> None:
+    client.execute(send_heartbeat(client.caller, worker_id, ["k"], 4, running))
+
+
+def listed(viewer: Client, field: str = "client_id") -> list[object]:
+    return [dict(row)[field] for row in viewer.execute(list_workers(viewer.caller)).workers]
+
+
+@pytest.mark.parametrize("in_memory", [False, True])
+def test_idle_worker_is_listed_until_it_stops(queue: Queue, in_memory: bool) -> None:
+    with Shampoo.connect("memory://" if in_memory else queue.engine.url, profile=queue.profile) as shampoo:
+        shampoo.registry.add_principal("w", grants=[""])
+        worker = Worker()
+        for kind in "kl":
+            worker.handles(kind, concurrency=3)(lambda job: None)
+        thread = threading.Thread(target=lambda: worker.run(shampoo, client_id="w", concurrency=5, signals=False))
+        thread.start()
+        try:
+            wait_until(lambda: shampoo.ops.workers().workers, "the worker is listed")
+            (row,) = shampoo.ops.workers().workers
+        finally:
+            worker.stop()
+            thread.join()
+        assert (row["client_id"], row["kinds"], row["concurrency"], row["running"]) == ("w", ["k", "l"], 5, 0)
+        wait_until(lambda: not shampoo.ops.workers().workers, "the worker is removed", 10)
+
+
+def test_leases_are_summarized_by_process(queue: Queue, clock: Clock) -> None:
+    boss = queue.principal("boss", "", conductor=True)
+    for holder, kind, lease in (("agent", "k", 5), ("busy", "k", 5), ("busy", "l", 90), ("busy", "k", 60)):
+        queue.create(boss, kind=kind)
+        queue.shampoo.client("boss", holder=holder).job_claim(lease_seconds=lease)
+    clock.advance(10)
+    beat(queue.shampoo.client("boss", holder="busy"), running=4)
+    assert [tuple(row.values()) for row in queue.shampoo.ops.workers().workers] == [
+        ("boss", "busy", ["k", "l"], 4, 2, 1, format_timestamp(clock.now)),
+        ("boss", "agent", ["k"], None, 0, 1, format_timestamp(clock.now - 10_000)),
+    ]
+
+
+def test_heartbeat_supplies_the_count_beyond_the_claim_limit(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.operations.workers._MAX_CLAIMS", 1)
+    boss = queue.principal("boss", "", conductor=True)
+    for _ in queue.create(boss, 3):
+        boss.job_claim()
+    beat(boss, running=3)
+    assert listed(boss, "running") == [3]
+
+
+def test_crashed_workers_expire_and_are_cleared(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("w", "*")
+    beat(client)
+    beat(queue.principal("gone", "a"))
+    clock.advance(29)
+    assert listed(client) == ["gone", "w"]
+    clock.advance(1)
+    assert listed(client) == []
+    beat(client, "2")
+    assert queue.command("HLEN", queue.key("heartbeats", "w")) == queue.command("ZCARD", queue.key("workers")) == 1
+
+
+def test_viewer_must_cover_all_grants_of_a_worker(queue: Queue) -> None:
+    clients = {grants: queue.principal(f"w{grants.replace('*', 'x')}", *grants) for grants in ("", "a", "ab", "c", "*")}
+    for client in clients.values():
+        beat(client)
+    assert listed(clients["a"]) == ["wa"]
+    assert listed(clients["ab"]) == ["wa", "wab"]
+    clients["c"].execute(remove_worker(clients["c"].caller, "1"))
+    assert listed(clients["*"]) == ["w", "wa", "wab", "wx"]
+
+
+@pytest.mark.usefixtures("clock")
+def test_storage_per_principal_is_bounded(queue: Queue) -> None:
+    client = queue.principal("w", "a")
+    client.execute(client.caller.run_script("worker_heartbeat", "0", "4", "0", "k" * 5_000))
+    assert listed(client) == []
+    client.execute(send_heartbeat(client.caller, "0", (f"{n:060}" for n in range(100)), 4, 0))
+    assert listed(client) == ["w"]
+    for n in range(1_001):
+        beat(client, str(n))
+    assert listed(client, "concurrency") == [4_000]
