@@ -10,7 +10,7 @@ import signal
 import sys
 from datetime import date
 
-from benchmarks import comparison, cost, depth, pump, typed
+from benchmarks import comparison, cost, depth, pump, remote, typed
 from benchmarks.harness import BenchmarkError, Options, format_table, run_server
 from benchmarks.queues import QUEUES
 from shampoo_queue import __version__
@@ -22,6 +22,7 @@ BENCHMARKS = {
     "depth": depth.measure_depth,
     "cost": cost.measure_instructions,
     "pump": pump.measure_pump,
+    "http": remote.measure_http,
     "typed": typed.measure_typed,
 }
 

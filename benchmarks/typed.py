@@ -42,11 +42,12 @@ def measure_typed(options: Options) -> Table:
 
 
 def _compare(app: App, mode: str, jobs: int) -> Row:
-    raw_rate, typed_rate = _drain(app, f"raw-{mode}", jobs), _drain(app, f"typed-{mode}", jobs)
+    raw_rate, typed_rate = drain(app, f"raw-{mode}", jobs), drain(app, f"typed-{mode}", jobs)
     return {"raw drain/s": raw_rate, "typed drain/s": typed_rate, "ratio": typed_rate / raw_rate}
 
 
-def _drain(app: App, kind: str, jobs: int) -> float:
+def drain(app: App, kind: str, jobs: int) -> float:
+    """Create a backlog, and return the jobs per second at which a worker completes it."""
     app.client.create_many([{"kind": kind, "project": "bench", "payload": {"number": 1, "text": "x" * 78}}] * jobs)
     started_at = time.perf_counter()
     if app.run(kinds=[kind], burst=True, signals=False).completed != jobs:

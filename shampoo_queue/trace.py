@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
@@ -17,6 +18,9 @@ _api: Any = None
 _next_check_at = 0.0
 _MAX_CONTEXT_BYTES = 1024  # as in options.lua
 _TRACE_HEADERS = (b"traceparent", b"tracestate")
+
+# A remote client's `export_context`, which a server passes on even if it does not use OpenTelemetry itself.
+forwarded_context = ContextVar("forwarded_context", default="")
 
 
 def span(name: str, **fields: str) -> AbstractContextManager[Any]:
@@ -34,6 +38,8 @@ def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextMan
 
 def export_context() -> str:
     """Return the current trace context and baggage as a query string, or an empty string if there is none."""
+    if forwarded := forwarded_context.get():
+        return forwarded
     get_current = getattr(sys.modules.get("opentelemetry.context"), "get_current", None)
     if get_current is None or not get_current():
         return ""

@@ -55,6 +55,7 @@ class App:
 
     Args:
         url: The server. Without it or `SHAMPOO_URL`, the embedded server is used.
+        token: The access token for an `https://` URL.
         profile: The namespace on that server.
         principal: The principal that enqueues and runs the jobs.
         project: The project of new jobs.
@@ -69,6 +70,7 @@ class App:
         self,
         url: str | None = None,
         *,
+        token: str | None = None,
         profile: str | None = None,
         principal: str | None = None,
         project: str | None = None,
@@ -77,7 +79,7 @@ class App:
         self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
         self.worker = Worker()
         self.connection = LazyConnection(
-            url, profile=profile, principal=principal, project=project, durability=durability
+            url, token=token, profile=profile, principal=principal, project=project, durability=durability
         )
         atexit.register(self.connection.close)
 

@@ -70,5 +70,5 @@ class LazyConnection:
 def _close(queue: Shampoo | AsyncShampoo) -> None:
     if isinstance(queue, Shampoo):
         queue.close()
-    else:
+    elif not queue.remote:
         queue.transport.route.close()  # each event loop closes its own sockets when it ends

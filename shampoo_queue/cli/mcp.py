@@ -10,7 +10,7 @@ import click
 
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.options import Command, caller_options, current, require_extra
-from shampoo_queue.client.environment import LOCAL_SCHEMES
+from shampoo_queue.client.environment import LOCAL_SCHEMES, REMOTE_SCHEMES
 from shampoo_queue.contract.errors import ConfigurationError
 
 
@@ -31,10 +31,10 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
     token = os.environ.pop("SHAMPOO_TOKEN", "").strip() or None
     if token is not None and invocation.caller is not None:
         raise ConfigurationError("--as cannot be combined with SHAMPOO_TOKEN")
+    if remote is None and invocation.resolve_url().startswith(REMOTE_SCHEMES):
+        remote = invocation.resolve_url()
     if remote is not None and token is None:
         raise ConfigurationError("--remote requires a token in SHAMPOO_TOKEN")
-    if remote is not None and with_extensions:
-        raise ConfigurationError("--with-extensions cannot be combined with --remote: set it on the remote server")
     environment = invocation.environment
     client_id = environment.principal
     if token is None and client_id is None:
@@ -50,7 +50,9 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
     if sys.stdout.isatty():
         streams.log("waiting for an MCP client on stdin; this command is normally started by the client")
     if remote is not None and token is not None:
-        server = stdio.serve_remote(remote, token, allow_http=allow_http, holder=environment.holder)
+        if allow_http:
+            remote += ("&" if "?" in remote else "?") + "allow_http=true"
+        server = stdio.serve_remote(remote, token, extensions=with_extensions, holder=environment.holder)
     else:
         server = stdio.serve_local(
             ToolService(invocation.resolve_url(), extensions=with_extensions, durability=invocation.write_options),

@@ -31,6 +31,7 @@ class Invocation:
     argv: list[str] = field(default_factory=list)
     url: str | None = None
     url_file: str | None = None
+    token: str | None = field(default=None, repr=False)  # an app's; an option would show in the process list
     profile: str | None = None
     project: str | None = None
     operator: str | None = None
@@ -49,6 +50,7 @@ class Invocation:
     def environment(self) -> Environment:
         """The options, completed from the environment."""
         return Environment.read(
+            token=self.token,
             profile=self.profile,
             principal=self.caller,
             project=self.project,

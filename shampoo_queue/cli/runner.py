@@ -109,7 +109,7 @@ class Runner:
         holder = current().environment.holder
         if holder and self.processes:
             holder += f"+{os.getpid()}"
-        if not self.no_maintenance:
+        if not (self.no_maintenance or queue.remote):
             stack.enter_context(maintenance_thread(queue))
 
         def stop(force: bool) -> None:

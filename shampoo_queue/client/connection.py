@@ -5,21 +5,33 @@ from __future__ import annotations
 import getpass
 import shlex
 from contextlib import suppress
-from typing import Any, Self
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any, Self, cast
 
-from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, Environment, read_url
+from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, Environment, read_url
 from shampoo_queue.contract import limit, safe_name
-from shampoo_queue.contract.errors import ConfigurationError, Denied, NotDurable, Unauthenticated
+from shampoo_queue.contract.errors import (
+    ConfigurationError,
+    Denied,
+    EngineError,
+    InvalidArgument,
+    NotDurable,
+    Unauthenticated,
+    Unavailable,
+)
 from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.operations.queries import list_grants
 from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.commands import Operation, T
+from shampoo_queue.storage.commands import Operation, RemoteCall, T
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel, defer_not_durable
 from shampoo_queue.transport.rollback import Rollback
 from shampoo_queue.transport.sync_io import SyncTransport
 from shampoo_queue.transport.topology import resolve_route
+
+if TYPE_CHECKING:
+    from shampoo_queue.transport.http import AsyncHttpTransport, SyncHttpTransport
 
 RETRY_SECONDS = 10.0
 # The server keeps generated request IDs for 60 seconds. A retry after that could apply a write twice.
@@ -35,9 +47,10 @@ class Connection:
         project: The default project.
         operator: The identity recorded in the history for `registry` and `ops` calls.
         retry_seconds: How long a call is retried while the server is unreachable.
+        remote: Whether calls go to `shampoo serve` over HTTP. The token then determines the principal and profile.
     """
 
-    _transport: SyncTransport | AsyncTransport
+    _transport: SyncTransport | AsyncTransport | SyncHttpTransport | AsyncHttpTransport
 
     def __init__(self, target: Any, environment: Environment, retry_seconds: float = RETRY_SECONDS) -> None:
         profile = environment.profile
@@ -51,21 +64,51 @@ class Connection:
         self.operator = Operator(environment.operator or _login_name())
         self.retry_seconds = retry_seconds
         level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
-        self._route = resolve_route(read_url() if target is None else target, profile)
         self._environment = environment
         self._url_is_explicit = isinstance(target, str)
+        target = read_url() if target is None else target
+        self.remote = isinstance(target, str) and target.lower().startswith(REMOTE_SCHEMES)
+        self._needs_identity = self.remote
+        if self.remote:
+            if not find_spec("httpx2"):
+                raise ConfigurationError("an HTTP URL needs an extra: pip install 'shampoo_queue[http]'")
+            if level.name != "memory":
+                raise ConfigurationError("over HTTP, the server decides durability: use `shampoo serve --durability`")
+            self.principal = environment.principal or ""  # until the server names it
+            self._open_remote(target)
+            return
+        self._route = resolve_route(target, profile)
+        self._url = self._route.name
         self._needs_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
         self._open(level)
 
     def _open(self, level: DurabilityLevel) -> None:
-        """Create the transport."""
+        """Create the Redis transport."""
         raise NotImplementedError
+
+    def _open_remote(self, url: str) -> None:
+        """Create the HTTP transport."""
+        raise NotImplementedError
+
+    def _identify(self) -> Operation[None]:
+        """Adopt the token's principal and profile."""
+        try:
+            identity = yield RemoteCall("identify")
+        except (Unavailable, InvalidArgument) as error:
+            raise EngineError(
+                f"cannot reach a shampoo server at {self.url}: {error.message.partition(': ')[2]}"
+            ) from None
+        principal, profile = identity["principal"], identity["profile"]
+        if self.principal not in ("", principal) or self.profile not in (DEFAULT_NAME, profile):
+            raise ConfigurationError(f"the token is for {safe_name(principal)} in profile {profile}: do not set others")
+        self.principal, self.profile, self._needs_identity = principal, profile, False
 
     @classmethod
     def connect(
         cls,
         target: Any = None,
         *,
+        token: str | None = None,
         profile: str | None = None,
         principal: str | None = None,
         project: str | None = None,
@@ -82,6 +125,8 @@ class Connection:
         Args:
             target: A URL, or an existing redis-py client (from `redis.asyncio` for `AsyncShampoo`). Defaults to
                 the URL in the environment, or else the embedded server.
+            token: The access token or JWT for the `https://` URL of a `shampoo serve`. Defaults to SHAMPOO_TOKEN.
+                `registry`, `ops` and `history` need Redis access, and raise `ConfigurationError` over HTTP.
             profile: The namespace to use. Profiles on the same server share no jobs or principals.
             principal: The principal that `client()` acts as. Defaults to SHAMPOO_CLIENT, or else `default`.
             project: The default project. Defaults to SHAMPOO_PROJECT, or else `default`.
@@ -96,8 +141,11 @@ class Connection:
         Raises:
             ConfigurationError: The URL or an option is invalid.
             EngineError: The server is unreachable, rejects the credentials or is not supported.
+            Unauthenticated: The token is invalid.
         """
-        names = {"profile": profile, "principal": principal, "project": project, "operator": operator}
+        if token is not None and not str(read_url() if target is None else target).lower().startswith(REMOTE_SCHEMES):
+            raise ConfigurationError("a token needs the https:// URL of a `shampoo serve`")
+        names = {"profile": profile, "principal": principal, "project": project, "operator": operator, "token": token}
         environment = Environment.read(durability=durability, durability_seconds=durability_seconds, **names)
         return cls(target, environment, retry_seconds)
 
@@ -137,12 +185,12 @@ class Connection:
     @property
     def url(self) -> str:
         """The server's URL, without secrets."""
-        return self._route.name
+        return self._url
 
     @property
     def in_memory(self) -> bool:
         """Whether the queue runs on fakeredis, inside this process."""
-        return self._route.in_memory
+        return not self.remote and self._route.in_memory
 
     @property
     def warnings(self) -> list[str]:
@@ -158,7 +206,18 @@ class Connection:
 class SyncConnection(Connection):
     """A blocking connection. Threads may share it, and a forked child opens its own sockets."""
 
-    _transport: SyncTransport
+    _transport: SyncTransport | SyncHttpTransport
+
+    def _open_remote(self, url: str) -> None:
+        from shampoo_queue.transport.http import SyncHttpTransport  # optional dependency
+
+        self._transport = SyncHttpTransport(url, self._environment.token, self.retry_seconds)
+        self._url = self._transport.url
+        try:
+            self._transport.run(self._identify())
+        except BaseException:
+            self._transport.close()
+            raise
 
     def _open(self, level: DurabilityLevel) -> None:
         self._transport = SyncTransport(self._route, self.profile, self.retry_seconds, level=level)
@@ -170,8 +229,8 @@ class SyncConnection(Connection):
 
     @property
     def transport(self) -> SyncTransport:
-        """The low-level transport."""
-        return self._transport
+        """The low-level transport of a connection to Redis."""
+        return cast(SyncTransport, self._transport)
 
     def execute(self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
@@ -195,18 +254,26 @@ class SyncConnection(Connection):
 class AsyncConnection(Connection):
     """An asyncio connection. It connects lazily, once per event loop."""
 
-    _transport: AsyncTransport
+    _transport: AsyncTransport | AsyncHttpTransport
+
+    def _open_remote(self, url: str) -> None:
+        from shampoo_queue.transport.http import AsyncHttpTransport  # optional dependency
+
+        self._transport = AsyncHttpTransport(url, self._environment.token, self.retry_seconds)
+        self._url = self._transport.url
 
     def _open(self, level: DurabilityLevel) -> None:
         self._transport = AsyncTransport(self._route, self.profile, self.retry_seconds, level=level)
 
     @property
     def transport(self) -> AsyncTransport:
-        """The low-level transport."""
-        return self._transport
+        """The low-level transport of a connection to Redis."""
+        return cast(AsyncTransport, self._transport)
 
     async def execute(self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
+        if self._needs_identity:
+            await self._transport.run(self._identify())
         return await self._transport.run(operation)
 
     async def _execute_fully(self, operation: Operation[T]) -> T:
@@ -219,7 +286,7 @@ class AsyncConnection(Connection):
 
     async def __aenter__(self) -> Self:
         try:
-            await self._transport.start()
+            await (self._transport.run(self._identify()) if self.remote else self.transport.start())
         except BaseException:
             await self.close()
             raise

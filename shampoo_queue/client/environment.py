@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any
 
 from shampoo_queue.contract.errors import ConfigurationError
 
 DEFAULT_URL = "embedded://"
 LOCAL_SCHEMES = ("embedded://", "memory://")
+REMOTE_SCHEMES = ("http://", "https://")
 DEFAULT_NAME = "default"  # of the profile, the principal and the project
 DURABILITY_SECONDS = 3.0
 
@@ -23,6 +24,7 @@ class Environment:
     project: str | None = None
     operator: str | None = None
     holder: str | None = None
+    token: str | None = field(default=None, repr=False)
     durability: str = "memory"
     durability_seconds: float = DURABILITY_SECONDS
 
@@ -30,13 +32,13 @@ class Environment:
     def read(cls, **explicit: Any) -> Environment:
         """Take each setting from its argument unless that is None, then from its variable, then from its default."""
         values = {name: value for name, value in explicit.items() if value is not None}
-        for field in fields(cls):
-            text = _read_variable("client" if field.name == "principal" else field.name)
-            if text and field.name not in values:
+        for setting in fields(cls):
+            text = _read_variable("client" if setting.name == "principal" else setting.name)
+            if text and setting.name not in values:
                 try:
-                    values[field.name] = float(text) if isinstance(field.default, float) else text
+                    values[setting.name] = float(text) if isinstance(setting.default, float) else text
                 except ValueError:
-                    raise ConfigurationError(f"SHAMPOO_{field.name.upper()} must be a number") from None
+                    raise ConfigurationError(f"SHAMPOO_{setting.name.upper()} must be a number") from None
         return cls(**values)
 
 

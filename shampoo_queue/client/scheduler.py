@@ -13,7 +13,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.binding import SyncExecute
 from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable
 from shampoo_queue.operations import schedules
-from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.operations.queries import Scope
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
@@ -64,10 +64,11 @@ class Scheduler:
             return self._record_failure(error)
 
     def _fire(self) -> Operation[float]:
-        if not self._declared and not (yield Command(("EXISTS", self._index))):
+        remote = isinstance(self._scope, Caller) and self._scope.remote
+        if not self._declared and not remote and not (yield Command(("EXISTS", self._index))):
             self._record_pass([])
             return schedules.POLL_SECONDS
-        result = yield from schedules.fire(self._scope, self._declared, replace=not self.caught_up)
+        result = yield from schedules.fire_schedules(self._scope, self._declared, replace=not self.caught_up)
         self._record_pass(result["problems"])
         return result["wait_seconds"]
 

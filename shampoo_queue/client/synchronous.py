@@ -28,7 +28,7 @@ from shampoo_queue.contract import (
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import JobRecord, LaneInfo, LaneRecord, LaneSummary, QuorumResult
 from shampoo_queue.operations import batches, extensions, jobs, lanes, queries, schedules, stats, waiting
-from shampoo_queue.operations.arguments import check_progress, encode_job_options, encode_options, encode_payload
+from shampoo_queue.operations.arguments import check_progress, encode_payload
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation, explain_claim, explain_job
@@ -54,6 +54,9 @@ class Shampoo(SyncConnection):
             holder: The name of this process in the history. Defaults to SHAMPOO_HOLDER, or else `host/pid`.
         """
         holder = self._environment.holder if holder is None else holder
+        if self.remote:
+            caller = Caller(client_id or self.principal, holder, remote=True)
+            return Client(caller, self.execute, self._environment.project if client_id else self.project)
         if client_id is None:
             caller = Caller(self.principal, holder)
             return Client(caller, lambda operation: self.execute(self._with_setup(operation)), self.project)
@@ -166,7 +169,7 @@ class Client:
             QuotaExceeded: The project or the payload exceeds a limit set by an operator.
         """
         arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
-        options = encode_options(delay_seconds=delay_seconds)
+        options = {} if delay_seconds is None else {"delay_seconds": delay_seconds}
         return self.execute(jobs.create(self.caller, arguments, options, request_id))
 
     def job_claim(
@@ -373,7 +376,7 @@ class Client:
         if project is None and lane_id is None:
             project = self.project
         arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
-        return self.execute(jobs.create(self.caller, arguments, encode_job_options(options), request_id))
+        return self.execute(jobs.create(self.caller, arguments, options, request_id))
 
     def cancel(self, job_id: str, *, reason: str = "cancelled") -> None:
         """Mark an unfinished job as failed, with a reason of 1 to 512 characters. A worker then stops its handler.
@@ -713,13 +716,13 @@ class Client:
             QuotaExceeded: The project already has 500 schedules.
         """
         project = (self.project or "") if project is None else project
-        definition = schedules.define(name if kind is None else kind, cron, timezone, project, payload, **options)
-        return self.execute(schedules.add(self.caller, name, definition))
+        job = {"kind": name if kind is None else kind, "project": project, "payload": payload, **options}
+        return self.execute(schedules.add_schedule(self.caller, name, {"cron": cron, "timezone": timezone, **job}))
 
     def remove_schedule(self, name: str, *, project: str | None = None) -> bool:
         """Remove a schedule, and return whether it existed. Raises `Denied` as `add_schedule` does."""
         project = (self.project or "") if project is None else project
-        return self.execute(schedules.remove(self.caller, name, project))
+        return self.execute(schedules.remove_schedule(self.caller, name, project))
 
     def fire_schedules(self, declared: Sequence[Mapping[str, Any]] = (), *, replace: bool = False) -> FireResult:
         """Create the jobs of the due schedules in the caller's projects. Workers and servers do this themselves.
@@ -728,7 +731,7 @@ class Client:
             declared: The schedules in this process's code, each as the arguments of `Worker.schedule`.
             replace: Override other versions of them even if those are still in use, as a starting worker does.
         """
-        return self.execute(schedules.fire(self.caller, declared, replace))
+        return self.execute(schedules.fire_schedules(self.caller, declared, replace))
 
     def schedules(self) -> list[Schedule]:
         """Return the schedules in the caller's projects."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
-from pydantic import BaseModel, ConfigDict, Field, SkipValidation
+from pydantic import BaseModel, ConfigDict, Field, InstanceOf
 from pydantic.json_schema import SkipJsonSchema
 from typing_extensions import TypedDict  # pydantic rejects typing.TypedDict before Python 3.12
 
@@ -62,7 +62,9 @@ class Result(_Model):
     """Base class of the result models. `meta` is not part of the JSON result."""
 
     # An excluded field rather than a private attribute, which would triple the cost of building a result.
-    meta: SkipJsonSchema[SkipValidation[Meta]] = Field(default=Meta(), exclude=True, repr=False)
+    meta: SkipJsonSchema[InstanceOf[Meta] | Meta] = Field(
+        default=Meta(), union_mode="left_to_right", exclude=True, repr=False
+    )
 
     @property
     def replayed(self) -> bool:

@@ -17,12 +17,15 @@ from shampoo_queue.contract.errors import Internal, InvalidArgument, NotDurable,
 from shampoo_queue.contract.script_errors import parse_script_error
 from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import (
+    JOB_OPTIONS,
     ScriptArgs,
     check_integer,
+    encode_payload,
 )
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.jobs import ClaimReply, FinishResult, JobOutcome
 from shampoo_queue.operations.pipelining import gather
+from shampoo_queue.operations.remote import RemoteRequest, dump_json, find_all, remote
 from shampoo_queue.operations.request_ids import is_final
 from shampoo_queue.operations.tool_script import Fields, Reply, decode_meta
 from shampoo_queue.storage.commands import Operation, ScriptCall, Stream, split_batches
@@ -39,8 +42,9 @@ _Item = tuple[int, ScriptArgs]  # An encoded job or outcome, after its position 
 _Resume = Callable[[], Operation[Any]]
 
 
+@remote("job_create", forward=False)
 def create_many(
-    caller: Caller, new_jobs: Iterable[Fields], project: str | None = None
+    caller: Caller, new_jobs: Iterable[jobs.JobFields], project: str | None = None
 ) -> Operation[list[JobCreateResult | ToolError]]:
     """Create jobs, by default in `project`, and return one result or error per job, in order."""
     # Copy the input first: if iterating it raises, nothing must have been sent.
@@ -48,23 +52,33 @@ def create_many(
     for job in copies if project else ():
         if isinstance(job, dict) and job.get("project") is None and job.get("lane_id") is None:
             job["project"] = project
+    if caller.remote:
+        return _RemoteBatch(caller, "create_many", "new_jobs", copies, _simplify_job).send()
     results: list[Any] = [None] * len(copies)
     chunks = split_batches(_encode_items(copies, _encode_job, results), _job_size, MAX_JOBS_PER_SCRIPT)
     return _create((_Request(caller, jobs.CREATE.script, (), items) for items in chunks), results)
 
 
+@remote("job_claim", forward=False)
 def claim_many(
     caller: Caller, count: int, kind: str | None = None, lease_seconds: int | None = None
 ) -> Operation[list[JobClaimResult]]:
     """Claim up to `count` jobs. If an error is raised, its `result` holds the claims made before it."""
     claimer = _Claimer(caller, check_integer("count", count, 0, MAX_CLAIMS), kind, lease_seconds)
+    if caller.remote:
+        sizes = [min(MAX_JOBS_PER_SCRIPT, count - done) for done in range(0, count, MAX_JOBS_PER_SCRIPT)]
+        request = partial(RemoteRequest, caller, "claim_many", kind=kind, lease_seconds=lease_seconds)
+        return _claim_remotely([request(count=size) for size in sizes])
     return claimer.run(minimum=count, require_durable=True)
 
 
+@remote("job_renew", forward=False)
 def renew_many(
     caller: Caller, claims: Iterable[JobClaimResult], lease_seconds: int | None = None
 ) -> Operation[list[JobRenewResult | ToolError]]:
     """Renew claims in one pipeline, and return one result or error per claim, in order."""
+    if caller.remote:
+        return _RemoteBatch(caller, "renew_many", "claims", claims, _check_claim, lease_seconds=lease_seconds).send()
     return gather(jobs.renew(caller, claim, lease_seconds) for claim in claims)
 
 
@@ -72,14 +86,22 @@ def complete_many(
     caller: Caller, done: Iterable[tuple[JobClaimResult, str | None]]
 ) -> Operation[list[JobCompleteResult | ToolError]]:
     """Complete `(claim, result_ref)` pairs, and return one result or error per pair, in order."""
-    return _finish(*_prepare_outcomes(caller, done, _encode_completion))
+    if caller.remote:
+        return _RemoteBatch(
+            caller, "finish_many", "outcomes", done, lambda pair: jobs.simplify_outcome(_to_outcome(pair))
+        ).send()
+    return _finish(*_prepare_outcomes(caller, done, lambda pair: jobs.encode_outcome(_to_outcome(pair))))
 
 
+@remote("job_complete", forward=False)
 def finish_many(caller: Caller, outcomes: Iterable[JobOutcome]) -> Operation[list[FinishResult | ToolError]]:
     """Record outcomes, and return one result or error per outcome, in order."""
+    if caller.remote:
+        return _RemoteBatch(caller, "finish_many", "outcomes", outcomes, jobs.simplify_outcome).send()
     return _finish(*_prepare_outcomes(caller, outcomes, jobs.encode_outcome))
 
 
+@remote("job_claim", forward=False)
 def finish_and_claim(
     caller: Caller,
     outcomes: Iterable[JobOutcome],
@@ -89,6 +111,9 @@ def finish_and_claim(
 ) -> Operation[tuple[list[FinishResult | ToolError], list[JobClaimResult]]]:
     """Record outcomes, then claim up to `count` jobs. Return the outcomes' results and the new claims."""
     claimer = _Claimer(caller, check_integer("count", count, 0, MAX_JOBS_PER_SCRIPT), kind, lease_seconds)
+    if caller.remote:
+        batch = _RemoteBatch(caller, "finish_many", "outcomes", outcomes, jobs.simplify_outcome)
+        return batch.send_and_claim(count=count, kind=kind, lease_seconds=lease_seconds)
     requests, results = _prepare_outcomes(caller, outcomes, jobs.encode_outcome)
     if requests and count:  # Only the last call claims, after every outcome has been recorded.
         claimer.request.items = requests[-1].items
@@ -197,6 +222,94 @@ class _Claimer:
         return _Request(self._caller, jobs.CLAIM.script, jobs.encode_claim(self._arguments, count, cursor))
 
 
+class _RemoteBatch:
+    """A batch that a server runs, in requests of bounded size. Invalid items get their error without being sent."""
+
+    def __init__(
+        self,
+        caller: Caller,
+        operation: str,
+        parameter: str,
+        values: Iterable[Any],
+        simplify: Callable[[Any], Any],
+        **arguments: Any,
+    ) -> None:
+        values = list(values)
+        self._caller = caller
+        self._results: list[Any] = [None] * len(values)
+        items = _encode_items(values, simplify, self._results)
+        self._parts = [
+            (chunk, RemoteRequest(caller, operation, **{parameter: [value for _, value in chunk]}, **arguments))
+            for chunk in split_batches(items, lambda item: len(dump_json(item)), MAX_JOBS_PER_SCRIPT)
+        ]
+
+    def send(self, resume: _Resume | None = None) -> Operation[list[Any]]:
+        """Send the requests that have no final reply yet, and return all results."""
+        unavailable = False
+        for items, request in self._parts:
+            if unavailable and not request.done:  # Otherwise each request would wait out its own deadline.
+                reason = "not sent, because an earlier part of the batch failed"
+                replies: list[Any] = [Unavailable(reason, outcome_unknown=request.outcome_unknown)] * len(items)
+            else:
+                try:
+                    replies = yield from request.send()
+                except ToolError as error:
+                    replies = [error] * len(items)
+                unavailable |= type(replies[-1]) is Unavailable
+            self._store(items, replies, resume or self.send)
+        return list(self._results)
+
+    def send_and_claim(self, **arguments: Any) -> Operation[tuple[list[Any], list[JobClaimResult]]]:
+        """Send outcomes, with a claim in the last request."""
+        items = self._parts.pop()[0] if self._parts else []
+        request = RemoteRequest(self._caller, "finish_and_claim", outcomes=[value for _, value in items], **arguments)
+
+        def run() -> Operation[tuple[list[Any], list[JobClaimResult]]]:
+            yield from self.send(run)
+            try:
+                replies, claims = yield from request.send()
+            except ToolError as error:
+                replies, claims = error.result or ([error] * len(items), [])
+                if error.result or not items:  # no outcome reports the error
+                    error.result, error.resume = (self._store(items, replies, run), []), run
+                    raise
+            return self._store(items, replies, run), claims
+
+        return run()
+
+    def _store(self, items: list[_Item], replies: list[Any], resume: _Resume) -> list[Any]:
+        for (position, _), reply in zip(items, replies, strict=True):
+            self._results[position] = reply
+        for outage in find_all(replies, Unavailable, Internal):
+            outage.resume = resume
+        return list(self._results)
+
+
+def _claim_remotely(requests: list[RemoteRequest]) -> Operation[list[JobClaimResult]]:
+    claims: list[JobClaimResult] = []
+    for request in requests:
+        try:
+            batch = yield from request.send()
+        except ToolError as error:
+            error.result, error.resume = claims + (error.result or []), partial(_claim_remotely, requests)
+            raise
+        claims += batch
+        if len(batch) < MAX_JOBS_PER_SCRIPT:
+            break
+    return claims
+
+
+def _simplify_job(job: Any) -> Fields:
+    _encode_job(copy(job))
+    options = {name: job[name] for name in JOB_OPTIONS.intersection(job)}
+    return {**job, "payload": encode_payload(job.get("payload")), **(options and jobs.simplify_options(options))}
+
+
+def _check_claim(claim: JobClaimResult) -> JobClaimResult:
+    jobs.require_fence(claim)
+    return claim
+
+
 def _create(requests: Iterable[_Request], results: list[Any]) -> Operation[list[Any]]:
     sent: list[_Request] = []
 
@@ -272,8 +385,8 @@ def _job_size(item: _Item) -> int:
     return _item_size(item) + _OPTIONS_WEIGHT * len(options)
 
 
-def _encode_completion(pair: Any) -> ScriptArgs:
+def _to_outcome(pair: Any) -> JobOutcome:
     if not isinstance(pair, Sequence) or len(pair) != 2:
         raise InvalidArgument("each item must be a (claim, result_ref) pair")
     claim, result_ref = pair
-    return jobs.encode_outcome(JobOutcome(claim, "completed", result_ref))
+    return JobOutcome(claim, "completed", result_ref)

@@ -38,9 +38,13 @@ class Caller:
         client_id: The principal's ID, or a `TokenCredential`, which each script verifies as part of the call.
         holder: The name of this process in the history. Defaults to `host/pid`.
         ids: A source of request IDs to share with other callers.
+        remote: Whether a server runs the operations; see `operations.remote`.
     """
 
-    def __init__(self, client_id: Any, holder: str | None = None, ids: RequestIds | None = None) -> None:
+    def __init__(
+        self, client_id: Any, holder: str | None = None, ids: RequestIds | None = None, remote: bool = False
+    ) -> None:
+        self.remote = remote
         self.client_id = client_id
         self.request_ids = ids or RequestIds()
         self.kinds_tried_at: dict[str, float] = {}  # for the round-robin order of `claim_wait`
@@ -133,7 +137,7 @@ def settle_call(call: ScriptCall | None, reservation: Reservation, error: CallEr
     """
     if error and not is_final(error):
         return
-    if call and call.unanswered and not isinstance(error, Unauthenticated):
+    if call and call.unanswered and reservation.series and not isinstance(error, Unauthenticated):
         header = CallHeader._make(call.arguments[: len(CallHeader._fields)])
         if header.slot:
             with suppress(CallError):

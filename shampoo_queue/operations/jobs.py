@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from typing import Any, Literal, NamedTuple
+from datetime import datetime
+from typing import Annotated, Any, Literal, NamedTuple
 from urllib.parse import unquote
 
 import orjson
+from pydantic import AfterValidator
 
 from shampoo_queue.contract import (
     JOB_STATES,
@@ -28,6 +30,7 @@ from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import (
     JOB_OPTIONS,
     ScriptArgs,
+    check_progress,
     encode_id,
     encode_job_options,
     encode_options,
@@ -37,6 +40,7 @@ from shampoo_queue.operations.arguments import (
 )
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.failures import encode_error
+from shampoo_queue.operations.remote import remote
 from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.commands import Operation
@@ -147,6 +151,26 @@ def encode_outcome(item: Any) -> ScriptArgs:
     if item.result_ref is not None:
         COMPLETE.validate({"job_id": "", "outcome": "completed", "result_ref": item.result_ref})
     return _pack_outcome(item.claim.job_id, item.outcome, str(fence), item.result_ref or "", options)
+
+
+def simplify_outcome(item: JobOutcome) -> JobOutcome:
+    """Validate an outcome, and reduce its reason and error to what would be stored, which JSON can express."""
+    encode_outcome(item)
+    error = None if item.error is None else orjson.loads(encode_error(item.error))
+    return item._replace(reason=encode_reason(item.reason), error=error)
+
+
+def simplify_options(options: Fields) -> Fields:
+    """Validate `JobOptions`, and return them as JSON values."""
+    after, run_at = encode_job_options(options).get("after"), options.get("run_at")
+    return {**options, "after": after and after.split(), "run_at": run_at and run_at.isoformat()}
+
+
+def _restore_run_at(fields: Fields) -> Fields:
+    return {**fields, "run_at": datetime.fromisoformat(str(fields["run_at"]))} if fields.get("run_at") else fields
+
+
+JobFields = Annotated[Fields, AfterValidator(_restore_run_at)]  # reverses `simplify_options` on the server
 
 
 def decode_created(_encoded: ScriptArgs, status: str, meta: Meta) -> JobCreateResult:
@@ -308,11 +332,14 @@ SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, CLAIM, COMPLETE, RELEASE, RENEW)
 # retried through the tool.
 
 
-def create(caller: Caller, arguments: Fields, options: Fields, request_id: str | None) -> Operation[JobCreateResult]:
-    """Create a job, with options from `encode_options`."""
+@remote("job_create", options=simplify_options)
+def create(caller: Caller, arguments: Fields, options: JobFields, request_id: str | None) -> Operation[JobCreateResult]:
+    """Create a job, with `JobOptions`."""
+    options = options and encode_job_options(options)
     return CREATE.run(caller, arguments, request_id=request_id, extra=options and {"options": options})
 
 
+@remote("job_complete", item=simplify_outcome)
 def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
     """Mark a job as completed or failed, using the claim's fence."""
     fence, options = require_fence(item.claim), outcome_options(item)
@@ -320,6 +347,7 @@ def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
     return COMPLETE.run(caller, arguments, fence=fence, extra=options and {"options": options})
 
 
+@remote("job_release", item=simplify_outcome)
 def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseResult]:
     """Release or defer a job, using the claim's fence."""
     fence, options = require_fence(item.claim), outcome_options(item)
@@ -334,6 +362,7 @@ def renew(caller: Caller, claim: JobClaimResult, lease_seconds: int | None = Non
     return (yield from RENEW.run(caller, {"job_id": claim.job_id, "lease_seconds": seconds}, fence=fence))
 
 
+@remote("job_complete")
 def report_progress(
     caller: Caller, reports: Iterable[tuple[JobClaimResult, Progress | None]]
 ) -> Operation[list[CallError | None]]:
@@ -341,6 +370,7 @@ def report_progress(
     arguments: list[str] = []
     for claim, progress in reports:
         fence = str(require_fence(claim))
+        progress = progress and check_progress(progress.fraction, progress.message)
         arguments += encode_id(claim.job_id), fence, f"{progress.fraction} {progress.message}" if progress else ""
     try:
         _effect, *problems = yield from caller.run_script("job_progress", *arguments)
@@ -349,6 +379,7 @@ def report_progress(
     return [parse_script_error("job_progress", problem.decode(), None) if problem else None for problem in problems]
 
 
+@remote("job_get")
 def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
     """Return a job's current state."""
     detail = yield from queries.get_job(caller, job_id)

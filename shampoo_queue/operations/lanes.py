@@ -18,6 +18,7 @@ from shampoo_queue.contract.results import LaneInfo, LaneSummary
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
 from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.remote import remote
 from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation
@@ -93,6 +94,7 @@ MERGE = _Merge("lane_merge", LaneMergeResult)
 SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, LIST, SET_STATE, REVIEW, MERGE)
 
 
+@remote("lane_get")
 def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
     """Return a lane with its job counts. Counting also finds a lease that gives the caller access to the lane."""
     counts = Counter(dict.fromkeys(queries.STATUSES, 0))

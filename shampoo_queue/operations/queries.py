@@ -26,6 +26,7 @@ from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.arguments import check_progress, encode_id, is_integer, is_unicode
 from shampoo_queue.operations.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.failures import decode_errors
+from shampoo_queue.operations.remote import remote
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
@@ -99,6 +100,7 @@ def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
     return (yield from scope.run_script(script, "", *arguments))
 
 
+@remote("lane_list")
 def list_grants(caller: Caller) -> Operation[list[str]]:
     """Return the caller's own grants, sorted."""
     projects = yield from run_query(caller, "grant_list")

@@ -46,11 +46,12 @@ class Reservation:
 
     slot: str
     request_id: str
-    series: _Series
+    series: _Series | None = None  # None if a remote client owns the slot
 
     def release(self) -> None:
         """Make the slot available to another call."""
-        self.series.free_slots.append(self.slot)
+        if self.series:
+            self.series.free_slots.append(self.slot)
 
     def __enter__(self) -> Self:
         return self
@@ -77,6 +78,22 @@ class RequestIds:
         except IndexError:
             slot = f"{series.name}.{next(series.slot_numbers)}"
         return Reservation(slot, f"~{slot}.{next(series.call_numbers)}", series)
+
+
+class ForwardedRequestIds(RequestIds):
+    """The IDs for the script calls of one remote request. Any server derives the same ones from the client's ID."""
+
+    def __init__(self, request_id: str) -> None:
+        if not _GENERATED_ID.fullmatch(request_id):
+            raise InvalidArgument("request_id must have the form ~series.slot.number")
+        self._slot, _, self._number = request_id[1:].rpartition(".")
+        self._calls = itertools.count()
+
+    def reserve(self) -> Reservation:
+        """Return the client's own ID first, and then IDs with slots of their own."""
+        call = next(self._calls)
+        slot = f"{self._slot}-{call}" if call else self._slot
+        return Reservation(slot, f"~{slot}.{self._number}")
 
 
 def is_final(error: BaseException) -> bool:

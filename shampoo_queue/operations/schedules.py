@@ -20,6 +20,7 @@ from shampoo_queue.operations.arguments import check_name, encode_job_options, e
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.queries import Scope, run_query
+from shampoo_queue.operations.remote import remote
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.commands import Operation
 
@@ -90,7 +91,9 @@ def next_tick(cron: str, timezone: str, after_ms: int) -> int:
         raise InvalidArgument(f"invalid cron expression {cron!r} ({problem}): write it like '0 9 * * 1-5'") from None
 
 
-def define(kind: str, cron: str, timezone: str = "UTC", project: str = "", payload: Any = "", **options: Any) -> Record:
+def define(
+    kind: str = "", cron: str = "", timezone: str = "UTC", project: str = "", payload: Any = "", **options: Any
+) -> Record:
     """Validate a schedule and return the fields to store. Raises `InvalidArgument`."""
     next_tick(check_name("cron", cron, max_length=limit("group")), check_name("timezone", timezone), 0)
     payload = encode_payload(payload)
@@ -109,28 +112,35 @@ def define(kind: str, cron: str, timezone: str = "UTC", project: str = "", paylo
     }
 
 
-def add(caller: Caller, name: str, definition: Record) -> Operation[bool]:
-    """Create or replace a schedule, and return whether anything changed."""
+@remote("job_create")
+def add_schedule(caller: Caller, name: str, arguments: Record) -> Operation[bool]:
+    """Create or replace a schedule, given the arguments of `define`, and return whether anything changed."""
+    definition = define(**arguments)
     if check_name("name", name, max_length=limit("kind")).startswith(CODE_PREFIX):
         raise InvalidArgument(f"names that start with {CODE_PREFIX!r} are reserved for schedules declared in code")
     now_ms, *_ = yield from run_query(caller, "schedule_list", "", "")
     return (yield from _store(caller, name, definition, int(now_ms)))
 
 
-def remove(scope: Scope, name: str, project: str) -> Operation[bool]:
+@remote("job_create")
+def remove_schedule(scope: Scope, name: str, project: str) -> Operation[bool]:
     """Remove a schedule, and return whether it existed."""
     arguments = check_name("project", project, empty=True), check_name("name", name)
     (effect,) = yield from run_query(scope, "schedule_remove", *arguments)
     return decode_text(effect) == "written"
 
 
+@remote("job_list")
 def list_schedules(scope: Scope) -> Operation[list[Schedule]]:
     """Return the visible schedules, by project and name."""
     now_ms, records = yield from _read(scope)
     return [_describe(record, now_ms) for record in records.values()]
 
 
-def fire(scope: Scope, declared: Sequence[Mapping[str, Any]] = (), replace: bool = False) -> Operation[FireResult]:
+@remote("job_create")
+def fire_schedules(
+    scope: Scope, declared: Sequence[Mapping[str, Any]] = (), replace: bool = False
+) -> Operation[FireResult]:
     """Store the declared schedules and fire the due ones. See `Client.fire_schedules`."""
     definitions = (define(**arguments) for arguments in declared)
     own = {(each["project"], CODE_PREFIX + each["kind"]): each for each in definitions}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import defaultdict
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -14,6 +14,7 @@ from shampoo_queue.operations.controls import DRAINABLE, Controls
 from shampoo_queue.operations.history import event_id
 from shampoo_queue.operations.queries import Scope, list_jobs, parse_time, run_query
 from shampoo_queue.operations.rates import Rates, read_rates
+from shampoo_queue.operations.remote import remote
 from shampoo_queue.storage.codec import decode_hash, decode_info, decode_int, decode_text, format_timestamp
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
@@ -136,7 +137,8 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
     )
 
 
-def has_due_jobs(scope: Scope, kinds: Container[str]) -> Operation[bool]:
+@remote("queue_status", kinds=list)
+def has_due_jobs(scope: Scope, kinds: Iterable[str]) -> Operation[bool]:
     """Return whether jobs of these kinds are claimable, or will be once a limit or their group's delay allows it."""
     cursor = b""
     while True:

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 from shampoo_queue.contract import BY_NAME, Meta, Result, validate_arguments
-from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, NotDurable, Unavailable
+from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, NotDurable, ToolError, Unavailable
 from shampoo_queue.operations.arguments import ScriptArgs, check_fence, check_holder
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
+from shampoo_queue.operations.remote import RemoteRequest
 from shampoo_queue.operations.request_ids import call_digest, check_request_id, is_final, slot_of
-from shampoo_queue.storage.commands import DurableReply, Operation, OperationCancelled, ScriptCall
+from shampoo_queue.storage.commands import DurableReply, Operation, OperationCancelled, ScriptCall, T
 
 R = TypeVar("R", bound=Result)
 Fields = Mapping[str, Any]
@@ -77,6 +78,10 @@ class ToolScript(Generic[R]):
         Raises:
             ToolError: The call failed. The error has the call's `request_id`.
         """
+        if caller.remote:
+            options = {"request_id": request_id, "fence": fence, "holder": holder}
+            request = RemoteRequest(caller, "call_tool", name=self.tool.name, arguments=arguments, **options)
+            return (yield from convert_result(request.send, lambda each: self.result_type(meta=each.meta, **each)))
         reservation = call = None
         if request_id is None:
             reservation = caller.request_ids.reserve()
@@ -122,6 +127,18 @@ class ToolScript(Generic[R]):
         elif reservation:
             reservation.release()
         return self.build_result(fields, reply, request_id)
+
+
+def convert_result(run: Callable[[], Operation[Any]], convert: Callable[[Any], T]) -> Operation[T]:
+    """Convert a call's result, also when it arrives with `NotDurable` or after resuming."""
+    try:
+        return convert((yield from run()))
+    except ToolError as error:
+        if isinstance(error, NotDurable):
+            error.result = convert(error.result)
+        if error.resume:
+            error.resume = partial(convert_result, error.resume, convert)
+        raise
 
 
 def decode_meta(reply: Reply, request_id: str | None) -> Meta:

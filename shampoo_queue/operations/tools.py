@@ -2,27 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from pydantic import SkipValidation
+
 from shampoo_queue.contract import BY_NAME, Meta, Result, ToolResult, safe_name, validate_arguments
-from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, UnknownTool
+from shampoo_queue.contract.errors import InvalidArgument, ToolError, UnknownTool
 from shampoo_queue.operations import extensions, jobs, lanes
 from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.remote import remote
 from shampoo_queue.operations.request_ids import check_request_id
+from shampoo_queue.operations.tool_script import convert_result
 from shampoo_queue.storage.commands import Operation
 
 _SCRIPTS = {script.tool.name: script for script in (*jobs.SCRIPTS, *lanes.SCRIPTS, *extensions.SCRIPTS)}
 
 
+@remote(tool="")  # The server authorizes the tool that is named.
 def call_tool(
     caller: Caller,
     name: str,
     arguments: Any = None,
     *,
     request_id: str | None = None,
-    fence: int | None = None,
+    fence: SkipValidation[int | None] = None,
     holder: str | None = None,
 ) -> Operation[ToolResult]:
     """Call a tool with a dict of arguments and return its result as a dict.
@@ -48,7 +52,7 @@ def call_tool(
         arguments = {}
     if name in _SCRIPTS:
         run = partial(_SCRIPTS[name].run, caller, arguments, request_id=request_id, fence=fence, holder=holder)
-        return (yield from _run_as_dict(run))
+        return (yield from convert_result(run, _to_dict))
     if holder is not None:
         caller = Caller(caller.client_id, holder, caller.request_ids)
     result = ToolResult((yield from extensions.QUERIES[name](caller, **validate_arguments(tool, arguments).provided())))
@@ -61,17 +65,6 @@ def resume(error: ToolError) -> Operation[Any]:
     if not isinstance(error, ToolError) or error.resume is None:
         raise InvalidArgument("this error has no call to resume; make the call again")
     return (yield from error.resume())
-
-
-def _run_as_dict(run: Callable[[], Operation[Result]]) -> Operation[ToolResult]:
-    try:
-        return _to_dict((yield from run()))
-    except ToolError as error:
-        if isinstance(error, NotDurable):
-            error.result = _to_dict(error.result)
-        if error.resume:
-            error.resume = partial(_run_as_dict, error.resume)
-        raise
 
 
 def _to_dict(model: Result) -> ToolResult:

@@ -22,6 +22,7 @@ from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import is_number, is_unicode
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.pipelining import gather
+from shampoo_queue.operations.remote import MAX_WAIT_SECONDS, RemoteRequest, remote
 from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 
 # Blocks for at most the given seconds. Returns a claim or a notification, or None if there was neither.
@@ -63,11 +64,18 @@ def claim_wait(
         backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
 
 
+@remote("job_claim", forward=False)
 def wait_for_work(caller: Caller, waiter: str, kinds: Sequence[str], timeout: float) -> Operation[bool]:
     """Wait until a job of these kinds (any, if empty) may be claimable. Return false after `timeout` seconds."""
     _check_waiter(waiter)
     _check_kinds(kinds)
-    return bool((yield from _wait(caller, waiter, kinds, timeout, partial(_pop_notification, waiter))))
+    if not caller.remote:
+        return bool((yield from _wait(caller, waiter, kinds, timeout, partial(_pop_notification, waiter))))
+    deadline = _deadline_after(timeout)
+    while (seconds := min(deadline - time.monotonic(), MAX_WAIT_SECONDS)) > 0:
+        if (yield from RemoteRequest(caller, "wait_for_work", waiter=waiter, kinds=kinds, timeout=seconds).send()):
+            return True
+    return False
 
 
 def wait_and_claim(
@@ -85,7 +93,8 @@ def wait_and_claim(
     Returns:
         The claim if there is one, and otherwise whether a claim is worth trying.
     """
-    if len(kinds) > limit("waiter_kinds"):  # Such a waiter is woken for any kind, so it must not claim unseen.
+    # A waiter with many kinds is woken for any kind, and a remote one may be gone. Neither must claim unseen.
+    if len(kinds) > limit("waiter_kinds") or caller.remote:
         return (yield from wait_for_work(caller, waiter, kinds, timeout))
     _check_waiter(waiter)
     _check_kinds(kinds)
@@ -111,6 +120,7 @@ def wait_and_claim(
         return (yield from _wait(caller, waiter, kinds, timeout, block, (reservation.slot, reservation.request_id)))
 
 
+@remote("job_claim")
 def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
     """Unregister a waiter and wake it if it is blocked."""
     _check_waiter(waiter)
@@ -119,13 +129,17 @@ def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
 
 def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> Operation[JobInfo]:
     """Return a job once it has ended. Raise `TimeoutError` after `timeout` seconds."""
-    job = yield from watch_job(caller, job_id, timeout)
-    if not job.ended:
-        raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds; it is {job.status}")
-    return job
+    deadline = _deadline_after(timeout)
+    while True:
+        job = yield from watch_job(caller, job_id, max(0.0, min(deadline - time.monotonic(), MAX_WAIT_SECONDS)))
+        if job.ended:
+            return job
+        if time.monotonic() >= deadline:
+            raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds; {_describe(job)}")
 
 
-def watch_job(caller: Caller, job_id: str, timeout: float | None) -> Operation[JobInfo]:
+@remote("job_get")
+def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]:
     """Return a job once it has ended, or as it is after `timeout` seconds."""
     deadline, waiter = _deadline_after(timeout), new_waiter()
 

@@ -6,11 +6,14 @@ import json
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import accumulate
 from typing import NamedTuple, TypedDict
 
 from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.operations.arguments import check_name, is_unicode
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.queries import Scope, list_claims, parse_time, run_query
+from shampoo_queue.operations.remote import remote
 from shampoo_queue.storage.codec import decode_int, decode_text
 from shampoo_queue.storage.commands import Operation
 
@@ -50,19 +53,23 @@ class _Heartbeat(NamedTuple):
     kinds: list[str]
 
 
+@remote("job_claim", kinds=list)
 def send_heartbeat(
     caller: Caller, worker_id: str, kinds: Iterable[str], concurrency: int, running: int
 ) -> Operation[None]:
     """List a worker as live for the next 30 seconds. A very long list of kinds is truncated."""
-    listed = sorted(kinds)
-    while len(json.dumps(listed)) > _MAX_KINDS_BYTES:
-        listed.pop()
-    yield from caller.run_script("worker_heartbeat", worker_id, str(concurrency), str(running), *listed)
+    names = sorted(kinds)
+    sizes = accumulate(len(json.dumps([name])) for name in names)
+    listed = [name for name, size in zip(names, sizes, strict=True) if size <= _MAX_KINDS_BYTES and is_unicode(name)]
+    yield from caller.run_script(
+        "worker_heartbeat", check_name("worker_id", worker_id), str(concurrency), str(running), *listed
+    )
 
 
+@remote("job_claim")
 def remove_worker(caller: Caller, worker_id: str) -> Operation[None]:
     """Remove one of the caller's workers from the list."""
-    yield from caller.run_script("worker_heartbeat", worker_id)
+    yield from caller.run_script("worker_heartbeat", check_name("worker_id", worker_id))
 
 
 def list_workers(scope: Scope) -> Operation[Workers]:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any
@@ -21,7 +20,8 @@ from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.jobs import RELEASE
 from shampoo_queue.server import openapi
 from shampoo_queue.server.auth import Verifier
-from shampoo_queue.server.http import JsonResponse, read_json_body
+from shampoo_queue.server.http import JsonResponse, read_json_body, run_long_poll
+from shampoo_queue.server.remote import run_operation
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.strict_json import parse_object
 
@@ -35,6 +35,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     """Return the API's routes, the most frequently used first."""
     routes: list[BaseRoute] = [
         Route("/v1/tools/{tool}", partial(_call_tool, service), methods=["POST"]),
+        Route("/v1/client/{operation}", partial(run_operation, service), methods=["POST"]),
         _serve_document("/v1/tools", partial(_list_tools, ALL_TOOLS)),
         _serve_document("/v1/openapi.json", partial(openapi.build_document, ALL_TOOLS)),
     ]
@@ -71,7 +72,7 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
     wait_seconds = _parse_wait(request.headers) if tool == "job_claim" and service.can_long_poll else None
     if wait_seconds:
         claim = call(tool, arguments, wait_seconds=wait_seconds, **options)
-        result = await _wait_for_claim(claim, request, service.draining)
+        result = await run_long_poll(claim, request, service.draining) or ToolResult(claimed=False)
         if await request.is_disconnected():
             # With an idempotency key, a retry may already have received this job. Deferring it would then give the
             # job two owners.
@@ -127,22 +128,6 @@ def _build_result_headers(meta: Meta, wait_seconds: int | None) -> dict[str, str
     if wait_seconds is not None:
         headers["preference-applied"] = f"wait={wait_seconds}"
     return headers
-
-
-async def _wait_for_claim(
-    claim: Coroutine[Any, Any, ToolResult], request: Request, draining: asyncio.Event
-) -> ToolResult:
-    """Run a long poll, cancelling it if the client disconnects or the server starts to shut down."""
-    poll = asyncio.create_task(claim)
-    # The body has been read, so the next ASGI message can only be a disconnect.
-    tasks = (poll, asyncio.ensure_future(request.receive()), asyncio.create_task(draining.wait()))
-    try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-    return ToolResult(claimed=False) if poll.cancelled() else poll.result()
 
 
 def _serve_document(path: str, build: Callable[[], dict[str, Any]]) -> Route:

@@ -13,11 +13,12 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import CallError, Denied, EngineError, Unauthenticated, Unavailable
 from shampoo_queue.operations.caller import CallHeader
 from shampoo_queue.server.backend import Backend
-from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS, JsonResponse, is_loopback
+from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS, JsonResponse
 from shampoo_queue.server.metrics import CONTENT_TYPE
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.storage.commands import ScriptCall
 from shampoo_queue.transport.retry import PERSISTENT_ERRORS, TRANSIENT_ERRORS, redis_error_code
+from shampoo_queue.transport.urls import is_loopback
 from shampoo_queue.version import __version__
 
 PROBE_SECONDS = 2.0

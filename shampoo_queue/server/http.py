@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -14,10 +13,15 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from shampoo_queue.contract.errors import CallError, TooLarge, UnsupportedMediaType
+from shampoo_queue.storage.commands import T
 
 MAX_BODY_BYTES = 8 * 1024 * 1024  # a 1 MiB payload of NUL characters is 6 MiB of JSON
 DEFAULT_HEADERS = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
-ERROR_HEADERS = {413: {"connection": "close"}, 429: {"retry-after": "1"}, 503: {"retry-after": "2"}}
+ERROR_HEADERS = {
+    413: {"connection": "close"},
+    429: {"retry-after": "1"},
+    503: {"retry-after": "2", "connection": "close"},
+}
 
 _MAX_UNVERIFIED_BYTES = 64 * 1024
 _MAX_DISCARD_BYTES = 32 * 1024 * 1024
@@ -49,12 +53,18 @@ def format_error(error: CallError) -> dict[str, Any]:
     return {"error": {"code": error.code, "message": error.message}}
 
 
-def is_loopback(host: str) -> bool:
-    """Return whether a host name or IP address refers to this machine."""
+async def run_long_poll(call: Coroutine[Any, Any, T], request: Request, draining: asyncio.Event) -> T | None:
+    """Run a call that waits. Cancel it and return None if the client disconnects or the server starts to shut down."""
+    poll = asyncio.create_task(call)
+    # The body has been read, so the next ASGI message can only be a disconnect.
+    tasks = (poll, asyncio.ensure_future(request.receive()), asyncio.create_task(draining.wait()))
     try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    return None if poll.cancelled() else poll.result()
 
 
 async def read_json_body(request: Request, verify: Verify) -> bytes:

@@ -22,10 +22,10 @@ from shampoo_queue.client.maintenance import run_maintenance
 from shampoo_queue.client.scheduler import run_schedules
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.server.http import is_loopback
 from shampoo_queue.server.middleware import MAX_HEADER_BYTES
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.signals import stop_on_signals
+from shampoo_queue.transport.urls import is_loopback
 
 log = logging.getLogger("shampoo_queue.server")
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Self
 
 from limits import RateLimitItem, RateLimitItemPerSecond
@@ -12,8 +13,9 @@ from limits.strategies import FixedWindowRateLimiter
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.clock import now
-from shampoo_queue.contract import ALL_TOOLS, BY_NAME, TOOLS, ToolResult, safe_name
+from shampoo_queue.contract import ALL_TOOLS, BY_NAME, TOOLS, Result, ToolResult, safe_name
 from shampoo_queue.contract.errors import CallError, Denied, InvalidArgument, RateLimited, Unavailable, UnknownTool
+from shampoo_queue.operations.remote import AnyOperation, find_all
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.operations.waiting import new_waiter, wait_for_work
 from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
@@ -74,6 +76,15 @@ class ToolService:
         """Whether there is capacity for another waiting claim."""
         return self._free_long_polls > 0
 
+    @contextmanager
+    def long_poll_slot(self) -> Iterator[None]:
+        """Count a wait against ``max_long_polls``."""
+        self._free_long_polls -= 1
+        try:
+            yield
+        finally:
+            self._free_long_polls += 1
+
     async def list_queues(self) -> dict[str, AsyncShampoo]:
         """Return a client for each profile that a credential can name, up to `MAX_PROFILES`."""
         profiles = await self.backend.list_profiles()
@@ -89,8 +100,9 @@ class ToolService:
         *,
         interface: Interface,
         wait_seconds: float = 0.0,
+        operation: AnyOperation | None = None,
         **options: Any,
-    ) -> ToolResult:
+    ) -> Any:
         """Call a tool and return its result.
 
         Args:
@@ -99,6 +111,7 @@ class ToolService:
             arguments: The tool's arguments, not yet validated.
             interface: Where the call came from. The dashboard requires ``ops:write`` instead of a tools scope.
             wait_seconds: How long ``job_claim`` may wait for work.
+            operation: An allowlisted operation to run in the tool's place.
             **options: ``request_id``, ``fence`` and ``holder``.
 
         Raises:
@@ -106,7 +119,7 @@ class ToolService:
                 then the tool's own errors.
         """
         started_at, code = now(), "ok"
-        label = tool if tool in BY_NAME else "other"
+        label = operation.__name__ if operation else tool if tool in BY_NAME else "other"
         profile = context.identity.profile
         try:
             with (
@@ -114,6 +127,8 @@ class ToolService:
                 span(f"shampoo.call {label}", interface=interface, profile=profile, token=context.token_id),
             ):
                 await self._authorize(context, tool, interface)
+                if operation:
+                    return await _execute_operation(context, operation, arguments)
                 if wait_seconds and tool == "job_claim":
                     return await self._long_poll(context, arguments, options, started_at + wait_seconds)
                 return await _execute(context, tool, arguments, options)
@@ -138,7 +153,8 @@ class ToolService:
         if self._call_limit:
             # Verify first, or anyone who knows a token ID could use up its principal's allowance.
             await context.verify()
-            if not self._limiter.hit(self._call_limit, context.identity.profile, context.identity.client_id):
+            bucket = "renewals" if name == "job_renew" else "calls"  # other calls must not cost a worker its leases
+            if not self._limiter.hit(self._call_limit, bucket, context.identity.profile, context.identity.client_id):
                 raise RateLimited("too many calls by this principal")
         if tool is None:
             await context.verify()
@@ -153,8 +169,7 @@ class ToolService:
         so it would ignore the caller's idempotency key and could lease a job to a caller who has disconnected.
         """
         waiter, backoff = new_waiter(), 0.0
-        self._free_long_polls -= 1
-        try:
+        with self.long_poll_slot():
             while True:
                 result = await _claim_shielded(context, arguments, options)
                 if result["claimed"] or now() >= deadline:
@@ -164,8 +179,6 @@ class ToolService:
                 woken = await context.execute(wait_for_work(context.caller, waiter, kinds, deadline - now()))
                 # Back off when wake-ups keep being followed by an empty claim.
                 backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
-        finally:
-            self._free_long_polls += 1
 
 
 async def _execute(context: RequestContext, tool: str, arguments: Any, options: dict[str, Any]) -> ToolResult:
@@ -179,6 +192,18 @@ async def _execute(context: RequestContext, tool: str, arguments: Any, options: 
         if not error.outcome_unknown:  # for example, Redis is read-only or out of memory
             await context.verify_if_reachable()
         raise
+
+
+async def _execute_operation(context: RequestContext, operation: AnyOperation, arguments: dict[str, Any]) -> Any:
+    """Run an operation, and check the token unless a result shows that a script has accepted it."""
+    try:
+        result = await context.execute(operation(context.caller, **arguments))
+    except InvalidArgument:
+        await context.verify()
+        raise
+    if not find_all(result, Result):
+        await context.verify_if_reachable()
+    return result
 
 
 async def _claim_shielded(context: RequestContext, arguments: Any, options: dict[str, Any]) -> ToolResult:

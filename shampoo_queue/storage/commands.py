@@ -71,6 +71,19 @@ class BlockingPop:
 
 
 @dataclass(slots=True)
+class RemoteCall:
+    """Ask ``shampoo serve`` to run an operation, which may block for ``wait_seconds``.
+
+    The transport sets ``unanswered`` when the outcome of an attempt is unknown.
+    """
+
+    operation: str
+    body: str = "{}"
+    wait_seconds: float = 0.0
+    unanswered: bool = False
+
+
+@dataclass(slots=True)
 class Sleep:
     """Wait without contacting the server."""
 
@@ -114,7 +127,7 @@ class DurableReply(list[Any]):
 
 RedisRequest = ScriptCall | Command | BlockingPop
 # A list of requests is pipelined. Its reply is a list with a reply or a `ShampooError` for each request, in order.
-Step = RedisRequest | Sleep | Watch | Stream | list[RedisRequest]
+Step = RedisRequest | RemoteCall | Sleep | Watch | Stream | list[RedisRequest]
 Operation = Generator[Step, Any, T]
 
 

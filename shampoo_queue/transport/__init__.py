@@ -5,4 +5,5 @@
   which adds the `durability` and `rollback` checks. `handshake` checks the server.
 - The Lua: `scripts` links it, and `scripting` chooses between FCALL and EVALSHA.
 - The I/O itself: `sync_io` and `async_io`.
+- Without Redis access: `http` sends operations to ``shampoo serve`` instead.
 """

@@ -21,6 +21,7 @@ from shampoo_queue.storage.commands import (
     Operation,
     OperationCancelled,
     RedisRequest,
+    RemoteCall,
     ScriptCall,
     Sleep,
     Stream,
@@ -107,6 +108,7 @@ class Executor:
                     seconds = retry_seconds + sum(map(self._block_seconds, step))
                     reply = yield from self._send_all(split_calls(self._prepare(request, seconds) for request in step))
                 else:
+                    assert not isinstance(step, RemoteCall)
                     reply = yield from self._send_one(step, retry_seconds + self._block_seconds(step))
             except ShampooError as error:
                 resume, reply = operation.throw, error

@@ -14,6 +14,7 @@ credentials as the primary unless ``sentinel_username`` or ``sentinel_password``
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from dataclasses import dataclass
 from typing import Any
@@ -23,6 +24,7 @@ from redis.connection import URL_QUERY_ARGUMENT_PARSERS
 
 from shampoo_queue.contract.errors import ConfigurationError
 
+NEEDS_REDIS = "this operation needs Redis access: use a Redis URL instead of an HTTP one"
 SCHEMES = (
     "embedded",
     "memory",
@@ -79,6 +81,8 @@ def split_scheme(url: str) -> tuple[str, str]:
         ValueError: The password seems to contain an unencoded slash.
     """
     scheme, separator, rest = url.partition("://")
+    if scheme in ("http", "https"):
+        raise ConfigurationError(NEEDS_REDIS)
     if not separator or scheme not in SCHEMES:
         raise ConfigurationError(f"the URL's scheme must be one of {', '.join(f'{name}://' for name in SCHEMES)}")
     location = rest.partition("?")[0]
@@ -142,3 +146,11 @@ def remove_secrets(text: str, url: str) -> str:
     for secret in filter(None, secrets):
         text = text.replace(secret, "***").replace(unquote(secret), "***")
     return text
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether a host name or IP address refers to this machine."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"

@@ -7,15 +7,30 @@ from pathlib import Path
 
 import pytest
 
+from shampoo_queue import Shampoo
 from shampoo_queue.worker import dispatcher, fetcher, leases, results, shutdown, stuck, telemetry
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, WorkerClock
 
 
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Run every test again with a worker that has only a token, unless it is about the Redis connection."""
+    if "harness" in metafunc.fixturenames and not metafunc.definition.get_closest_marker("direct_only"):
+        metafunc.parametrize("harness", ["direct", pytest.param("http", marks=pytest.mark.slow)], indirect=True)
+
+
 @pytest.fixture
-def harness(queue: Queue) -> Harness:
-    return Harness(queue)
+def harness(request: pytest.FixtureRequest, queue: Queue) -> Iterator[Harness]:
+    harness = Harness(queue)
+    if getattr(request, "param", "direct") == "direct":
+        yield harness
+        return
+    token = queue.shampoo.registry.issue_token("w").token
+    with RunningServer(queue.engine.url) as server, Shampoo.connect(server.url, token=token) as harness.shampoo:
+        harness.env = {"SHAMPOO_URL": server.url, "SHAMPOO_TOKEN": token}
+        yield harness
 
 
 @pytest.fixture

@@ -85,6 +85,7 @@ class Harness:
     def __init__(self, queue: Queue) -> None:
         self.queue = queue
         self.shampoo = queue.shampoo  # the workers' connection, which a test may replace
+        self.env: dict[str, str] = {}  # for workers in other processes
         self.conductor = queue.principal("c", "p", conductor=True)
         self.client = queue.principal("w", "p")
 
@@ -114,7 +115,7 @@ class Harness:
     @contextmanager
     def spawn(self, *options: str, lease_seconds: int = 300) -> Iterator[subprocess.Popen[str]]:
         """Run ``shampoo work`` with its log on a pipe, and kill it on exit."""
-        env = Cli(self.queue).environment({"TEST_LEASE_SECONDS": str(lease_seconds)})
+        env = Cli(self.queue).environment({"TEST_LEASE_SECONDS": str(lease_seconds), **self.env})
         command = [*PROGRAM, *WORK_COMMAND, *options]
         with subprocess.Popen(command, cwd=ROOT, env=env, stderr=subprocess.PIPE, text=True) as process:
             try:

@@ -92,7 +92,7 @@ def test_full_worker_leaves_new_jobs_to_another(harness: Harness, gate: Gate) ->
 
 
 def test_workers_do_not_spin_on_a_kind_at_its_server_side_limit(harness: Harness, gate: Gate) -> None:
-    harness.shampoo.ops.limit_kind("k", 2)
+    harness.queue.shampoo.ops.limit_kind("k", 2)
     jobs = harness.create_many(6, "wait", gate.path)
     with harness.run(make_worker()), harness.run(make_worker()):
         gate.await_arrival(2)
@@ -123,20 +123,20 @@ def test_idle_worker_does_not_poll(harness: Harness) -> None:
 def test_idle_worker_respects_a_pause_and_resumes(harness: Harness, pause: str, resume: str, args: list[str]) -> None:
     with harness.run(make_worker()):
         harness.await_idle()
-        getattr(harness.shampoo.ops, pause)(*args)
+        getattr(harness.queue.shampoo.ops, pause)(*args)
         job_id = harness.create()
         time.sleep(0.1)  # no event marks a claim that does not happen
         assert harness.job(job_id).attempts == 0
-        getattr(harness.shampoo.ops, resume)(*args)
+        getattr(harness.queue.shampoo.ops, resume)(*args)
         assert harness.wait(job_id).state == "completed"
 
 
 def test_worker_waits_out_a_paused_profile(harness: Harness) -> None:
     job_id = harness.create()
-    harness.shampoo.ops.pause_profile()
+    harness.queue.shampoo.ops.pause_profile()
     with harness.queue.connect(retry_seconds=0) as harness.shampoo, harness.run(make_worker()) as run:
         wait_until(lambda: run.worker.stats().state == "reconnecting", "the claim is rejected")
-        harness.shampoo.ops.resume_profile()
+        harness.queue.shampoo.ops.resume_profile()
         assert harness.wait(job_id).state == "completed"
 
 

@@ -75,5 +75,5 @@ def test_burst_does_not_wait_for_jobs_that_it_may_not_claim(harness: Harness) ->
     harness.conductor.enqueue(kind="k", project="p", group="g", delay_seconds=3600)
     assert harness.burst(make_worker()).ended == 0
     harness.create()
-    harness.shampoo.ops.drain("project", "p")
+    harness.queue.shampoo.ops.drain("project", "p")
     assert harness.burst(make_worker()).ended == 0

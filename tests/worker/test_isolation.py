@@ -172,7 +172,7 @@ def test_idle_worker_keeps_nothing_of_a_job(
         if outcome in ("timed out", "lost"):
             gate.await_arrival()
             if outcome == "lost":
-                harness.shampoo.ops.cancel(job_id, "not needed")
+                harness.queue.shampoo.ops.cancel(job_id, "not needed")
             worker_clock.advance(60)
         wait_until(lambda: worker.stats().ended == 1, "the job has ended")
         wait_until(is_freed, "the job is freed", 10)

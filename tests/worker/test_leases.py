@@ -64,7 +64,7 @@ def test_cancelled_job_is_interrupted_at_the_next_renewal(
     job_id = harness.create("wait", gate.path)
     with harness.run(worker, burst=True) as run:
         gate.await_arrival()
-        harness.shampoo.ops.cancel(job_id, "not needed")
+        harness.queue.shampoo.ops.cancel(job_id, "not needed")
         worker_clock.advance(100)
         stats = run.join()
     assert (stats.lost, stats.ended) == (1, 1)
@@ -129,7 +129,7 @@ def test_result_of_a_cancelled_job_counts_as_lost(harness: Harness, gate: Gate) 
     job_id = harness.create("wait", gate.path)
     with harness.run(make_worker(), burst=True) as run:
         gate.await_arrival()
-        harness.shampoo.ops.cancel(job_id, "not needed")
+        harness.queue.shampoo.ops.cancel(job_id, "not needed")
         gate.open()
         assert run.join().lost == 1
 
@@ -155,7 +155,7 @@ def test_check_raises_lost_after_cancellation(harness: Harness) -> None:
 
     @worker.handles("k")
     def handle(job: Job) -> None:
-        harness.shampoo.ops.cancel(job.job_id, "not needed")
+        harness.queue.shampoo.ops.cancel(job.job_id, "not needed")
         lost_flags.append(job.lost)
         with pytest.raises(Lost, match="job already terminal"):
             job.check()

@@ -122,7 +122,7 @@ def test_logger_disabled_during_a_run_still_logs_failures(harness: Harness, capl
 
 @pytest.mark.parametrize("grants", [[], ["*"], ["a", "b"]])
 def test_warning_without_grants(harness: Harness, caplog: pytest.LogCaptureFixture, grants: list[str]) -> None:
-    harness.shampoo.registry.add_principal("new", grants=grants)
+    harness.queue.shampoo.registry.add_principal("new", grants=grants)
     assert harness.shampoo.client("new").grants() == grants
     make_worker().run(harness.shampoo, "new", burst=True)
     assert ("has no grants" in caplog.text) == (not grants)

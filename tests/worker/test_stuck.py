@@ -34,7 +34,7 @@ def test_stuck_handler_is_logged_and_replaced(
     with harness.run(worker):
         gate.await_arrival()
         if cause == "lost lease":
-            harness.shampoo.ops.cancel(job_id, "not needed")
+            harness.queue.shampoo.ops.cancel(job_id, "not needed")
         worker_clock.advance(100)
         assert harness.wait(harness.create()).state == "completed"
         assert worker.stats().abandoned == 1

@@ -92,7 +92,7 @@ def test_unknown_principal_raises(harness: Harness) -> None:
 def test_disabling_the_principal_stops_an_idle_worker(harness: Harness) -> None:
     with harness.run(make_worker()) as run:
         harness.await_idle()
-        harness.shampoo.registry.disable_principal("w")
+        harness.queue.shampoo.registry.disable_principal("w")
         harness.create()
         with pytest.raises(Unauthenticated):
             run.join()

@@ -16,10 +16,11 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 from mcp.shared.message import ServerMessageMetadata, SessionMessage
 from mcp_types import INVALID_REQUEST, JSONRPCNotification, JSONRPCRequest
 
-from shampoo_queue.contract import Tool
+from shampoo_queue.client import AsyncShampoo
+from shampoo_queue.client.connection import MAX_RETRY_SECONDS
+from shampoo_queue.contract import ALL_TOOLS, TOOLS, Tool
 from shampoo_queue.operations.caller import default_holder
 from shampoo_queue.server.http import MAX_BODY_BYTES
-from shampoo_queue.server.mcp.bridge import RemoteService
 from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
 from shampoo_queue.server.mcp.tools import CallTool, ToolCall, create_server
 from shampoo_queue.server.service import ToolService
@@ -43,11 +44,10 @@ async def serve_local(
         await _serve(service.mcp_tools, partial(service.call, context, interface="mcp"), holder)
 
 
-async def serve_remote(url: str, token: str, *, allow_http: bool = False, holder: str | None = None) -> None:
-    """Forward calls to a remote ``shampoo serve``. Raises `CallError` if it is unreachable or rejects the token."""
-    async with RemoteService(url, token, allow_http=allow_http) as remote:
-        await remote.verify()
-        await _serve(remote.tools, remote.call, holder)
+async def serve_remote(url: str, token: str, *, extensions: bool, holder: str | None = None) -> None:
+    """Forward calls to a remote ``shampoo serve``. Errors are as for `serve_local`."""
+    async with AsyncShampoo.connect(url, token=token, retry_seconds=MAX_RETRY_SECONDS) as queue:
+        await _serve(ALL_TOOLS if extensions else TOOLS, queue.client().call, holder)
 
 
 async def _serve(tools: Iterable[Tool], call_tool: CallTool, holder: str | None) -> None:

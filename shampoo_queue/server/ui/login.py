@@ -10,11 +10,12 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from shampoo_queue.contract.errors import BadRequest, CallError, Denied, NotFound, Unauthenticated
-from shampoo_queue.server.http import is_loopback, read_body
+from shampoo_queue.server.http import read_body
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui.rendering import HEADERS, Endpoint, redirect, render, render_error
 from shampoo_queue.server.ui.sessions import SESSION_SECONDS, Session, SessionStore
+from shampoo_queue.transport.urls import is_loopback
 
 SIGN_IN_PATH = "/ui/sign-in"
 _MAX_FORM_BYTES = 64 * 1024

@@ -132,7 +132,7 @@ def test_startup_errors_do_not_reveal_the_token(server: RunningServer, queue: Qu
         (["--remote", server.url], None, 2),
         (["--remote", server.url], revoked, 1),
         (["--remote", server.url], "two words", 2),
-        (["--remote", server.url, "--with-extensions"], revoked, 2),
+        (["--remote", server.url, "--with-extensions"], revoked, 1),
     ):
         result = Cli(queue).run("mcp", *options, env={"SHAMPOO_TOKEN": token})
         assert (result.status, result.out) == (status, b""), options

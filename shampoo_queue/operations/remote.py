@@ -1,0 +1,154 @@
+"""The operations that a client with only a token may ask `shampoo serve` to run.
+
+`@remote` adds an operation to the allowlist. For a remote caller the operation becomes one `RemoteCall`. The server
+checks the arguments against the annotations and runs the same function as the token's principal.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import asdict
+from functools import wraps
+from typing import Any, NamedTuple, TypeVar, cast
+
+from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, Unavailable
+from shampoo_queue.operations.caller import Caller, CallHeader
+from shampoo_queue.operations.request_ids import Reservation, is_final
+from shampoo_queue.storage.commands import Operation, OperationCancelled, RemoteCall, ScriptCall
+from shampoo_queue.trace import export_context
+
+AnyOperation = Callable[..., Operation[Any]]
+F = TypeVar("F", bound=AnyOperation)
+
+MAX_WAIT_SECONDS = 25.0  # below the idle timeout of common proxies
+
+
+class RemoteOperation(NamedTuple):
+    """An entry of the allowlist."""
+
+    function: AnyOperation
+    tool: str
+
+
+OPERATIONS: dict[str, RemoteOperation] = {}
+
+
+def remote(tool: str, forward: bool = True, **converters: Callable[[Any], Any]) -> Callable[[F], F]:
+    """Offer an operation over HTTP. Its first parameter is the caller, and it must not trust the others.
+
+    Args:
+        tool: The tool whose token scope and rate limit apply.
+        forward: False if the function handles a remote caller itself, as it may need several requests.
+        **converters: By parameter name, functions that prepare an argument for JSON.
+    """
+
+    def register(function: F) -> F:
+        assert function.__name__ not in OPERATIONS
+        OPERATIONS[function.__name__] = RemoteOperation(function, tool)
+        signature = inspect.signature(function)
+
+        @wraps(function)
+        def dispatch(caller: Any, /, *args: Any, **kwargs: Any) -> Operation[Any]:
+            if not getattr(caller, "remote", False):
+                return function(caller, *args, **kwargs)
+            _, *bound = signature.bind(caller, *args, **kwargs).arguments.items()
+            arguments = {name: converters[name](value) if name in converters else value for name, value in bound}
+            return RemoteRequest(caller, function.__name__, **arguments).send()
+
+        return cast(F, dispatch) if forward else function
+
+    return register
+
+
+class RemoteRequest:
+    """One request to a server. It keeps its request ID for as long as an earlier attempt may have been applied."""
+
+    def __init__(self, caller: Caller, operation: str, /, **arguments: Any) -> None:
+        self._caller = caller
+        self._operation = operation
+        self._arguments = arguments
+        self._trace = export_context()
+        self._reservation: Reservation | None = None
+        self.done = False
+        self._reply: Any = None
+        self.outcome_unknown = False
+
+    def send(self) -> Operation[Any]:
+        """Return the operation's result. Calling this again repeats the request only if it met an outage."""
+        if not self.done:
+            yield from self._attempt()
+        if isinstance(self._reply, CallError):
+            raise self._reply
+        return self._reply
+
+    def _attempt(self) -> Operation[None]:
+        reservation = self._reservation = self._reservation or self._caller.request_ids.reserve()
+        call = self._build_call(self._operation, self._arguments, reservation)
+        try:
+            self._reply = yield call
+        except CallError as error:
+            self._reply = error
+        except OperationCancelled:
+            if self._arguments.get("name") == "job_claim":
+                yield self._build_call("close_request", {"undo_claim": True}, reservation)
+            raise
+        outages = find_all(self._reply, Unavailable, Internal)
+        self.outcome_unknown |= call.unanswered or any(outage.outcome_unknown for outage in outages)
+        for outage in outages:
+            outage.request_id = self._arguments.get("request_id") or reservation.request_id
+            outage.outcome_unknown, outage.resume = self.outcome_unknown, self.send
+        self.done = not outages
+        if self.done and self.outcome_unknown:
+            with suppress(CallError):
+                yield self._build_call("close_request", {}, reservation)
+        # Part of a batch may have been applied even if the errors of the rest are final.
+        if self.done or (is_final(self._reply) and not getattr(self._reply, "result", None)):
+            reservation.release()
+            self._reservation = None
+
+    def _build_call(self, operation: str, arguments: Mapping[str, Any], reservation: Reservation) -> RemoteCall:
+        caller = {"principal": self._caller.client_id, "holder": self._caller.holder, "trace": self._trace}
+        body = dump_json({**caller, "request_id": reservation.request_id, "arguments": arguments})
+        waits = "timeout" in arguments or arguments.get("name") == "job_get"
+        return RemoteCall(operation, body, arguments.get("timeout", 30.0) if waits else 0.0)
+
+
+@remote("job_claim")
+def close_request(caller: Caller, undo_claim: bool = False) -> Operation[None]:
+    """Stop a delayed copy of a request from taking effect, and optionally defer the job that it claimed."""
+    reservation = caller.request_ids.reserve()
+    if undo_claim:
+        yield from caller.run_script("waiter_leave", "", "", reservation.slot, reservation.request_id)
+    else:
+        yield ScriptCall("call_close", CallHeader(caller.identity, "", reservation.request_id, reservation.slot))
+
+
+def find_all(reply: Any, *types: type) -> list[Any]:
+    """Return the results or errors of these types in a reply, which may be a batch."""
+    if isinstance(reply, list | tuple):
+        return [found for item in reply for found in find_all(item, *types)]
+    return [reply] if isinstance(reply, types) else []
+
+
+def dump_json(value: Any) -> str:
+    """Encode arguments. ASCII escapes let a lone surrogate reach the server's validation."""
+    try:
+        return _encode(value)
+    except (TypeError, ValueError, RecursionError):
+        raise InvalidArgument("the arguments cannot be encoded as JSON") from None
+
+
+def _simplify(value: Any) -> Any:
+    if isinstance(value, JobClaimResult):  # without its payload
+        meta = {"fence": value.fence, "lease_seconds": value.meta.lease_seconds}
+        return {"claimed": value.claimed, "job_id": value.job_id, "meta": meta}
+    if isinstance(value, Iterable):
+        return dict(value) if isinstance(value, Mapping) else list(value)
+    return asdict(value)
+
+
+_encode = json.JSONEncoder(default=_simplify, allow_nan=False, separators=(",", ":")).encode
