@@ -21,6 +21,7 @@ SERVER_KEYS = {"carried", "checkpoint", "maintenance", "token"}
 # Only operators write these. Clients read the first set, and servers both.
 POLICY_KEYS = {"drained", "limits", "principal", "project", "rate_limits", "task"}
 LISTING_KEYS = {"holder", "kind", "principals", "tasks", "tokens"}
+PAUSE_KEYS = {"kind", "limits"}  # the exception: servers write these to pause a kind from the dashboard
 CLIENT_KEYS = ALL_KEYS - SERVER_KEYS - POLICY_KEYS - LISTING_KEYS - {"operators"}
 
 BASE_COMMANDS = {"evalsha", "fcall", "info", "script|load", "time"}
@@ -54,8 +55,8 @@ def rules() -> dict[str, str]:
         "server.acl": _format_rule(
             "server",
             [
-                *_key_patterns("~", CLIENT_KEYS | SERVER_KEYS),
-                *_key_patterns("%R~", POLICY_KEYS | LISTING_KEYS),
+                *_key_patterns("~", CLIENT_KEYS | SERVER_KEYS | PAUSE_KEYS),
+                *_key_patterns("%R~", (POLICY_KEYS | LISTING_KEYS) - PAUSE_KEYS),
                 f"%R~{GLOBAL_PREFIX}*",
                 *_declared_key_patterns(GLOBAL_PREFIX),  # for the script that /readyz runs
                 f"~{GLOBAL_PREFIX}session:*",

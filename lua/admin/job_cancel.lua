@@ -1,8 +1,8 @@
--- Fails an unfinished job, even if it is claimed. A principal needs the rights of job_create.
+-- Fails an unfinished job, even if it is claimed. Needs a conductor, and as a tool an explicit grant.
 -- Flags:     allow-oom
--- Arguments: job ID, reason
+-- Arguments: job ID, reason; optionally the event that must still be the job's last ('0' for any)
 -- Reply:     effect
--- Errors:    DENIED, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL
+-- Errors:    DENIED, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_CHANGED
 -- Cost:      O(log N), and one step of engine.cascade
 -- Retry:     returns the first result
 local Auth = require('lib.auth')
@@ -13,15 +13,17 @@ local Records = require('engine.records')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 
-return Script.scoped(Index.buffered(function(ctx, job_id, reason)
+return Script.scoped(Index.buffered(function(ctx, job_id, reason, event)
   if not ctx.conductor then return nil, 'DENIED' end
   if ctx.replay then return { 'replayed' } end
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
-  if not (ctx.operator or Auth.granted(ctx, job.project)) then return nil, 'DENIED' end
+  if not (ctx.operator_action or Auth.granted(ctx, job.project)) then return nil, 'DENIED' end
   if Records.is_finished(job) then return nil, 'JOB_ALREADY_TERMINAL' end
+  if event and event ~= '0' and event ~= job.last_event then return nil, 'JOB_CHANGED' end
 
   Transitions.finish(ctx, job, 'failed', '', { reason = reason ~= '' and reason or nil })
+  redis.call('HSET', job.key, 'cancelled', '1')
   Idempotency.store(ctx, '')
   Cascade.step(ctx)
   return { 'written' }

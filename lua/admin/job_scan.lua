@@ -48,7 +48,7 @@ return Script.query(function(ctx, filter, detail, after, count)
       local errors, error_bytes = Failures.read(ctx, job_id)
       local view = Views.job(ctx, job_id)
       local result = Results.read(ctx, view)
-      for _, part in ipairs({ Views.row(view), payload, errors, result }) do job[#job + 1] = part end
+      for _, part in ipairs({ Views.row(ctx, view), payload, errors, result }) do job[#job + 1] = part end
       bytes = bytes + #payload + error_bytes + #result
     end
     if job then jobs[#jobs + 1] = job end

@@ -1,8 +1,9 @@
 -- Sets or removes a kind's concurrency or rate limit, or pauses or resumes the kind. Running jobs continue.
+-- A token can only pause and resume. That affects every project, so it must be a conductor's with star scope.
 -- Flags:     allow-oom
 -- Arguments: kind; 'limit' and a number, 'rate' and a rate, or 'paused' and '1' ('' unsets each); cursor ('' at first)
 -- Reply:     effect; a cursor to call again with, while the kind's existing leases are still being counted, or ''
--- Errors:    LIMIT_REACHED
+-- Errors:    DENIED, LIMIT_REACHED
 -- Cost:      one page of queues
 -- Retry:     returns the first result
 local Codec = require('lib.codec')
@@ -44,6 +45,7 @@ local function set_effective_limit(ctx, storage, kind, limit)
 end
 
 return Script.operator(Index.buffered(function(ctx, kind, field, value, cursor)
+  if not (ctx.operator or ctx.conductor and ctx.star and field == 'paused') then return nil, 'DENIED' end
   if ctx.replay then return { 'replayed', ctx.replay } end
   local key, storage = ctx.prefix .. 'kind:' .. kind, field == 'rate' and RATE or CONCURRENCY
   local limit, rate, paused, prev = unpack(call('HMGET', key, 'limit', 'rate', 'paused', 'last_event'))
@@ -69,4 +71,4 @@ return Script.operator(Index.buffered(function(ctx, kind, field, value, cursor)
   Waiters.wake_for_kind(ctx, kind, math.huge)
   Idempotency.store(ctx, cursor)
   return { 'written', cursor }
-end))
+end), { tokens = true })

@@ -1,5 +1,5 @@
 -- The errors of a job's latest failed attempts, oldest first, in the list `errors:<job ID>`.
--- An entry is `<attempt> <time> <error>`. Clients encode the error, and scripts never look inside it.
+-- An entry is `<attempt> <time> <error>`. Clients encode the error as JSON, which only queries decode.
 local Counters = require('engine.counters')
 local Limits = require('limits')
 local Failures = {}
@@ -21,6 +21,20 @@ function Failures.read(ctx, job_id)
   if entries.err then return {}, 0 end
   for _, entry in ipairs(entries) do bytes = bytes + #entry end
   return entries, bytes
+end
+
+-- Returns the type, message and status of the error that came with the latest change of a job (see engine.views).
+function Failures.summary(ctx, job)
+  local entry = redis.pcall('LRANGE', Failures.key(ctx, job.id), -1, -1)[1] or ''
+  local attempt, at, start = entry:match('^(%d+) (%d+) ()')
+  if attempt ~= job.attempts or at ~= job.changed_at then return nil end
+  local ok, text = pcall(function() -- the entry may be corrupt
+    local stored = cjson.decode(entry:sub(start))
+    local text = stored.type .. (stored.message ~= '' and ': ' or '') .. stored.message
+    local status = stored.status and string.format('%d', stored.status)
+    return status and not text:find('status ' .. status, 1, true) and text .. ' (status ' .. status .. ')' or text
+  end)
+  return ok and text
 end
 
 return Failures

@@ -124,13 +124,16 @@ function Transitions.defer(ctx, job, options)
   return_to_queue(ctx, job, 'job.deferred', int(math.max(0, (tonumber(job.attempts) or 0) - 1)), options)
 end
 
+-- Makes a delayed job claimable now.
+function Transitions.expedite(ctx, job) return_to_queue(ctx, job, 'job.expedited', job.attempts or '0', NONE) end
+
 -- Queues a failed or exhausted job again, with all its attempts.
 function Transitions.requeue(ctx, job)
   return_to_queue(ctx, job, 'job.requeued', '0', NONE)
   local queue = Queues.get(ctx, job.project, job.kind)
   if job.unique_key then Unique.take(ctx, queue, job.id, job.unique_key) end
   if job.state ~= 'failed' then return end
-  call('HDEL', job.key, 'result_ref', 'reason')
+  call('HDEL', job.key, 'result_ref', 'reason', 'cancelled')
   call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
   Counters.finished(queue, -1, job.bytes, 'failed')
 end

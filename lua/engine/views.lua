@@ -1,12 +1,14 @@
 -- Jobs as queries show them. A view is the same before and after engine.timers promotes the job.
 local Auth = require('lib.auth')
+local Failures = require('engine.failures')
+local History = require('lib.history')
 local Limits = require('limits')
 local Records = require('engine.records')
--- A row has the job's ID, its status and these fields, in the order of JobRecord in contract/results.py.
+-- A row has the job's ID, its status, these fields and its last error, like JobRecord in contract/results.py.
 local FIELDS = {
   'kind', 'project', 'lane_id', 'state', 'owner', 'holder', 'attempts', 'max_attempts', 'priority', 'group',
   'group_limit', 'fence', 'lease_until', 'due_at', 'created_at', 'changed_at', 'result_ref', 'reason', 'last_event',
-  'unique_key', 'after', 'blocked_by',
+  'unique_key', 'after', 'blocked_by', 'cancelled',
 }
 local NO_PROJECT = '\n' -- not a valid name, so its grant is not already known, like that of a hidden project
 local Views = {}
@@ -40,9 +42,19 @@ function Views.job(ctx, job_id)
   return job
 end
 
-function Views.row(job)
+-- Returns why a job failed or is back in the queue, from the most specific source that it has. Otherwise falsy.
+function Views.last_error(ctx, job)
+  if job.cancelled then return job.reason end
+  if job.state == 'failed' then return Failures.summary(ctx, job) or job.reason or job.result_ref end
+  if job.state == 'claimed' then return job.status ~= 'claimed' and 'lease expired' end
+  if job.state ~= 'queued' or not job.fence then return nil end
+  return Failures.summary(ctx, job) or History.reason(ctx, tonumber(job.last_event))
+end
+
+function Views.row(ctx, job)
   local row = { job.id, job.status }
   for n, field in ipairs(FIELDS) do row[n + 2] = job[field] or '' end
+  row[#row + 1] = Views.last_error(ctx, job) or ''
   return row
 end
 

@@ -20,6 +20,15 @@ function History.get(ctx, number)
   return History.parse(call('XRANGE', ctx.history_key, '0-' .. int(number), '0-' .. int(number))[1])
 end
 
+-- Returns the reason of the event with this number, if it has one.
+function History.reason(ctx, number)
+  local event = History.get(ctx, number)
+  local fields = event and event.entry[2] or {}
+  for n = 1, #fields, 2 do
+    if fields[n] == 'reason' then return fields[n + 1] end
+  end
+end
+
 -- Iterates over the events beyond a cursor: an event number, or '' to start at the end of the stream.
 function History.scan(ctx, cursor, backwards)
   local command, from, to = 'XRANGE', '-', '+'

@@ -37,6 +37,7 @@ function Script.tool(body, options) return writer(Auth.principal, body, options 
 function Script.operator(body, options)
   options = options or {}
   return writer(function(ctx)
+    ctx.operator_action = true
     return Auth.operator(ctx, options.guard_key or 'operators') or options.tokens and Auth.principal(ctx)
   end, body, options)
 end

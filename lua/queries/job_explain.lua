@@ -53,7 +53,7 @@ return Script.query(function(ctx, job_id)
   if not reason then reason, ends_at = Blockers.kind(ctx, job.kind) end
   local event = History.get(ctx, tonumber(job.last_event))
   return {
-    ctx.now_text, Views.row(job), reason or 'claimable', ends_at or '', others, is_due and job.ready_at or '',
+    ctx.now_text, Views.row(ctx, job), reason or 'claimable', ends_at or '', others, is_due and job.ready_at or '',
     is_due and count_ahead(ctx, queue, job) or 0, Controls.limit(ctx, queue.kind) or -1, event and event.name or '',
     claimer or '', partial and 1 or 0,
   }

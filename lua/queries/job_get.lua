@@ -23,5 +23,5 @@ return Script.query(function(ctx, job_id, bytes)
   local size = tonumber(redis.pcall('STRLEN', key)) or 0
   local payload = size > 0 and bytes ~= '0' and redis.call('GETRANGE', key, 0, bytes - 1) or ''
   local errors = Failures.read(ctx, job_id)
-  return { ctx.now_text, Views.row(job), read_progress(ctx, job), payload, size, errors, Results.read(ctx, job) }
+  return { ctx.now_text, Views.row(ctx, job), read_progress(ctx, job), payload, size, errors, Results.read(ctx, job) }
 end)

@@ -17,7 +17,7 @@ local function visit(ctx, page, number, job_id)
     page.seen[job_id], page.read = true, page.read + 1
     local job = Views.job(ctx, job_id)
     if job and (page.filters.lane_id or job.last_event == page.cursor) and Views.matches(job, page.filters) then
-      page.rows[#page.rows + 1] = { page.cursor, Views.row(job) }
+      page.rows[#page.rows + 1] = { page.cursor, Views.row(ctx, job) }
     end
   end
   return #page.rows == page.count or page.read == MAX_READ or page.scanned == MAX_SCANNED

@@ -75,7 +75,7 @@ return Script.query(function(ctx, direction, cursor, count, filters, queue_curso
     local range = table.remove(merge.ranges)
     local job = Views.job(ctx, range.job_id)
     cursor = int(range.score) .. ':' .. range.job_id
-    if job and Views.matches(job, filters) then rows[#rows + 1] = { cursor, Views.row(job) } end
+    if job and Views.matches(job, filters) then rows[#rows + 1] = { cursor, Views.row(ctx, job) } end
     advance(merge, range)
   end
   return { ctx.now_text, merge.ranges[1] and cursor or '', rows, queue_cursor }

@@ -789,6 +789,7 @@ class AsyncOps(Namespace[AsyncExecute]):
 
     requeue = bind_async(Controls, Controls.requeue)
     cancel = bind_async(Controls, Controls.cancel)
+    run_now = bind_async(Controls, Controls.run_now)
     expire = bind_async(Controls, Controls.expire)
 
     requeue_many = bind_async(Controls, Controls.requeue_many)

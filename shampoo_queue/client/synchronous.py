@@ -773,6 +773,7 @@ class Ops(Namespace[SyncExecute]):
 
     requeue = bind_sync(Controls, Controls.requeue)
     cancel = bind_sync(Controls, Controls.cancel)
+    run_now = bind_sync(Controls, Controls.run_now)
     expire = bind_sync(Controls, Controls.expire)
 
     requeue_many = bind_sync(Controls, Controls.requeue_many)

@@ -228,6 +228,14 @@ class JobNotRequeueable(OperatorError, code="job_not_requeueable", message="job 
     """Only an exhausted or a failed job can be requeued."""
 
 
+class JobNotDelayed(OperatorError, code="job_not_delayed", message="job is not delayed"):
+    """Only a delayed job can be run early."""
+
+
+class JobChanged(OperatorError, code="job_changed", message="job has changed since it was selected"):
+    """The job was left alone, because it may no longer be one that the operator meant."""
+
+
 class UniqueKeyInUse(OperatorError, code="unique_key_in_use", message="another unfinished job has the same unique key"):
     """A job cannot be requeued until the job that now has its unique key has ended."""
 

@@ -20,6 +20,7 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "job.released": ("project", "from", "to", "attempts", "fence"),
     "job.deferred": ("project", "from", "to", "attempts", "fence"),
     "job.requeued": ("project", "from", "to", "attempts", "fence"),
+    "job.expedited": ("project", "from", "to", "attempts"),
     "kind.limited": ("from", "to"),
     "kind.rate_limited": ("from", "to"),
     "kind.paused": (),

@@ -296,7 +296,8 @@ class JobRecord(TypedDict):
     """A job without its payload, in the order of the fields in `views.lua`. Unset text fields are empty strings.
 
     `event` is the ID of its latest event, and `group_limit` is 0 without a group. `after` has the jobs that it
-    depends on, and `blocked_by` those of them that have yet to complete.
+    depends on, and `blocked_by` those of them that have yet to complete. A `cancelled` job has the status `failed`.
+    `last_error` summarizes why the job failed or is back in the queue.
     """
 
     job_id: str
@@ -323,6 +324,8 @@ class JobRecord(TypedDict):
     unique_key: str
     after: list[str]
     blocked_by: list[str]
+    cancelled: bool
+    last_error: str
 
 
 class EventEntry(_Model):

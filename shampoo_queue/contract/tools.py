@@ -418,6 +418,8 @@ ALL_TOOLS: tuple[Tool, ...] = (
                     "unique_key": "",
                     "after": [],
                     "blocked_by": [],
+                    "cancelled": False,
+                    "last_error": "lease expired",
                     "fence": 1_800_000_000_000,
                     "lease_until": _TIMESTAMP,
                     "due_at": "",

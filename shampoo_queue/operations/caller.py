@@ -16,7 +16,7 @@ from shampoo_queue.operations.request_ids import RequestIds, Reservation, call_d
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
 # Operator scripts that accept a token. The others would report even a valid one as unauthenticated.
-TOKEN_SCRIPTS = ("job_requeue", "token_revoke")
+TOKEN_SCRIPTS = ("job_cancel", "job_requeue", "job_run_now", "kind_set", "token_revoke")
 
 _PID_SUFFIX_LENGTH = 12
 

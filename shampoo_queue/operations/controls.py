@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from shampoo_queue import contract
@@ -48,7 +48,7 @@ class Controls:
 
     # Jobs
 
-    def requeue(self, job_id: str, *, fence: int | None = None) -> Operation[None]:
+    def requeue(self, job_id: str, *, fence: int | None = None, event: int = 0) -> Operation[None]:
         """Queue an exhausted or failed job with its attempts reset. With ``fence``, only if not claimed since.
 
         Raises:
@@ -56,35 +56,50 @@ class Controls:
             JobNotRequeueable: The job is neither exhausted nor failed.
             UniqueKeyInUse: Another unfinished job now has its unique key.
             LeaseExpired: The job was claimed again after ``fence``.
+            JobChanged: ``event`` is given and is no longer the job's latest.
         """
-        yield from self._operator.run_script("job_requeue", "operator", encode_id(job_id), check_fence(fence))
+        yield from self._operator.run_script(
+            "job_requeue", "operator", encode_id(job_id), check_fence(fence), str(event)
+        )
 
-    def cancel(self, job_id: str, reason: str) -> Operation[None]:
+    def cancel(self, job_id: str, reason: str, *, event: int = 0) -> Operation[None]:
         """Mark an unfinished job as failed, with a reason of 1 to 512 characters.
 
         Raises:
             JobNotFound: The job does not exist.
             JobAlreadyTerminal: The job has already finished.
+            JobChanged: ``event`` is given and is no longer the job's latest.
         """
-        reason = _check_reason(reason, min_length=1)
-        yield from self._operator.run_script("job_cancel", "operator", encode_id(job_id), reason)
+        _check_reason(reason, min_length=1)
+        yield from self._operator.run_script("job_cancel", "operator", encode_id(job_id), reason, str(event))
 
-    def requeue_many(self, job_ids: Iterable[str]) -> Operation[BulkResult]:
-        """Requeue up to 1,000 jobs, each independently of the others.
+    def run_now(self, job_id: str) -> Operation[None]:
+        """End a job's delay. Pauses and limits still apply.
+
+        Raises:
+            JobNotFound: The job does not exist.
+            JobNotDelayed: The job has another status.
+        """
+        yield from self._operator.run_script("job_run_now", encode_id(job_id))
+
+    def requeue_many(self, job_ids: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
+        """Requeue up to 1,000 jobs independently. A mapping also gives each job's ``event``; see `requeue`.
 
         Raises:
             Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
         """
-        return _run_bulk([(job_id, self.requeue(job_id)) for job_id in job_ids])
+        return _run_bulk([(job_id, self.requeue(job_id, event=event)) for job_id, event in _with_events(job_ids)])
 
-    def cancel_many(self, job_ids: Iterable[str], reason: str) -> Operation[BulkResult]:
-        """Cancel up to 1,000 jobs, each independently of the others.
+    def cancel_many(self, job_ids: Iterable[str] | Mapping[str, int], reason: str) -> Operation[BulkResult]:
+        """Cancel up to 1,000 jobs independently. A mapping also gives each job's ``event``; see `cancel`.
 
         Raises:
             Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
         """
         _check_reason(reason, min_length=1)
-        return _run_bulk([(job_id, self.cancel(job_id, reason)) for job_id in job_ids])
+        return _run_bulk(
+            [(job_id, self.cancel(job_id, reason, event=event)) for job_id, event in _with_events(job_ids)]
+        )
 
     def release(self, job_id: str, fence: int, reason: str = "") -> Operation[bool]:
         """Release a job on its owner's behalf, if ``fence`` still identifies the current claim."""
@@ -202,6 +217,10 @@ class Controls:
     def _read_limits(self, family: str = "limits") -> Operation[list[tuple[str, str]]]:
         reply = yield Command(("HGETALL", build_key(self._profile, family)))
         return sorted(decode_hash(reply).items())
+
+
+def _with_events(job_ids: Iterable[str] | Mapping[str, int]) -> Iterable[tuple[str, int]]:
+    return job_ids.items() if isinstance(job_ids, Mapping) else ((job_id, 0) for job_id in job_ids)
 
 
 def _run_bulk(calls: list[tuple[str, Operation[None]]]) -> Operation[BulkResult]:

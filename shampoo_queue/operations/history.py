@@ -33,6 +33,7 @@ _IMPLIED_STATES = {
     "job.failed": ("claimed", "failed"),
     "job.released": ("claimed", "queued"),
     "job.deferred": ("claimed", "queued"),
+    "job.expedited": ("queued", "queued"),
     "job.requeued": ("claimed", "queued"),
 }
 _DURATION = re.compile(r"(?P<amount>[0-9]{1,9}(?:\.[0-9]{1,3})?)(?P<unit>ms|s|m|h|d|w)")

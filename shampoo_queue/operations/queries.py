@@ -46,6 +46,7 @@ _INDEX_ORDER = {"delayed": _ASCENDING} | dict.fromkeys(
     ("blocked", "claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
 )
 _DECODERS: dict[str, Callable[[str], object]] = {
+    "cancelled": bool,
     "priority": lambda text: -decode_int(text[1:]) if text.startswith("-") else decode_int(text),
     **dict.fromkeys(("attempts", "max_attempts", "group_limit", "fence", "event"), decode_int),
     **dict.fromkeys(("after", "blocked_by"), str.split),

@@ -51,6 +51,7 @@ _CHANGED_FIELD = {
 _JOB_SOURCE_STATES = {
     **dict.fromkeys(("reclaimed", "completed", "released", "deferred"), ("claimed",)),
     **dict.fromkeys(("claimed", "failed"), ("queued", "claimed")),
+    "expedited": ("queued",),
     "requeued": ("queued", "claimed", "failed"),
 }
 

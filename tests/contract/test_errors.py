@@ -65,6 +65,8 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "unknown_token": lambda: registry.revoke_token("0" * 12),
         "token_not_live": lambda: registry.rotate_token(revoked),
         "job_not_requeueable": lambda: ops.requeue(waiting),
+        "job_not_delayed": lambda: ops.run_now(replaced),
+        "job_changed": lambda: ops.requeue(replaced, event=1),
         "unique_key_in_use": lambda: ops.requeue(replaced),
         "limit_reached": lambda: ops.pause_kind("one more"),
     }

@@ -144,8 +144,8 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
         ("token.issued", ids["newer token"], "operator", {"to": "live", "reason": "w"}),
         ("token.revoked", ids["newer token"], "operator", {"from": "live", "to": "revoked", "reason": "w"}),
     ]  # fmt: skip
-    # Covered by the retention, doctor and schedule tests.
-    elsewhere = {"profile.pruned", "profile.repaired", "profile.scheduled", "profile.unscheduled"}
+    # Covered by the retention, doctor, schedule and triage tests.
+    elsewhere = {"profile.pruned", "profile.repaired", "profile.scheduled", "profile.unscheduled", "job.expedited"}
     assert (
         {event.event for event in events}
         == set(FIELDS_BY_EVENT) - elsewhere

@@ -71,6 +71,8 @@ def test_get_job_returns_every_field(queue: Queue, clock: Clock) -> None:
         "event": queue.shampoo.history()[-1].id,
         "after": [],
         "blocked_by": [],
+        "cancelled": False,
+        "last_error": "",
     }
     assert detail.now == format_timestamp(clock.now)
     assert queue.shampoo.ops.job(job_id) == detail.job

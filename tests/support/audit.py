@@ -36,6 +36,7 @@ NOT_IN_HISTORY = {
         "kind",
         "lane_id",
         "result_ref",
+        "cancelled",
         "lease_until",
         "due_at",
         "ready_at",
@@ -56,7 +57,7 @@ IMPLIED_STATES = {
     "job.claimed": ("queued", "claimed"),
     "job.completed": ("claimed", "completed"),
     "job.failed": ("claimed", "failed"),
-    **dict.fromkeys(("job.released", "job.deferred", "job.requeued"), ("claimed", "queued")),
+    **dict.fromkeys(("job.released", "job.deferred", "job.requeued", "job.expedited"), ("claimed", "queued")),
 }
 TIMER_INDEXES = ("delayed", "leases", "last_leases")
 

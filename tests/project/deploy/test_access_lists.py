@@ -229,6 +229,14 @@ def corrupt_key_type(scenario: Scenario) -> None:
     scenario.queue.command("SET", scenario.queue.key("damaged"), "1")
 
 
+def delay_job(scenario: Scenario) -> None:
+    scenario.job = scenario.conductor.enqueue(kind="k", project="p", delay_seconds=600).job_id
+
+
+def grant_all_projects(scenario: Scenario) -> None:
+    scenario.queue.shampoo.registry.grant("c", "*")
+
+
 def make_timer_due(scenario: Scenario) -> None:
     scenario.queue.command("HSET", scenario.queue.key("profile"), "next_due", "1")
 
@@ -266,13 +274,14 @@ SCRIPT_CASES = {
     "history_trim": ScriptCase("server", "0|1"),
     "job_prune": ScriptCase("server", "0|1"),
     "job_requeue": ScriptCase("server", "operator|{job}|", Scenario.fail_job, caller="token"),
+    "job_run_now": ScriptCase("server", "{job}", delay_job, caller="token"),
+    "kind_set": ScriptCase("server", "k|paused|1|", grant_all_projects, caller="token"),
     "maintenance_lock": ScriptCase("server", "u|60000"),
     "token_revoke": ScriptCase("server", "{token_id}", caller="token"),
     "drain_set": ScriptCase("operator", "holder|host|drained"),
     "job_cancel": ScriptCase("operator", "operator|{job}|reason", Scenario.create_jobs),
     "job_expire": ScriptCase("operator", "", make_timer_due),
     "job_force_release": ScriptCase("operator", "{job}|{claim.fence}|", Scenario.claim_job),
-    "kind_set": ScriptCase("operator", "k|limit|1|"),
     "grant_add": ScriptCase("operator", "w|new"),
     "grant_remove": ScriptCase("operator", "w|p"),
     "principal_add": ScriptCase("operator", "new|0|p"),

@@ -1,0 +1,177 @@
+"""Group failures by cause, and select jobs for a bulk retry or cancellation.
+
+Causes are computed when they are read, so workers pay nothing for them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+
+from shampoo_queue import clock
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.operations.queries import STATUSES, Scope, list_jobs
+from shampoo_queue.storage.commands import Operation
+
+Report = Callable[[str, int, int], None]  # progress: a label, a count, and the total or 0
+
+FAILURE_STATUSES = ("exhausted", "failed")
+ACTION_STATUSES = {
+    "retry": FAILURE_STATUSES,
+    "cancel": tuple(status for status in STATUSES if status not in ("completed", "failed")),
+}
+CANCEL_REASON = "cancelled by an operator"
+MAX_GROUPED = 5_000
+_SAMPLE_SIZE = 20
+_VARIABLE_TEXT = re.compile(
+    r"""
+    (?P<keep> \b (?:
+        (?i: http/[\d.]+ | http[a-z]* | error | \w*(?:status|response|api)error | returned | responded | response
+            | with | got ) \W{0,3} [45]\d\d                      # an HTTP status
+        | (?i: status | \w*code | errno | exit | exited\ with | signal ) \W{1,3} \d{1,3}
+        | [A-Z]\w*(?:Error|Exception)                            # S3Error is not an ID
+    ) \b )
+    | (?<![\w.+-]) [\w.+-]+ @ [\w.-]* \w                         # an email address
+    | (?<![\w-]) [\w-]* \d [\w-]* (?: [.,:+] \d [\w-]* )*        # a number, a time, or a word with a digit
+    | \b (?: [a-f]{6,} | [a-z]+_[a-z]*[A-Z][A-Za-z]* ) \b        # a random ID that happens to have no digit
+    """,
+    re.VERBOSE,
+)
+
+
+@dataclass(slots=True)
+class FailureGroup:
+    """The jobs of one kind that failed the same way. ``jobs`` has the latest 20, newest first."""
+
+    cause: str
+    count: int = 0
+    exhausted: int = 0
+    jobs: list[JobRecord] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class Failures:
+    """Groups, largest first and cancellations last. ``partial`` means that older failures were not counted."""
+
+    groups: list[FailureGroup]
+    partial: bool
+
+
+@dataclass(slots=True)
+class Selection:
+    """The jobs that a bulk action will change once it is confirmed.
+
+    Attributes:
+        events: For each job ID, the event that must still be the job's latest, or 0 if any change is acceptable.
+        sample: The first 20 jobs.
+        partial: The search stopped at a limit, so more jobs may match.
+    """
+
+    events: dict[str, int] = field(default_factory=dict)
+    sample: list[JobRecord] = field(default_factory=list)
+    partial: bool = False
+
+    def batches(self) -> Iterator[dict[str, int]]:
+        """Split the jobs for ``requeue_many`` or ``cancel_many``, oldest first, so that retries keep their order."""
+        remaining = reversed(self.events.items())
+        while batch := dict(islice(remaining, 100)):
+            yield batch
+
+
+def identify_cause(job: JobRecord) -> str:
+    """Return a short ID for a job's kind and error. It ignores IDs and numbers, other than status and exit codes."""
+    pattern = _VARIABLE_TEXT.sub(lambda match: match["keep"] or "#", job["last_error"])
+    return hashlib.sha256(f"{job['kind']}\n{job['cancelled']}\n{pattern}".encode()).hexdigest()[:12]
+
+
+def group_failures(
+    scope: Scope,
+    *,
+    kind: str | None = None,
+    project: str | None = None,
+    limit: int | None = MAX_GROUPED,
+    report: Report = lambda *_: None,
+) -> Operation[Failures]:
+    """Group the latest ``limit`` failed jobs, and as many exhausted ones, by kind and error. None reads them all."""
+    groups: dict[str, FailureGroup] = {}
+    partial = False
+    for status in FAILURE_STATUSES:
+        cursor, count = None, 0
+        while cursor != "" and count != limit:
+            page = yield from list_jobs(
+                scope, status=status, kind=kind, project=project, limit=limit - count if limit else 100, cursor=cursor
+            )
+            cursor, count = page.cursor, count + len(page.entries)
+            report(f"{status} jobs read", count, 0)
+            for job in page.entries:
+                cause = identify_cause(job)
+                group = groups.setdefault(cause, FailureGroup(cause))
+                group.count += 1
+                group.exhausted += status == "exhausted"
+                group.jobs = sorted([*group.jobs, job], key=lambda each: -each["event"])[:_SAMPLE_SIZE]
+        partial = partial or bool(cursor)
+    return Failures(sorted(groups.values(), key=lambda group: (group.jobs[0]["cancelled"], -group.count)), partial)
+
+
+@dataclass(frozen=True, slots=True)
+class JobFilter:
+    """The filters of `list_jobs`, plus the ``cause`` of a `FailureGroup` and text that the last ``error`` contains."""
+
+    status: str | None = None
+    kind: str | None = None
+    project: str | None = None
+    lane_id: str | None = None
+    owner: str | None = None
+    cause: str | None = None
+    error: str | None = None
+
+    def matches_error(self, job: JobRecord) -> bool:
+        """Apply ``cause`` and ``error``. Only its cause selects a cancelled job, so none is retried by accident."""
+        has_cause = identify_cause(job) == self.cause if self.cause else not job["cancelled"]
+        return has_cause and (self.error or "").lower() in job["last_error"].lower()
+
+
+def select_jobs(
+    scope: Scope,
+    action: str,
+    where: JobFilter,
+    *,
+    limit: float = math.inf,
+    seconds: float = math.inf,
+    report: Report = lambda *_: None,
+) -> Operation[Selection]:
+    """Find the matching jobs to ``retry`` or ``cancel``, without changing them."""
+    eligible = ACTION_STATUSES[action]
+    if where.status not in (None, *eligible):
+        raise InvalidArgument(f"to {action} jobs, status must be one of {', '.join(eligible)}")
+    statuses: list[str | None] = [where.status]
+    if not where.status and (action == "retry" or where.cause):
+        statuses = [status for status in FAILURE_STATUSES if status in eligible]
+    # Kind, project and lane never change, so a job selected only by those still matches whatever happens to it.
+    guarded = any((*statuses, where.owner, where.error))
+    filters = {"kind": where.kind, "project": where.project, "lane_id": where.lane_id, "owner": where.owner}
+    selection, deadline, started_at, newest_event = Selection(), clock.now() + seconds, "", 0
+    while statuses:
+        status, cursor, scanned_event = statuses.pop(), None, newest_event
+        while cursor != "":
+            if len(selection.events) >= limit or clock.now() >= deadline:
+                selection.partial = True
+                return selection
+            page = yield from list_jobs(scope, status=status, limit=100, cursor=cursor, **filters)
+            cursor, started_at = page.cursor, started_at or page.now
+            jobs = [job for job in page.entries if job["status"] in eligible and where.matches_error(job)]
+            jobs = [job for job in jobs if job["job_id"] not in selection.events and job["created_at"] <= started_at]
+            selection.events |= {job["job_id"]: job["event"] if guarded else 0 for job in jobs}
+            selection.sample = [*selection.sample, *jobs][:_SAMPLE_SIZE]
+            report("jobs found", len(selection.events), 0)
+            if status is None:
+                # A job that changes during a pass jumps to the front of this listing, so the front is read again.
+                statuses = [None] if jobs else statuses
+                newest_event = max([newest_event, *(job["event"] for job in page.entries)])
+                cursor = cursor if int(cursor or 0) > scanned_event else ""
+    return selection

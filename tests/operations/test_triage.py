@@ -1,0 +1,162 @@
+"""Failure groups, selections for bulk actions, and operator actions with a token."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import pytest
+
+from shampoo_queue import Client
+from shampoo_queue.contract import AttemptError, tokens
+from shampoo_queue.contract.errors import Denied, JobNotDelayed, JobNotFound
+from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.controls import Controls
+from shampoo_queue.operations.triage import JobFilter, group_failures, identify_cause, select_jobs
+from tests.support.queue import Clock, Queue
+
+
+@pytest.fixture
+def boss(queue: Queue) -> Client:
+    return queue.principal("boss", "p", "q", conductor=True)
+
+
+def fail_job(client: Client, kind: str = "k", project: str = "p", **outcome: Any) -> str:
+    client.enqueue(kind=kind, project=project)
+    return client.fail(client.job_claim(kind=kind), **outcome).job_id
+
+
+def count_causes(*errors: str) -> int:
+    jobs = (cast(JobRecord, {"kind": "k", "cancelled": False, "last_error": error}) for error in errors)
+    return len(set(map(identify_cause, jobs)))
+
+
+@pytest.mark.parametrize(
+    ("template", "values"),
+    [
+        ("order {} not found", "7 404 500 -3 1,200"),
+        ("KeyError: {}", "7 404 500"),
+        ("timed out after {}s", "30 1.5"),
+        ("no user {}.", "0b9c6f1e-aaaa-4bcd-8def-0123456789ab 3fa9c1d2 deadbeef cus_Nf4x cus_NfAx ann@example.org"),
+        ("HTTP 404 from http://{}/items", "10.0.0.1:80 10.0.3.17:8080"),
+        ("<Job at {}> is stale", "0x7f3a 2026-01-02T03:04:05.6+00:00"),
+    ],
+)
+def test_ids_and_numbers_do_not_split_a_cause(template: str, values: str) -> None:
+    assert count_causes(*map(template.format, values.split())) == 1
+
+
+@pytest.mark.parametrize(
+    "template",
+    ["HTTP {}", "http:{}", "HTTP/1.1 {}", "HTTP Error {}", "HTTPError: {}", "status_code={}", "it returned {}"],
+)
+def test_http_statuses_are_separate_causes(template: str) -> None:
+    assert count_causes(template.format(404), template.format(500)) == 2
+
+
+def test_types_names_and_exit_codes_are_separate_causes() -> None:
+    assert count_causes("S3Error", "EC2Error", "KeyError: 'a'", "KeyError: 'b'", "exit status 1", "exit status 2") == 6
+
+
+def test_last_error_describes_the_latest_attempt(queue: Queue, boss: Client, clock: Clock) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+
+    def last_error() -> str:
+        return queue.shampoo.ops.jobs().entries[0]["last_error"]
+
+    boss.release(boss.job_claim(), reason="vague", error=AttemptError("Rejected", "no", status=404))
+    assert last_error() == "Rejected: no (status 404)"
+    boss.release(boss.job_claim(), reason="busy")
+    assert last_error() == "busy"
+    boss.job_claim(lease_seconds=1)
+    assert last_error() == ""
+    clock.advance(1)
+    assert last_error() == "lease expired"
+    boss.job_complete(job_id=job_id, outcome="failed", result_ref="log:7")
+    assert last_error() == "log:7"
+    queue.shampoo.ops.requeue(job_id)
+    assert last_error() == ""
+
+
+def test_groups_are_by_kind_and_error_within_grants(queue: Queue, boss: Client) -> None:
+    fail_job(boss, "other", reason="no order 1")
+    fail_job(boss, project="q", reason="no order 2")
+    fail_job(boss, reason="no order 3")
+    boss.enqueue(kind="k", project="p", max_attempts=1)
+    boss.release(boss.job_claim(), reason="no order 4")
+    queue.shampoo.ops.cancel_many([boss.enqueue(kind="k", project="p").job_id for _ in range(3)], "no order 5")
+    caller = queue.principal("reader", "p").caller
+    failures = queue.shampoo.execute(group_failures(caller, limit=5))
+    rows = [(each.count, each.exhausted, each.jobs[0]["last_error"]) for each in failures.groups]
+    assert (rows, failures.partial) == ([(2, 1, "no order 4"), (1, 0, "no order 1"), (3, 0, "no order 5")], False)
+    bounded = queue.shampoo.execute(group_failures(caller, limit=2))
+    assert ([group.count for group in bounded.groups], bounded.partial) == ([1, 2], True)
+
+
+def test_cancelled_jobs_are_retried_only_by_their_cause(queue: Queue, boss: Client) -> None:
+    ops, execute = queue.shampoo.ops, queue.shampoo.execute
+    ops.cancel(boss.enqueue(kind="k", project="p").job_id, "withdrawn")
+    assert execute(select_jobs(boss.caller, "retry", JobFilter(kind="k"))).events == {}
+    where = JobFilter(cause=identify_cause(ops.jobs().entries[0]))
+    ops.requeue_many(execute(select_jobs(boss.caller, "retry", where)).events)
+    assert [(job["status"], job["cancelled"]) for job in ops.jobs().entries] == [("queued", False)]
+
+
+def test_jobs_that_changed_after_their_selection_are_left_alone(queue: Queue, boss: Client) -> None:
+    ops, execute, job_id = queue.shampoo.ops, queue.shampoo.execute, fail_job(boss)
+    failed = execute(select_jobs(boss.caller, "retry", JobFilter()))
+    ops.requeue(job_id)
+    queued = execute(select_jobs(boss.caller, "cancel", JobFilter(status="queued")))
+    of_kind = execute(select_jobs(boss.caller, "cancel", JobFilter(kind="k")))
+    boss.job_claim()
+    assert ops.cancel_many(queued.events, "r").rejected == ((job_id, "job_changed"),)
+    assert ops.cancel_many(of_kind.events, "r").succeeded == (job_id,)
+    assert ops.requeue_many(failed.events).rejected == ((job_id, "job_changed"),)
+
+
+def test_selection_finds_jobs_that_change_during_the_search(queue: Queue, boss: Client) -> None:
+    queue.create(boss, 250, project="p")
+
+    def change_oldest_job(*_: object) -> None:
+        boss.release(boss.job_claim())
+
+    selection = queue.shampoo.execute(select_jobs(boss.caller, "cancel", JobFilter(), report=change_oldest_job))
+    assert (len(selection.events), selection.partial) == (250, False)
+    assert queue.shampoo.execute(select_jobs(boss.caller, "cancel", JobFilter(), limit=100)).partial
+
+
+@pytest.mark.parametrize("options", [{}, {"group": "g", "priority": 2}])
+def test_run_now_ends_only_a_delay(queue: Queue, boss: Client, options: dict[str, Any]) -> None:
+    job_id = boss.enqueue(kind="k", project="p", delay_seconds=600, **options).job_id
+    for attempt in (1, 2):
+        queue.shampoo.ops.run_now(job_id)
+        claim = boss.job_claim()
+        assert claim.attempts == attempt
+        with pytest.raises(JobNotDelayed):
+            queue.shampoo.ops.run_now(job_id)
+        boss.release(claim, delay_seconds=600)
+    assert queue.events(job_id).count("job.expedited") == 2
+
+
+def test_tokens_act_within_their_role_and_grants(queue: Queue, boss: Client) -> None:
+    def sign_in(name: str, grant: str, conductor: bool) -> Controls:
+        queue.principal(name, grant, conductor=conductor)
+        token = tokens.read(queue.shampoo.registry.issue_token(name, scope="ops:write").token)
+        assert token
+        return Controls(Operator(token), queue.profile)
+
+    job_id = boss.enqueue(kind="k", project="p", delay_seconds=600).job_id
+    executor, stranger, ada = sign_in("executor", "*", False), sign_in("stranger", "q", True), sign_in("ada", "*", True)
+    execute, before = queue.shampoo.execute, queue.contents()
+    for controls, error in ((executor, Denied), (stranger, JobNotFound)):
+        for action in (controls.run_now(job_id), controls.cancel(job_id, "r"), controls.requeue(job_id)):
+            with pytest.raises(error):
+                execute(action)
+    for change in (executor.pause_kind("k"), stranger.pause_kind("k"), ada.limit_kind("k", 1)):
+        with pytest.raises(Denied):
+            execute(change)
+    assert queue.contents() == before
+    for action in (ada.run_now(job_id), ada.cancel(job_id, "r"), ada.requeue(job_id)):
+        execute(action)
+    assert execute(ada.pause_kind("k"))
+    assert [event.actor for event in queue.shampoo.history(limit=1000)[-4:]] == ["ada"] * 4
