@@ -22,7 +22,11 @@ from shampoo_queue.version import __version__
 SECTIONS = {
     "Use the queue": {"demo": ["demo"], "registry": ["init"], "tools": ["tools", "call"], "schedules": ["schedule"]},
     "Run a service": {"work": ["work"], "pump": ["pump"], "serve": ["serve"], "mcp": ["mcp"]},
-    "Inspect": {"status": ["status", "top", "who"], "jobs": ["job", "lane", "explain"], "history": ["history"]},
+    "Inspect": {
+        "status": ["status", "top", "who"],
+        "jobs": ["failures", "job", "lane", "explain"],
+        "history": ["history"],
+    },
     "Manage the registry": {"registry": ["principal", "token", "quorum", "task"]},
     "Control": {"controls": ["pause", "drain", "resume", "kind", "settings"]},
     "Maintain": {

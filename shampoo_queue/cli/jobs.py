@@ -1,10 +1,11 @@
-"""Commands that inspect jobs and lanes, and cancel, requeue or reindex jobs."""
+"""Commands that inspect jobs, failures and lanes, and retry or cancel jobs."""
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import asdict, replace
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import asdict
 from functools import partial
 from typing import Any
 
@@ -21,10 +22,18 @@ from shampoo_queue.contract.errors import UnknownLane
 from shampoo_queue.operations.controls import BulkResult
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation
 from shampoo_queue.operations.queries import STATUSES, Page, get_job
+from shampoo_queue.operations.triage import (
+    CANCEL_REASON,
+    MAX_GROUPED,
+    JobFilter,
+    Selection,
+    group_failures,
+    select_jobs,
+)
 
 PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
-UNFINISHED = frozenset(STATUSES) - {"completed", "failed"}
+ERROR_PREVIEW_LENGTH = 200
 
 # A terminal narrower than WIDE_TERMINAL shows only the first four columns, so that ids are never truncated.
 WIDE_TERMINAL = 100
@@ -35,7 +44,6 @@ COLUMNS = {
 
 FetchPage = Callable[..., Page[Any]]  # takes `limit` and `cursor`
 
-_kind_option = click.option("--kind", callback=reject_empty, help="Select jobs of this kind.")
 _project_option = click.option("--project", help="Filter by project ('' for untagged work).")
 _history_option = click.option("--history", is_flag=True, help="Include its events.")
 
@@ -48,17 +56,32 @@ def _paging_options() -> list[click.Parameter]:
     ]
 
 
+def _filter_options() -> list[click.Parameter]:
+    option = partial(click.Option, callback=reject_empty)
+    return [
+        click.Option(["--status"], help=f"Filter by status: {', '.join(STATUSES)}."),
+        option(["--kind"], help="Filter by kind."),
+        click.Option(["--project"], help="Filter by project ('' for untagged work)."),
+        option(["--lane", "lane_id"], metavar="LANE_ID", help="Filter by lane."),
+        option(["--owner"], metavar="CLIENT", help="Filter by current or final owner."),
+    ]
+
+
+def _bulk_options() -> list[click.Parameter]:
+    return [
+        *_filter_options(),
+        click.Option(["--cause"], callback=reject_empty, help="Filter by a cause that 'shampoo failures' lists."),
+        click.Option(["--error"], callback=reject_empty, help="Filter by text in the last error, ignoring case."),
+        click.Option(["--yes", "-y"], is_flag=True, help="Do not ask to confirm the number of matching jobs."),
+    ]
+
+
 @click.group(cls=Group)
 def job() -> None:
-    """List, show, cancel and requeue jobs."""
+    """List, show, retry and cancel jobs."""
 
 
-@job.command("list", params=_paging_options())
-@click.option("--status", help=f"Filter by status: {', '.join(STATUSES)}.")
-@_kind_option
-@_project_option
-@click.option("--lane", "lane_id", metavar="LANE_ID", callback=reject_empty, help="Filter by lane.")
-@click.option("--owner", metavar="CLIENT", callback=reject_empty, help="Filter by current or final owner.")
+@job.command("list", params=[*_filter_options(), *_paging_options()])
 def job_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
     """List jobs, most recently changed first.
 
@@ -88,80 +111,106 @@ def job_show(job_id: str, payload: bool, history: bool) -> None:
         _print_record(queue, job_id, {**record, "payload": detail.payload} if payload else record, history)
 
 
-@job.command("requeue")
-@click.argument("job_id", required=False)
-@click.option("--exhausted", is_flag=True, help="Requeue all jobs with no attempts left.")
-@click.option("--failed", is_flag=True, help="Requeue all failed jobs.")
-@_kind_option
+@click.command(cls=Command)
+@click.option("--kind", callback=reject_empty, help="Filter by kind.")
 @_project_option
-def job_requeue(job_id: str | None, exhausted: bool, failed: bool, kind: str | None, project: str | None) -> ExitStatus:
-    """Requeue exhausted or failed jobs and reset their attempts."""
-    if sum([job_id is not None, exhausted, failed]) != 1:
-        raise click.UsageError("Specify exactly one of JOB_ID, --exhausted, --failed.")
-    if job_id is not None and (kind is not None or project is not None):
-        raise click.UsageError("--kind and --project require --exhausted or --failed.")
+@click.option("--all", "everything", is_flag=True, help=f"Read all failures instead of the latest {MAX_GROUPED:,}.")
+def failures(kind: str | None, project: str | None, everything: bool) -> None:
+    """Group failed and exhausted jobs by kind and error.
+
+    Errors that differ only in IDs or numbers are one cause. Read a traceback with 'shampoo job show JOB_ID', and
+    retry a group with 'shampoo job retry --cause CAUSE'.
+    """
+    with current().inspect() as queue, progress() as report:
+        limit = None if everything else MAX_GROUPED
+        result = queue.execute(group_failures(queue.operator, kind=kind, project=project, limit=limit, report=report))
+    rows = []
+    for group in result.groups:
+        latest: Mapping[str, Any] = group.jobs[0]
+        example = {name: latest[name] for name in ("kind", "last_error", "cancelled", "job_id", "changed_at")}
+        rows.append({"cause": group.cause, "jobs": group.count, "exhausted": group.exhausted, **example})
+    emit({"causes": rows, "count": len(rows), "partial": result.partial})
+    if result.partial:
+        streams.log(
+            f"only the latest {sum(group.count for group in result.groups):,} were counted; use --all or --kind"
+        )
+
+
+@job.command("run-now")
+@click.argument("job_id")
+def job_run_now(job_id: str) -> None:
+    """End a job's delay. Pauses and limits still apply."""
+    with current().connect() as queue:
+        queue.ops.run_now(job_id)
+        emit({"job_id": job_id, "state": "queued"}, committed=True)
+
+
+@job.command("retry", params=_bulk_options())
+@click.argument("job_id", required=False)
+def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> ExitStatus:
+    """Queue failed or exhausted jobs again, with all their attempts.
+
+    Takes JOB_ID or filters. Cancelled jobs are retried only by JOB_ID or --cause.
+    """
+    where = _parse_filter(job_id, filters)
     with current().connect() as queue:
         if job_id is None:
-            status = "exhausted" if exhausted else "failed"
-            pages = _iter_pages(partial(queue.ops.jobs, status=status, kind=kind, project=project))
-            return _apply_in_bulk("requeued", queue.ops.requeue_many, pages, {"exhausted", "failed"})
+            return _apply_in_bulk("retried", queue.ops.requeue_many, _confirm(queue, "retry", where, yes))
         queue.ops.requeue(job_id)
         emit({"job_id": job_id, "state": "queued"}, committed=True)
         return ExitStatus.OK
 
 
-@job.command("cancel")
+@job.command("cancel", params=_bulk_options())
 @click.argument("job_id", required=False)
-@_kind_option
-@_project_option
-@click.option("--reason", required=True, help="Reason to record (1 to 512 characters).")
-def job_cancel(job_id: str | None, kind: str | None, project: str | None, reason: str) -> ExitStatus:
-    """Mark unfinished jobs as failed, even if they are claimed."""
-    if (job_id is None) == (kind is None):
-        raise click.UsageError("Specify exactly one of JOB_ID, --kind.")
-    if job_id is not None and project is not None:
-        raise click.UsageError("--project requires --kind.")
+@click.option("--reason", default=CANCEL_REASON, help="Reason to record (1 to 512 characters).")
+def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None) -> ExitStatus:
+    """Mark unfinished jobs as failed, even if they are claimed.
+
+    Takes JOB_ID or filters.
+    """
+    where = _parse_filter(job_id, filters)
     with current().connect() as queue:
         if job_id is None:
-            pages = _rescan_until_finished(partial(queue.ops.jobs, kind=kind, project=project))
-            return _apply_in_bulk("cancelled", partial(queue.ops.cancel_many, reason=reason), pages, UNFINISHED)
+            cancel = partial(queue.ops.cancel_many, reason=reason)
+            cancel([])  # rejects an invalid reason before the search
+            return _apply_in_bulk("cancelled", cancel, _confirm(queue, "cancel", where, yes))
         queue.ops.cancel(job_id, reason)
         emit({"job_id": job_id, "state": "failed"}, committed=True)
         return ExitStatus.OK
 
 
-def _rescan_until_finished(fetch: FetchPage) -> Iterator[Page[Any]]:
-    """Yield pages of jobs until a pass finds no unfinished job.
-
-    A job that changes during a pass jumps to the front of the listing and is missed. Each further pass therefore
-    covers the jobs changed since the previous one.
-    """
-    newest_event, rescan = 0, True
-    while rescan:
-        scanned_up_to, rescan = newest_event, False
-        for page in _iter_pages(fetch):
-            changed = tuple(entry for entry in page.entries if entry["event"] > scanned_up_to)
-            newest_event = max([newest_event, *(entry["event"] for entry in changed)])
-            rescan = rescan or any(entry["status"] in UNFINISHED for entry in changed)
-            yield replace(page, entries=changed)
-            if int(page.cursor or 0) <= scanned_up_to:
-                break
+def _parse_filter(job_id: str | None, filters: Mapping[str, str | None]) -> JobFilter:
+    where = JobFilter(**filters)
+    if (job_id is None) == (where == JobFilter()):
+        raise click.UsageError("Specify either JOB_ID or filters, such as --kind, --status or --cause.")
+    return where
 
 
-def _apply_in_bulk(
-    label: str, action: Callable[[list[str]], BulkResult], pages: Iterator[Page[Any]], statuses: Collection[str]
-) -> ExitStatus:
-    """Apply `action` to the jobs with one of `statuses`. Print the count, and the rejections by error code."""
+def _confirm(queue: Shampoo, action: str, where: JobFilter, yes: bool) -> Selection:
+    """Select the jobs and ask to confirm their number. Jobs that match only later are not included."""
+    with progress() as report:
+        selection = queue.execute(select_jobs(queue.operator, action, where, report=report))
+    if selection.events and not yes:
+        count = render.pluralize(len(selection.events), "job")
+        if not (sys.stdin and sys.stdin.isatty()):
+            raise click.UsageError(f"This would {action} {count}. Add --yes to confirm.")
+        click.confirm(f"{action.capitalize()} {count}?", abort=True, err=True)
+    return selection
+
+
+def _apply_in_bulk(label: str, action: Callable[[dict[str, int]], BulkResult], selection: Selection) -> ExitStatus:
+    """Apply `action` to the selected jobs. Print the count, and the rejections by error code."""
     succeeded = 0
     rejected: Counter[str] = Counter()
     finished = False
     try:
         with progress() as report:
-            for page in pages:
-                result = action([entry["job_id"] for entry in page.entries if entry["status"] in statuses])
+            for batch in selection.batches():
+                result = action(batch)
                 succeeded += len(result.succeeded)
                 rejected.update(code for _, code in result.rejected)
-                report(f"jobs {label}", succeeded, 0)
+                report(f"jobs {label}", succeeded, len(selection.events))
         finished = True
     finally:
         if finished or succeeded or rejected:  # earlier batches stay committed after an error or Ctrl-C
@@ -243,6 +292,16 @@ def _print_listing(noun: str, fetch: FetchPage, limit: int | None, cursor: str |
 def _listing_table(entries: Sequence[Mapping[str, Any]], columns: Sequence[str], now: str) -> RenderableType:
     if render.terminal_width() < WIDE_TERMINAL:
         columns = columns[:4]
+    if any(entry.get("last_error") for entry in entries):
+        columns = [*columns[:3], *columns[6:], "reason"]  # it needs the room of project, attempts and owner
+        entries = [
+            {
+                **job,
+                "status": "cancelled" if job["cancelled"] else job["status"],
+                "reason": job["last_error"][:ERROR_PREVIEW_LENGTH],
+            }
+            for job in entries
+        ]
     headers = [name.removesuffix("_at").removesuffix("_state") for name in columns]
     rows = [
         [render.format_relative(entry[name], now) if name.endswith("_at") else entry[name] for name in columns]

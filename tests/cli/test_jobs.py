@@ -36,7 +36,7 @@ def test_job_list_filters_and_pages(populated: Cli) -> None:
 def test_empty_project_selects_untagged_work(cli: Cli) -> None:
     add_jobs(cli)
     assert cli.done("job", "list", "--project", "")["count"] == 0
-    assert cli.done("job", "cancel", "--kind", "k", "--project", "", "--reason", "x") == {
+    assert cli.done("job", "cancel", "-y", "--kind", "k", "--project", "", "--reason", "x") == {
         "cancelled": 0,
         "rejected": {},
     }
@@ -143,20 +143,23 @@ def test_lane_list_and_show(cli: Cli) -> None:
 
 def test_cancel_and_requeue_one_job(cli: Cli) -> None:
     job_id = add_jobs(cli)[0]
-    assert cli.run("job", "requeue", job_id).error == "1 job_not_requeueable"
+    assert cli.run("job", "retry", job_id).error == "1 job_not_requeueable"
     assert cli.done("job", "cancel", job_id, "--reason", "no\nlonger") == {"job_id": job_id, "state": "failed"}
     assert cli.done("job", "show", job_id)["reason"] == "no\nlonger"
     assert cli.run("job", "cancel", job_id, "--reason", "again").error == "1 job_already_terminal"
-    assert cli.done("job", "requeue", job_id) == {"job_id": job_id, "state": "queued"}
+    assert cli.done("job", "retry", job_id) == {"job_id": job_id, "state": "queued"}
     assert cli.queue.events(job_id) == ["job.created", "job.failed", "job.requeued"]
 
 
 def test_requeue_exhausted(populated: Cli) -> None:
     add_exhausted_job(populated, "m")
-    assert populated.done("job", "requeue", "--exhausted", "--kind", "m") == {"requeued": 1, "rejected": {}}
+    assert populated.done("job", "retry", "-y", "--status", "exhausted", "--kind", "m") == {
+        "retried": 1,
+        "rejected": {},
+    }
     assert [job["kind"] for job in populated.done("job", "list", "--status", "exhausted")["jobs"]] == ["l"]
-    assert populated.done("job", "requeue", "--exhausted") == {"requeued": 1, "rejected": {}}
-    assert populated.done("job", "requeue", "--exhausted") == {"requeued": 0, "rejected": {}}
+    assert populated.done("job", "retry", "-y", "--status", "exhausted") == {"retried": 1, "rejected": {}}
+    assert populated.done("job", "retry", "-y", "--status", "exhausted") == {"retried": 0, "rejected": {}}
     assert populated.queue.events().count("job.requeued") == 2
 
 
@@ -165,18 +168,50 @@ def test_requeue_failed(populated: Cli) -> None:
     failed = add_jobs(populated, 2, kind="m")
     for claim in worker.claim_many(2, kind="m"):
         worker.fail(claim)
-    assert populated.done("job", "requeue", "--failed", "--kind", "m") == {"requeued": 2, "rejected": {}}
-    assert populated.done("job", "requeue", "--failed", "--kind", "m") == {"requeued": 0, "rejected": {}}
+    assert populated.done("job", "retry", "-y", "--status", "failed", "--kind", "m") == {"retried": 2, "rejected": {}}
+    assert populated.done("job", "retry", "-y", "--status", "failed", "--kind", "m") == {"retried": 0, "rejected": {}}
     assert {claim.job_id for claim in worker.claim_many(9, kind="m")} == set(failed)
+
+
+def test_failures_are_listed_and_retried_by_cause(cli: Cli) -> None:
+    add_jobs(cli, 3)
+    worker = cli.queue.shampoo.client("w")
+    for reason in ("HTTP 500 for 1", "HTTP 404 for 2", "HTTP 500 for 3"):
+        worker.fail(worker.job_claim(), reason=reason)
+    larger, smaller = cli.done("failures")["causes"]
+    assert (larger["jobs"], larger["last_error"], smaller["jobs"]) == (2, "HTTP 500 for 3", 1)
+    for command in ("failures", "job list"):
+        assert "HTTP 404 for 2" in on_terminal(cli, *command.split(), columns=80)
+    unconfirmed = cli.run("job", "retry", "--cause", larger["cause"])
+    assert unconfirmed.status == 2 and "would retry 2 jobs" in unconfirmed.err
+    assert cli.done("job", "retry", "--cause", larger["cause"], "--yes")["retried"] == 2
+    assert cli.done("failures", "--all")["causes"] == [smaller]
+    assert [cli.done("job", "retry", "--error", text, "--yes")["retried"] for text in ("500", "http 404")] == [0, 1]
+
+
+def test_prompt_covers_only_the_jobs_that_it_counted(cli: Cli) -> None:
+    add_jobs(cli, 2)
+    with patch("shampoo_queue.cli.jobs.sys"):  # makes stdin look like a terminal
+        declined = cli.run("job", "cancel", "--kind", "k", input=b"n\n")
+        assert declined.status == 130 and "Cancel 2 jobs?" in declined.err
+        with patch("click.confirm", lambda *_, **__: add_jobs(cli)):
+            assert cli.done("job", "cancel", "--kind", "k")["cancelled"] == 2
+    assert cli.done("job", "list", "--status", "queued")["count"] == 1
+
+
+def test_run_now(cli: Cli) -> None:
+    job_id = cli.queue.shampoo.client("c").enqueue(kind="k", project="p", delay_seconds=600).job_id
+    cli.done("job", "run-now", job_id)
+    assert cli.run("job", "run-now", job_id).error == "1 job_not_delayed"
 
 
 def test_cancel_a_kind(populated: Cli) -> None:
     add_jobs(populated, 120, kind="k")
-    assert populated.done("job", "cancel", "--kind", "k", "--project", "q", "--reason", "none") == {
+    assert populated.done("job", "cancel", "-y", "--kind", "k", "--project", "q", "--reason", "none") == {
         "cancelled": 0,
         "rejected": {},
     }
-    assert populated.done("job", "cancel", "--kind", "k", "--reason", "spring clean") == {
+    assert populated.done("job", "cancel", "-y", "--kind", "k", "--reason", "spring clean") == {
         "cancelled": 132,
         "rejected": {},
     }
@@ -199,7 +234,10 @@ def test_cancel_a_kind_includes_jobs_that_change_during_the_scan(cli: Cli, monke
         return done
 
     monkeypatch.setattr(Ops, "cancel_many", cancel_during_claims)
-    assert cli.done("job", "cancel", "--kind", "k", "--reason", "a bad batch") == {"cancelled": 250, "rejected": {}}
+    assert cli.done("job", "cancel", "-y", "--kind", "k", "--reason", "a bad batch") == {
+        "cancelled": 250,
+        "rejected": {},
+    }
 
 
 def test_bulk_rejections_are_counted_and_fail_the_command(cli: Cli) -> None:
@@ -211,7 +249,7 @@ def test_bulk_rejections_are_counted_and_fail_the_command(cli: Cli) -> None:
         return cancel_many(ops, job_ids, reason)
 
     with patch.object(Ops, "cancel_many", lose_race):
-        result = cli.run("job", "cancel", "--kind", "k", "--reason", "x")
+        result = cli.run("job", "cancel", "-y", "--kind", "k", "--reason", "x")
     assert (result.status, result.json) == (1, {"cancelled": 1, "rejected": {"job_already_terminal": 1}})
 
 

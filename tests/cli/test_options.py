@@ -93,7 +93,7 @@ def test_url_file_overrides_the_environment_but_not_the_option(cli: Cli, tmp_pat
     "line",
     [
         "job cancel --kind EMPTY --reason x",
-        "job requeue --exhausted --kind EMPTY",
+        "job retry --kind EMPTY",
         "job list --kind EMPTY",
         "job list --lane EMPTY",
         "job list --owner EMPTY",

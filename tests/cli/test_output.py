@@ -99,10 +99,10 @@ def test_long_values_are_truncated_with_a_hint(cli: Cli) -> None:
 @pytest.mark.parametrize("tty", [True, False])
 def test_progress_goes_to_stderr(populated: Cli, monkeypatch: pytest.MonkeyPatch, tty: bool) -> None:
     monkeypatch.setattr("shampoo_queue.cli.output.PROGRESS_INTERVAL_SECONDS", 0)
-    result = populated.run("job", "requeue", "--exhausted", tty=tty, env={"TERM": "xterm"})
-    assert "jobs requeued" in result.err
+    result = populated.run("job", "retry", "-y", "--status", "exhausted", tty=tty, env={"TERM": "xterm"})
+    assert "jobs retried" in result.err
     assert ("\x1b[" in result.err) == tty
-    assert b"jobs requeued" not in result.out
+    assert b"jobs retried" not in result.out
 
 
 def test_value_formatting() -> None:

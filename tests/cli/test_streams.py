@@ -56,7 +56,9 @@ def test_help_into_a_closed_stdout_is_not_an_error(cli: Cli) -> None:
 def test_closed_pipe_does_not_hide_a_failure(populated: Cli) -> None:
     rejection = BulkResult((), ((UNKNOWN_ID, "job_not_found"),))
     with patch.object(Ops, "requeue_many", return_value=rejection):
-        assert populated.run("job", "requeue", "--exhausted", stdout_errno=errno.EPIPE) == CliResult(1, b"", "")
+        assert populated.run("job", "retry", "-y", "--status", "exhausted", stdout_errno=errno.EPIPE) == CliResult(
+            1, b"", ""
+        )
 
 
 def test_embedded_server_starts_with_all_streams_closed(cli: Cli, tmp_path: Path) -> None:

@@ -32,7 +32,7 @@ def test_site_contains_the_generated_reference(tmp_path: Path) -> None:
         ("python-api", "Registry.add_principal"),
         ("python-api", "Ops.requeue"),
         ("python-api", "Worker.handles"),
-        ("cli", "shampoo job requeue"),
+        ("cli", "shampoo job retry"),
         ("cli", "--lease-seconds"),
         ("tools", "assignee_client_id"),
         ("errors", "outside client scope"),
