@@ -34,6 +34,7 @@ from shampoo_queue.contract.errors import (
 )
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.caller import Caller, Operator
+from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.request_ids import RequestIds
 from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.metrics import Metrics
@@ -95,6 +96,11 @@ class RequestContext:
         if self.token is None:
             raise Denied("operator actions require an access token")
         return Operator(self.token)
+
+    @property
+    def controls(self) -> Controls:
+        """The operator controls, limited by the caller's role and grants."""
+        return Controls(self.operator, self.identity.profile)
 
     def has_scope(self, scope: str) -> bool:
         """Return whether the credential's scope includes ``scope``."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -11,17 +12,17 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_TRANSITIONS
-from shampoo_queue.contract.errors import CallError, InvalidArgument, NotFound
-from shampoo_queue.operations.controls import Controls
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotFound
 from shampoo_queue.operations.registry import RegistryOperations, Token
+from shampoo_queue.operations.triage import ACTION_STATUSES, CANCEL_REASON, Selection
 from shampoo_queue.server.auth import RequestContext, Role
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
 from shampoo_queue.server.ui.login import Form
-from shampoo_queue.server.ui.rendering import redirect_with_flash
+from shampoo_queue.server.ui.rendering import redirect_with_flash, render
 from shampoo_queue.server.ui.sessions import Session
 
-JOB_ACTIONS = ("release", "fail", "requeue")
+JOB_ACTIONS = ("release", "fail", "retry", "cancel", "run-now")
 # The tool behind each action, and the form fields that become its arguments.
 LANE_ACTIONS = {
     "state": ("lane_set_state", ["state"]),
@@ -41,7 +42,7 @@ class LaneChoices:
 
 
 async def update_job(service: ToolService, request: Request, session: Session, form: Form) -> Response:
-    """Release, fail or requeue a job."""
+    """Apply one of `JOB_ACTIONS` to a job."""
     job_id, action = request.path_params["job_id"], request.path_params["action"]
     context, fence = session.context, _parse_fence(form)
     try:
@@ -50,13 +51,49 @@ async def update_job(service: ToolService, request: Request, session: Session, f
         elif action == "fail":
             arguments = {"job_id": job_id, "outcome": "failed", "result_ref": form.get("result_ref", "")}
             await service.call(context, "job_complete", arguments, fence=fence, interface="ui")
-        elif action == "requeue":
-            await context.execute(Controls(context.operator, context.identity.profile).requeue(job_id, fence=fence))
+        elif action == "retry":
+            await context.execute(context.controls.requeue(job_id, fence=fence))
+        elif action == "cancel":
+            await context.execute(context.controls.cancel(job_id, form.get("reason") or CANCEL_REASON))
+        elif action == "run-now":
+            await context.execute(context.controls.run_now(job_id))
         else:
             raise NotFound
     except CallError as error:
         return _flash_or_raise(session, build_job_url(job_id), error)
     return redirect_with_flash(session, build_job_url(job_id), action)
+
+
+async def update_jobs(request: Request, session: Session, form: Form) -> Response:
+    """Retry or cancel the jobs that the confirmation page counted. Its form lists them as ``job_id.event``."""
+    action, context, controls = request.path_params["action"], session.context, session.context.controls
+    if action not in ACTION_STATUSES:
+        raise NotFound
+    await context.verify()
+    pairs = re.findall(r"([0-9a-f-]{36})\.([0-9]{1,18})", form.get("jobs", ""))
+    reason, succeeded, rejected = form.get("reason") or CANCEL_REASON, 0, Counter[str]()
+    for batch in Selection({job_id: int(event) for job_id, event in pairs}).batches():
+        operation = controls.requeue_many(batch) if action == "retry" else controls.cancel_many(batch, reason)
+        result = await context.execute(operation)
+        succeeded += len(result.succeeded)
+        rejected.update(ERRORS_BY_CODE[code].base_message for _, code in result.rejected)
+    next_query = request.url.query if "partial" in form else None
+    return render(
+        request, "bulk_result.html", session, action=action, succeeded=succeeded, rejected=rejected, next=next_query
+    )
+
+
+async def update_kind(_request: Request, session: Session, form: Form) -> Response:
+    """Pause or resume a kind."""
+    action, controls = form.get("action", ""), session.context.controls
+    change = {"pause": controls.pause_kind, "resume": controls.resume_kind}.get(action)
+    if change is None:
+        raise NotFound
+    try:
+        await session.context.execute(change(form.get("kind", "")))
+    except CallError as error:
+        return _flash_or_raise(session, "/ui/kinds", error)
+    return redirect_with_flash(session, "/ui/kinds", action)
 
 
 async def update_lane(service: ToolService, request: Request, session: Session, form: Form) -> Response:
@@ -105,7 +142,8 @@ def list_job_actions(context: RequestContext, role: Role, job: Mapping[str, Any]
     allowed = {
         "release": claimed and (role.conductor or owns),
         "fail": claimed and (role.conductor or (owns and job["status"] == "claimed")),
-        "requeue": role.conductor and (job["status"] == "exhausted" or job["state"] == "failed"),
+        "run-now": role.conductor and job["status"] == "delayed",
+        **{action: role.conductor and job["status"] in statuses for action, statuses in ACTION_STATUSES.items()},
     }
     return {action for action in JOB_ACTIONS if allowed[action] and context.has_scope("ops:write")}
 
@@ -125,6 +163,11 @@ def list_lane_choices(context: RequestContext, role: Role, lane: Mapping[str, An
     }
     outcomes = tuple(outcome for outcome in allowed if allowed[outcome] and lane["merge_state"] != "merged")
     return LaneChoices(LANE_TRANSITIONS.get(lane["state"], ()), decisions, outcomes)
+
+
+async def can_operate(context: RequestContext) -> bool:
+    """Return whether the user may retry and cancel the jobs that they can see."""
+    return context.has_scope("ops:write") and (await context.verify()).conductor
 
 
 def can_revoke(context: RequestContext, role: Role, token: Token) -> bool:

@@ -19,6 +19,7 @@ from shampoo_queue.transport.urls import is_loopback
 
 SIGN_IN_PATH = "/ui/sign-in"
 _MAX_FORM_BYTES = 64 * 1024
+_MAX_SESSION_FORM_BYTES = 1024 * 1024  # a bulk action lists its jobs
 _MAX_FORM_FIELDS = 20
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 
@@ -109,7 +110,7 @@ class Login:
 
 async def _read_form(request: Request, session: Session | None) -> Form:
     """Parse a form. Raises `Denied` if it came from another site or lacks the session's CSRF token."""
-    body = await read_body(request, _MAX_FORM_BYTES)
+    body = await read_body(request, _MAX_SESSION_FORM_BYTES if session else _MAX_FORM_BYTES)
     try:
         form = dict(parse_qsl(body.decode(), keep_blank_values=True, max_num_fields=_MAX_FORM_FIELDS, errors="strict"))
     except ValueError:

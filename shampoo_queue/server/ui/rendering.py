@@ -29,7 +29,11 @@ HEADERS = DEFAULT_HEADERS | {
 _FLASH_MESSAGES = {
     "release": "Job released.",
     "fail": "Job marked as failed.",
-    "requeue": "Job requeued and its attempts reset.",
+    "retry": "Job requeued and its attempts reset.",
+    "cancel": "Job cancelled.",
+    "run-now": "The job is due now.",
+    "pause": "Kind paused. Running jobs continue.",
+    "resume": "Kind resumed.",
     "state": "Execution state updated.",
     "review": "Review state updated.",
     "merge": "Merge outcome recorded.",

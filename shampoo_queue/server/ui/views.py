@@ -12,19 +12,24 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_STATES, limit
-from shampoo_queue.operations import explain, history, queries, rates, stats
+from shampoo_queue.contract.errors import Denied, NotFound
+from shampoo_queue.operations import explain, history, queries, rates, schedules, stats, triage
 from shampoo_queue.operations.registry import RegistryOperations, Token
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.operations.workers import list_workers
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
-from shampoo_queue.server.ui.rendering import render
+from shampoo_queue.server.ui.filters import build_job_url
+from shampoo_queue.server.ui.rendering import redirect, render
 from shampoo_queue.server.ui.sessions import Session
 from shampoo_queue.storage.codec import format_timestamp
 
 _PAGE_SIZE = 50
 _OVERVIEW_ROWS = 10
 _PAYLOAD_PREVIEW_BYTES = 16_384
+_BULK_JOBS = 10_000
+_BULK_SEARCH_SECONDS = 20
+_JOB_FILTERS = ("status", "kind", "project", "lane", "owner", "untagged")
 _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", "kind.")
 
 
@@ -56,20 +61,62 @@ async def show_overview(request: Request, session: Session) -> Response:
     )
 
 
+async def show_failures(request: Request, session: Session) -> Response:
+    """Show failures by cause or, with ``cause``, one group and its latest error."""
+    context, filters = session.context, _read_filters(request, "kind", "project")
+    failures = await context.execute(triage.group_failures(context.caller, **filters))
+    values = _read_filters(request, "cause") | {"failures": failures, "filters": filters}
+    values["can_operate"] = await actions.can_operate(context)
+    for group in failures.groups:
+        if group.cause == values.get("cause"):
+            detail = await context.execute(queries.get_job(context.caller, group.jobs[0]["job_id"]))
+            return render(request, "cause.html", session, now=detail.now, group=group, detail=detail, **values)
+    counts = await context.execute(stats.count_jobs(context.caller))
+    return render(request, "failures.html", session, now=counts.now, counts=counts, **values)
+
+
+async def confirm_bulk(request: Request, session: Session) -> Response:
+    """Count the jobs that a bulk action would change, and ask for confirmation."""
+    context, action = session.context, request.path_params["action"]
+    if action not in triage.ACTION_STATUSES:
+        raise NotFound
+    if not await actions.can_operate(context):
+        raise Denied("bulk actions require a conductor's token with the ops:write scope")
+    filters = _read_filters(request, *_JOB_FILTERS, "cause", "error")
+    where = triage.JobFilter(**_to_arguments(filters))
+    query = triage.select_jobs(context.caller, action, where, limit=_BULK_JOBS, seconds=_BULK_SEARCH_SECONDS)
+    selection = await context.execute(query)
+    return render(request, "bulk.html", session, now=_format_now(), action=action, filters=filters, selection=selection)
+
+
+async def show_kinds(request: Request, session: Session) -> Response:
+    """Show each kind's counts, limits and pause."""
+    context = session.context
+    counts, role = await context.execute(stats.count_jobs(context.caller)), await context.verify()
+    kinds: dict[str, dict[str, Any]] = {row["kind"]: dict(row) for row in counts.kinds}
+    if role.all_projects:  # the counts omit kinds that have no jobs
+        paused = await context.execute(context.controls.paused_kinds())
+        limits = await context.execute(context.controls.kind_limits())
+        rate_limits = await context.execute(context.controls.rate_limits())
+        for kind in (*paused, *limits, *rate_limits):
+            kinds.setdefault(kind, {"paused": kind in paused, "limit": limits.get(kind), "rate": rate_limits.get(kind)})
+    can_pause = role.all_projects and await actions.can_operate(context)
+    return render(request, "kinds.html", session, kinds=kinds, partial=counts.partial, can_pause=can_pause)
+
+
+async def show_schedules(request: Request, session: Session) -> Response:
+    """Show the schedules, and why any of them is stopped."""
+    rows = await session.context.execute(schedules.list_schedules(session.context.caller))
+    return render(request, "schedules.html", session, schedules=rows)
+
+
 async def show_jobs(request: Request, session: Session) -> Response:
-    """Show one page of jobs, most recently changed first."""
-    filters = _read_filters(request, "status", "kind", "project", "lane", "owner", "untagged")
+    """Show one page of jobs, most recently changed first, or go to the job that ``id`` names."""
+    if job_id := request.query_params.get("id", "").strip():
+        return redirect(build_job_url(job_id.lower()))
+    filters = _read_filters(request, *_JOB_FILTERS)
     cursor = request.query_params.get("cursor") or None
-    query = queries.list_jobs(
-        session.context.caller,
-        status=filters.get("status"),
-        kind=filters.get("kind"),
-        project="" if "untagged" in filters else filters.get("project"),
-        lane_id=filters.get("lane"),
-        owner=filters.get("owner"),
-        limit=_PAGE_SIZE,
-        cursor=cursor,
-    )
+    query = queries.list_jobs(session.context.caller, limit=_PAGE_SIZE, cursor=cursor, **_to_arguments(filters))
     page = await session.context.execute(query)
     return render(
         request,
@@ -78,6 +125,7 @@ async def show_jobs(request: Request, session: Session) -> Response:
         now=page.now,
         jobs=page.entries,
         statuses=queries.STATUSES,
+        bulk_actions=triage.ACTION_STATUSES if await actions.can_operate(session.context) else {},
         filters=filters,
         page_size=_PAGE_SIZE,
         cursor=cursor,
@@ -202,6 +250,12 @@ async def show_principals(request: Request, session: Session) -> Response:
 def _read_filters(request: Request, *names: str) -> dict[str, Any]:
     """Return the named query parameters that are not empty."""
     return {name: request.query_params[name] for name in names if request.query_params.get(name)}
+
+
+def _to_arguments(filters: Mapping[str, str]) -> dict[str, Any]:
+    """Convert job filters from the names in a URL to those of the queries."""
+    arguments = {"lane_id" if name == "lane" else name: value for name, value in filters.items()}
+    return arguments | {"project": ""} if arguments.pop("untagged", None) else arguments
 
 
 def _get_token_status(token: Token, now: str) -> str:

@@ -193,6 +193,26 @@ const commands = {
     return counts;
   },
 
+  /** From the overview, find the largest cause of failures, read its traceback and retry its jobs. */
+  async triage(browser, options) {
+    const { context, page } = await open(browser, options, { viewport: { width: 1200, height: 720 } });
+    await signIn(page, options.token);
+    let clicks = 0;
+    const click = async (selector) => {
+      clicks += 1;
+      await Promise.all([page.waitForEvent("load"), page.click(selector)]);
+    };
+    await click(".tile:has-text('Failed')");
+    const counts = await page.locator("td[data-label=Jobs]").allTextContents();
+    await click("tbody tr:first-child a");
+    const traceback = await page.textContent("pre:visible");
+    await click("text=Retry all");
+    await click(`button:text-is("Retry ${counts[0]} jobs")`);
+    const result = await page.textContent("h1");
+    await context.close();
+    return { clicks, counts, traceback, result };
+  },
+
   /** Take screenshots. */
   async shots(browser, options) {
     const { context, page } = await open(browser, options, { colorScheme: options.colorScheme, viewport: options.viewport });

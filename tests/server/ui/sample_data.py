@@ -7,7 +7,7 @@ import time
 from dataclasses import dataclass
 
 from shampoo_queue import Client
-from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract import AttemptError, JobClaimResult
 from tests.support.queue import Queue
 
 KINDS = ("delivery", "review", "embed", "summarise", "nightly-report")
@@ -15,6 +15,18 @@ PROJECTS = ("shared-ops", "saphira-memory", "mind-maps", "")
 STEP_SECONDS = 20
 STEPS = 180
 PAYLOAD = '{\n  "uri": "https://example.org/items/%d",\n  "note": "payloads are opaque strings"\n}'
+
+
+def build_error(status: int, item: int) -> AttemptError:
+    """Return the error of a handler whose HTTP request failed."""
+    message = f"HTTP {status} from https://example.org/items/{item}"
+    traceback = f"""Traceback (most recent call last):
+  File "/app/jobs.py", line 42, in process
+    item = catalog.fetch(uri)
+  File "/app/catalog.py", line 17, in fetch
+    raise FetchError(response)
+FetchError: {message}"""
+    return AttemptError("FetchError", message, traceback, duration_ms=340)
 
 
 @dataclass
@@ -48,6 +60,11 @@ class SampleData:
         registry.issue_token("conductor-1", scope="metrics", expires_seconds=1_800)
         registry.revoke_token(registry.issue_token("worker-2", scope="tools:read").token_id)
         self._open_lanes()
+        self.conductor.add_schedule("nightly-report", "0 3 * * *", project="shared-ops", timezone="Europe/Berlin")
+        self.queue.shampoo.ops.limit_kind("embed", 20)
+        self.queue.shampoo.ops.rate_limit_kind("delivery", "100/m")
+        self.queue.shampoo.ops.pause_kind("flaky-import")
+        self.queue.shampoo.ops.cancel(self.conductor.job_create(kind="delivery").job_id, "order withdrawn")
         for step in range(STEPS):
             clock.advance(STEP_SECONDS)
             self._create(step)
@@ -109,7 +126,7 @@ class SampleData:
             if roll < 0.84:
                 work.worker.complete(work.claim, result_ref=f"verdict:{work.claim.job_id}")
             elif roll < 0.93:
-                work.worker.fail(work.claim, reason="the receiver returned 500")
+                work.worker.fail(work.claim, error=build_error(500 if step % 4 else 404, step))
             else:
                 work.worker.release(work.claim, delay_seconds=1_500, reason="not yet")
 

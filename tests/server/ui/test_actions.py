@@ -52,7 +52,7 @@ def test_fail_and_requeue(queue: Queue, ada: Browser) -> None:
     assert message == "Job marked as failed."
     assert get_last_event(queue, job_id) == ("job.failed", "ada")
     assert "seen by hand" in ada.get(f"/ui/jobs/{job_id}").text
-    assert ada.submit(f"/ui/jobs/{job_id}/requeue") == "Job requeued and its attempts reset."
+    assert ada.submit(f"/ui/jobs/{job_id}/retry") == "Job requeued and its attempts reset."
     assert get_last_event(queue, job_id) == ("job.requeued", "ada")
 
 
@@ -64,7 +64,7 @@ def test_attempts_are_shown_and_reset_by_requeue(queue: Queue, ada: Browser) -> 
         assert f">{used} of 5<" in html and html.count('class="used"') == used
         worker.release(worker.job_claim())
     assert "exhausted" in ada.get(f"/ui/jobs/{job_id}").text
-    ada.submit(f"/ui/jobs/{job_id}/requeue")
+    ada.submit(f"/ui/jobs/{job_id}/retry")
     assert worker.job_claim().attempts == 1
 
 
@@ -84,17 +84,19 @@ def test_stale_page_cannot_requeue_a_newer_failure(queue: Queue, ada: Browser) -
     worker = queue.shampoo.client("worker")
     worker.job_complete(job_id=job_id, outcome="failed")
     fence = read_fence(ada, job_id)
-    assert ada.submit(f"/ui/jobs/{job_id}/requeue", fence=fence).startswith("Job requeued")
+    assert ada.submit(f"/ui/jobs/{job_id}/retry", fence=fence).startswith("Job requeued")
     worker.fail(worker.job_claim(), reason="again")
-    assert ada.submit(f"/ui/jobs/{job_id}/requeue", fence=fence) == "Rejected: lease expired."
+    assert ada.submit(f"/ui/jobs/{job_id}/retry", fence=fence) == "Rejected: lease expired."
     assert get_last_event(queue, job_id) == ("job.failed", "worker")
-    assert ada.submit(f"/ui/jobs/{job_id}/requeue", fence=read_fence(ada, job_id)).startswith("Job requeued")
+    assert ada.submit(f"/ui/jobs/{job_id}/retry", fence=read_fence(ada, job_id)).startswith("Job requeued")
 
 
 def list_actions(browser: Browser, path: str) -> set[str]:
     """Return the action names and button values of a page's forms."""
     actions = ParsedPage(browser.get(path).text).tags
-    names = {attributes["action"].rpartition("/")[2] for tag, attributes in actions if tag == "form"} - {"sign-out"}
+    names = {attributes["action"].rpartition("/")[2] for tag, attributes in actions if "method" in attributes} - {
+        "sign-out"
+    }
     return names | {attributes["value"] for tag, attributes in actions if tag == "button" and "value" in attributes}
 
 
@@ -107,7 +109,7 @@ def test_job_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn, role:
 
     def check_actions(job_id: str) -> set[str]:
         actions, before = list_actions(browser, f"/ui/jobs/{job_id}"), queue.shampoo.history(job_id)
-        for action in {"release", "fail", "requeue"} - actions:
+        for action in {"release", "fail", "retry", "cancel", "run-now"} - actions:
             browser.submit(f"/ui/jobs/{job_id}/{action}")
         assert queue.shampoo.history(job_id) == before, "a hidden action succeeded"
         return actions
@@ -116,14 +118,15 @@ def test_job_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn, role:
     expired, live = (boss.job_create(kind=kind, project="p").job_id for kind in ("expired", "live"))
     worker.job_claim(kind="expired")
     clock.advance(10_000)
-    assert check_actions(live) == set()
+    cancel = {"cancel"} if sees == "all" else set()
+    assert check_actions(live) == cancel
     worker.job_claim(kind="live")
-    assert check_actions(live) == ({"release", "fail"} if sees != "nothing" else set())
-    assert check_actions(expired) == {"own": {"release"}, "all": {"release", "fail"}, "nothing": set()}[sees]
+    assert check_actions(live) == ({"release", "fail", *cancel} if sees != "nothing" else set())
+    assert check_actions(expired) == {"own": {"release"}, "all": {"release", "fail", *cancel}, "nothing": set()}[sees]
     boss.job_complete(job_id=live, outcome="failed")
-    assert check_actions(live) == ({"requeue"} if sees == "all" else set())
+    assert check_actions(live) == ({"retry"} if sees == "all" else set())
     if sees == "all":
-        assert browser.submit(f"/ui/jobs/{live}/requeue").startswith("Job requeued")
+        assert browser.submit(f"/ui/jobs/{live}/retry").startswith("Job requeued")
 
 
 def test_lane_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn) -> None:
@@ -168,7 +171,7 @@ def test_revoke_is_offered_only_where_allowed(queue: Queue, sign_in: SignIn, con
 
 
 def test_get_on_a_form_url_redirects_to_its_page(queue: Queue, ada: Browser, anonymous: Browser) -> None:
-    for path in build_all_forms(queue):
+    for path in build_all_forms(queue).keys() - {"/ui/bulk/cancel", "/ui/kinds"}:
         page = "/ui/principals" if "tokens" in path else path.rpartition("/")[0]
         for browser in (ada, anonymous):
             response = browser.get(path)
@@ -188,9 +191,7 @@ def test_result_ref_is_limited_in_bytes(queue: Queue, ada: Browser) -> None:
 def test_rejections_are_flashed(queue: Queue, ada: Browser, sign_in: SignIn) -> None:
     job_id = queue.create(queue.principal("boss", "p", conductor=True), project="p")[0]
     assert ada.submit(f"/ui/jobs/{job_id}/release") == f"Rejected: {ERRORS_BY_CODE['job_not_claimed'].base_message}."
-    assert (
-        ada.submit(f"/ui/jobs/{job_id}/requeue") == f"Rejected: {ERRORS_BY_CODE['job_not_requeueable'].base_message}."
-    )
+    assert ada.submit(f"/ui/jobs/{job_id}/retry") == f"Rejected: {ERRORS_BY_CODE['job_not_requeueable'].base_message}."
     claimed_id = queue.principal("worker", "p").job_claim().job_id
     bob = sign_in("bob", "p", conductor=False)
     assert (
@@ -242,7 +243,11 @@ def build_all_forms(queue: Queue) -> dict[str, dict[str, str]]:
     return {
         f"/ui/jobs/{job_id}/release": {},
         f"/ui/jobs/{job_id}/fail": {},
-        f"/ui/jobs/{job_id}/requeue": {},
+        f"/ui/jobs/{job_id}/retry": {},
+        f"/ui/jobs/{job_id}/cancel": {},
+        f"/ui/jobs/{job_id}/run-now": {},
+        "/ui/bulk/cancel": {"jobs": f"{job_id}.0"},
+        "/ui/kinds": {"kind": "k", "action": "pause"},
         f"/ui/lanes/{lane_id}/state": {"state": "in_progress"},
         f"/ui/lanes/{lane_id}/review": {"decision": "submit"},
         f"/ui/lanes/{lane_id}/merge": {"outcome": "skipped"},

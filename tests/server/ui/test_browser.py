@@ -15,8 +15,10 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue.contract import AttemptError
+from shampoo_queue.operations.triage import group_failures
 from tests.server.ui.helpers import BIDI, MARKUP, SignIn
-from tests.server.ui.sample_data import SampleData
+from tests.server.ui.sample_data import SampleData, build_error
 from tests.support.http_server import RunningServer
 from tests.support.programs import require
 from tests.support.queue import Queue
@@ -69,6 +71,33 @@ def list_entity_ids(queue: Queue, event: str) -> list[str]:
     return [item["entity_id"] for item in queue.shampoo.history(limit=1000) if item["event"] == event]
 
 
+def list_on_call_pages(queue: Queue) -> dict[str, str]:
+    cause = queue.shampoo.execute(group_failures(queue.shampoo.operator)).groups[0].cause
+    pages = {name: f"/ui/{name}" for name in ("failures", "kinds", "schedules")}
+    return pages | {"cause": f"/ui/failures?cause={cause}", "bulk": f"/ui/bulk/retry?cause={cause}"}
+
+
+@pytest.mark.slow
+def test_larger_cause_is_found_read_and_retried_within_five_clicks(queue: Queue, drive: Drive) -> None:
+    boss, ops = queue.principal("ada", "*", "p", conductor=True), queue.shampoo.ops
+    queue.create(boss, 500, project="p")
+    smaller = set()
+    for number in range(500):
+        status = 404 if number % 5 > 2 else 500
+        job_id = boss.fail(boss.job_claim(), error=build_error(status, number)).job_id
+        smaller |= {job_id} if status == 404 else set()
+    for _ in range(199):
+        boss.create_many([{"kind": "k", "project": "p"}] * 500)
+
+    report = drive("triage", token=queue.shampoo.registry.issue_token("ada", scope="ops:write").token)
+
+    assert report.pop("clicks") <= 5
+    assert report == {"counts": ["300", "200"], "traceback": build_error(500, 497).detail, "result": "Retried 300 jobs"}
+    first = ops.jobs(status="failed")
+    second = ops.jobs(status="failed", cursor=first.cursor)
+    assert ({job["job_id"] for job in first.entries + second.entries}, second.cursor) == (smaller, "")
+
+
 @pytest.mark.slow
 def test_pages_are_accessible_and_responsive(queue: Queue, drive: Drive) -> None:
     token = SampleData(queue).generate()
@@ -87,6 +116,7 @@ def test_pages_are_accessible_and_responsive(queue: Queue, drive: Drive) -> None
         "/ui/sign-in",
     ]
     paths += [f"/ui/jobs/{job}", f"/ui/jobs/{failed}", f"/ui/lanes/{lanes[7]}", f"/ui/lanes/{lanes[4]}"]
+    paths += list_on_call_pages(queue).values()
     assert drive("audit", token=token, paths=paths) == []
 
 
@@ -104,7 +134,9 @@ def test_every_action_works(queue: Queue, sign_in: SignIn, drive: Drive, script:
     actions: list[dict[str, Any]] = [
         {"path": released, "click": "Release"},
         {"path": failed, "open": "Mark as failed", "fill": {"#result_ref": MARKUP}, "click": "Mark as failed"},
-        {"path": failed, "click": "Requeue"},
+        {"path": failed, "click": "Retry"},
+        {"path": failed, "open": "Cancel", "click": "Cancel job"},
+        {"path": "/ui/kinds", "click": "Pause"},
         {"path": lane, "click": "in progress"},
         {"path": lane, "click": "Submit"},
         {"path": lane, "click": "Request changes"},
@@ -120,6 +152,8 @@ def test_every_action_works(queue: Queue, sign_in: SignIn, drive: Drive, script:
         "Job released.",
         "Job marked as failed.",
         "Job requeued and its attempts reset.",
+        "Job cancelled.",
+        "Kind paused. Running jobs continue.",
         "Execution state updated.",
         *["Review state updated."] * 4,
         "Execution state updated.",
@@ -152,12 +186,20 @@ def test_untrusted_text_stays_inert(queue: Queue, drive: Drive) -> None:
     big, jobs = "</pre>" + attack + "x" * 1_000_000, []
     for kind, payload in ((attack[:64], attack + BIDI), ("k" * 64, big), ("k", "\n" * 900)):
         jobs.append(boss.job_create(kind=kind, lane_id=lane, payload=payload).job_id)
-    boss.fail(boss.job_claim(), reason="r" * 512, result_ref=attack + "\n" * 100 + "y" * 1_000)
+    boss.fail(
+        boss.job_claim(),
+        reason="r" * 512,
+        error=AttemptError(attack, attack + "m" * 900, big),
+        result_ref=attack + "\n" * 100 + "y" * 1_000,
+    )
     boss.job_claim()
     registry.issue_token(name)
     live = ["/ui", "/ui/jobs", "/ui/lanes", "/ui/history", f"/ui/lanes/{lane}", *(f"/ui/jobs/{item}" for item in jobs)]
     token = registry.issue_token("ada", scope="ops:write").token
-    assert drive("inert", token=token, paths=[*live, "/ui/principals"], live=live) == []
+    assert (
+        drive("inert", token=token, paths=[*live, "/ui/principals", *list_on_call_pages(queue).values()], live=live)
+        == []
+    )
 
 
 @pytest.mark.integration
@@ -201,6 +243,7 @@ def test_take_documentation_screenshots(queue: Queue, drive: Drive, tmp_path: Pa
         "job": f"/ui/jobs/{job}",
         "lane": f"/ui/lanes/{lane}",
     }
+    pages |= list_on_call_pages(queue)
     pictures = {str(folder / f"{name}.png"): path for name, path in pages.items()}
     drive("shots", token=token, colorScheme="light", viewport=VIEWPORT, pictures=pictures)
     drive(

@@ -53,7 +53,7 @@ function updatePanels(html) {
 function isInUse(panel) {
   const selection = getSelection();
   const selecting = !selection.isCollapsed && panel.contains(selection.anchorNode);
-  return selecting || panel.contains(document.activeElement) || panel.querySelector("details[open]") !== null;
+  return selecting || panel.contains(document.activeElement) || panel.querySelector("details[open] form") !== null;
 }
 
 function formatDuration(milliseconds) {

@@ -1,0 +1,99 @@
+"""The pages for failures, bulk actions, kinds and schedules."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from shampoo_queue import Client
+from shampoo_queue.contract import AttemptError
+from shampoo_queue.operations import triage
+from tests.server.ui.helpers import MARKUP, Browser, ParsedPage, SignIn, check_page
+from tests.support.queue import Queue
+
+
+@pytest.fixture
+def boss(queue: Queue) -> Client:
+    return queue.principal("boss", "p", conductor=True)
+
+
+def fail_job(boss: Client, status: int = 500) -> str:
+    boss.enqueue(kind="k", project="p")
+    return boss.fail(boss.job_claim(), error=AttemptError("Rejected", MARKUP, f"</pre>{MARKUP}", status)).job_id
+
+
+def follow(browser: Browser, page: ParsedPage, part: str) -> ParsedPage:
+    """Open the first link whose address contains ``part``."""
+    return check_page(browser.get(next(tag["href"] for _, tag in page.tags if part in tag.get("href", ""))))
+
+
+def read_form(page: ParsedPage) -> dict[str, str]:
+    return {tag["name"]: tag.get("value", "") for _, tag in page.tags if tag.get("type") == "hidden"}
+
+
+def test_retrying_a_cause_affects_only_the_confirmed_jobs(queue: Queue, boss: Client, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "p")
+    confirmed, _ = [fail_job(boss), fail_job(boss)], fail_job(boss, 404)
+    cause = follow(ada, check_page(ada.get("/ui/failures")), "cause=")
+    assert f"</pre>{MARKUP}" in cause.text and "status 500" in cause.text
+    confirmation = follow(ada, cause, "/ui/bulk/retry")
+    assert "Retry 2 jobs?" in confirmation.text
+    fail_job(boss)
+    assert "Retried 2 jobs" in check_page(ada.post("/ui/bulk/retry", **read_form(confirmation))).text
+    assert queue.shampoo.history(confirmed[0])[-1].actor == "ada"
+    assert [boss.fail(claim).job_id for claim in boss.claim_many(9)] == confirmed
+    assert "2 jobs skipped: job has changed" in ada.post("/ui/bulk/retry", **read_form(confirmation)).text
+
+
+def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.server.ui.views._BULK_JOBS", 100)
+    monkeypatch.setattr(triage, "group_failures", partial(triage.group_failures, limit=10))
+    queue.create(boss, 101, project="p")
+    ada = sign_in("ada", "*")
+    confirmation = follow(ada, check_page(ada.get("/ui/jobs?status=queued")), "/ui/bulk/")
+    assert "Cancel 100 jobs?" in confirmation.text and "more jobs may match" in confirmation.text
+    result = check_page(ada.post("/ui/bulk/cancel?status=queued", **read_form(confirmation)))
+    assert "Cancel 1 job?" in follow(ada, result, "/ui/bulk/").text
+    text = check_page(ada.get("/ui/failures")).text
+    assert all(part in text for part in ("Only the latest 10 ", "10+", "k 100", "cancelled"))
+
+
+def test_other_projects_stay_hidden(queue: Queue, boss: Client, sign_in: SignIn) -> None:
+    eve = sign_in("eve", "q")
+    paths = ("/ui/failures", "/ui/kinds", "/ui/schedules", "/ui/bulk/retry")
+    before = [check_page(eve.get(path)).text for path in paths]
+    job_id = fail_job(boss)
+    boss.add_schedule("nightly", "0 3 * * *", project="p")
+    queue.shampoo.ops.pause_kind("k")
+    assert [check_page(eve.get(path)).text for path in paths] == before
+    assert "skipped: job not found" in eve.post("/ui/bulk/retry", jobs=f"{job_id}.0").text
+    assert eve.submit("/ui/kinds", kind="k", action="resume").startswith("Rejected")
+    bob = sign_in("bob", "p", conductor=False)
+    assert "0 3 * * *" in check_page(bob.get("/ui/schedules")).text
+    assert bob.get("/ui/bulk/retry").status_code == 403
+
+
+def test_kind_is_paused_and_resumed(queue: Queue, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*")
+    queue.shampoo.ops.rate_limit_kind("a/b", "9/s")
+    for action, paused in (("pause", ["a/b"]), ("resume", [])):
+        page = check_page(ada.get("/ui/kinds"))
+        assert action.capitalize() in page.text and "9/s" in page.text
+        ada.submit("/ui/kinds", action=action, **read_form(page))
+        assert queue.shampoo.ops.paused_kinds() == paused
+
+
+def test_job_page_shows_attempts_progress_and_result(boss: Client, sign_in: SignIn) -> None:
+    ada, job_id = sign_in("ada", "p"), boss.enqueue(kind="k", project="p").job_id
+    path = ada.get(f"/ui/jobs?id=+{job_id.upper()}").headers["location"]
+    for detail in ("first trace", "second trace"):
+        boss.release(boss.job_claim(), delay_seconds=600, error=AttemptError("Busy", "later", detail + MARKUP))
+        assert "Busy: later" in ada.get("/ui/jobs").text
+        assert ada.submit(f"{path}/run-now") == "The job is due now."
+    claim = boss.job_claim()
+    boss.progress(claim, 0.25, MARKUP)
+    text = check_page(ada.get(path)).text
+    assert all(part + MARKUP in text for part in ("first trace", "second trace", "25% "))
+    boss.complete(claim, result="<b>done")
+    assert "<b>done" in check_page(ada.get(path)).text
