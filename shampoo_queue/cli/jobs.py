@@ -19,7 +19,7 @@ from shampoo_queue.cli.history import iter_events, print_event
 from shampoo_queue.cli.options import Command, Group, current, reject_empty
 from shampoo_queue.cli.output import ExitStatus, emit, is_interactive, progress
 from shampoo_queue.contract.errors import UnknownLane
-from shampoo_queue.operations.controls import BulkResult
+from shampoo_queue.operations.controls import BulkResult, check_reason
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation
 from shampoo_queue.operations.queries import STATUSES, Page, get_job
 from shampoo_queue.operations.triage import (
@@ -172,8 +172,7 @@ def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None
     where = _parse_filter(job_id, filters)
     with current().connect() as queue:
         if job_id is None:
-            cancel = partial(queue.ops.cancel_many, reason=reason)
-            cancel([])  # rejects an invalid reason before the search
+            cancel = partial(queue.ops.cancel_many, reason=check_reason(reason, min_length=1))
             return _apply_in_bulk("cancelled", cancel, _confirm(queue, "cancel", where, yes))
         queue.ops.cancel(job_id, reason)
         emit({"job_id": job_id, "state": "failed"}, committed=True)

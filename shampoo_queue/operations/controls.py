@@ -70,7 +70,7 @@ class Controls:
             JobAlreadyTerminal: The job has already finished.
             JobChanged: ``event`` is given and is no longer the job's latest.
         """
-        _check_reason(reason, min_length=1)
+        check_reason(reason, min_length=1)
         yield from self._operator.run_script("job_cancel", "operator", encode_id(job_id), reason, str(event))
 
     def run_now(self, job_id: str) -> Operation[None]:
@@ -96,7 +96,7 @@ class Controls:
         Raises:
             Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
         """
-        _check_reason(reason, min_length=1)
+        check_reason(reason, min_length=1)
         return _run_bulk(
             [(job_id, self.cancel(job_id, reason, event=event)) for job_id, event in _with_events(job_ids)]
         )
@@ -105,7 +105,7 @@ class Controls:
         """Release a job on its owner's behalf, if ``fence`` still identifies the current claim."""
         try:
             yield from self._operator.run_script(
-                "job_force_release", encode_id(job_id), check_fence(fence), _check_reason(reason)
+                "job_force_release", encode_id(job_id), check_fence(fence), check_reason(reason)
             )
         except (JobNotClaimed, LeaseExpired, JobNotFound):
             return False
@@ -172,7 +172,7 @@ class Controls:
 
     def pause_profile(self, reason: str = "") -> Operation[bool]:
         """Reject every write to the profile as `Unavailable`. Leases keep expiring."""
-        return self._change("profile_pause", "paused", _check_reason(reason))
+        return self._change("profile_pause", "paused", check_reason(reason))
 
     def resume_profile(self) -> Operation[bool]:
         """Accept writes again."""
@@ -261,7 +261,8 @@ def _check_kind(kind: object) -> str:
     return kind
 
 
-def _check_reason(reason: object, *, min_length: int = 0) -> str:
+def check_reason(reason: object, *, min_length: int = 0) -> str:
+    """Return a reason for the history. Raises `InvalidArgument` if it is too short or too long."""
     max_length = contract.limit("reason")
     if not isinstance(reason, str) or not min_length <= len(reason) <= max_length or not is_unicode(reason):
         raise InvalidArgument(f"reason must be a string of {min_length} to {max_length} characters")

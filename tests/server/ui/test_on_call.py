@@ -95,5 +95,5 @@ def test_job_page_shows_attempts_progress_and_result(boss: Client, sign_in: Sign
     boss.progress(claim, 0.25, MARKUP)
     text = check_page(ada.get(path)).text
     assert all(part + MARKUP in text for part in ("first trace", "second trace", "25% "))
-    boss.complete(claim, result="<b>done")
+    boss.complete(claim, result='"<b>done"')
     assert "<b>done" in check_page(ada.get(path)).text

@@ -265,7 +265,7 @@ def test_read_only_user_sees_no_forms(queue: Queue, sign_in: SignIn) -> None:
     lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
     for path in (f"/ui/jobs/{worker.job_claim().job_id}", f"/ui/lanes/{lane_id}", "/ui/principals"):
         forms = [attributes["action"] for tag, attributes in check_page(bob.get(path)).tags if tag == "form"]
-        assert forms == ["/ui/sign-out"]
+        assert forms == ["/ui/sign-out", "/ui/jobs"]  # the second only searches
 
 
 def test_principals_page_respects_grants(queue: Queue, sign_in: SignIn) -> None:
