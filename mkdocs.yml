@@ -97,6 +97,7 @@ nav:
       - how-to/monitoring.md
       - how-to/pause-and-drain.md
       - how-to/retention-and-quotas.md
+      - how-to/on-call.md
       - how-to/repair.md
       - how-to/durability.md
       - how-to/deploy.md

@@ -63,7 +63,9 @@ def test_tutorial(queue: Queue) -> None:
     assert queue.events(placeholders["LANE"])[-1] == "lane.merged"
 
 
-@pytest.mark.parametrize("guide", ["monitoring", "pause-and-drain", "repair", "retention-and-quotas", "schedules"])
+@pytest.mark.parametrize(
+    "guide", ["monitoring", "on-call", "pause-and-drain", "repair", "retention-and-quotas", "schedules"]
+)
 def test_operator_guide(guide: str, queue: Queue, conductor: Client) -> None:
     job_id = conductor.job_create(kind="render", project="shop").job_id
     commands = find_commands(f"docs/how-to/{guide}.md", "shampoo")
