@@ -22,6 +22,7 @@ return Script.query(function(ctx, cursor, within_ms)
     if Auth.covers(ctx, (Codec.split(id))) and is_wanted(ctx, id, within_ms) then
       local schedule = Schedules.read(ctx, id)
       schedule.status = Schedules.status(ctx, schedule)
+      schedule.key = nil -- clients do not need it
       rows[#rows + 1] = cjson.encode(schedule)
     end
   end
