@@ -46,7 +46,7 @@ def test_errors_survive_pickling_and_copying() -> None:
         ("job_claim", {"kind": "🧴" * 65}, "invalid argument: kind is longer than 64 characters"),
         ("job_claim", {"lease_seconds": 2**64}, "invalid argument: lease_seconds must be from 1 to 3600"),
         ("job_claim", [], "invalid argument: arguments must be an object"),
-        ("job_get", {}, "unknown tool: there is no tool 'job_get'"),
+        ("job_wait", {}, "unknown tool: there is no tool 'job_wait'"),
     ],
 )
 def test_error_has_a_message_and_the_request_id(client: Client, tool: str, arguments: Any, message: str) -> None:

@@ -59,6 +59,7 @@ SAMPLE_KEYS = PROFILE_KEYS | {
 DIRECTORIES = words("token-directory profile-directory")
 
 CLIENT_WRITES = words(
+    "joined quorum quorums "
     "blocked dependents ended_parents "
     "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
     "exhausted failed damaged grouped group_leases group_slots group_blocked group_delays unblocking counts running "
@@ -78,7 +79,7 @@ OPERATOR_COMMANDS = words(
 EXPECTED = {
     "client": Permissions(
         commands=CLIENT_COMMANDS,
-        readable=CLIENT_WRITES | words("principal joined quorum task limits rate_limits project drained"),
+        readable=CLIENT_WRITES | words("principal task limits rate_limits project drained"),
         writable=CLIENT_WRITES,
     ),
     "read": Permissions(commands=READER_COMMANDS, readable=set(PROFILE_KEYS), writable=set()),

@@ -92,7 +92,7 @@ def test_piped_requests_all_get_responses_and_prints_go_to_stderr(queue: Queue) 
     assert (process.returncode, err) == (0, b"stray\n" * 20)
     responses = {response["id"]: response for response in map(json.loads, out.splitlines())}
     assert set(responses) == set(range(22))
-    assert len(responses[1]["result"]["tools"]) == 15
+    assert len(responses[1]["result"]["tools"]) == len(contract.ALL_TOOLS)
     assert queue.events().count("job.created") == 20
     assert queue.shampoo.history()[-1]["holder"].endswith(f"/{process.pid}")
 
