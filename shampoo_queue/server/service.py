@@ -131,6 +131,8 @@ class ToolService:
                     return await _execute_operation(context, operation, arguments)
                 if wait_seconds and tool == "job_claim":
                     return await self._long_poll(context, arguments, options, started_at + wait_seconds)
+                if tool == "job_get" and isinstance(arguments, dict) and arguments.get("wait_seconds"):
+                    return await self._watch_job(context, arguments, options)
                 return await _execute(context, tool, arguments, options)
         except CallError as error:
             code = error.code
@@ -159,6 +161,19 @@ class ToolService:
         if tool is None:
             await context.verify()
             raise UnknownTool(f"there is no tool {safe_name(name)}")
+
+    async def _watch_job(self, context: RequestContext, arguments: Any, options: dict[str, Any]) -> ToolResult:
+        """Wait for a job to end, but return its current state as soon as the server starts to shut down."""
+        watch = asyncio.create_task(_execute(context, "job_get", arguments, options))
+        draining = asyncio.create_task(self.draining.wait())
+        try:
+            done, _ = await asyncio.wait((watch, draining), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            watch.cancel()
+            draining.cancel()
+        if watch in done:
+            return watch.result()
+        return await _execute(context, "job_get", arguments | {"wait_seconds": 0}, options)
 
     async def _long_poll(
         self, context: RequestContext, arguments: Any, options: dict[str, Any], deadline: float

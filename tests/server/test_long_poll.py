@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -110,6 +111,15 @@ def test_shutdown_ends_the_wait(queue: Queue, worker: str) -> None:
         wait_for_waiters(queue, 1)
         server.stop()
         assert read_response(connection).json == {"claimed": False}
+
+
+def test_shutdown_ends_the_wait_for_a_result(queue: Queue, conductor: str) -> None:
+    with RunningServer(queue.engine.url, grace_seconds=20) as server, ThreadPoolExecutor() as pool:
+        job_id = server.call("job_create", {"kind": "k"}, conductor).json["job_id"]
+        response = pool.submit(server.call, "job_get", {"job_id": job_id, "wait_seconds": 30}, conductor)
+        wait_until(lambda: queue.command("HEXISTS", queue.key("job", job_id), "watchers"), "the call waits")
+        server.stop()
+        assert response.result().json["state"] == "queued"
 
 
 def test_job_claimed_during_shutdown_is_delivered(queue: Queue, conductor: str) -> None:
