@@ -111,6 +111,7 @@ async def _scrape_sample() -> str:
         async with AsyncShampoo.connect(f"embedded://{directory}") as queue:
             await queue.registry.add_principal("docs", conductor=True, grants=[""])
             await queue.client("docs").job_create(kind="sample")
+            await queue.client("docs").job_claim()
             return (await collector.render({queue.profile: queue})).decode()
 
 

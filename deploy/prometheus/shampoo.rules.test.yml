@@ -35,6 +35,26 @@ tests:
       - { eval_time: 20m, alertname: ShampooAuthFailures }
       - { eval_time: 20m, alertname: ShampooRedisMemory }
 
+  - name: the failure rate counts retries, and counts them once with two replicas
+    interval: 1m
+    input_series:
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="k", outcome="completed", instance="a"}', values: "0+60x20" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="k", outcome="failed", instance="a"}', values: "0+5x20" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="k", outcome="released", instance="a"}', values: "0+15x20" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="k", outcome="released", instance="b"}', values: "0+15x20" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="healthy", outcome="completed", instance="a"}', values: "0+60x20" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="healthy", outcome="failed", instance="a"}', values: "0+1x20" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="healthy", outcome="cancelled", instance="a"}', values: "0+60x20" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="rare", outcome="failed", instance="a"}', values: "0x14 1x5" }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: ShampooJobsFailing }
+      - eval_time: 20m
+        alertname: ShampooJobsFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, profile: p, kind: k }
+            exp_annotations:
+              summary: "25% of k attempts in p fail"
+
   - name: token scrapes fail during a Redis outage
     interval: 1m
     input_series:

@@ -26,6 +26,18 @@ groups:
           summary: "A {{ $labels.kind }} job in {{ $labels.profile }} has been waiting for {{ $value | humanizeDuration }}"
           description: "Check worker capacity, project grants and concurrency limits. Run `shampoo explain JOB` for details."
 
+      # The wait is as long as the window, so that a single failure of a rare kind does not fire.
+      - alert: ShampooJobsFailing
+        expr: >-
+          sum by (profile, kind) (max by (profile, kind, outcome)
+          (rate(shampoo_job_outcomes_total{outcome=~"failed|released|expired"}[5m])))
+          / sum by (profile, kind) (max by (profile, kind, outcome)
+          (rate(shampoo_job_outcomes_total{outcome=~"completed|failed|released|expired"}[5m]))) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of {{ $labels.kind }} attempts in {{ $labels.profile }} fail"
+
       - alert: ShampooJobsExhausted
         expr: max by (profile, kind) (shampoo_jobs{status="exhausted"}) > 0
         for: 1m

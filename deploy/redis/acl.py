@@ -17,7 +17,7 @@ PREFIX = keys.prefix("PROFILE")
 GLOBAL_PREFIX = keys.prefix(keys.GLOBAL_PROFILE)
 
 ALL_KEYS = {key.name for key in keys.KEYS}
-SERVER_KEYS = {"carried", "checkpoint", "maintenance", "token"}
+SERVER_KEYS = {"carried", "checkpoint", "maintenance", "metrics", "token"}
 # Only operators write these. Clients read the first set, and servers both.
 POLICY_KEYS = {"drained", "limits", "principal", "project", "rate_limits", "task"}
 LISTING_KEYS = {"holder", "kind", "principals", "tasks", "tokens"}

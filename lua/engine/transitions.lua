@@ -25,6 +25,7 @@ local function record(ctx, name, queue, job, attempts, options)
   if name == 'job.deferred' then
     fields.delay_ms, fields.group = options.delay_ms and int(options.delay_ms), options.group
   end
+  fields.due_at = options.due_at and int(options.due_at)
   fields.growth = options.error and Failures.add(ctx, queue, job, options.error)
     or options.result and Results.store(ctx, queue, job, options.result)
   return Events.record(ctx, name, job.id, fields)
@@ -64,7 +65,9 @@ function Transitions.create(ctx, job_id, project, kind, payload, options)
   if call('EXISTS', key) == 1 then return false end
   if ctx.next_due <= ctx.now then Timers.promote(ctx) end
   local queue = Queues.get(ctx, project, kind)
-  local event = Events.append(ctx, 'job.created', job_id, project, '', '')
+  local due_at = options and options.due_at
+  local event = due_at and Events.append(ctx, 'job.created', job_id, project, '', '', 'due_at', int(due_at))
+    or Events.append(ctx, 'job.created', job_id, project, '', '')
   call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload) -- its integer reply is cheaper than that of SET
   call('HSET', key, 'state', 'queued', 'project', project, 'kind', kind, 'last_event', event, 'bytes', TEXT[#payload],
     'created_at', ctx.now_text)

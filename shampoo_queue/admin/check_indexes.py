@@ -11,7 +11,9 @@ from shampoo_queue.admin.scan import IndexCheck, Scanner, expected_type
 from shampoo_queue.operations.replay import FAMILIES
 
 # Losing one of these changes no job or lane, so their contents are not checked.
-_TEMPORARY_FAMILIES = ("replay", "waiting", "waiter", "wake", "sleepers", "maintenance", "heartbeats", "workers")
+_TEMPORARY_FAMILIES = (
+    *("replay", "waiting", "waiter", "wake", "sleepers", "maintenance", "heartbeats", "workers", "metrics"),
+)
 _JOB_INDEXES = ("blocked", "ready", "delayed", "leases", "last_leases", "expired", "exhausted", "failed")
 # The family of the records that each index lists.
 _MEMBER_FAMILIES = {

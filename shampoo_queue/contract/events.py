@@ -2,8 +2,8 @@
 
 from shampoo_queue.contract.results import EventEntry
 
-# Stored for consistency checks: the entity's previous event, and the change in a job's size in bytes.
-INTERNAL_FIELDS = ("prev", "growth")
+# For checks and metrics: the entity's previous event, the change in a job's size in bytes, and the end of its delay.
+INTERNAL_FIELDS = ("prev", "growth", "due_at")
 EVENT_FIELDS = (
     *(field.alias or name for name, field in EventEntry.model_fields.items() if name != "id"),
     *INTERNAL_FIELDS,

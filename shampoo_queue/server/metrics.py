@@ -11,17 +11,19 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import accumulate
 from typing import Any, Literal
 
 from cachetools import TTLCache
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.contract.results import QueueStatusResult
 from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.metrics import BUCKETS_MS, OUTCOMES, JobTotals, read_totals, update_totals
 from shampoo_queue.operations.stats import FINISHED_STATUSES, UNFINISHED_STATUSES, count_jobs, read_info
 from shampoo_queue.server.backend import MAX_PROFILES
 from shampoo_queue.storage.codec import decode_int
@@ -35,6 +37,7 @@ MAX_KINDS = 20  # per profile; smaller kinds are reported together as "other"
 
 _BUCKETS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 _READ_TIMEOUT_SECONDS = 3.0  # per profile; below Prometheus's scrape timeout
+_UPDATE_WAIT_SECONDS = 1.0  # a longer update of the job totals continues after the scrape
 _CONCURRENT_READS = 8
 _REDIS_GAUGES = (
     ("shampoo_redis_memory_used_bytes", "Memory used by Redis.", "used_memory"),
@@ -46,6 +49,7 @@ _REDIS_GAUGES = (
 @dataclass(frozen=True, slots=True)
 class _Snapshot:
     counts: QueueStatusResult
+    totals: JobTotals
     redis_info: dict[str, str]
 
 
@@ -70,6 +74,8 @@ class Metrics:
         build_info.labels(__version__).set(1)
         ProcessCollector(registry=registry)
         self._cache: TTLCache[str, _Snapshot | None] = TTLCache(MAX_PROFILES, CACHE_SECONDS)
+        self._updates: dict[str, asyncio.Task[None]] = {}
+        self._update_slots = asyncio.Semaphore(_CONCURRENT_READS)
         self._scrape_lock = asyncio.Lock()
         self._read_slots = asyncio.Semaphore(_CONCURRENT_READS)
 
@@ -91,13 +97,26 @@ class Metrics:
     async def _read(self, profile: str, queue: AsyncShampoo) -> _Snapshot | None:
         with suppress(KeyError):
             return self._cache[profile]
+        if profile not in self._updates:
+            self._updates[profile] = asyncio.create_task(self._update_totals(profile, queue))
+        await asyncio.wait([self._updates[profile]], timeout=_UPDATE_WAIT_SECONDS)
         snapshot = None
         with suppress(ShampooError, TimeoutError):
             async with self._read_slots, asyncio.timeout(_READ_TIMEOUT_SECONDS):
                 counts = await queue.execute(count_jobs(Operator("metrics")))
-                snapshot = _Snapshot(counts, await queue.execute(read_info("memory", "clients", "commandstats")))
+                redis_info = await queue.execute(read_info("memory", "clients", "commandstats"))
+                snapshot = _Snapshot(counts, await queue.execute(read_totals(profile)), redis_info)
         self._cache[profile] = snapshot
         return snapshot
+
+    async def _update_totals(self, profile: str, queue: AsyncShampoo) -> None:
+        try:
+            async with self._update_slots:
+                await queue.execute(update_totals(Operator("metrics")))
+        except ShampooError:
+            pass  # shampoo_job_metrics_timestamp_seconds shows that the totals are stale
+        finally:
+            del self._updates[profile]
 
 
 class _QueueCollector(Collector):
@@ -131,10 +150,33 @@ class _QueueCollector(Collector):
             damaged.add_metric((profile,), snapshot.counts.damaged or 0)
             partial.add_metric((profile,), int(snapshot.counts.partial))
         yield from (jobs, finished, oldest, damaged, partial)
+        yield from _collect_job_totals(self._snapshots)
         # Profiles share one Redis. On a cluster, this reports the first profile's node.
         first = next(iter(self._snapshots.values()), None)
         if first and first.redis_info:
             yield from _collect_redis_metrics(first.redis_info)
+
+
+def _collect_job_totals(snapshots: Mapping[str, _Snapshot]) -> Iterator[Metric]:
+    labels = ("profile", "kind")
+    outcomes = CounterMetricFamily("shampoo_job_outcomes", "How attempts ended.", labels=(*labels, "outcome"))
+    histograms = {
+        "wait": HistogramMetricFamily("shampoo_job_wait_seconds", "Time from claimable to claimed.", labels=labels),
+        "run": HistogramMetricFamily("shampoo_job_run_seconds", "Time from claim to outcome.", labels=labels),
+    }
+    counted_until = GaugeMetricFamily(
+        "shampoo_job_metrics_timestamp_seconds", "Time up to which outcomes are counted.", labels=("profile",)
+    )
+    bounds = {str(ms): str(ms / 1000) for ms in BUCKETS_MS} | {"inf": "+Inf"}
+    for profile, snapshot in snapshots.items():
+        counted_until.add_metric((profile,), snapshot.totals.counted_until_ms / 1000)
+        for kind, totals in snapshot.totals.kinds.items():
+            for outcome in OUTCOMES:
+                outcomes.add_metric((profile, kind, outcome), totals[outcome])
+            for name, histogram in histograms.items():
+                buckets = zip(bounds.values(), accumulate(totals[f"{name} {ms}"] for ms in bounds), strict=True)
+                histogram.add_metric((profile, kind), list(buckets), totals[f"{name} sum"] / 1000)
+    yield from (outcomes, *histograms.values(), counted_until)
 
 
 def _collect_redis_metrics(info: Mapping[str, str]) -> Iterator[Metric]:

@@ -99,6 +99,7 @@ KEYS = (
     Key("newest", "zset", (), "quorum IDs, scored by their newest lane's seq"),
     Key("carried", "zset", (), "`<family>:<entity_id>` with trimmed events, scored by the newest of those events"),
     Key("checkpoint", "hash", (), "`<family>:<entity_id>` to its state as of the trimmed history"),
+    Key("metrics", "hash", (), "outcome and duration totals by kind, and the last event counted; has a TTL"),
     Key("maintenance", "string", (), "the maintenance lock; has a TTL"),
     Key("operators", "string", (), "never exists; operator scripts read it first, so that an ACL can deny them"),
     Key("replay", "string", ("slot", "client_id"), "idempotency records: results by request ID; has a TTL"),

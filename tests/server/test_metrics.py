@@ -7,6 +7,8 @@ from contextlib import closing
 
 import pytest
 
+from shampoo_queue import Shampoo
+from shampoo_queue.operations.metrics import read_totals, update_totals
 from tests.server.helpers import (
     CLAIM,
     issue_token,
@@ -18,6 +20,12 @@ from tests.support.http_server import RunningServer
 from tests.support.programs import require
 from tests.support.queue import Clock, Queue
 from tests.support.servers import wait_until
+
+
+@pytest.fixture(autouse=True)
+def wait_for_totals(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make scrapes complete even on a busy machine."""
+    monkeypatch.setattr("shampoo_queue.server.metrics._UPDATE_WAIT_SECONDS", 30)
 
 
 def test_scraping_requires_the_metrics_scope(server: RunningServer, queue: Queue, worker: str) -> None:
@@ -46,6 +54,74 @@ def test_job_counts_and_redis_statistics(server: RunningServer, queue: Queue, cl
         assert read_metric(text, f"shampoo_{name}") == {"": value}
     for name in ("memory_used_bytes", "clients", "script_calls_total", "script_seconds_total"):
         assert read_metric(text, f"shampoo_redis_{name}")[""] > 0
+
+
+def count_outcomes(server: RunningServer, queue: Queue) -> dict[str, float]:
+    return read_metric(scrape(server, queue), "shampoo_job_outcomes_total", "outcome")
+
+
+def test_servers_count_each_outcome_once(server: RunningServer, queue: Queue, clock: Clock) -> None:
+    boss = queue.principal("boss", "", conductor=True)
+    queue.create(boss)
+    boss.release(boss.job_claim())
+    boss.defer(boss.job_claim())
+    boss.job_claim(lease_seconds=1)
+    clock.advance(2)
+    boss.fail(boss.job_claim())
+    job_ids = queue.create(boss, 2)
+    boss.job_claim()
+    for job_id in job_ids:
+        boss.cancel(job_id)
+    expected = {"completed": 0, "failed": 1, "released": 1, "expired": 1, "deferred": 1, "cancelled": 2}
+    assert count_outcomes(server, queue) == expected
+    queue.create(boss)
+    boss.complete(boss.job_claim())
+    with RunningServer(queue.engine.url) as second:
+        assert count_outcomes(second, queue) == expected | {"completed": 1}
+
+
+def test_wait_and_run_times_exclude_delays(server: RunningServer, queue: Queue, clock: Clock) -> None:
+    boss = queue.principal("boss", "", conductor=True)
+    boss.enqueue(kind="k", delay_seconds=100)
+    for run_seconds in (1, 20):
+        clock.advance(102)
+        claim = boss.job_claim()
+        clock.advance(run_seconds)
+        boss.release(claim, delay_seconds=100)
+    clock.advance(5_100)
+    boss.job_claim()
+    text = scrape(server, queue)
+    assert read_metric(text, "shampoo_job_wait_seconds_sum", "kind") == {"k": 5_004}
+    assert read_metric(text, "shampoo_job_wait_seconds_count", "kind") == {"k": 3}
+    assert read_metric(text, "shampoo_job_run_seconds_sum", "kind") == {"k": 21}
+    buckets = read_metric(text, "shampoo_job_run_seconds_bucket", "le")
+    assert [buckets[bound] for bound in ("0.5", "1.0", "10.0", "30.0", "+Inf")] == [0, 1, 1, 2, 2]
+    assert read_metric(text, "shampoo_job_metrics_timestamp_seconds") == {"": clock.now / 1000}
+
+
+def complete_and_count(shampoo: Shampoo, *kinds: str) -> dict[str, int]:
+    boss = shampoo.client("boss")
+    for kind in kinds:
+        boss.job_create(kind=kind)
+        boss.complete(boss.job_claim())
+    shampoo.execute(update_totals(shampoo.operator))
+    return {kind: totals["completed"] for kind, totals in shampoo.execute(read_totals(shampoo.profile)).kinds.items()}
+
+
+def test_outcome_kinds_are_bounded_and_unused_ones_make_room(queue: Queue, clock: Clock) -> None:
+    queue.principal("boss", "", conductor=True)
+    kinds = [f"kind-{n}" for n in range(80)]
+    assert complete_and_count(queue.shampoo, *kinds) == dict.fromkeys(kinds[:50], 1) | {"other": 30}
+    clock.advance(80_000)
+    complete_and_count(queue.shampoo, "kind-0")
+    clock.advance(10_000)
+    assert complete_and_count(queue.shampoo, "new") == {"kind-0": 2, "new": 1}
+
+
+def test_outcomes_are_counted_in_memory() -> None:
+    with Shampoo.connect("memory://") as shampoo:
+        shampoo.registry.add_principal("boss", conductor=True, grants=[""])
+        assert [complete_and_count(shampoo, "k") for _ in range(2)] == [{"k": 1}, {"k": 2}]
 
 
 def test_token_sees_only_its_own_profile(server: RunningServer, queue: Queue) -> None:
@@ -93,6 +169,7 @@ def test_counts_are_cached(queue: Queue, monkeypatch: pytest.MonkeyPatch, cache_
 @pytest.mark.integration
 def test_promtool_accepts_the_output(server: RunningServer, queue: Queue, conductor: str) -> None:
     server.call("job_create", {"kind": "k"}, conductor)
+    server.call("job_claim", {}, conductor)
     command = [require("promtool"), "check", "metrics"]
     result = subprocess.run(command, input=scrape(server, queue), capture_output=True, check=False)
     assert (result.returncode, result.stdout, result.stderr) == (0, b"", b"")

@@ -25,7 +25,9 @@ FAMILIES = {key.name: key for key in KEYS}
 MAX_ATTEMPTS = 5
 PRIORITY_STEP = 2**45
 # Key families that must have a TTL.
-TEMPORARY_FAMILIES = ("replay", "maintenance", "waiting", "waiter", "wake", "sleepers", "heartbeats", "workers")
+TEMPORARY_FAMILIES = (
+    *("replay", "maintenance", "waiting", "waiter", "wake", "sleepers", "heartbeats", "workers", "metrics"),
+)
 QUOTAS = ("payload_max", "max_jobs", "max_bytes")
 LANE_LINKS = ("quorum_id", "assignee", "task_id", "depends_on", "repo", "branch", "base_ref", "worktree")
 JOB_OPTIONS = ("priority", "max_attempts", "group", "group_limit", "unique_key", "extended", "watchers")
@@ -131,7 +133,9 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
 
 def _decode_event(fields: list[str]) -> Fields | None:
     event = dict(zip(fields[::2], fields[1::2], strict=True))
-    names = tuple(name for name in event if name not in ("from", "to", "reason", "growth", "delay_ms", "group"))
+    names = tuple(
+        name for name in event if name not in ("from", "to", "reason", "growth", "delay_ms", "group", "due_at")
+    )
     if names != STORED_EVENT_FIELDS or event["event"] not in FIELDS_BY_EVENT or event["caller"].count("\t") < 2:
         return None
     event["actor"], _, event["holder"] = event["caller"].split("\t", 2)

@@ -86,7 +86,7 @@ EXPECTED = {
     "server": Permissions(
         commands=CLIENT_COMMANDS | words("smembers unlink xtrim"),
         readable=(set(PROFILE_KEYS) - {"operators"}) | DIRECTORIES | {"session"},
-        writable=CLIENT_WRITES | words("token carried checkpoint maintenance session"),
+        writable=CLIENT_WRITES | words("token carried checkpoint maintenance metrics session"),
     ),
     "operator": Permissions(
         commands=CLIENT_COMMANDS | READER_COMMANDS | OPERATOR_COMMANDS,
@@ -277,6 +277,7 @@ SCRIPT_CASES = {
     "job_requeue": ScriptCase("server", "operator|{job}|", Scenario.fail_job, caller="token"),
     "job_run_now": ScriptCase("server", "{job}", delay_job, caller="token"),
     "kind_set": ScriptCase("server", "k|paused|1|", grant_all_projects, caller="token"),
+    "metrics_update": ScriptCase("server", "operator|1000"),
     "maintenance_lock": ScriptCase("server", "u|60000"),
     "token_revoke": ScriptCase("server", "{token_id}", caller="token"),
     "drain_set": ScriptCase("operator", "holder|host|drained"),
