@@ -11,6 +11,7 @@ from shampoo_queue.client import Client
 from shampoo_queue.operations.workers import list_workers, remove_worker, send_heartbeat
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.worker import Worker
+from tests.support.http_server import RunningServer
 from tests.support.queue import Clock, Queue
 from tests.support.servers import wait_until
 
@@ -33,13 +34,24 @@ def test_idle_worker_is_listed_until_it_stops(queue: Queue, in_memory: bool) -> 
         thread = threading.Thread(target=lambda: worker.run(shampoo, client_id="w", concurrency=5, signals=False))
         thread.start()
         try:
-            wait_until(lambda: shampoo.ops.workers().workers, "the worker is listed")
+            wait_until(lambda: bool(shampoo.ops.workers().workers), "the worker is listed")
             (row,) = shampoo.ops.workers().workers
         finally:
             worker.stop()
             thread.join()
         assert (row["client_id"], row["kinds"], row["concurrency"], row["running"]) == ("w", ["k", "l"], 5, 0)
         wait_until(lambda: not shampoo.ops.workers().workers, "the worker is removed", 10)
+
+
+def test_heartbeats_work_over_http(queue: Queue) -> None:
+    viewer = queue.principal("w", "a")
+    token = queue.shampoo.registry.issue_token("w").token
+    with RunningServer(queue.engine.url) as server, Shampoo.connect(server.url, token=token) as shampoo:
+        client = shampoo.client(holder="far/1")
+        beat(client)
+        assert listed(viewer, "holder") == ["far/1"]
+        client.execute(remove_worker(client.caller, "1"))
+        assert listed(viewer) == []
 
 
 def test_leases_are_summarized_by_process(queue: Queue, clock: Clock) -> None:
