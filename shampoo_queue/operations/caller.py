@@ -84,10 +84,6 @@ class Caller:
         """Run a script that is safe to repeat without a request ID, and return its raw reply."""
         return (yield ScriptCall(script, CallHeader(self.identity, self.holder) + arguments))
 
-    def run_once(self, script: str, *arguments: str) -> Operation[Any]:
-        """Run a script under a new request ID, so that a retry is not applied twice, and return its raw reply."""
-        return _run_once(self.identity, self.holder, self.request_ids, script, arguments)
-
 
 class Operator:
     """The identity behind registry changes and operator controls.
