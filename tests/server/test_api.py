@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from shampoo_queue import Shampoo
 from shampoo_queue.contract import ALL_TOOLS
+from shampoo_queue.contract.errors import JobNotRequeueable
 from tests.server.helpers import (
     CLAIM,
     issue_token,
@@ -216,3 +218,17 @@ def test_extension_tools_are_offered_by_default(server: RunningServer, conductor
     assert all(tool["inputSchema"]["type"] == tool["outputSchema"]["type"] == "object" for tool in tools)
     paths = server.request("GET", "/v1/openapi.json").json["paths"]
     assert [path for path in paths if "post" in paths[path]] == [f"/v1/tools/{tool['name']}" for tool in tools]
+
+
+def test_typed_extension_methods_work_with_a_token(server: RunningServer, conductor: str) -> None:
+    with Shampoo.connect(server.url, token=conductor) as remote:
+        client = remote.client()
+        quorum_id = client.quorum_open("").quorum_id
+        lane_id = client.lane_create(quorum_id=quorum_id).lane_id
+        job_id = client.enqueue(kind="k", lane_id=lane_id).job_id
+        client.cancel(job_id)
+        client.retry(job_id)
+        with pytest.raises(JobNotRequeueable):
+            client.retry(job_id)
+        assert client.lane_get(lane_id).jobs["queued"] == 1 and client.job(job_id).lane
+        assert client.quorum_set_participant(quorum_id, "boss").changed and client.quorum_close(quorum_id).changed
