@@ -150,7 +150,8 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     # No process id in the default holder: a retry comes from another process.
     holder = environment.holder or f"{socket.gethostname()[:100]}/cli"
     with invocation.connect() as queue:
-        client = queue.client(environment.principal)  # a named principal gets the tools' errors without hints
+        # A named principal gets the tools' errors without setup hints.
+        client = queue.client() if environment.principal is None else queue.client(environment.principal)
         if (
             tool.name in ("job_create", "job_enqueue")
             and arguments.get("project") is None

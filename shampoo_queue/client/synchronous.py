@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
+from types import EllipsisType
 from typing import Any, Unpack
 
 from shampoo_queue import contract
@@ -45,7 +46,7 @@ from shampoo_queue.transport import scripts
 class Shampoo(SyncConnection):
     """One profile of a queue. Open it with `connect`, and close it with `close` or use it as a context manager."""
 
-    def client(self, client_id: str | None = None, *, holder: str | None = None) -> Client:
+    def client(self, client_id: str | EllipsisType = ..., *, holder: str | None = None) -> Client:
         """Return a client that calls the tools as one principal.
 
         Args:
@@ -54,13 +55,13 @@ class Shampoo(SyncConnection):
             holder: The name of this process in the history. Defaults to SHAMPOO_HOLDER, or else `host/pid`.
         """
         holder = self._environment.holder if holder is None else holder
+        # The default is not None, so that an application's missing user ID cannot select the default principal.
+        if client_id is not ...:
+            return Client(Caller(client_id, holder, remote=self.remote), self.execute, self._environment.project)
+        caller = Caller(self.principal, holder, remote=self.remote)
         if self.remote:
-            caller = Caller(client_id or self.principal, holder, remote=True)
-            return Client(caller, self.execute, self._environment.project if client_id else self.project)
-        if client_id is None:
-            caller = Caller(self.principal, holder)
-            return Client(caller, lambda operation: self.execute(self._with_setup(operation)), self.project)
-        return Client(Caller(client_id, holder), self.execute, self._environment.project)
+            return Client(caller, self.execute, self.project)
+        return Client(caller, lambda operation: self.execute(self._with_setup(operation)), self.project)
 
     @cached_property
     def registry(self) -> Registry:

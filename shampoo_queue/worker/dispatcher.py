@@ -96,7 +96,7 @@ class Dispatcher:
         self._burst = options.burst
         self._logged_blocked = False
         self._on_exit = on_exit
-        self._client = shampoo.client(options.client_id, holder=options.holder)
+        self._client = shampoo.client(... if options.client_id is None else options.client_id, holder=options.holder)
         self._log_start = partial(log_start, shampoo, self._client, concurrency=options.concurrency)
 
         self._inbox: SimpleQueue[Callable[[], None]] = SimpleQueue()
