@@ -15,6 +15,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.clock import now
 from shampoo_queue.contract import ALL_TOOLS, BY_NAME, TOOLS, Result, ToolResult, safe_name
 from shampoo_queue.contract.errors import CallError, Denied, InvalidArgument, RateLimited, Unavailable, UnknownTool
+from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.remote import AnyOperation, find_all
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.operations.waiting import new_waiter, wait_for_work
@@ -191,7 +192,9 @@ class ToolService:
                     return result
                 await asyncio.sleep(min(backoff, deadline - now()))
                 kinds = (arguments["kind"],) if arguments.get("kind") else ()
-                woken = await context.execute(wait_for_work(context.caller, waiter, kinds, deadline - now()))
+                # Without its holder, a drained process would take wake-ups that it cannot use.
+                caller = Caller(context.caller.client_id, options.get("holder") or "", context.caller.request_ids)
+                woken = await context.execute(wait_for_work(caller, waiter, kinds, deadline - now()))
                 # Back off when wake-ups keep being followed by an empty claim.
                 backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
 
