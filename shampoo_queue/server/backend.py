@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from cachetools import LRUCache
-
 from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
@@ -13,8 +11,6 @@ from shampoo_queue.storage.commands import Command, ScriptCall, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.topology import resolve_route
-
-MAX_PROFILES = 256
 
 
 class Backend:
@@ -33,8 +29,8 @@ class Backend:
         self._global = AsyncTransport(
             resolve_route(url, keys.GLOBAL_PROFILE), keys.GLOBAL_PROFILE, retry_seconds, level=level
         )
-        # An evicted client may still have calls in flight, so it is left to the garbage collector.
-        self._queues: LRUCache[str, AsyncShampoo] = LRUCache(MAX_PROFILES)
+        # Only an operator can add a profile, by issuing a token, so callers cannot make this grow.
+        self._queues: dict[str, AsyncShampoo] = {}
 
     async def open(self) -> None:
         """Connect. Raises `EngineError` if Redis is unreachable or misconfigured."""

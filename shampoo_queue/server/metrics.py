@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import accumulate
+from math import inf
 from typing import Any, Literal
 
 from cachetools import TTLCache
@@ -25,7 +26,6 @@ from shampoo_queue.contract.results import QueueStatusResult
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.metrics import BUCKETS_MS, OUTCOMES, JobTotals, read_totals, update_totals
 from shampoo_queue.operations.stats import FINISHED_STATUSES, UNFINISHED_STATUSES, count_jobs, read_info
-from shampoo_queue.server.backend import MAX_PROFILES
 from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.version import __version__
 
@@ -73,9 +73,9 @@ class Metrics:
         build_info = Gauge("shampoo_build_info", "Always 1, labeled with the version.", ("version",), registry=registry)
         build_info.labels(__version__).set(1)
         ProcessCollector(registry=registry)
-        self._cache: TTLCache[str, _Snapshot | None] = TTLCache(MAX_PROFILES, CACHE_SECONDS)
         self._updates: dict[str, asyncio.Task[None]] = {}
         self._update_slots = asyncio.Semaphore(_CONCURRENT_READS)
+        self._cache: TTLCache[str, _Snapshot | None] = TTLCache(inf, CACHE_SECONDS)
         self._scrape_lock = asyncio.Lock()
         self._read_slots = asyncio.Semaphore(_CONCURRENT_READS)
 

@@ -20,7 +20,7 @@ from shampoo_queue.operations.remote import AnyOperation, find_all
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.operations.waiting import new_waiter, wait_for_work
 from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
-from shampoo_queue.server.backend import MAX_PROFILES, Backend
+from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.metrics import Interface, Metrics
 from shampoo_queue.trace import span
@@ -87,11 +87,11 @@ class ToolService:
             self._free_long_polls += 1
 
     async def list_queues(self) -> dict[str, AsyncShampoo]:
-        """Return a client for each profile that a credential can name, up to `MAX_PROFILES`."""
+        """Return a client for each profile that a credential can name."""
         profiles = await self.backend.list_profiles()
         if self.auth.verifier:
             profiles.add(self.auth.verifier.profile)
-        return {profile: self.backend.get_queue(profile) for profile in sorted(profiles)[:MAX_PROFILES]}
+        return {profile: self.backend.get_queue(profile) for profile in sorted(profiles)}
 
     async def call(
         self,

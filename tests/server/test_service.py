@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 
+import pytest
+
+from shampoo_queue.storage.keys import GLOBAL_PROFILE, build_key
 from tests.server.helpers import CREATE, pause_writes
 from tests.support.http_server import RunningServer, read_response
 from tests.support.queue import Queue
@@ -27,3 +30,20 @@ def test_long_poll_waits_under_the_callers_holder(server: RunningServer, queue: 
         wait_until(lambda: queue.command("EXISTS", queue.key("waiting", "")), "the claim is waiting")
         (key,) = queue.command("KEYS", queue.key("waiter", "x")[:-1] + "*")
         assert queue.command("HGET", key, "holder") == b"laptop"
+
+
+@pytest.mark.integration
+def test_last_of_many_profiles_is_pruned(queue: Queue, conductor: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.client.maintenance.INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr("shampoo_queue.client.maintenance.MIN_PAUSE_SECONDS", 0)
+    clock, client = queue.stop_clock(), queue.shampoo.client("boss")
+    job_id = client.job_create(kind="k").job_id
+    client.complete(client.job_claim())
+    clock.advance(400 * 86_400)
+    index, earlier = build_key(GLOBAL_PROFILE, "profiles"), [f"0-{n}" for n in range(260)]
+    queue.command("SADD", index, *earlier)
+    try:
+        with RunningServer(queue.engine.url, maintenance=True):
+            wait_until(lambda: not queue.command("EXISTS", queue.key("job", job_id)), "the job is pruned")
+    finally:
+        queue.command("SREM", index, *earlier)
