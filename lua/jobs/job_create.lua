@@ -45,14 +45,14 @@ end
 
 -- Returns the job's project, or nil and an error.
 local function authorize(ctx, project, lane_id)
-  if not ctx.conductor then return nil, 'DENIED' end
+  if not ctx.conductor then return nil, 'DENIED role' end
   if lane_id then
     local lane_project = call('HGET', ctx.prefix .. 'lane:' .. lane_id, 'project')
     if not lane_project then return nil, 'LANE_NOT_FOUND' end
     if project ~= '' and project ~= lane_project then return nil, 'PROJECT_MISMATCH' end
     project = lane_project
   end
-  if not Auth.granted(ctx, project) then return nil, 'DENIED' end
+  if not Auth.granted(ctx, project) then return nil, 'DENIED grant' end
   return project
 end
 

@@ -27,10 +27,10 @@ return Script.tool(function(ctx, lane_id, quorum_id, ...)
   local key = ctx.prefix .. 'lane:' .. lane_id
   local stored_project = call('HGET', key, 'project')
   if ctx.replay or stored_project then return { 'replayed', lane_id, stored_project or '' } end
-  if not ctx.conductor then return nil, 'DENIED' end
+  if not ctx.conductor then return nil, 'DENIED role' end
   local project, quorum_state = unpack(call('HMGET', ctx.prefix .. 'quorum:' .. quorum_id, 'project', 'state'))
   if not (Auth.covers(ctx, project or '') and project) then return nil, 'UNKNOWN_LANE' end
-  if not Auth.granted(ctx, project) then return nil, 'DENIED' end
+  if not Auth.granted(ctx, project) then return nil, 'DENIED grant' end
   if quorum_state ~= 'open' then return nil, 'QUORUM_NOT_OPEN' end
   local problem = check_links(ctx, quorum_id, ...)
   if problem then return nil, problem end

@@ -17,10 +17,10 @@ local ALLOWED_FROM = {
 
 return Script.tool(function(ctx, lane_id, state)
   if ctx.replay then return { 'replayed', ctx.replay } end
-  if not ctx.conductor then return nil, 'DENIED' end
+  if not ctx.conductor then return nil, 'DENIED role' end
   local lane = Lanes.read(ctx, lane_id)
   if not (lane and ALLOWED_FROM[state]) then return nil, 'UNKNOWN_LANE' end
-  if not ALLOWED_FROM[state][lane.state] then return nil, 'ILLEGAL_LANE_TRANSITION' end
+  if not ALLOWED_FROM[state][lane.state] then return nil, 'ILLEGAL_LANE_TRANSITION ' .. lane.state end
 
   local reply = Lanes.change(ctx, lane, 'lane.state_changed', 'state', state)
   Lanes.index(ctx, lane, state)

@@ -10,6 +10,7 @@ local Schedules = require('engine.schedules')
 local Script = require('lib.script')
 
 return Script.scoped(function(ctx, project, name)
-  if not (ctx.operator or ctx.conductor and Auth.granted(ctx, project)) then return nil, 'DENIED' end
+  if not ctx.conductor then return nil, 'DENIED role' end
+  if not (ctx.operator or Auth.granted(ctx, project)) then return nil, 'DENIED grant' end
   return { Schedules.remove(ctx, Schedules.read(ctx, Schedules.id(project, name))) }
 end)

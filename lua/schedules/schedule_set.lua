@@ -25,7 +25,8 @@ return Script.tool(function(ctx, project, name, tick, declared, cron, timezone, 
     or not decoded or decoded.after or decoded.lane_id then
     return nil, 'INVALID_ARGUMENT schedule'
   end
-  if not (ctx.conductor and Auth.granted(ctx, project)) then return nil, 'DENIED' end
+  if not ctx.conductor then return nil, 'DENIED role' end
+  if not Auth.granted(ctx, project) then return nil, 'DENIED grant' end
   local old, index = Schedules.read(ctx, Schedules.id(project, name)), ctx.prefix .. 'schedules'
   if not call('ZSCORE', index, old.id) and is_full(index, project) then return nil, 'QUOTA_EXCEEDED schedules' end
 

@@ -40,7 +40,8 @@ class CallError(ShampooError):
     base_message: ClassVar[str]
     http_status: ClassVar[int] = 409
     retryable: bool = False
-    # Maps the keyword that a script can add after the code to an explanation.
+    # Maps the keyword that a script can add after the code to an explanation. A keyword may depend only on the
+    # caller and on entries that it can see.
     details: ClassVar[dict[str, str]] = {}
 
     def __init__(self, detail: str = "", *, request_id: str | None = None, outcome_unknown: bool = False) -> None:
@@ -85,6 +86,12 @@ class Unauthenticated(ToolError, code="unauthenticated", message="unauthenticate
 
 class Denied(ToolError, code="denied", message="outside client scope", http=403):
     """The caller lacks the role or the explicit grant."""
+
+    details: ClassVar[dict[str, str]] = {
+        "role": "this needs the conductor role",
+        "grant": "this needs an explicit grant for the project; '*' allows reading and claiming, but not creating",
+        "assignee": "only the lane's assignee or a conductor can submit it",
+    }
 
 
 class UnknownTool(ToolError, code="unknown_tool", message="unknown tool", http=404):
@@ -149,17 +156,44 @@ class DependencyNotInQuorum(
 class IllegalLaneTransition(ToolError, code="illegal_lane_transition", message="illegal lane transition"):
     """The lane cannot reach the requested state from its current state."""
 
+    details: ClassVar[dict[str, str]] = {
+        "open": "an open lane can only become in_progress or cancelled",
+        "in_progress": "a lane in progress can only become done, failed or cancelled",
+        "done": "the lane is done, which is final",
+        "failed": "the lane has failed, which is final",
+        "cancelled": "the lane is cancelled, which is final",
+    }
+
 
 class ReviewClosed(ToolError, code="review_closed", message="review closed"):
     """The lane cannot be submitted because its review is pending or approved."""
+
+    details: ClassVar[dict[str, str]] = {
+        "pending": "the lane is already waiting for a decision",
+        "approved": "the lane is already approved",
+    }
 
 
 class NothingUnderReview(ToolError, code="nothing_under_review", message="nothing under review"):
     """The lane has no pending review to decide."""
 
+    details: ClassVar[dict[str, str]] = {
+        "submit": "the lane must be submitted first",
+        "approved": "the lane is already approved",
+    }
+
 
 class LaneNotMergeable(ToolError, code="lane_not_mergeable", message="lane not mergeable"):
     """The lane does not meet the conditions for this merge outcome."""
+
+    details: ClassVar[dict[str, str]] = {
+        "merged": "the lane is already merged",
+        "skipped": "a lane that is done cannot be skipped",
+        "conflicted": "only a lane that is in_progress or done can be conflicted",
+        "state": "the lane's state must be done",
+        "review": "the lane's review must be approved",
+        "commit": "result_commit is required",
+    }
 
 
 class RequestIdReused(ToolError, code="request_id_reused", message="request id was used for another call"):

@@ -104,3 +104,30 @@ def test_every_error_has_its_message_and_writes_nothing(queue: Queue, clock: Clo
         error = rejected(queue, code, call)
         details = {f": {detail}" for detail in ERRORS_BY_CODE[code].details.values()} or {""}
         assert error.message in {ERRORS_BY_CODE[code].base_message + detail for detail in details}
+
+
+def test_denial_names_the_missing_right(queue: Queue) -> None:
+    worker, star = queue.principal("w", PROJECT), queue.principal("star", "*", conductor=True)
+    for client, hint in ((worker, "conductor role"), (star, "'*' allows reading and claiming, but not creating")):
+        assert hint in rejected(queue, "denied", client.job_create, kind="k", project=PROJECT).message
+        assert hint in rejected(queue, "denied", client.lane_create, quorum_id=quorum_with(queue)).message
+        assert hint in str(client.create_many([{"kind": "k"}] * 2)[1])
+
+
+def test_merge_error_names_the_unmet_gate(queue: Queue) -> None:
+    client = queue.principal("c", PROJECT, conductor=True)
+    lane_id = create_lane(queue, client, quorum_id=quorum_with(queue), review="pending")
+
+    def hint(outcome: str = "merged") -> str:
+        return rejected(queue, "lane_not_mergeable", client.lane_merge, lane_id=lane_id, outcome=outcome).message
+
+    assert hint() == "lane not mergeable: the lane's state must be done"
+    assert "in_progress or done" in hint("conflicted")
+    client.lane_set_state(lane_id=lane_id, state="in_progress")
+    client.lane_set_state(lane_id=lane_id, state="done")
+    assert "cannot be skipped" in hint("skipped")
+    assert "must be approved" in hint()
+    client.lane_review(lane_id=lane_id, decision="approve")
+    assert "result_commit" in hint()
+    client.lane_merge(lane_id=lane_id, outcome="merged", result_commit="abc")
+    assert "already merged" in hint()

@@ -73,7 +73,8 @@ def test_each_outcome_has_its_preconditions(queue: Queue) -> None:
         forbidden = [(o, c) for o, c in product(OUTCOMES, ("", "abc")) if not is_allowed(o, state, review, c)]
         lane_id = create_lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
         calls: list[dict[str, Any]] = [{"lane_id": lane_id, "outcome": o, "result_commit": c} for o, c in forbidden]
-        rejected_identically(queue, "lane_not_mergeable", conductor, "lane_merge", calls)
+        for call in calls:
+            rejected(queue, "lane_not_mergeable", conductor.call, "lane_merge", call)
         for name, commit in product(OUTCOMES, ("", "abc")):
             if (name, commit) not in forbidden:
                 fresh = create_lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
