@@ -24,9 +24,12 @@ local FAILS_DEPENDENTS = { failed = true, exhausted = true, damaged = true }
 
 local function is_within_limits(args, first)
   if not Options.in_range((#args - first + 1) / ARGUMENTS_PER_JOB, 1, Limits.batch_jobs) then return false end
-  local bytes = 0
-  for n = first + PAYLOAD_OFFSET, #args, ARGUMENTS_PER_JOB do bytes = bytes + #args[n] end
-  return bytes <= Limits.batch_bytes
+  local bytes, option_bytes = 0, 0
+  for n = first + PAYLOAD_OFFSET, #args, ARGUMENTS_PER_JOB do
+    bytes, option_bytes = bytes + #args[n], option_bytes + #args[n + 1]
+  end
+  -- Bounds the parents too: each takes a job ID's length, and the first that does not exist ends its job's checks.
+  return bytes <= Limits.batch_bytes and option_bytes <= Limits.batch_options
 end
 
 -- Sets `blocked_by` and `failed_parent` in the options, or returns an error.

@@ -40,6 +40,7 @@ LIMITS: dict[str, Limit] = {
     "batch_bytes": Limit(
         1_048_576, "UTF-8 bytes", "payloads that one script call creates, or after which a claim stops"
     ),
+    "batch_options": Limit(37_000, "bytes of JSON", "job options in one script call, or about 1,000 IDs in after"),
     "history_page": Limit(1_000, "events", "one page of history"),
     "replay_library": Limit(60_000, "milliseconds", "retention of generated request IDs"),
     "replay_caller": Limit(600_000, "milliseconds", "retention of request IDs chosen by the caller"),

@@ -35,8 +35,8 @@ MAX_CLAIMS = 10_000
 
 # Only the same call is ever sent again under a batch's request ID, so its arguments need no hashing.
 _DIGEST = "batch"
-# Each ID in `after` costs the server several commands. This weight keeps one script call to about 1,000 of them.
-_OPTIONS_WEIGHT = 28
+# With this weight, a batch that fits the limit on payloads also fits the limit on options.
+_OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options")
 
 _Item = tuple[int, ScriptArgs]  # An encoded job or outcome, after its position in the caller's input.
 _Resume = Callable[[], Operation[Any]]
@@ -382,7 +382,7 @@ def _item_size(item: _Item) -> int:
 
 def _job_size(item: _Item) -> int:
     _position, (*_, options) = item
-    return _item_size(item) + _OPTIONS_WEIGHT * len(options)
+    return _item_size(item) + _OPTIONS_WEIGHT * len(options.encode())
 
 
 def _to_outcome(pair: Any) -> JobOutcome:

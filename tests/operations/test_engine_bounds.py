@@ -1,5 +1,7 @@
 """Fairness and completeness of claims beyond the work that one script call does, and the scripts' own limits."""
 
+import json
+
 import pytest
 
 from shampoo_queue import Client, JobOutcome
@@ -76,6 +78,7 @@ def test_scripts_enforce_their_own_limits(queue: Queue) -> None:
         ("job_create", *job()[:-1]),
         ("job_create", *job() * too_many),
         ("job_create", *job("x" * limit("batch_bytes")), *job("x")),
+        ("job_create", *job(options=json.dumps({"after": " ".join([MISSING] * limit("after"))})) * 11),
         *(("job_create", *job(options=options)) for options in bad_options),
         ("finish_and_claim", str(too_many), "", "1000", "", ""),
         ("finish_and_claim", "1", "", "3600001", "", ""),
@@ -93,3 +96,9 @@ def test_overdue_jobs_stay_claimable_if_the_clock_steps_back_during_a_burst(clie
     assert client.job_claim()
     clock.advance(-50)
     assert len(client.claim_many(120)) == 119
+
+
+def test_client_splits_a_batch_to_fit_the_limit_on_options(queue: Queue, client: Client) -> None:
+    parents = queue.create(client, limit("after"))
+    results = client.create_many([{"kind": "k", "after": parents}] * 11 + [{"kind": "k", "group": "😀" * 300}] * 70)
+    assert not [result for result in results if isinstance(result, Exception)]
