@@ -112,6 +112,8 @@ class App:
         kind = settings.pop("kind", None)
         job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, kind).options(**settings)
         self.worker.handles(job.kind, **handler_options)(job.handler)
+        if "attempts" in handler_options:  # stored with each job, so that listings show the limit that applies
+            job = job.options(max_attempts=settings.setdefault("max_attempts", handler_options["attempts"]))
         if cron is not None:
             try:
                 job.build_job("", (), {})

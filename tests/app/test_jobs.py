@@ -220,3 +220,9 @@ def test_client_encodes_a_dict_payload(app: App) -> None:
     with pytest.raises(InvalidArgument, match="payload cannot be encoded"):
         app.client.enqueue(kind="add", payload={"a": object()})
     assert [claim.payload for claim in app.client.claim_many(3)] == ['{"a":1}', '{"a":2}']
+
+
+def test_attempts_are_stored_with_the_job(app: App) -> None:
+    job = app.job(kind="k", attempts=2)(lambda: None)
+    assert job.enqueue().info().max_attempts == 2
+    assert job.options(max_attempts=1).enqueue().info().max_attempts == 1
