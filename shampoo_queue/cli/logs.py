@@ -62,6 +62,25 @@ class LogHandler(logging.Handler):
                     logger.addHandler(self)
 
 
+def log_by_default(level: str, log_format: str) -> None:
+    """Show the application's own messages from ``level`` up, unless it has configured the root logger."""
+    if all(isinstance(handler, LogHandler) for handler in logging.root.handlers):
+        handler = logging.lastResort if isinstance(logging.lastResort, LogHandler) else LogHandler(log_format == "json")
+        if not logging.root.handlers:
+            handler.addFilter(_has_no_other_handler)
+            logging.root.addHandler(handler)
+        if logging.root.level == logging.WARNING:
+            logging.root.setLevel(level)
+        logging.getLogger("httpx2").setLevel(logging.WARNING)  # it would log each of a remote worker's calls
+
+
+def _has_no_other_handler(record: logging.LogRecord) -> bool:
+    logger = logging.getLogger(record.name)
+    while logger.parent and all(isinstance(handler, logging.NullHandler) for handler in logger.handlers):
+        logger = logger.parent
+    return logger is logging.root
+
+
 def _redact(value: object) -> object:
     return value if isinstance(value, int | float | None) else redact_tokens(streams.redact_urls(str(value)))
 
@@ -75,6 +94,7 @@ def service_logging(level: str | None, log_format: str) -> Iterator[LogHandler]:
     """
     logger, handler = logging.getLogger("shampoo_queue"), LogHandler(log_format == "json")
     previous, previous_level = (logger.handlers, logging.lastResort), logger.level
+    root_level = logging.root.level
     logger.handlers, logging.lastResort = [], handler
     logger.setLevel(level.upper() if level else logging.NOTSET)
     try:
@@ -83,3 +103,4 @@ def service_logging(level: str | None, log_format: str) -> Iterator[LogHandler]:
         logger.handlers, logging.lastResort = previous
         logger.setLevel(previous_level)
         logging.root.removeHandler(handler)
+        logging.root.setLevel(root_level)

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial, update_wrapper
 
 import click
 from rich.console import Group, RenderableType
@@ -18,7 +19,7 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.logs import LogHandler, log_options, service_logging
+from shampoo_queue.cli.logs import LogHandler, log_by_default, log_options, service_logging
 from shampoo_queue.cli.options import caller_options, current, require_extra
 from shampoo_queue.cli.output import ExitStatus, exit_now, is_interactive
 from shampoo_queue.cli.processes import Supervisor, open_supervisor_pipe, report_stats
@@ -85,6 +86,10 @@ class Runner:
             try:
                 existing_threads = set(threading.enumerate())
                 worker, run = load()
+                if not (self.quiet or logging.root.handlers):
+                    # As the last hook, this follows the application's own setup and also runs in handler processes.
+                    hook = partial(log_by_default, (self.log_level or "info").upper(), self.log_format)
+                    worker.on_startup(update_wrapper(hook, log_by_default))
                 live_view = is_interactive() and self.log_format == "text" and not pipe
                 self._configure_logging(handler, logging.WARNING if live_view or self.quiet else logging.INFO)
                 queue = stack.enter_context(current().connect(defer_durability_errors=False))

@@ -46,6 +46,9 @@ worker = Worker()
 @worker.handles("thread", attempts=1)
 @worker.handles("process", attempts=1, runs_in="process")
 def broken(job):
+    if "log" in job.payload:
+        logging.info("from the job")
+        logging.getLogger("app").info("from the job")
     raise ValueError("redis://user:" + "hunter" + "2@host")
 
 @worker.handles("async", attempts=1)
@@ -101,6 +104,14 @@ def test_failure_is_logged_once(harness: Harness, tmp_path: Path, setup: str, co
     assert [log.count(f"{job_id}, attempt 1") for job_id in jobs] == [1, 1, 1]
     assert log.count("in broken") == 3
     assert log.count("started server=") == (command == WORK_APP)
+
+
+@pytest.mark.parametrize(("setup", "count"), [("none", 4), pytest.param("basicConfig", 0, marks=pytest.mark.slow)])
+def test_info_messages_of_a_job_are_shown_by_default(harness: Harness, tmp_path: Path, setup: str, count: int) -> None:
+    for pool in ("thread", "process"):
+        harness.create("log", kind=pool)
+    log = run_app(harness, tmp_path, setup, WORK_APP)
+    assert log.count("from the job") == log.count(" INFO from the job") == count
 
 
 def test_json_log_replaces_the_applications_console_handler(harness: Harness, tmp_path: Path) -> None:
