@@ -5,6 +5,7 @@ A role must therefore either complete a script or be rejected before the first w
 families, and operator scripts begin by reading the `operators` key, which clients and servers cannot access.
 
 No role may load functions: FUNCTION LOAD REPLACE would let it change the code that other users and profiles run.
+Likewise, only operators may write the `cli` key. Running it takes EVAL, which adds nothing to SCRIPT LOAD and EVALSHA.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ SERVER_KEYS = {"carried", "checkpoint", "maintenance", "metrics", "token"}
 POLICY_KEYS = {"drained", "limits", "principal", "project", "rate_limits", "task"}
 LISTING_KEYS = {"holder", "kind", "principals", "tasks", "tokens"}
 PAUSE_KEYS = {"kind", "limits"}  # the exception: servers write these to pause a kind from the dashboard
-CLIENT_KEYS = ALL_KEYS - SERVER_KEYS - POLICY_KEYS - LISTING_KEYS - {"operators"}
+CLIENT_KEYS = ALL_KEYS - SERVER_KEYS - POLICY_KEYS - LISTING_KEYS - {"cli", "operators"}
 
 BASE_COMMANDS = {"evalsha", "fcall", "info", "script|load", "time"}
 # Listed individually, because @read would also allow SCAN, and @write MOVE, RENAME and FUNCTION LOAD.
@@ -50,7 +51,7 @@ def rules() -> dict[str, str]:
             BASE_COMMANDS | READ_COMMANDS | WRITE_COMMANDS,
         ),
         "read.acl": _format_rule(
-            "read", [f"%R~{PREFIX}*", *_declared_key_patterns(PREFIX)], BASE_COMMANDS, all_reads=True
+            "read", [f"%R~{PREFIX}*", *_declared_key_patterns(PREFIX)], BASE_COMMANDS | {"eval_ro"}, all_reads=True
         ),
         "server.acl": _format_rule(
             "server",
@@ -66,7 +67,7 @@ def rules() -> dict[str, str]:
         "operator.acl": _format_rule(
             "operator",
             [f"~{PREFIX}*", f"~{GLOBAL_PREFIX}token:*", f"~{GLOBAL_PREFIX}profiles"],
-            BASE_COMMANDS | WRITE_COMMANDS | RETENTION_COMMANDS | DIAGNOSTIC_COMMANDS | {"persist"},
+            BASE_COMMANDS | WRITE_COMMANDS | RETENTION_COMMANDS | DIAGNOSTIC_COMMANDS | {"eval", "persist"},
             all_reads=True,
         ),
     }

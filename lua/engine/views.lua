@@ -11,7 +11,7 @@ local FIELDS = {
   'unique_key', 'after', 'blocked_by', 'cancelled',
 }
 local NO_PROJECT = '\n' -- not a valid name, so its grant is not already known, like that of a hidden project
-local Views = {}
+local Views = { FIELDS = FIELDS }
 
 local function derive_status(ctx, job)
   if Records.is_finished(job) then return job.state end

@@ -23,7 +23,12 @@ def list_libraries(queue: Shampoo) -> dict[str, bool]:
 
 
 def load_library(queue: Shampoo) -> str:
-    """Load this version's library and return its name. Clients do this on demand, if their Redis user may."""
+    """Load this version's library and redis-cli commands. Return the library's name, or without Functions the key."""
+    if not queue.transport.scripting.uses_functions:
+        command = scripts.cli_install_command(queue.profile, as_function=False)
+        queue.execute(run_step(Command(command)))
+        return command[1]
+    _run(queue, "LOAD", "REPLACE", scripts.library().cli_library)
     return decode_text(_run(queue, "LOAD", "REPLACE", scripts.library().text))
 
 

@@ -28,7 +28,7 @@ def scripts_list() -> None:
 
 @scripts.command("load")
 def scripts_load() -> None:
-    """Load this version's library, for Redis users that may not load it."""
+    """Load this version's library and redis-cli commands, for Redis users that may not."""
     with current().connect() as queue:
         emit({"loaded": libraries.load_library(queue)}, committed=True)
 

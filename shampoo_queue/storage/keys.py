@@ -101,6 +101,7 @@ KEYS = (
     Key("checkpoint", "hash", (), "`<family>:<entity_id>` to its state as of the trimmed history"),
     Key("metrics", "hash", (), "outcome and duration totals by kind, and the last event counted; has a TTL"),
     Key("maintenance", "string", (), "the maintenance lock; has a TTL"),
+    Key("cli", "string", (), "the code of the redis-cli commands, without Functions; only operators may write it"),
     Key("operators", "string", (), "never exists; operator scripts read it first, so that an ACL can deny them"),
     Key("replay", "string", ("slot", "client_id"), "idempotency records: results by request ID; has a TTL"),
 )

@@ -159,7 +159,9 @@ class Executor:
 
     def create_pipeline(self, calls: list[Call]) -> Pipeline:
         """Return one attempt at these calls."""
-        return Pipeline(calls, self._durability, self._detector)
+        pipeline = Pipeline(calls, self._durability, self._detector)
+        pipeline.cli_profile = "" if self.route.in_memory else self.profile
+        return pipeline
 
     def find_node(self, pipeline: Pipeline) -> Node:
         """Return the node that a pipeline must be sent to."""

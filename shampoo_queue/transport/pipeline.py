@@ -14,6 +14,7 @@ from shampoo_queue.storage.commands import Effect, effect_of
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import TRANSIENT_ERRORS, Call, error_code, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
+from shampoo_queue.transport.scripts import cli_install_command
 
 log = logging.getLogger("shampoo_queue")
 
@@ -42,6 +43,7 @@ class Pipeline:
         more: Further batches, taken one by one while the server keeps accepting calls.
         on_reply: Called as soon as a call has its reply or error. The pipeline does not touch that call again.
         handshake: Whether to run the rollback check although no call writes.
+        cli_profile: The profile to install the redis-cli commands for, if any. The server may deny that.
         reusable: Whether every reply was read and the connection still leads to a usable primary.
     """
 
@@ -50,6 +52,7 @@ class Pipeline:
         self.more: Iterator[list[Call]] | None = None
         self.on_reply: Callable[[Call], None] | None = None
         self.handshake = False
+        self.cli_profile = ""
         self.reusable = False
         self._durability = durability
         self._detector = detector
@@ -109,7 +112,10 @@ class Pipeline:
             if call.cancelled or (call.failures and not call.check_deadline()):
                 self._awaiting.remove(call)
                 self._resolve(call, call.reply)
-            elif call.load_script and call.script:
+                continue
+            if self.cli_profile and _installs_cli(call):
+                loads[cli_install_command(self.cli_profile, call.as_function)] = []
+            if call.load_script and call.script:
                 script = call.script
                 # Without REPLACE: if another client was first, the server rejects the library before compiling it.
                 command, text = ("FUNCTION", script.library.text) if call.as_function else ("SCRIPT", script.text)
@@ -154,6 +160,15 @@ class Pipeline:
         call.reply = reply
         if self.on_reply:
             self.on_reply(call)
+
+
+def _installs_cli(call: Call) -> bool:
+    """Return whether a call suggests that the redis-cli commands are missing or outdated."""
+    if call.as_function:
+        return call.load_script
+    # Profiles share the script cache, so a new one may never see NOSCRIPT. But it always needs a principal.
+    adds_principal = call.script is not None and call.script.name == "principal_add"
+    return adds_principal or (call.load_script and call.writes and error_code(call.reply) == "NOSCRIPT")
 
 
 def _join_and_mark_sent(calls: Iterable[Call]) -> bytes:

@@ -21,7 +21,11 @@ LIBRARY_NAME = re.compile(r"shampoo_[0-9a-f]{12}")
 # Profiles whose scripts this process loads from another folder. Tests use it to substitute the clock.
 folder_overrides: dict[str, Path | None] = {}
 
-_MODULE_FOLDERS = ("lib", "engine")
+_MODULE_FOLDERS = ("lib", "engine", "cli")
+_CLI_COMMANDS = {
+    "no-writes": ("help", "status", "failures", "job", "explain"),
+    "allow-oom": ("retry", "cancel", "pause", "resume", "pause_profile", "resume_profile"),
+}
 _REQUIRE = re.compile(r"\brequire\('([\w.]+)'\)")
 _FLAGS = re.compile(r"^-- Flags: +(none|allow-oom|no-writes)\b", re.MULTILINE)
 
@@ -106,6 +110,22 @@ class Library:
         for root in roots:
             visit(root, ())
         return list(resolved.values())
+
+    @cached_property
+    def cli_library(self) -> str:
+        """The redis-cli commands. They need their own library, because two libraries cannot share a function name."""
+        footer = [
+            f"redis.register_function({{ function_name = 'shampoo_{name}', flags = {{'{flag}'}}, callback = "
+            f"function(keys, args) return require('cli.commands')(keys, '{name}', unpack(args)) end }})"
+            for flag, commands in _CLI_COMMANDS.items()
+            for name in commands
+        ]
+        return _link("#!lua name=shampoo_cli", self.resolve(["cli.commands"]), footer)
+
+    @cached_property
+    def cli_script(self) -> str:
+        """The redis-cli commands as one script, whose first argument is the command."""
+        return _link("", self.resolve(["cli.commands"]), ["return require('cli.commands')(KEYS, unpack(ARGV))"])
 
     def with_clock_ahead(self, milliseconds: int) -> str:
         """Return `text` with a clock that runs ahead of the server's, to skip delays in tests."""
@@ -197,6 +217,13 @@ def names() -> list[str]:
 def digest() -> str:
     """Return a short digest of all scripts, to check whether two clients run the same Lua."""
     return library().digest
+
+
+def cli_install_command(profile: str, as_function: bool) -> tuple[str, ...]:
+    """Return the Redis command that installs the redis-cli commands, as functions or in a key of the profile."""
+    if as_function:
+        return "FUNCTION", "LOAD", "REPLACE", library().cli_library
+    return "SET", keys.build_key(profile, "cli"), library().cli_script
 
 
 @cache

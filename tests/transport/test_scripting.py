@@ -43,7 +43,7 @@ def test_library_is_reloaded_after_a_restart_or_flush(server: Server, shampoo: S
     run_one_job(shampoo)
     server.call("FUNCTION", "FLUSH")
     assert len(shampoo.client("c").create_many([{"kind": "k"}] * 300)) == 300
-    assert (count_commands(server, "function|load"), count_commands(server, "evalsha")) == (2, 0)
+    assert (count_commands(server, "function|load"), count_commands(server, "evalsha")) == (4, 0)
 
 
 @pytest.mark.parametrize("command", ["FCALL", "FUNCTION"])
@@ -57,7 +57,7 @@ def test_fallback_if_a_command_is_missing(start_server: StartServer, binary: str
 def test_fallback_if_a_command_is_denied(server: Server, mode: ClientMode, rule: str) -> None:
     server.call("ACL", "SETUSER", "default", rule)
     run_one_job(mode.connect(server.url, retry_seconds=0))
-    assert server.call("INFO", "errorstats")["errorstat_NOPERM"] == {"count": 1}
+    assert server.call("INFO", "errorstats")["errorstat_NOPERM"] == {"count": 1 if rule == "-fcall" else 2}
 
 
 def test_eval_caches_a_script_that_cannot_be_loaded(server: Server, mode: ClientMode) -> None:

@@ -74,7 +74,7 @@ CLIENT_COMMANDS = words(
 )
 READER_COMMANDS = words("@read evalsha fcall info script|load time")
 OPERATOR_COMMANDS = words(
-    "persist unlink xtrim function|list latency|history latency|latest memory|stats slowlog|get slowlog|len"
+    "eval persist unlink xtrim function|list latency|history latency|latest memory|stats slowlog|get slowlog|len"
 )
 EXPECTED = {
     "client": Permissions(
@@ -82,10 +82,10 @@ EXPECTED = {
         readable=CLIENT_WRITES | words("principal task limits rate_limits project drained"),
         writable=CLIENT_WRITES,
     ),
-    "read": Permissions(commands=READER_COMMANDS, readable=set(PROFILE_KEYS), writable=set()),
+    "read": Permissions(commands=READER_COMMANDS | {"eval_ro"}, readable=set(PROFILE_KEYS), writable=set()),
     "server": Permissions(
         commands=CLIENT_COMMANDS | words("smembers unlink xtrim"),
-        readable=(set(PROFILE_KEYS) - {"operators"}) | DIRECTORIES | {"session"},
+        readable=(set(PROFILE_KEYS) - {"cli", "operators"}) | DIRECTORIES | {"session"},
         writable=CLIENT_WRITES | words("token carried checkpoint maintenance metrics session"),
     ),
     "operator": Permissions(

@@ -80,7 +80,7 @@ def test_every_tool_reloads_the_library_after_a_flush(scenario: Scenario, sessio
 
 @both_modes
 @each_write("job_claim")
-@pytest.mark.parametrize(("command", "nth"), [("FCALL", 1), ("FUNCTION", 1), ("FCALL", 2)])
+@pytest.mark.parametrize(("command", "nth"), [("FCALL", 1), ("FUNCTION", 1), ("FUNCTION", 2), ("FCALL", 2)])
 def test_reply_lost_while_reloading_the_library(
     write: Write, command: str, nth: int, scenario: Scenario, proxy: Proxy, session: Session
 ) -> None:
@@ -88,7 +88,7 @@ def test_reply_lost_while_reloading_the_library(
     last_event = scenario.last_event_id()  # Reading it after the flush would load the library.
     scenario.queue.command("FUNCTION", "FLUSH")
     fault = proxy.plan(Kind.LOSE_REPLY, nth=nth, command=command)
-    check_result(write, scenario, write.run(session, scenario), replayed=nth == 2)
+    check_result(write, scenario, write.run(session, scenario), replayed=(command, nth) == ("FCALL", 2))
     assert scenario.events_after(last_event) == write.events
     assert fault.triggered.is_set()
 

@@ -1,0 +1,188 @@
+-- The commands of docs/redis-cli.md. They check what a person typed, run the ordinary scripts and format the replies.
+-- transport/scripts.py registers each as a function.
+local Auth = require('lib.auth')
+local Context = require('lib.context')
+local Limits = require('limits')
+local Stats = require('engine.stats')
+local Text = require('cli.text')
+local Views = require('engine.views')
+local USAGE = {
+  'status [FROM cursor]', 'failures [kind] [FROM cursor]', 'job id', 'explain id', 'retry id [BY name]',
+  'cancel id [reason] [BY name]', 'pause kind [BY name]', 'resume kind [BY name]', 'pause_profile [reason] [BY name]',
+  'resume_profile [BY name]',
+}
+local MAX_LENGTHS = { id = Limits.link, kind = Limits.kind, reason = Limits.reason, name = Limits.project }
+local HINTS = {
+  JOB_NOT_FOUND = 'this profile has no job with that ID', JOB_ALREADY_TERMINAL = 'the job has already finished',
+  JOB_NOT_REQUEUEABLE = 'the job is neither failed nor exhausted', PAUSED = 'run resume_profile first',
+  UNIQUE_KEY_IN_USE = 'another job holds its unique key', LIMIT_REACHED = 'too many kinds are limited or paused',
+}
+local STATUSES = { 'queued', 'delayed', 'blocked', 'claimed', 'expired', 'exhausted', 'completed', 'failed' }
+local MAX_FAILURES, PAYLOAD_BYTES = 20, 1000
+local Commands = {}
+
+local function fail(message) error(message, 0) end
+
+local function show(ctx, label, value)
+  if value and value ~= '' then table.insert(ctx.lines, Text.line(label .. ': ' .. value)) end
+end
+
+-- Runs a script as the operator and returns the fields of its reply. A rejection ends the command.
+local function run(ctx, script, ...)
+  local reply = script({ ctx.profile_key }, { ctx.actor, ctx.holder, '', '', '', ... })
+  local code = reply.err and reply.err:match('%S+')
+  if code then fail(HINTS[code] and code .. ' ' .. HINTS[code] or reply.err) end
+  return unpack(reply)
+end
+
+local function change(ctx, subject, state, ...)
+  -- The key never exists. On a full server, EVAL may only keep writing if its first write needs no memory.
+  redis.call('DEL', ctx.prefix .. 'operators')
+  local effect, cursor = run(ctx, ...)
+  show(ctx, subject, effect == 'unchanged' and 'already ' .. state or state)
+  return cursor
+end
+
+function Commands.status(ctx, input)
+  local _, cursor, damaged, rows = run(ctx, require('queries.queue_status'), 'operator', input.cursor or '')
+  show(ctx, 'profile', ctx.controls and ctx.controls.paused and 'paused' or 'running')
+  show(ctx, 'damaged jobs', damaged > 0 and damaged)
+  for _, row in ipairs(rows) do
+    local parts, counts, limit, paused, stopped, rate = {}, unpack(row)
+    for n, status in ipairs(STATUSES) do
+      if n == 1 or counts[n + 2] > 0 then table.insert(parts, counts[n + 2] .. ' ' .. status) end
+    end
+    if limit > 0 then table.insert(parts, 'limit ' .. limit) end
+    if rate ~= '' then table.insert(parts, 'rate ' .. rate) end
+    if stopped == 1 then table.insert(parts, (paused == 1 or ctx.controls.paused) and 'paused' or 'drained') end
+    show(ctx, counts[2] .. (counts[1] ~= '' and ' in ' or '') .. counts[1], table.concat(parts, ', '))
+  end
+  show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
+end
+
+-- A cursor is `<status>/<cursor of jobs>/<cursor of queues>`.
+function Commands.failures(ctx, input)
+  local only, from, page = (input.cursor or ''):match('^(%l+)/(.-)/(.*)')
+  if input.cursor and only ~= 'exhausted' and only ~= 'failed' then fail('ERR FROM needs a cursor from a reply') end
+  for _, status in ipairs(only and { only } or { 'exhausted', 'failed' }) do
+    local filters = cjson.encode({ status = status, kind = input.kind, cancelled = false })
+    local _, older, rows, next_page =
+      run(ctx, require('queries.job_list_by_status'), 'operator', '-1', from or '', MAX_FAILURES, filters, page or '')
+    show(ctx, status, #rows .. ' shown')
+    for _, row in ipairs(rows) do
+      local job = Views.job(ctx, row[2][1])
+      show(ctx, job.id .. ' ' .. (job.kind or ''), Views.last_error(ctx, job) or 'no reason recorded')
+    end
+    local cursor = older ~= '' and older .. '/' .. (page or '') or next_page ~= '' and '/' .. next_page
+    show(ctx, 'more', cursor and 'repeat with FROM ' .. status .. '/' .. cursor)
+  end
+end
+
+function Commands.job(ctx, input)
+  local _, _, progress, payload, _, errors, result =
+    run(ctx, require('queries.job_get'), 'operator', input.id, PAYLOAD_BYTES)
+  local job = Views.job(ctx, input.id)
+  show(ctx, 'status', job.status)
+  for _, field in ipairs(Views.FIELDS) do
+    local is_time = (field:find('_at$') or field == 'lease_until') and tonumber(job[field])
+    show(ctx, field, is_time and Text.relative_time(ctx, job[field]) or job[field])
+  end
+  show(ctx, 'progress', progress)
+  show(ctx, 'payload', payload)
+  show(ctx, 'result', result)
+  show(ctx, 'error', Views.last_error(ctx, job))
+  local ok, latest = pcall(cjson.decode, (errors[#errors] or ''):match('{.*'))
+  for line in tostring(ok and latest.detail or ''):gmatch('[^\n]+') do show(ctx, 'detail', line) end
+end
+
+function Commands.explain(ctx, input)
+  local _, row, reason, ends_at, others, ready_at, ahead =
+    run(ctx, require('queries.job_explain'), 'operator', input.id)
+  show(ctx, 'status', row[2])
+  show(ctx, 'reason', table.concat({ reason, unpack(others) }, ', '))
+  show(ctx, 'ends', ends_at ~= '' and Text.relative_time(ctx, ends_at))
+  show(ctx, 'jobs ahead', ready_at ~= '' and ahead)
+end
+
+function Commands.retry(ctx, input)
+  change(ctx, input.id, 'requeued', require('admin.job_requeue'), 'operator', input.id, '')
+end
+
+function Commands.cancel(ctx, input)
+  change(ctx, input.id, 'cancelled', require('admin.job_cancel'), 'operator', input.id, input.reason or 'cancelled')
+end
+
+local function set_kind(ctx, kind, state, paused)
+  local script = require('admin.kind_set')
+  local cursor = change(ctx, kind, state, script, kind, 'paused', paused, '')
+  -- Finish in this call: a person might not repeat it, which would leave the kind's leases miscounted.
+  while cursor ~= '' do cursor = select(2, run(ctx, script, kind, 'paused', paused, cursor)) end
+  local queues, more = Stats.queues(ctx, '', nil, kind)
+  show(ctx, 'warning', not queues[1] and more == '' and 'there are no jobs of this kind')
+end
+
+function Commands.pause(ctx, input) set_kind(ctx, input.kind, 'paused', '1') end
+
+function Commands.resume(ctx, input) set_kind(ctx, input.kind, 'running', '') end
+
+function Commands.pause_profile(ctx, input)
+  change(ctx, 'profile', 'paused', require('admin.profile_pause'), 'paused', input.reason or '')
+end
+
+function Commands.resume_profile(ctx) change(ctx, 'profile', 'running', require('admin.profile_pause'), '', '') end
+
+-- Returns the arguments by their names in a line of USAGE.
+local function parse(usage, args)
+  local input, keyword, option = {}, usage:match('(%u+) (%l+)')
+  if #args >= 2 and args[#args - 1]:upper() == keyword then
+    input[option] = table.remove(args)
+    table.remove(args)
+  end
+  for optional, name in usage:gsub(' %[%u.*', ''):gmatch(' (%[?)(%l+)') do
+    input[name] = table.remove(args, 1)
+    if not input[name] and optional == '' then fail('ERR missing ' .. name .. '; usage: ' .. usage) end
+  end
+  if args[1] then fail('ERR too many arguments; usage: ' .. usage) end
+  for name, limit in pairs(MAX_LENGTHS) do
+    if input[name] and not Text.is_printable(input[name], limit) then
+      fail('ERR ' .. name .. ' must be 1 to ' .. limit .. ' printable characters')
+    end
+  end
+  return input
+end
+
+-- Returns an operator's context. `key` is the profile's name, which hashes to the same slot, or any of its keys.
+local function open(key, actor)
+  local prefix = 'shampoo:{' .. (key:match('{(.-)}') or key) .. '}:'
+  -- The second key never exists, so a cluster rejects this while the profile is split between two nodes.
+  if redis.call('EXISTS', prefix .. 'profile', prefix .. 'job:-') == 0 then
+    fail('ERR no such profile: pass 1 and its name before the arguments')
+  elseif tonumber(redis.call('HGET', prefix .. 'profile', 'schema') or Limits.schema) ~= Limits.schema then
+    fail('ERR the profile has another schema: run `shampoo scripts load` with the version that wrote it')
+  end
+  local ctx = Context.open({ prefix .. 'profile' }, { actor, 'redis-cli' })
+  Auth.operator(ctx)
+  ctx.lines = {}
+  return ctx
+end
+
+local function dispatch(keys, name, ...)
+  local help = { Text.line('FCALL shampoo_<command> 1 <profile> <arguments>, where the commands are:') }
+  for _, usage in ipairs(USAGE) do
+    if usage:match('%S+') == name then
+      if #keys ~= 1 then fail('ERR name one profile, as in FCALL shampoo_' .. name .. ' 1 default') end
+      local input = parse(usage, { ... })
+      local ctx = open(keys[1], input.name or 'redis-cli')
+      Commands[name](ctx, input)
+      return ctx.lines
+    end
+    table.insert(help, Text.line(usage))
+  end
+  return (name or 'help') == 'help' and help or fail('ERR no such command: try help')
+end
+
+-- Returns errors instead of raising them, because Redis would append a source location.
+return function(...)
+  local _, reply = pcall(dispatch, ...)
+  return type(reply) == 'table' and reply or redis.error_reply(reply)
+end

@@ -1,0 +1,125 @@
+"""The redis-cli commands, as functions and from their key. The successful calls are in docs/redis-cli.md."""
+
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+from redis import Redis
+from redis.exceptions import ResponseError
+
+from shampoo_queue import Shampoo
+from shampoo_queue.admin import libraries
+from tests.conftest import program
+from tests.project.deploy.helpers import create_user, read_rule
+from tests.support.load import open_queue
+from tests.support.queue import Queue
+from tests.support.servers import Server
+
+LOADER = "return loadstring(redis.call('GET', KEYS[1]))()"
+
+
+@dataclass
+class Terminal:
+    """Sends the commands as redis-cli would."""
+
+    server: Server
+    queue: Queue
+    job_id: str
+
+    def run(self, name: str, *arguments: str | bytes, role: str = "") -> list[str]:
+        if self.queue.shampoo.transport.scripting.uses_functions:
+            command = ("FCALL", f"shampoo_{name}", "1", self.queue.key("profile"), *arguments)
+        else:
+            command = ("EVAL_RO" if role == "read" else "EVAL", LOADER, "1", self.queue.key("cli"), name, *arguments)
+        url = create_user(self.server, role, read_rule(role, self.queue.profile)) if role else self.server.url
+        client: Any = Redis.from_url(url, decode_responses=True)
+        with client:
+            return list(client.execute_command(*command))
+
+
+@pytest.fixture(scope="module", params=["valkey", "redis"])
+def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with Server(program(request.param), tmp_path_factory.mktemp("cli"), "--appendonly", "yes") as server:
+        yield server
+
+
+@pytest.fixture(params=["functions", "evalsha"])
+def terminal(request: pytest.FixtureRequest, server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[Terminal]:
+    monkeypatch.setenv("SHAMPOO_SCRIPTING", request.param)
+    with closing(open_queue(server.url)) as queue:
+        job = queue.principal("c", "p", conductor=True).job_create(kind="k", project="p", payload="\x1b\n" + "é" * 900)
+        yield Terminal(server, queue, job.job_id)
+        assert queue.problems() == []
+
+
+def test_commands_survive_a_prune_and_a_restart(terminal: Terminal) -> None:
+    libraries.prune_libraries(terminal.queue.shampoo)
+    terminal.server.restart()
+    assert terminal.run("status") == ["profile: running", "k in p: 1 queued"]
+
+
+def test_scripts_load_installs_the_commands(terminal: Terminal) -> None:
+    terminal.server.call("FUNCTION", "FLUSH")
+    terminal.server.call("DEL", terminal.queue.key("cli"))
+    libraries.load_library(terminal.queue.shampoo)
+    assert "job id" in terminal.run("help")
+
+
+def test_mistakes_are_explained_and_change_nothing(terminal: Terminal) -> None:
+    mistakes: dict[str, tuple[Any, ...]] = {
+        "missing kind; usage: pause kind": ("pause", "BY", "ada"),
+        "too many arguments": ("cancel", terminal.job_id, "two", "words"),
+        "name must be": ("pause", "k", "BY", "a\tb"),
+        "kind must be": ("pause", "k" * 65),
+        "reason must be": ("pause_profile", b"\xff"),
+        "JOB_NOT_FOUND this profile has no job with that ID$": ("job", "none"),
+        "neither failed nor exhausted": ("retry", terminal.job_id),
+    }
+    before = terminal.server.call("XLEN", terminal.queue.key("history"))
+    for message, command in mistakes.items():
+        with pytest.raises(ResponseError, match=message):
+            terminal.run(*command)
+    assert terminal.server.call("XLEN", terminal.queue.key("history")) == before
+    assert terminal.run("resume", "é") == ["é: already running", "warning: there are no jobs of this kind"]
+
+
+def test_missing_profile_or_other_schema_is_rejected(server: Server) -> None:
+    with Shampoo.connect(server.url) as shampoo:
+        shampoo.registry.principals()
+    server.call("HSET", "shampoo:{old}:profile", "schema", 1)
+    for profile, message in (("typo", "no such profile"), ("old", "another schema")):
+        with pytest.raises(ResponseError, match=message):
+            server.call("FCALL", "shampoo_pause_profile", 1, profile)
+
+
+def test_failures_are_paged(terminal: Terminal) -> None:
+    client = terminal.queue.shampoo.client("c")
+    client.create_many([{"kind": "k", "project": "p"}] * 20)
+    for claim in client.claim_many(21):
+        client.fail(claim, reason="boom")
+    cursor = terminal.run("failures", "k")[-1].split()[-1]
+    assert terminal.run("failures", "k", "FROM", cursor) == ["failed: 1 shown", f"{terminal.job_id} k: boom"]
+
+
+def test_job_data_is_safe_to_print(terminal: Terminal) -> None:
+    assert f"payload:   {'é' * 144}..." in terminal.run("job", terminal.job_id)
+
+
+def test_only_the_operator_role_makes_changes(terminal: Terminal) -> None:
+    for role in ("client", "server", "read"):
+        with pytest.raises(ResponseError, match=r"permission|can't|read-only"):
+            terminal.run("cancel", terminal.job_id, role=role)
+    assert "status: queued" in terminal.run("explain", terminal.job_id, role="read")
+    assert terminal.run("cancel", terminal.job_id, role="operator") == [f"{terminal.job_id}: cancelled"]
+    assert terminal.run("failures") == ["exhausted: 0 shown", "failed: 0 shown"]
+
+
+def test_full_server_can_be_paused(terminal: Terminal) -> None:
+    terminal.server.call("CONFIG", "SET", "maxmemory", 1)
+    try:
+        terminal.run("pause", "k")
+        assert "k in p: 1 queued, paused" in terminal.run("status")
+    finally:
+        terminal.server.call("CONFIG", "SET", "maxmemory", 0)
