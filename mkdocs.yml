@@ -93,6 +93,7 @@ nav:
       - how-to/dependencies.md
       - how-to/webhooks.md
       - how-to/http-and-mcp.md
+      - how-to/agents.md
       - how-to/testing.md
       - how-to/monitoring.md
       - how-to/pause-and-drain.md

@@ -75,6 +75,7 @@ class Runner:
     log_level: str | None
     log_format: str
     quiet: bool = False  # by default, log only the jobs that fail
+    live_view: bool = True  # on a terminal
 
     def run(self, load: Loader) -> int:
         """Run until stopped and return the exit status."""
@@ -90,7 +91,7 @@ class Runner:
                     # As the last hook, this follows the application's own setup and also runs in handler processes.
                     hook = partial(log_by_default, (self.log_level or "info").upper(), self.log_format)
                     worker.on_startup(update_wrapper(hook, log_by_default))
-                live_view = is_interactive() and self.log_format == "text" and not pipe
+                live_view = self.live_view and is_interactive() and self.log_format == "text" and not pipe
                 self._configure_logging(handler, logging.WARNING if live_view or self.quiet else logging.INFO)
                 queue = stack.enter_context(current().connect(defer_durability_errors=False))
                 if pipe:

@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from shampoo_queue.app import App
+from shampoo_queue.cli.execute import build_worker
 from shampoo_queue.cli.options import Command, current
 from shampoo_queue.cli.output import ExitStatus, exit_now
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
@@ -25,26 +26,48 @@ from shampoo_queue.worker.telemetry import log
 
 
 @click.command(cls=Command, params=worker_options(), epilog=EPILOG)
-@click.argument("target", metavar="MODULE:APP")
+@click.argument("target", metavar="[MODULE:APP]", required=False)
 @click.option("--kind", "kinds", multiple=True, help="Run only jobs of this kind. Can be repeated.")
 @click.option("--concurrency", type=click.IntRange(min=1), help="Maximum running jobs per process, across all kinds.")
-def work(target: str, kinds: tuple[str, ...], concurrency: int | None, **options: Any) -> int:
+@click.option("--exec", "command", metavar="COMMAND", help="Run this shell command for each job. Needs --kind.")
+@click.option("--lease-seconds", type=int, help="With --exec: lease duration, renewed automatically. Default: 300.")
+@click.option("--time-limit", type=float, metavar="SECONDS", help="With --exec: kill and retry a slower command.")
+@click.option("--attempts", type=int, help="With --exec: how often a job may start. Default: 5.")
+def work(
+    target: str | None, command: str | None, kinds: tuple[str, ...], concurrency: int | None, **options: Any
+) -> int:
     """Run a worker.
 
     MODULE is imported from the current directory or the Python path. APP names an App or a Worker in it and defaults
     to 'worker', then 'app'. A terminal shows a live view; otherwise each job is logged to stderr.
 
+    With --exec, COMMAND gets the payload on stdin and SHAMPOO_JOB_* and SHAMPOO_LANE_* variables, but not the worker's
+    credentials. Exit status 0 completes the job with stdout as its result; any other retries it. One job runs at a
+    time unless --concurrency is given.
+
     On SIGTERM or Ctrl-C the worker stops claiming and lets running jobs finish. After the grace period or a second
     signal, it cancels or kills the handlers and defers their jobs. Threads cannot be killed, so the process exits
     without waiting for them.
     """
+    limits = {
+        name: value for name in ("lease_seconds", "time_limit", "attempts") if (value := options.pop(name)) is not None
+    }
+    if (target is None) == (command is None) or (target is None and not kinds):
+        raise click.UsageError("give either MODULE:APP, or --kind KIND and --exec COMMAND")
+    if limits and command is None:
+        raise click.UsageError("--lease-seconds, --time-limit and --attempts need --exec; a module sets them in code")
+    runner = Runner(target or "", live_view=command is None, **options)
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
-        worker = _configure(load_worker(target)).only(kinds)
+        if command is None:
+            worker = _configure(load_worker(target or "")).only(kinds)
+        else:
+            limits["concurrency"] = concurrency or 1
+            worker = build_worker(command, kinds, runner.log_level, runner.log_format, **limits)
         return worker, partial(worker.run, concurrency=concurrency, on_stuck=_exit_stuck)
 
     _export_options()
-    return Runner(target, **options).run(load)
+    return runner.run(load)
 
 
 def _export_options() -> None:

@@ -12,6 +12,7 @@ from random import uniform
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.operations.jobs import JobOutcome
 
+DEFAULT_BACKOFF = (1.0, 2.0, 4.0, 8.0)
 JITTER = 0.2
 MAX_BACKOFF_SECONDS = round(limit("delay") / (1 + JITTER))
 

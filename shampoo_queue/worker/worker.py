@@ -24,6 +24,7 @@ from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.leases import short_switch_interval
 from shampoo_queue.worker.pools import require_native_threads
 from shampoo_queue.worker.pools.tasks import event_loop
+from shampoo_queue.worker.retries import DEFAULT_BACKOFF
 from shampoo_queue.worker.telemetry import Stats
 
 HandlerFunction = TypeVar("HandlerFunction", bound=Callable[..., Any])
@@ -66,7 +67,7 @@ class Worker:
         lease_seconds: int = limit("lease_default"),
         time_limit: float | None = None,
         attempts: int = limit("attempts"),
-        backoff: Sequence[float] = (1.0, 2.0, 4.0, 8.0),
+        backoff: Sequence[float] = DEFAULT_BACKOFF,
         max_jobs_per_child: int | None = None,
         max_memory_mb: int | None = None,
     ) -> Callable[[HandlerFunction], HandlerFunction]:

@@ -92,7 +92,7 @@ class _Supervisor:
             return self._run_in_child(lease)
         except Exception as error:
             if self._child and isinstance(error, EOFError | OSError):
-                reason = f"the handler's process {_describe_exit(self.reap())}"
+                reason = f"the handler's process {describe_exit(self.reap())}"
                 return HandlerResult.failure("retry", "ProcessDied", reason)
             log.exception("could not start a process for kind %r", self._handler.kind)
             return HandlerResult.from_error(error)
@@ -195,7 +195,8 @@ class _Supervisor:
         return child.pipe.recv()
 
 
-def _describe_exit(exit_code: int | None) -> str:
+def describe_exit(exit_code: int | None) -> str:
+    """Describe how a process ended. A negative code is a signal."""
     if exit_code is None or exit_code >= 0:
         return f"exited with status {exit_code}"
     signum = -exit_code

@@ -1,0 +1,173 @@
+"""`shampoo work --exec`: a process handler that runs a shell command for each job.
+
+The command stays in the handler's process group, which the pool kills when the job is lost, even if the worker itself
+is dead or frozen.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import select
+import selectors
+import signal
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import cache
+from math import inf
+from typing import Any
+
+import orjson
+import psutil
+
+from shampoo_queue import AttemptError, Client, ConfigurationError, Shampoo, ShampooError
+from shampoo_queue.cli.logs import service_logging
+from shampoo_queue.clock import now
+from shampoo_queue.contract import limit
+from shampoo_queue.worker import Defer, Job, Release, Result, Worker
+from shampoo_queue.worker.pools.processes import describe_exit
+from shampoo_queue.worker.retries import DEFAULT_BACKOFF, backoff_seconds
+from shampoo_queue.worker.telemetry import log
+
+SHELL = "/bin/sh"
+SETTINGS_VARIABLE = "_SHAMPOO_EXEC"
+PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")
+# The first word after any simple assignments, unless it needs expansion or defines a function.
+PROGRAM = re.compile(r"\s*(?:(?!PATH=)\w+=[\w./:-]*\s+)*([\w./~+-]+)(?:$|;|\s+(?![\s(]))")
+NOT_RUNNABLE_STATUSES = (126, 127)
+DEFER_SECONDS = 10.0
+LINGER_SECONDS = 0.5  # how long background processes may hold the pipes after the command has exited
+TRUNCATED_RESULT_CHARS = 100_000  # fits in a result even if JSON escapes every character
+
+
+def build_worker(command: str, kinds: Sequence[str], log_level: str | None, log_format: str, **options: Any) -> Worker:
+    """Return a worker that runs a command. ``options`` are those of `Worker.handles`."""
+    _check_command(command)
+    os.environ[SETTINGS_VARIABLE] = json.dumps([command, log_level or "info", log_format])
+    worker = Worker(concurrency=options["concurrency"])
+    for kind in dict.fromkeys(kinds):
+        worker.handles(kind, runs_in="process", **options)(handle)
+    return worker
+
+
+def handle(job: Job) -> Result:
+    """Run the command for one job."""
+    command, log_level, log_format = json.loads(os.environ[SETTINGS_VARIABLE])
+    with service_logging(log_level, log_format):
+        try:
+            status, stdout, stderr = _run(command, job)
+            if status in NOT_RUNNABLE_STATUSES:
+                _check_command(command)
+        except (ShampooError, OSError) as error:
+            log.error("could not start job %s: %s", job.job_id, error)
+            raise Defer(DEFER_SECONDS, "not started") from None
+    if status == 0:
+        return _encode_result(stdout)
+    detail = stderr.decode(errors="replace").rstrip()
+    reason = ": ".join([f"the command {describe_exit(status)}", *detail.splitlines()[-1:]])
+    cause = AttemptError("CommandFailed", reason, detail, status)
+    raise Release(backoff_seconds(DEFAULT_BACKOFF, job.attempts), reason, error=cause)
+
+
+def _check_command(command: str) -> None:
+    """Raise `ConfigurationError` for a command that would fail every job, without running it."""
+    syntax = subprocess.run([SHELL, "-nc", command], capture_output=True, errors="replace", check=False)
+    if syntax.returncode or not command.strip():
+        raise ConfigurationError(f"--exec needs a valid shell command: {syntax.stderr.strip() or 'it is empty'}")
+    if match := PROGRAM.match(command):
+        program = match[1]
+        probe = f"test -f {program} && test -x {program}" if "/" in program else f"command -v {program}"
+        if subprocess.call([SHELL, "-c", probe], stdout=subprocess.DEVNULL):
+            raise ConfigurationError(f"--exec: {program} was not found or is not executable")
+
+
+@cache
+def _connect() -> Client:
+    return Shampoo.connect().client()
+
+
+def _build_environment(job: Job) -> dict[str, str]:
+    """Return the worker's environment without its settings and credentials, plus the fields of the job and lane."""
+    # A secret may also be there under another name, as with --url "$REDIS_URL".
+    url, token = os.environ.get("SHAMPOO_URL", ""), os.environ.get("SHAMPOO_TOKEN")
+    secrets = {token, url if "@" in url or "password=" in url else None} - {""}
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(PRIVATE_PREFIXES) and value not in secrets
+    }
+    fields = {"id": job.job_id, "kind": job.kind, "project": job.project, "attempt": job.attempts, "fence": job.fence}
+    for entity, values in (("job", fields), ("lane", _connect().job(job.job_id).lane or {})):
+        for name, value in values.items():
+            text = "" if value is None else str(value)  # never with a NUL: the queue rejects control characters
+            environment[f"SHAMPOO_{entity}_{name.removeprefix('lane_')}".upper()] = os.fsdecode(text.encode())
+    return environment
+
+
+def _run(command: str, job: Job) -> tuple[int, bytes, bytes]:
+    """Run the command, logging its stderr. Return its exit status and the ends of its stdout and stderr."""
+    stdout, stderr, pipe = bytearray(), b"", subprocess.PIPE
+    environment = _build_environment(job)
+    with subprocess.Popen([SHELL, "-c", command], env=environment, stdin=pipe, stdout=pipe, stderr=pipe) as process:
+        try:
+            for stream, chunk in _communicate(process, memoryview(job.payload.encode())):
+                if stream is process.stdout:
+                    stdout += chunk
+                    del stdout[: -limit("result") - 1]  # one byte too many marks it as truncated
+                else:
+                    stderr = (stderr + chunk)[-limit("error_detail") // 2 :]  # leaves room for JSON escapes
+                    text = chunk.decode(errors="replace").rstrip()
+                    log.info("job %s: %s", job.job_id, text, extra={"job_id": job.job_id})
+            return process.wait(), bytes(stdout), stderr
+        finally:
+            _kill_leftovers()
+
+
+def _communicate(process: subprocess.Popen[bytes], payload: memoryview) -> Iterator[tuple[object, bytes]]:
+    """Write the payload, and yield each chunk of output with its stream. `Popen.communicate` would buffer it all."""
+    stdin: Any = process.stdin
+    deadline = inf
+    with selectors.DefaultSelector() as selector:
+        for stream in filter(None, (stdin, process.stdout, process.stderr)):
+            selector.register(stream, selectors.EVENT_WRITE if stream is stdin else selectors.EVENT_READ)
+        while selector.get_map() and now() < deadline:
+            if process.poll() is not None:
+                deadline = min(deadline, now() + LINGER_SECONDS)
+            for key, _ in selector.select(LINGER_SECONDS):
+                if key.fileobj is stdin:
+                    with suppress(BrokenPipeError):  # the command need not read its input
+                        if payload := payload[os.write(key.fd, payload[: select.PIPE_BUF]) :]:
+                            continue
+                    selector.unregister(stdin)
+                    stdin.close()
+                elif chunk := os.read(key.fd, limit("result")):
+                    yield key.fileobj, chunk
+                else:
+                    selector.unregister(key.fileobj)
+
+
+def _kill_leftovers() -> None:
+    """Kill the rest of this process's session, including whatever is forked meanwhile."""
+    seen, killed = {os.getpid()}, True
+    while killed:
+        killed = False
+        for pid in set(psutil.pids()) - seen - {0}:  # macOS lists 0, which would mean this process
+            seen.add(pid)
+            with suppress(ProcessLookupError, PermissionError):
+                if os.getsid(pid) == os.getpid():
+                    os.kill(pid, signal.SIGKILL)
+                    killed = True
+
+
+def _encode_result(stdout: bytes) -> Result:
+    """Keep a JSON object or array as it is. Anything else is text, so that a hash like 12e3456 is never a number."""
+    text = stdout.decode(errors="replace").rstrip("\n")
+    encoded = orjson.dumps(text)
+    with suppress(ValueError):
+        if isinstance(orjson.loads(stdout), dict | list):
+            encoded = stdout.strip()
+    if max(len(stdout), len(encoded)) > limit("result"):
+        encoded = orjson.dumps(f"[truncated] {text[-TRUNCATED_RESULT_CHARS:]}")
+    return Result(encoded.decode())
