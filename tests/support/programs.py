@@ -12,6 +12,7 @@ import sys
 INTEGRATION = {
     "redis-server": "redis-server",
     "redis-cli": "redis-tools",
+    "git": "git",
     "openssl": "openssl",
     "chromium": "chromium",
     "npm": "npm",

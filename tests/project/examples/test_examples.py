@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 import shlex
@@ -16,11 +15,12 @@ from zlib import crc32
 
 import pytest
 
-from examples import agent, count_primes
+from examples import count_primes
 from shampoo_queue import Shampoo
 from shampoo_queue.cli.app import run
 from shampoo_queue.contract import JobInfo
-from tests.support.queue import Clock, Queue
+from tests.support.http_server import RunningServer
+from tests.support.programs import require
 
 ROOT = Path(__file__).parents[3]
 README = ROOT / "examples" / "README.md"
@@ -114,87 +114,38 @@ def test_count_primes_matches_a_sieve(shampoo: Shampoo, terminals: Terminals) ->
     assert values == [sum(n // count_primes.CHUNK_SIZE == chunk for n in expected) for chunk in range(10)]
 
 
-def test_agent_and_conductor_merge_a_lane(shampoo: Shampoo, terminals: Terminals) -> None:
-    conduct, work = commands("agent.py")
-    with terminals.open(conduct) as conductor:
-        assert conductor.stdout
-        first = conductor.stdout.readline()
-        assert re.fullmatch(r"lane \S+ has 2 jobs\n", first), first
-        assert terminals.run(work) == (0, ["processed 2 jobs"])
-        output, _ = conductor.communicate(timeout=60)
-        assert conductor.returncode == 0, output
-    summaries = [
-        f"{path.read_text('utf-8').splitlines()[0].lstrip('# ')} ({len(path.read_text('utf-8').split())} words)"
-        for path in DOCUMENTS
-    ]
-    assert output.splitlines() == [*summaries, "the lane is merged"]
-    assert [(job.state, job.result_ref) for job in list_jobs(shampoo)] == [("completed", text) for text in summaries]
-    lane = shampoo.ops.lane(first.split()[1])
-    assert lane
-    assert (lane["state"], lane["review_state"], lane["merge_state"]) == ("done", "approved", "merged")
-    assert lane["result_commit"] == hashlib.sha256("\n".join(summaries).encode()).hexdigest()
-    submitted = [e.actor for e in shampoo.history(lane["lane_id"]) if e.event == "lane.reviewed"]
-    assert submitted == ["worker-1", "conductor-1"]
+@pytest.mark.integration
+def test_fleet_merges_two_lanes_with_tokens_only(
+    shampoo: Shampoo, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    def git(*arguments: str) -> list[str]:
+        return subprocess.check_output([require("git"), "-C", tmp_path / "repo", *arguments], text=True).splitlines()
+
+    for client_id in ("conductor-1", "worker-1", "worker-2"):
+        capsys.readouterr()
+        assert run(["token", "issue", client_id, "--url", shampoo.url]) == 0
+        (tmp_path / f"{client_id}.token").write_text(capsys.readouterr().out)
+    with RunningServer(shampoo.url) as server:
+        code, lines = Terminals(server.url).run(f"python -m examples.fleet {server.url} {tmp_path}")
+    assert code == 0, "\n".join(lines)
+
+    slow, killed = jobs = list_jobs(shampoo)
+    assert (slow.attempts, killed.attempts) == (1, 2)
+    assert "job.reclaimed" in [event.event for event in shampoo.history(killed.job_id)]
+    merges = git("rev-list", "--merges", "--reverse", "main")
+    for job, merge in zip(jobs, merges, strict=True):
+        lane = job.lane
+        assert lane
+        assert (lane["state"], lane["review_state"], lane["merge_state"]) == ("done", "approved", "merged")
+        assert lane["result_commit"] == merge
+        assert git("rev-parse", f"{merge}^2") == [shampoo.client("conductor-1").result(job.job_id)]
+        reviewers = [event.actor for event in shampoo.history(lane["lane_id"]) if event.event == "lane.reviewed"]
+        assert reviewers == [lane["assignee"], "conductor-1"]
+    subjects = git("log", "--no-merges", "--format=%s", "main")
+    assert sorted(subjects) == ["Initial commit", "Write docs (attempt 1)", "Write tests (attempt 2)"]
 
 
-@pytest.mark.parametrize("main", [count_primes.main, agent.main])
+@pytest.mark.parametrize("main", [count_primes.main])
 def test_usage_is_printed_without_arguments(main: Callable[[list[str]], object]) -> None:
     with pytest.raises(SystemExit, match=f"python -m {main.__module__} "):
         main([])
-
-
-@pytest.fixture
-def conductor_and_agent(queue: Queue) -> tuple[list[str], Queue]:
-    conductor = queue.principal("conductor-1", "examples", conductor=True)
-    queue.principal("worker-1", "examples")
-    return queue.create(conductor, 2, kind="summarise", project="examples", payload="# A\n\nb c"), queue
-
-
-def test_interrupted_agent_releases_its_job(
-    conductor_and_agent: tuple[list[str], Queue],
-) -> None:
-    (first, second), queue = conductor_and_agent
-
-    def interrupted(document: str) -> str:
-        raise KeyboardInterrupt
-
-    with pytest.raises(KeyboardInterrupt):
-        agent.work(queue.shampoo.client("worker-1"), interrupted)
-    assert queue.events(first) == ["job.created", "job.claimed", "job.released"]
-    assert agent.work(queue.shampoo.client("worker-1")) == 2
-    states = [queue.shampoo.client("worker-1").job(job_id) for job_id in (first, second)]
-    assert [(job.state, job.attempts, job.result_ref) for job in states] == [
-        ("completed", 2, "A (4 words)"),
-        ("completed", 1, "A (4 words)"),
-    ]
-
-
-def test_agent_continues_after_an_expired_lease(
-    conductor_and_agent: tuple[list[str], Queue], clock: Clock, capsys: pytest.CaptureFixture[str]
-) -> None:
-    (first, second), queue = conductor_and_agent
-    delays = iter([121, 0, 0])
-
-    def slow(document: str) -> str:
-        clock.advance(next(delays))
-        return "done"
-
-    assert agent.work(queue.shampoo.client("worker-1"), slow) == 3
-    assert capsys.readouterr().err == f"lost job {first}: lease expired\n"
-    states = [queue.shampoo.client("worker-1").job(job_id) for job_id in (first, second)]
-    assert [(job.state, job.attempts) for job in states] == [("completed", 2), ("completed", 1)]
-
-
-def test_empty_document_prevents_the_merge(shampoo: Shampoo, terminals: Terminals, tmp_path: Path) -> None:
-    (tmp_path / "empty").write_text("\n")
-    with terminals.open(f"python -m examples.agent conduct LICENSE {tmp_path}/empty") as conductor:
-        assert conductor.stdout
-        lane_id = conductor.stdout.readline().split()[1]
-        assert terminals.run("python -m examples.agent work") == (0, ["processed 2 jobs"])
-        output, _ = conductor.communicate(timeout=60)
-        assert conductor.returncode == 1, output
-    assert output.splitlines()[-1] == "the lane is conflicted"
-    lane = shampoo.ops.lane(lane_id)
-    assert lane
-    assert (lane["review_state"], lane["merge_state"]) == ("changes_requested", "conflicted")
-    assert [job.state for job in list_jobs(shampoo)] == ["completed", "failed"]
