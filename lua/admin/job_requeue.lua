@@ -15,11 +15,11 @@ local Transitions = require('engine.transitions')
 local Unique = require('engine.unique')
 
 return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
-  if not ctx.conductor then return nil, 'DENIED' end
+  if not ctx.conductor then return nil, 'DENIED role' end
   if ctx.replay then return { 'replayed' } end
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
-  if not (ctx.operator_action or Auth.granted(ctx, job.project)) then return nil, 'DENIED' end
+  if not (ctx.operator_action or Auth.granted(ctx, job.project)) then return nil, 'DENIED grant' end
   if fence ~= '' and fence ~= (job.fence or '0') then return nil, 'LEASE_EXPIRED' end
   if job.state ~= 'failed' and not Records.is_exhausted(ctx, job) then return nil, 'JOB_NOT_REQUEUEABLE' end
   if event and event ~= '0' and event ~= job.last_event then return nil, 'JOB_CHANGED' end

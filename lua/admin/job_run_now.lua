@@ -13,7 +13,7 @@ local Transitions = require('engine.transitions')
 local Views = require('engine.views')
 
 return Script.operator(Index.buffered(function(ctx, job_id)
-  if not ctx.conductor then return nil, 'DENIED' end
+  if not ctx.conductor then return nil, 'DENIED role' end
   if ctx.replay then return { 'replayed' } end
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end

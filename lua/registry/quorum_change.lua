@@ -35,6 +35,6 @@ return Script.scoped(Registry.once(function(ctx, quorum_id, change, client_id)
   if not ctx.conductor then return nil, 'DENIED role' end
   local quorum = Registry.read(ctx, 'quorum', quorum_id)
   if not (Auth.covers(ctx, quorum and quorum.project or '') and quorum) then return nil, 'UNKNOWN_QUORUM' end
-  if not (ctx.operator or Auth.granted(ctx, quorum.project)) then return nil, 'DENIED' end
+  if not (ctx.operator or Auth.granted(ctx, quorum.project)) then return nil, 'DENIED grant' end
   return CHANGES[change](ctx, quorum, client_id)
 end))

@@ -15,7 +15,8 @@ return Script.scoped(function(ctx, quorum_id, project, ...)
   local participants = { ... }
   if project == '*' or #participants > Limits.participants then return nil, 'INVALID_ARGUMENT quorum' end
   if ctx.replay then return { 'replayed', ctx.replay } end
-  if not (ctx.operator or ctx.conductor and Auth.granted(ctx, project)) then return nil, 'DENIED' end
+  if not ctx.conductor then return nil, 'DENIED role' end
+  if not (ctx.operator or Auth.granted(ctx, project)) then return nil, 'DENIED grant' end
   if Registry.read(ctx, 'quorum', quorum_id) then return { 'replayed', quorum_id } end
   for _, client_id in ipairs(participants) do
     if not Registry.read(ctx, 'principal', client_id) then return nil, 'UNKNOWN_PRINCIPAL' end
