@@ -54,9 +54,14 @@ function Records.is_exhausted(ctx, job)
     and not Records.has_attempts_left(job.attempts, job.max_attempts)
 end
 
+-- Returns the error for acting on a finished job.
+function Records.finished_error(job)
+  return redis.call('HEXISTS', job.key, 'cancelled') == 1 and 'JOB_ALREADY_TERMINAL cancelled' or 'JOB_ALREADY_TERMINAL'
+end
+
 -- Returns an error unless the caller holds the job's live lease, under this fence unless it is ''.
 function Records.check_lease(ctx, job, fence)
-  if Records.is_finished(job) then return 'JOB_ALREADY_TERMINAL' end
+  if Records.is_finished(job) then return Records.finished_error(job) end
   if job.state ~= 'claimed' then return 'JOB_NOT_CLAIMED' end
   if fence ~= '' and fence ~= job.fence then return 'LEASE_EXPIRED' end
   if job.owner ~= ctx.actor then return 'JOB_NOT_CLAIMED' end

@@ -34,7 +34,7 @@ local function complete(ctx, job, fence, options, outcome, result_ref)
   local allowed, same_fence = job.owner == ctx.actor or ctx.conductor, fence == '' or fence == job.fence
   if job.state ~= 'claimed' then
     if job.state == outcome and allowed and same_fence then return 'idempotent' end
-    return nil, Records.is_finished(job) and 'JOB_ALREADY_TERMINAL' or 'JOB_NOT_CLAIMED'
+    return nil, Records.is_finished(job) and Records.finished_error(job) or 'JOB_NOT_CLAIMED'
   end
   if not same_fence then return nil, 'LEASE_EXPIRED' end
   if not allowed then return nil, 'JOB_NOT_CLAIMED' end

@@ -122,6 +122,8 @@ class LeaseExpired(ToolError, code="lease_expired", message="lease expired"):
 class JobAlreadyTerminal(ToolError, code="job_already_terminal", message="job already terminal"):
     """The job has already finished, with a different outcome or owner."""
 
+    details: ClassVar[dict[str, str]] = {"cancelled": "it was cancelled"}
+
 
 class LaneNotFound(ToolError, code="lane_not_found", message="lane not found", http=404):
     """``job_create`` named a lane that does not exist."""

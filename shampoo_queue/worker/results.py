@@ -249,7 +249,10 @@ class ResultSender:
         """Count and log a lost job and run its hooks, unless it never reached a handler."""
         if lease.job is not None:
             self.counts["lost"] += 1
-            record_job_end(lease, "lost", logging.WARNING, reason)
+            if reason.endswith(JobAlreadyTerminal.details["cancelled"]):
+                record_job_end(lease, "cancelled")
+            else:
+                record_job_end(lease, "lost", logging.WARNING, reason)
             self._hooks.notify_lost(lease.job)
             lease.job = None
 

@@ -30,7 +30,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     expired, ended, waiting = (queue.create(c, kind=kind, project=PROJECT)[0] for kind in ("l", "e", "w"))
     w.job_claim(kind="l", lease_seconds=1)
     w.job_claim(kind="e")
-    w.job_complete(job_id=ended, outcome="completed")
+    c.cancel(ended)
     w.job_claim(kind="none", request_id="free")
     c.job_create(kind="none", project="q", request_id="taken")
     ops.change_project_setting("narrow", "max_jobs", 0)
@@ -45,7 +45,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "job_not_found": lambda: w.job_release(job_id=MISSING),
         "job_not_claimed": lambda: w.job_complete(job_id=waiting, outcome="failed"),
         "lease_expired": lambda: w.job_complete(job_id=expired, outcome="failed"),
-        "job_already_terminal": lambda: w.job_complete(job_id=ended, outcome="failed"),
+        "job_already_terminal": lambda: w.job_complete(job_id=ended, outcome="completed"),
         "quota_exceeded": lambda: c.job_create(kind="k", project="narrow"),
         "lane_not_found": lambda: c.job_create(kind="k", lane_id=MISSING),
         "project_mismatch": lambda: c.job_create(kind="k", lane_id=lane_id, project="q"),

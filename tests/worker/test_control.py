@@ -30,7 +30,10 @@ async def report_and_hang(_job: Job) -> None:
 
 
 @each_pool
-def test_handler_reports_progress_until_cancelled(harness: Harness, worker_clock: WorkerClock, pool: Any) -> None:
+def test_handler_reports_progress_until_cancelled(
+    harness: Harness, worker_clock: WorkerClock, pool: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "shampoo_queue")
     worker, job_id = Worker(), harness.create()
     worker.handles("k", runs_in=pool, lease_seconds=300)(report_and_hang if pool == "async" else report_forever)
     with harness.run(worker, burst=True) as run:
@@ -39,6 +42,7 @@ def test_handler_reports_progress_until_cancelled(harness: Harness, worker_clock
         worker_clock.advance(3)
         stats = run.join()
     assert (stats.lost, stats.abandoned) == (1, 0)
+    assert "outcome=cancelled" in caplog.text and "outcome=lost" not in caplog.text
     assert harness.events(job_id) == ["created", "claimed", "failed"]
 
 
