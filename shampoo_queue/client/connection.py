@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import getpass
 import shlex
+from collections.abc import Sequence
 from contextlib import suppress
 from importlib.util import find_spec
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, Environment, read_url
@@ -79,7 +81,8 @@ class Connection:
             return
         self._route = resolve_route(target, profile)
         self._url = self._route.name
-        self._needs_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
+        self._has_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
+        self._local_grants: set[str] = set()
         self._open(level)
 
     def _open(self, level: DurabilityLevel) -> None:
@@ -149,33 +152,42 @@ class Connection:
         environment = Environment.read(durability=durability, durability_seconds=durability_seconds, **names)
         return cls(target, environment, retry_seconds)
 
-    def _with_setup(self, operation: Operation[T]) -> Operation[T]:
-        """Run an operation of the default client: set up a local queue first, and explain missing rights."""
-        if self._needs_local_principal:
-            with suppress(NotDurable):  # the operation reports it, with its own result
-                yield from defer_not_durable(self._add_local_principal())
-            self._needs_local_principal = False
+    def _with_setup(self, operation: Operation[T], projects: Sequence[object] = ()) -> Operation[T]:
+        """Run an operation of the default client: set up a local queue first, and explain missing rights.
+
+        `projects` has the project of each entry that the operation creates, not yet validated.
+        """
+        if self._has_local_principal:
+            names = {name for name in projects if isinstance(name, str)}
+            for grants in ({self.project, "", "*"}, *({name} for name in names)):
+                if not grants <= self._local_grants:
+                    with suppress(NotDurable, InvalidArgument):  # the operation reports these itself
+                        yield from defer_not_durable(self._add_local_grants(grants))
+                    self._local_grants |= grants
         try:
             result = yield from operation
         except (Unauthenticated, Denied) as error:
-            self._suggest_init(error)
+            self._suggest_init(error, projects[0] if projects else None)
             raise
-        for item in result if isinstance(result, list) else ():
+        for item, project in zip_longest(result, projects) if isinstance(result, list) else ():
             if isinstance(item, Unauthenticated | Denied):
-                self._suggest_init(item)
+                self._suggest_init(item, project)
         return result
 
-    def _add_local_principal(self) -> Operation[None]:
-        grants = {self.project, "", "*"}
+    def _add_local_grants(self, grants: set[str]) -> Operation[None]:
         with suppress(Unauthenticated):  # Reading first also works while the profile is paused or full.
-            grants -= set((yield from list_grants(Caller(self.principal))))
+            grants = grants - set((yield from list_grants(Caller(self.principal))))
         if grants:
             registry = RegistryOperations(self.operator, self.profile)
             yield from registry.ensure_principal(self.principal, conductor=True, grants=sorted(grants))
 
-    def _suggest_init(self, error: Unauthenticated | Denied) -> None:
+    def _suggest_init(self, error: Unauthenticated | Denied, project: object) -> None:
+        if not isinstance(project, str):
+            if isinstance(error, Denied):  # the project is that of a job or lane, which only the server knows
+                return
+            project = self.project
         command = ["shampoo", "init", *(["--url", self.url] if self._url_is_explicit else [])]
-        for option, name in (("--profile", self.profile), ("--as", self.principal), ("--project", self.project)):
+        for option, name in (("--profile", self.profile), ("--as", self.principal), ("--project", project)):
             command += [option, name]
         problem = "lacks the role or grant" if isinstance(error, Denied) else "is unknown or disabled"
         hint = f"principal {safe_name(self.principal)} {problem}; to set it up, run: {shlex.join(command)}"

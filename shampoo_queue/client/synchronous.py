@@ -40,6 +40,7 @@ from shampoo_queue.operations.schedules import FireResult, Schedule
 from shampoo_queue.operations.settings import Settings
 from shampoo_queue.operations.tools import call_tool, resume
 from shampoo_queue.operations.workers import Workers, list_workers
+from shampoo_queue.storage.commands import Operation, T
 from shampoo_queue.transport import scripts
 
 
@@ -61,7 +62,7 @@ class Shampoo(SyncConnection):
         caller = Caller(self.principal, holder, remote=self.remote)
         if self.remote:
             return Client(caller, self.execute, self.project)
-        return Client(caller, lambda operation: self.execute(self._with_setup(operation)), self.project)
+        return Client(caller, self.execute, self.project, self._with_setup)
 
     @cached_property
     def registry(self) -> Registry:
@@ -96,14 +97,24 @@ class Client:
 
     Attributes:
         caller: The identity to pass to low-level operations.
-        execute: Runs a low-level operation on this client's connection.
         project: The project that `enqueue` and `create_many` use for a job with neither a project nor a lane.
     """
 
-    def __init__(self, caller: Caller, execute: SyncExecute, project: str | None = None) -> None:
+    def __init__(
+        self,
+        caller: Caller,
+        execute: SyncExecute,
+        project: str | None = None,
+        setup: Callable[[Operation[Any], Sequence[object]], Operation[Any]] | None = None,
+    ) -> None:
         self.caller = caller
-        self.execute = execute
         self.project = project
+        self._execute = execute
+        self._setup = setup
+
+    def execute(self, operation: Operation[T], projects: Sequence[object] = ()) -> T:
+        """Run a low-level operation. `projects` are those that it creates in, which the local principal is granted."""
+        return self._execute(self._setup(operation, projects) if self._setup else operation)
 
     @property
     def client_id(self) -> str:
@@ -171,7 +182,7 @@ class Client:
         """
         arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
         options = {} if delay_seconds is None else {"delay_seconds": delay_seconds}
-        return self.execute(jobs.create(self.caller, arguments, options, request_id))
+        return self.execute(jobs.create(self.caller, arguments, options, request_id), [project])
 
     def job_claim(
         self, *, kind: str | None = None, lease_seconds: int | None = None, request_id: str | None = None
@@ -377,7 +388,7 @@ class Client:
         if project is None and lane_id is None:
             project = self.project
         arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
-        return self.execute(jobs.create(self.caller, arguments, options, request_id))
+        return self.execute(jobs.create(self.caller, arguments, options, request_id), [project])
 
     def cancel(self, job_id: str, *, reason: str = "cancelled") -> None:
         """Mark an unfinished job as failed, with a reason of 1 to 512 characters. A worker then stops its handler.
@@ -418,7 +429,7 @@ class Client:
             UnknownPrincipal: A participant does not exist.
         """
         arguments = {"project": project, "participants": participants}
-        return self.execute(extensions.OPEN_QUORUM.run(self.caller, arguments, request_id=request_id))
+        return self.execute(extensions.OPEN_QUORUM.run(self.caller, arguments, request_id=request_id), [project])
 
     def quorum_close(self, quorum_id: str) -> QuorumResult:
         """Close a quorum to new lanes. Rights are as for `quorum_open`; a hidden quorum raises `UnknownQuorum`."""
@@ -586,7 +597,9 @@ class Client:
         Returns:
             One result or error per job, in order.
         """
-        return self.execute(batches.create_many(self.caller, jobs, self.project))
+        copies = batches.copy_jobs(jobs, self.project)
+        projects = [job.get("project") if isinstance(job, dict) else None for job in copies]
+        return self.execute(batches.create_many(self.caller, copies), projects)
 
     def claim_many(
         self, count: int, *, kind: str | None = None, lease_seconds: int | None = None
@@ -718,12 +731,14 @@ class Client:
         """
         project = (self.project or "") if project is None else project
         job = {"kind": name if kind is None else kind, "project": project, "payload": payload, **options}
-        return self.execute(schedules.add_schedule(self.caller, name, {"cron": cron, "timezone": timezone, **job}))
+        return self.execute(
+            schedules.add_schedule(self.caller, name, {"cron": cron, "timezone": timezone, **job}), [project]
+        )
 
     def remove_schedule(self, name: str, *, project: str | None = None) -> bool:
         """Remove a schedule, and return whether it existed. Raises `Denied` as `add_schedule` does."""
         project = (self.project or "") if project is None else project
-        return self.execute(schedules.remove_schedule(self.caller, name, project))
+        return self.execute(schedules.remove_schedule(self.caller, name, project), [project])
 
     def fire_schedules(self, declared: Sequence[Mapping[str, Any]] = (), *, replace: bool = False) -> FireResult:
         """Create the jobs of the due schedules in the caller's projects. Workers and servers do this themselves.

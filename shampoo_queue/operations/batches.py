@@ -42,20 +42,22 @@ _Item = tuple[int, ScriptArgs]  # An encoded job or outcome, after its position 
 _Resume = Callable[[], Operation[Any]]
 
 
-@remote("job_create", forward=False)
-def create_many(
-    caller: Caller, new_jobs: Iterable[jobs.JobFields], project: str | None = None
-) -> Operation[list[JobCreateResult | ToolError]]:
-    """Create jobs, by default in `project`, and return one result or error per job, in order."""
-    # Copy the input first: if iterating it raises, nothing must have been sent.
+def copy_jobs(new_jobs: Iterable[jobs.JobFields], project: str | None) -> list[jobs.JobFields]:
+    """Copy jobs and apply the default project. Do this first, so that nothing is sent if iterating them raises."""
     copies = [dict(job) if isinstance(job, (dict, Mapping)) else job for job in new_jobs]
     for job in copies if project else ():
         if isinstance(job, dict) and job.get("project") is None and job.get("lane_id") is None:
             job["project"] = project
+    return list(copies)
+
+
+@remote("job_create", forward=False)
+def create_many(caller: Caller, new_jobs: Sequence[jobs.JobFields]) -> Operation[list[JobCreateResult | ToolError]]:
+    """Create the jobs from `copy_jobs`, and return one result or error per job, in order."""
     if caller.remote:
-        return _RemoteBatch(caller, "create_many", "new_jobs", copies, _simplify_job).send()
-    results: list[Any] = [None] * len(copies)
-    chunks = split_batches(_encode_items(copies, _encode_job, results), _job_size, MAX_JOBS_PER_SCRIPT)
+        return _RemoteBatch(caller, "create_many", "new_jobs", new_jobs, _simplify_job).send()
+    results: list[Any] = [None] * len(new_jobs)
+    chunks = split_batches(_encode_items(new_jobs, _encode_job, results), _job_size, MAX_JOBS_PER_SCRIPT)
     return _create((_Request(caller, jobs.CREATE.script, (), items) for items in chunks), results)
 
 

@@ -113,6 +113,7 @@ class Dispatcher:
 
         declared = [{"project": shampoo.project} | schedule for schedule in options.schedules]
         self._scheduler = Scheduler(self._client.caller, shampoo.profile, declared)
+        self._execute_schedules = partial(self._client.execute, projects=[each["project"] for each in declared])
         self._hooks = HookRunner(hooks)
         self._shutdown = Shutdown(options.grace_seconds)
         self._outage = OutageBackoff(on_recovery=lambda: self._inbox.put(self._clear_backoff))
@@ -142,7 +143,7 @@ class Dispatcher:
         for thread in (self._hooks, self._fetcher, self._renewer, self._progress, self._deadlines, self._heartbeat):
             thread.start()
         if not self._burst:
-            self._scheduler.start(self._client.execute)
+            self._scheduler.start(self._execute_schedules)
         threading.Thread(target=self._run, name="shampoo-dispatcher", daemon=True).start()
 
     def stop(self, force: bool = False) -> None:
@@ -252,7 +253,7 @@ class Dispatcher:
                 self._stuck.check()
                 self._recover_claims()
                 if self._burst and not self._scheduler.caught_up and self._may_claim():
-                    self._scheduler.poll(self._client.execute)  # only once, so that the run ends
+                    self._scheduler.poll(self._execute_schedules)  # only once, so that the run ends
                 self._fill_slots()
                 self._results.flush()
                 self._update_fetcher()

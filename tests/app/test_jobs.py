@@ -226,3 +226,15 @@ def test_attempts_are_stored_with_the_job(app: App) -> None:
     job = app.job(kind="k", attempts=2)(lambda: None)
     assert job.enqueue().info().max_attempts == 2
     assert job.options(max_attempts=1).enqueue().info().max_attempts == 1
+
+
+def test_local_principal_can_use_any_project(app: App) -> None:
+    job = app.job(kind="k")(lambda: 1)
+    assert job.options(project="other").enqueue().result() == 1
+    assert job.options(project="batch").enqueue_many([()])[0].info().project == "batch"
+    assert asyncio.run(job.options(project="async").aenqueue()).cancel()
+    with pytest.raises(InvalidArgument, match="project"):
+        job.options(project="x" * 500).enqueue()
+    app.job(kind="nightly", cron="0 0 * * *", project="reports")(lambda: None)
+    app.run(burst=True)
+    assert [schedule["project"] for schedule in app.client.schedules()] == ["reports"]

@@ -51,6 +51,9 @@ def test_shared_server_needs_the_init_command_that_the_error_names(queue: Queue)
         command = shlex.split(str(caught.value).partition("run: shampoo ")[2])
         assert [cli.done(*command)["changed"] for _ in range(2)] == [True, False]
         assert client.job(client.enqueue(kind="k").job_id).project == "my shop"
+        with pytest.raises(Denied, match=r"--project other$"):
+            client.enqueue(kind="k", project="other")
+        assert str(client.create_many([{"kind": "k"}, {"kind": "k", "project": "b"}])[1]).endswith("--project b")
 
 
 def test_disabled_principal_stays_disabled(queue: Queue) -> None:
