@@ -33,8 +33,6 @@ from shampoo_queue.storage.commands import Operation, ScriptCall, Stream, split_
 MAX_JOBS_PER_SCRIPT = limit("batch_jobs")
 MAX_CLAIMS = 10_000
 
-# Only the same call is ever sent again under a batch's request ID, so its arguments need no hashing.
-_DIGEST = "batch"
 # With this weight, a batch that fits the limit on payloads also fits the limit on options.
 _OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options")
 
@@ -147,7 +145,10 @@ class _Request:
             return self.call
         caller = self._caller
         self._reservation = reservation = caller.request_ids.reserve()
-        header = CallHeader(caller.identity, caller.holder, reservation.request_id, reservation.slot, _DIGEST)
+        # A client resends only the same call, so hashing is not needed. The shape stops a forged ID from replaying a
+        # result that cannot be decoded.
+        digest = f"batch.{len(self._arguments)}.{len(self.items)}"
+        header = CallHeader(caller.identity, caller.holder, reservation.request_id, reservation.slot, digest)
         arguments = (*header, *self._arguments, *chain.from_iterable([encoded for _, encoded in self.items]))
         self.call: ScriptCall = ScriptCall(self._script, arguments, header.request_id)
         self._unsettled = True
