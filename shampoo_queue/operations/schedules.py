@@ -22,7 +22,7 @@ from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.queries import Scope, run_query
 from shampoo_queue.operations.remote import remote
 from shampoo_queue.storage.codec import decode_text, format_timestamp
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.commands import Operation, Sleep
 
 POLL_SECONDS = 5.0
 CODE_PREFIX = "code:"
@@ -100,7 +100,7 @@ def define(
     if not isinstance(payload, str) or not is_unicode(payload) or len(payload.encode()) > limit("schedule_payload"):
         raise InvalidArgument(f"a schedule's payload must be text of at most {limit('schedule_payload'):,} bytes")
     if unknown := options.keys() - OPTIONS:
-        raise InvalidArgument(f"a schedule cannot have {min(unknown)}; its options are {', '.join(OPTIONS)}")
+        raise InvalidArgument(f"a schedule cannot have {safe_name(min(unknown))}; its options are {', '.join(OPTIONS)}")
     encoded = encode_job_options(options)
     return {
         "kind": check_name("kind", kind, max_length=limit("kind")),
@@ -119,7 +119,8 @@ def add_schedule(caller: Caller, name: str, arguments: Record) -> Operation[bool
     if check_name("name", name, max_length=limit("kind")).startswith(CODE_PREFIX):
         raise InvalidArgument(f"names that start with {CODE_PREFIX!r} are reserved for schedules declared in code")
     now_ms, *_ = yield from run_query(caller, "schedule_list", "", "")
-    return (yield from _store(caller, name, definition, int(now_ms)))
+    _effect, changed = yield from _store(caller, name, definition, int(now_ms))
+    return bool(changed)
 
 
 @remote("job_create")
@@ -142,8 +143,11 @@ def fire_schedules(
     scope: Scope, declared: Sequence[Mapping[str, Any]] = (), replace: bool = False
 ) -> Operation[FireResult]:
     """Store the declared schedules and fire the due ones. See `Client.fire_schedules`."""
-    definitions = (define(**arguments) for arguments in declared)
-    own = {(each["project"], CODE_PREFIX + each["kind"]): each for each in definitions}
+    own = {}
+    for arguments in declared:
+        definition = define(**arguments)
+        own[definition["project"], CODE_PREFIX + definition["kind"]] = definition
+        yield Sleep(0)  # Finding a rare tick takes milliseconds, so let a server handle other requests in between.
     result = FireResult(job_ids=[], wait_seconds=POLL_SECONDS, problems=[])
     now_ms, records = yield from _read(scope, POLL_SECONDS)
     writes = {}
@@ -154,6 +158,7 @@ def fire_schedules(
         if replace or record is None or _should_declare(record, definition, now_ms):
             assert isinstance(scope, Caller)
             writes[key] = _store(scope, key[1], definition, since_ms or now_ms)
+            yield Sleep(0)
     if writes:
         yield from _run_each(writes, result)
         now_ms, records = yield from _read(scope, POLL_SECONDS)
@@ -180,12 +185,11 @@ def _should_declare(record: Record, definition: Record, now_ms: int) -> bool:
     return bool(now_ms > record["declared_at"] + interval_ms)
 
 
-def _store(caller: Caller, name: str, definition: Record, after_ms: int) -> Operation[bool]:
+def _store(caller: Caller, name: str, definition: Record, after_ms: int) -> Operation[Any]:
     tick = next_tick(definition["cron"], definition["timezone"], after_ms)
     declared = "declared" if name.startswith(CODE_PREFIX) else ""
     fields = (definition[field] for field in _DEFINITION)
-    _, changed = yield from caller.run_script("schedule_set", definition["project"], name, str(tick), declared, *fields)
-    return bool(changed)
+    return caller.run_script("schedule_set", definition["project"], name, str(tick), declared, *fields)
 
 
 def _fire_if_due(scope: Scope, record: Record, now_ms: int, result: FireResult) -> Operation[None]:
