@@ -180,7 +180,7 @@ class AdmissionMiddleware:
             raise Denied("origin not allowed; an operator can add it with --allow-origin")
         if self._service.draining.is_set():
             raise Unavailable("the server is shutting down")
-        if self._service.open_requests - self._waiting >= self._policy.concurrency:
+        if self._service.open_requests - self._service.open_watches - self._waiting >= self._policy.concurrency:
             raise Unavailable("too many concurrent requests")
 
         async def receive_and_count() -> Message:

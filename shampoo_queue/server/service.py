@@ -38,7 +38,7 @@ class ToolService:
         verifier: Accepts JWTs in addition to access tokens.
         failed_per_minute: Authentication failures allowed per address and credential.
         calls_per_second: Calls allowed per principal in this process. None means unlimited.
-        max_long_polls: Claims that may wait concurrently. Each occupies a Redis connection.
+        max_long_polls: Calls that may wait concurrently. A waiting claim occupies a Redis connection.
         retry_seconds: How long a call is retried while Redis is unavailable.
         durability: The durability options of `AsyncShampoo.connect`.
     """
@@ -61,6 +61,7 @@ class ToolService:
         self.auth = Authenticator(self.backend, self.metrics, verifier, failed_per_minute)
         self.draining = asyncio.Event()
         self.open_requests = 0  # HTTP requests that a graceful shutdown waits for
+        self.open_watches = 0  # calls of job_get that are waiting
         self._free_long_polls = max_long_polls
         self._limiter = FixedWindowRateLimiter(MemoryStorage())
         self._call_limit = _build_rate_limit(calls_per_second) if calls_per_second else None
@@ -164,12 +165,16 @@ class ToolService:
             raise UnknownTool(f"there is no tool {safe_name(name)}")
 
     async def _watch_job(self, context: RequestContext, arguments: Any, options: dict[str, Any]) -> ToolResult:
-        """Wait for a job to end, but return its current state as soon as the server starts to shut down."""
+        """Wait for a job to end, but return its current state if the server is shutting down or full of waits."""
         watch = asyncio.create_task(_execute(context, "job_get", arguments, options))
         draining = asyncio.create_task(self.draining.wait())
+        timeout = None if self.can_long_poll else _MIN_BACKOFF_SECONDS
+        self.open_watches += 1
         try:
-            done, _ = await asyncio.wait((watch, draining), return_when=asyncio.FIRST_COMPLETED)
+            with self.long_poll_slot():
+                done, _ = await asyncio.wait((watch, draining), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
         finally:
+            self.open_watches -= 1
             watch.cancel()
             draining.cancel()
         if watch in done:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -132,3 +133,17 @@ def test_job_claimed_during_shutdown_is_delivered(queue: Queue, conductor: str) 
             wait_until(lambda: server.request("GET", "/v1/tools").status == 503, "the server is draining")
         with connection:
             assert read_response(connection).json["job_id"] == job_id
+
+
+def test_waiting_for_a_job_counts_as_a_long_poll(queue: Queue, conductor: str) -> None:
+    job_id = queue.shampoo.client("boss").job_create(kind="k").job_id
+    watch = {"job_id": job_id, "wait_seconds": 30}
+    with (
+        RunningServer(queue.engine.url, RequestPolicy(concurrency=1), max_long_polls=1) as server,
+        server.connect() as first,
+    ):
+        first.sendall(server.encode("POST", "/v1/tools/job_get", json.dumps(watch).encode(), token=conductor))
+        wait_until(lambda: queue.command("HGET", queue.key("job", job_id), "watchers"), "the call is waiting")
+        assert server.call("job_get", watch, conductor).json["state"] == "queued"
+        queue.shampoo.client("boss").cancel(job_id)
+        assert read_response(first).json["state"] == "failed"
