@@ -1,0 +1,90 @@
+"""Agents with only tokens and tool arguments take lanes from a new quorum to a recorded merge."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from shampoo_queue.contract import ALL_TOOLS
+from tests.server.helpers import issue_token
+from tests.server.mcp.test_tools import connect, parse
+from tests.support.http_server import RunningServer
+from tests.support.queue import Clock, Queue
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("mode", ["auto", pytest.param("legacy", marks=pytest.mark.slow)])
+async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock: Clock, mode: str) -> None:
+    succeeded = set()
+
+    @asynccontextmanager
+    async def agent(name: str) -> AsyncIterator[Any]:
+        async def call(tool: str, expect: str = "ok", **arguments: Any) -> Any:
+            result = await client.call_tool(tool, arguments)  # raises if the result violates the output schema
+            document = parse(result)
+            assert (document["error"]["code"] if result.is_error else "ok") == expect, document
+            if expect == "ok":
+                succeeded.add(tool)
+            return document
+
+        async with connect(server, issue_token(queue, name, conductor=name == "boss"), mode) as client:
+            yield call
+
+    with RunningServer(queue.engine.url, extensions=True) as server:
+        async with agent("boss") as boss, agent("ada") as ada, agent("bob") as bob:
+            quorum_id = (await boss("quorum_open", project="p", participants=["ada"]))["quorum_id"]
+            await boss("quorum_set_participant", quorum_id=quorum_id, client_id="bob")
+            for name, executor, work in (("ada", ada, outlive_the_lease), ("bob", bob, crash_and_restart)):
+                git = {"repo": "shop", "branch": name, "worktree": f"trees/{name}"}
+                lane_id = (await boss("lane_create", quorum_id=quorum_id, assignee_client_id=name, **git))["lane_id"]
+                await boss("lane_set_state", lane_id=lane_id, state="in_progress")
+                await boss("job_enqueue", kind="edit", lane_id=lane_id, payload={"file": name}, priority=5)
+
+                job_id = (await executor("job_claim", kind="edit", lease_seconds=60))["job_id"]
+                job = await executor("job_get", job_id=job_id)
+                assert git.items() <= job["lane"].items()
+                await work(executor, job, clock)
+                await executor("job_finish", job_id=job_id, outcome="completed", result={"commit": f"by-{name}"})
+                await executor("lane_review", lane_id=job["lane"]["lane_id"], decision="submit")
+                await review_and_merge(boss, lane_id, job_id)
+                assert (await executor("lane_get", lane_id=lane_id))["result_commit"] == f"by-{name}"
+            await boss("quorum_close", quorum_id=quorum_id)
+            assert [lane["merge_state"] for lane in (await boss("lane_list"))["lanes"]] == ["merged"] * 2
+            await troubleshoot(boss, ada)
+    assert succeeded == {tool.name for tool in ALL_TOOLS}
+
+
+async def outlive_the_lease(executor: Any, job: Any, clock: Clock) -> None:
+    for fence in ({}, {"fence": job["fence"]}):
+        clock.advance(45)
+        await executor("job_renew", job_id=job["job_id"], lease_seconds=60, **fence)
+
+
+async def crash_and_restart(executor: Any, job: Any, clock: Clock) -> None:
+    clock.advance(61)
+    await executor("job_renew", "lease_expired", job_id=job["job_id"])
+    assert (await executor("job_claim", kind="edit"))["attempts"] == 2
+    await executor("job_finish", "lease_expired", job_id=job["job_id"], outcome="failed", fence=job["fence"])
+
+
+async def review_and_merge(boss: Any, lane_id: str, job_id: str) -> None:
+    commit = json.loads((await boss("job_get", job_id=job_id, wait_seconds=5))["result"])["commit"]
+    await boss("lane_set_state", lane_id=lane_id, state="done")
+    await boss("lane_merge", "lane_not_mergeable", lane_id=lane_id, outcome="merged", result_commit=commit)
+    await boss("lane_review", lane_id=lane_id, decision="approve")
+    await boss("lane_merge", lane_id=lane_id, outcome="merged", result_commit=commit)
+
+
+async def troubleshoot(boss: Any, executor: Any) -> None:
+    job_id = (await boss("job_create", kind="deploy", project="p"))["job_id"]
+    for tool, arguments in (("job_defer", {}), ("job_release", {}), ("job_complete", {"outcome": "failed"})):
+        await executor("job_claim")
+        await executor(tool, job_id=job_id, **arguments)
+    assert [job["job_id"] for job in (await boss("job_list", status="failed"))["jobs"]] == [job_id]
+    for tool in ("job_history", "job_retry", "job_explain", "job_cancel"):
+        await boss(tool, job_id=job_id)
+    await boss("queue_status")
