@@ -1,0 +1,153 @@
+"""A token holder who writes requests to ``/v1/client`` by hand gains nothing and breaks nothing."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from itertools import count, permutations
+from typing import Any
+
+import pytest
+
+from shampoo_queue.operations.remote import OPERATIONS
+from tests.contract.helpers import MISSING
+from tests.server.helpers import issue_token, revoke
+from tests.support.audit import TEMPORARY_FAMILIES
+from tests.support.http_server import Response, RunningServer
+from tests.support.interfaces import iter_stored
+from tests.support.queue import Queue
+
+READS = {"get_job", "get_lane", "watch_job", "has_due_jobs", "list_grants", "list_schedules"}
+HOSTILE_VALUES: list[Any] = [None, True, -1, 10**30, 1e300, "", "\ud800", "a\t\n\0 ;,", "x" * 5000, [[]], {"\ud800": 1}]
+
+_numbers = count(1)
+
+
+def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING, project: str = "p") -> dict[str, Any]:
+    """Return valid arguments for every operation."""
+    claim = {"claimed": True, "job_id": job_id, "meta": {"fence": fence, "lease_seconds": 60}}
+    error = {"type": "E", "message": "m", "detail": "d", "status": 500}
+    completed = {"claim": claim, "outcome": "completed", "result_ref": "r", "result": "1", "group_delay": 0}
+    released = {"claim": claim, "outcome": "released", "reason": "r", "delay_seconds": 0, "error": error}
+    deferred = {"claim": claim, "outcome": "deferred", "group": "g", "group_limit": 9}
+    job = {"kind": "k", "project": project, "payload": "x"}
+    options = {"priority": 1, "after": [job_id], "run_at": "2020-01-01T00:00:00Z", "unique_key": "u"}
+    schedule = {**job, "cron": "0 0 1 1 *", "timezone": "UTC", "priority": 1}
+    call_options = {"request_id": None, "fence": fence, "holder": "h"}
+    return {
+        "add_schedule": {"name": "s", "arguments": schedule},
+        "call_tool": {"name": "job_renew", "arguments": {"job_id": job_id}, **call_options},
+        "claim_many": {"count": 1, "kind": "k", "lease_seconds": 60},
+        "close_request": {"undo_claim": True},
+        "create": {"arguments": job, "options": options, "request_id": None},
+        "create_many": {"new_jobs": [job | options]},
+        "finish": {"item": completed},
+        "finish_and_claim": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
+        "finish_many": {"outcomes": [released]},
+        "fire_schedules": {"declared": [schedule], "replace": True},
+        "get_job": {"job_id": job_id},
+        "get_lane": {"lane_id": lane_id},
+        "has_due_jobs": {"kinds": ["k"]},
+        "list_grants": {},
+        "list_schedules": {},
+        "remove_schedule": {"name": "s", "project": project},
+        "remove_worker": {"worker_id": "w"},
+        "renew_many": {"claims": [claim], "lease_seconds": 60},
+        "report_progress": {"reports": [[claim, {"fraction": 0.5, "message": "m"}]]},
+        "return_to_queue": {"item": released},
+        "send_heartbeat": {"worker_id": "w", "kinds": ["k"], "concurrency": 1, "running": 0},
+        "stop_waiting": {"waiter": "other"},
+        "wait_for_work": {"waiter": "w", "kinds": ["k"], "timeout": 0.01},
+        "watch_job": {"job_id": job_id, "timeout": 0.01},
+    }
+
+
+def post(server: RunningServer, token: str, operation: str, arguments: Any, **envelope: Any) -> Response:
+    body = {"request_id": f"~abcdefghijkl.0.{next(_numbers)}", "arguments": arguments, **envelope}
+    return server.request("POST", f"/v1/client/{operation}", json.dumps(body).encode(), token=token)
+
+
+def mutate(value: Any) -> Iterator[Any]:
+    """Yield copies of a document in which one part is hostile or missing."""
+    yield from HOSTILE_VALUES
+    if isinstance(value, dict):
+        yield value | {"\ud800": 1}
+        for key, part in value.items():
+            yield {name: value[name] for name in value if name != key}
+            yield from (value | {key: changed} for changed in mutate(part))
+    elif isinstance(value, list):
+        for n, part in enumerate(value):
+            yield from ([*value[:n], changed, *value[n + 1 :]] for changed in mutate(part))
+
+
+def test_every_operation_checks_the_token_and_its_scope(server: RunningServer, queue: Queue) -> None:
+    requests = build_requests()
+    assert requests.keys() == OPERATIONS.keys()
+    reader, scraper = (issue_token(queue, "boss", scope=scope, conductor=True) for scope in ("tools:read", "metrics"))
+    revoked = revoke(queue, issue_token(queue, "boss", conductor=True))
+    for name, arguments in requests.items():
+        assert post(server, revoked, name, arguments).status == 401, name
+        assert post(server, scraper, name, arguments).status == 403, name
+        assert (post(server, reader, name, arguments).status == 403) == (name not in READS), name
+
+
+@pytest.mark.parametrize("conductor", [False, True])
+def test_hidden_entries_look_missing_and_stay_unchanged(server: RunningServer, queue: Queue, conductor: bool) -> None:
+    owner, token = queue.principal("owner", "hidden", conductor=True), issue_token(queue, "eve", conductor=conductor)
+
+    def observe(series: str, *entries: Any) -> list[bytes]:
+        requests = enumerate(build_requests(*entries, "hidden").items())
+        bodies = [post(server, token, *request, request_id=f"~{series}.{n}.1").body for n, request in requests]
+        return [body.replace(series.encode(), b"") for body in bodies]
+
+    missing = observe("a" * 12, MISSING, 1, MISSING)
+    assert not [body for body in missing if b"invalid_argument" in body]
+    lane_id = owner.lane_create(quorum_id=owner.quorum_open("hidden").quorum_id).lane_id
+    queue.create(owner, 2, project="hidden")
+    owner.add_schedule("s", "0 0 1 1 *", project="hidden")
+    claim = owner.job_claim()
+    stored = sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES)))
+    assert observe("b" * 12, claim.job_id, claim.fence, MISSING if conductor else lane_id) == missing
+    assert sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES))) == stored
+
+
+def test_request_id_of_another_principal_neither_replays_nor_undoes(server: RunningServer, queue: Queue) -> None:
+    boss, eve = issue_token(queue, "boss", conductor=True), issue_token(queue, "eve", conductor=True)
+    job_id, request_id = queue.shampoo.client("boss").job_create(kind="k").job_id, "~abcdefghijkl.1.1"
+    assert job_id.encode() in post(server, boss, "claim_many", {"count": 1}, request_id=request_id).body
+    assert post(server, eve, "claim_many", {"count": 1}, request_id=request_id).json == {"items": []}
+    assert post(server, eve, "close_request", {"undo_claim": True}, request_id=request_id).status == 200
+    assert queue.events(job_id) == ["job.created", "job.claimed"]
+
+
+def test_request_id_cannot_replay_a_different_batch(server: RunningServer, queue: Queue) -> None:
+    token, job = issue_token(queue, "boss", conductor=True), {"kind": "k"}
+    requests: list[tuple[str, Any]] = [("create_many", {"new_jobs": [job] * size}) for size in (2, 3)]
+    requests.append(("claim_many", {"count": 1}))
+    for n, (first, second) in enumerate(permutations(requests, 2)):
+        post(server, token, *first, request_id=f"~abcdefghijkl.{n}.1")
+        assert b"request_id_reused" in post(server, token, *second, request_id=f"~abcdefghijkl.{n}.1").body
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("operation", build_requests())
+def test_hostile_arguments_cause_no_internal_error(
+    server: RunningServer, queue: Queue, operation: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shampoo_queue.server.remote.MAX_WAIT_SECONDS", 0.01)
+    token, client = issue_token(queue, "boss", conductor=True), queue.shampoo.client("boss")
+    envelope = {"arguments": build_requests(fence=987654321)[operation], "holder": "h", "trace": "a=b"}
+    failures = []
+    for body in (each for each in mutate(envelope) if isinstance(each, dict) and "arguments" in each):
+        client.job_create(kind="own", project="p")
+        claim = client.job_claim(kind="own")
+        text = json.dumps(body).replace(MISSING, claim.job_id).replace("987654321", str(claim.fence))
+        response = post(server, token, operation, **json.loads(text))
+        if response.status >= 500 or b'"internal"' in response.body:
+            failures.append(text[:400])
+        # Whatever was stored must not break the views of others.
+        if server.call("job_get", {"job_id": claim.job_id}, token).status != 200:
+            failures.append(text[:400])
+        if operation == "send_heartbeat":
+            assert all(0 <= (each["concurrency"] or 0) < 2**53 for each in queue.shampoo.ops.workers().workers)
+    assert not failures, "\n".join(failures)
