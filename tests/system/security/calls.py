@@ -6,8 +6,8 @@ import random
 from collections.abc import Iterator
 from typing import Any
 
-from shampoo_queue.contract import AttemptError
-from tests.contract.argument_cases import REQUIRED
+from shampoo_queue.contract import ALL_TOOLS, AttemptError
+from tests.contract.argument_cases import MISSING, REQUIRED
 from tests.system.model.arguments import INVALID_CALLS
 from tests.system.security.worlds import (
     CLAIM_METHODS,
@@ -26,20 +26,26 @@ from tests.system.security.worlds import (
 WORKERS = [client_id for client_id in GRANTS if client_id != "boss"]
 
 _INVALID_IDS = ("", "*", "\n", "urn:uuid:", "x" * 500, "00000000-0000-4000-8000-000000000000")
-_JOB_TOOLS = ["job_claim", "job_complete", "job_release", "defer"]
-_TOOLS = [
-    *_JOB_TOOLS,
-    *METHODS,
-    "job_create",
-    "enqueue",
-    "lane_create",
-    "lane_list",
-    "lane_merge",
-    "lane_review",
-    "lane_set_state",
-]
+_JOB_TOOLS = ["job_claim", "job_complete", "job_release", "defer", "job_finish", "job_defer", "job_renew"]
+_TOOLS = [*(tool.name for tool in ALL_TOOLS), *METHODS, "enqueue"]
 _CONDUCTOR_TOOLS = _TOOLS + ["job_create", "enqueue", "enqueue", "add_schedule", "cancel"] * 3
-_WORKER_TOOLS = _TOOLS + [*_JOB_TOOLS, "job_claim", "job_claim", "lane_list", "lane_review", "progress"] * 2
+_WORKER_TOOLS = _TOOLS + [*_JOB_TOOLS, *["job_claim"] * 4, "lane_list", "lane_review", *CLAIM_METHODS] * 2
+
+_JOB, _QUORUM = {"job_id": MISSING}, {"quorum_id": MISSING}
+# Valid arguments for every tool. Each ID is replaced by hidden ones.
+PROBES: dict[str, dict[str, Any]] = {
+    **REQUIRED,
+    **dict.fromkeys(("job_get", "job_history", "job_explain", "job_defer", "job_cancel", "job_retry"), _JOB),
+    "job_renew": _JOB | {"progress": 0.5},
+    "job_finish": _JOB | {"outcome": "completed", "result": [1]},
+    "job_enqueue": {"kind": "k", "lane_id": MISSING},
+    "job_list": {"lane_id": MISSING},
+    "lane_get": {"lane_id": MISSING},
+    "queue_status": {},
+    "quorum_open": {"project": "p"},
+    "quorum_close": _QUORUM,
+    "quorum_set_participant": _QUORUM | {"client_id": "w"},
+}
 
 
 def probe_hidden_entries(world: World) -> Iterator[Call]:
@@ -56,7 +62,7 @@ def probe_hidden_entries(world: World) -> Iterator[Call]:
     yield Call("boss", "add_schedule", {**schedule, "cron": CRON, "kind": "k"})
     yield Call("boss", "remove_schedule", schedule)
     yield Call("boss", "schedules", {})
-    for tool, arguments in REQUIRED.items():
+    for tool, arguments in PROBES.items():
         for name in arguments.keys() & {"job_id", "lane_id", "quorum_id"}:
             labels = [label for label in world.ids if label.startswith(f"hidden {name.removesuffix('_id')}")]
             for label in labels[:4]:
@@ -79,8 +85,8 @@ def generate_call(world: World, rng: random.Random) -> Call:
     if "job_id" not in arguments:
         return Call(client_id, tool, arguments, request_id)
     # Act as the owner of a recent claim, so that some calls succeed.
-    if world.claims and tool != "cancel" and rng.random() < 0.5:
-        label = rng.choice(list(world.claims)[-6:])
+    if world.claims and tool not in ("cancel", "job_cancel", "job_retry") and rng.random() < 0.5:
+        label = rng.choice(list(world.claims)[-3:])
         client_id, arguments["job_id"] = world.claims[label][0], f"${label}"
     fence_offsets = (0, 0, 0, -1) if tool in CLAIM_METHODS else (None, None, None, 0, -1)
     return Call(client_id, tool, arguments, request_id, rng.choice(fence_offsets))
@@ -111,7 +117,18 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
         "job_claim": sometimes(0.5, kind=pick(*KINDS, "hidden-kind"), lease_seconds=pick(60, 600, 3_600)),
         "job_complete": {"job_id": job, "outcome": pick("completed", "failed"), **sometimes(0.5, result_ref="r")},
         "job_create": {"kind": pick(*KINDS), **sometimes(0.5, project=project), **sometimes(0.2, lane_id=lane)},
+        **{tool: {"job_id": job} for tool in ("job_get", "job_history", "job_explain", "job_cancel", "job_retry")},
         "job_release": {"job_id": job},
+        "job_defer": {"job_id": job, **sometimes(0.5, delay_seconds=2, group="g")},
+        "job_enqueue": {"kind": pick(*KINDS), "project": project, **random_options(rng), **sometimes(0.5, after=[job])},
+        "job_finish": {"job_id": job, "outcome": pick("failed", "released"), "error": {"type": "E", "message": "m"}},
+        "job_renew": {"job_id": job, **sometimes(0.5, progress=0.5, lease_seconds=600)},
+        "job_list": sometimes(0.3, project=project, kind=pick(*KINDS), status=pick("queued", "completed"), limit=2),
+        "queue_status": {},
+        "quorum_open": {"project": project, **sometimes(0.5, participants=["member"])},
+        "quorum_close": {"quorum_id": quorum},
+        "quorum_set_participant": {"quorum_id": quorum, "client_id": pick(*WORKERS), "participant": pick(True, False)},
+        "lane_get": {"lane_id": lane},
         "lane_create": {
             "quorum_id": quorum,
             **sometimes(0.5, assignee_client_id=pick("member", "w", "nobody"), task_id="t", branch="b"),

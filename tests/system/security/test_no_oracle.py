@@ -10,14 +10,15 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import chain
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
-from tests.contract.argument_cases import REQUIRED
+from shampoo_queue.contract import BY_NAME
 from tests.support.interfaces import Http, OpenInterface, Python
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, valkey
-from tests.system.security.calls import WORKERS, generate_call, probe_hidden_entries
+from tests.system.security.calls import PROBES, WORKERS, generate_call, probe_hidden_entries
 from tests.system.security.worlds import (
     KINDS,
     METHODS,
@@ -39,6 +40,12 @@ LEAKS = {
     "write": ("engine/records", _READ, f"{_READ} if job then redis.call('HINCRBY', job.key, 'reads', 1) end"),
     "cost": ("engine/records", _READ, f"{_READ} if job then redis.call('EXISTS', job.key) end"),
 }
+
+
+@pytest.fixture(autouse=True)
+def stop_the_servers_scheduler(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would fire the schedules of the two worlds at different steps."""
+    monkeypatch.setattr("shampoo_queue.client.scheduler.Scheduler.poll_async", AsyncMock(return_value=1))
 
 
 def compare_behavior(full: World, empty: World, steps: int, seed: str = "") -> None:
@@ -99,6 +106,10 @@ def test_hidden_entries_have_no_visible_effect(
         assert [name for name in (*METHODS, "after", "unique_key", "tick") if not full.successes[name]] == []
 
 
+def test_every_tool_is_probed() -> None:
+    assert PROBES.keys() == BY_NAME.keys()
+
+
 def test_generated_request_ids_do_not_count_other_callers(open_interface: OpenInterface) -> None:
     mcp = open_interface("mcp-http")
     assert isinstance(mcp, Http)
@@ -136,7 +147,7 @@ def measure_cost(world: World, call: Call) -> Counter[str]:
 def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> None:
     """Compare the work that random calls cause, as a deterministic proxy for their response time."""
     for world in (full, empty):
-        for tool, arguments in REQUIRED.items():  # load the scripts
+        for tool, arguments in PROBES.items():  # load the scripts
             world.observe(Call("nobody", tool, arguments))
         # Setting the profile's earliest timer costs a command, so make that timer the same in both worlds.
         world.observe(Call("boss", "enqueue", {"kind": "timer", "project": "p", "delay_seconds": 1}))
@@ -149,15 +160,15 @@ def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> No
 
 
 def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) -> None:
-    scans = ("schedules", "fire_schedules")  # they filter one index of all schedules
+    scans = ("schedules", "fire_schedules", "job_list", "queue_status")  # they filter a profile-wide index
     compare_costs(*worlds, exempt=scans)
     add_hidden_controls(*worlds)
     # Every call reads whether the profile has any controls, so give both worlds some.
     for world in worlds:
         world.queue.shampoo.ops.limit_kind("unused", 1)
         world.queue.shampoo.ops.rate_limit_kind("unused", "1/s")
-    # Calls that add or take work also read the profile-wide quotas, drains and waiters.
-    compare_costs(*worlds, exempt=(*scans, "job_claim", "job_create", "enqueue"))
+    # Calls that add, take or explain work also read the profile-wide quotas, drains and waiters.
+    compare_costs(*worlds, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 
 
 def test_missing_entry_is_padded_with_a_dummy_read(worlds: Worlds) -> None:

@@ -93,7 +93,7 @@ class World:
         outcome = self._send(call, arguments, fence)
         self.successes[call.tool] += outcome.code == "ok"
         self.codes[outcome.code] += 1
-        for noun in ("job", "lane"):
+        for noun in ("job", "lane", "quorum"):
             entry_id = (outcome.result or {}).get(f"{noun}_id")
             if entry_id and entry_id not in self._labels:
                 self.add_label(noun, entry_id)
