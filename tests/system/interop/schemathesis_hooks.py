@@ -8,18 +8,27 @@ from typing import Any
 
 import schemathesis
 
+# The tools that no link leads to, and the argument that names an existing entry.
+EXISTING = {
+    **dict.fromkeys(("lane_create", "quorum_set_participant"), "quorum_id"),
+    **dict.fromkeys(("job_get", "job_history", "job_explain", "job_cancel", "job_retry"), "job_id"),
+    **dict.fromkeys(("job_renew", "job_defer", "job_finish"), "job_id"),
+    "lane_get": "lane_id",
+}
+
 
 @schemathesis.hook
 def map_body(context: Any, body: Any) -> Any:
-    """Convert integral floats to integers, and use an existing quorum.
+    """Convert integral floats to integers, and use existing entries.
 
-    JSON Schema considers 300.0 an integer, but the contract does not. No tool opens a quorum, so Schemathesis cannot
-    get one by following links.
+    JSON Schema considers 300.0 an integer, but the contract does not.
     """
     body = _convert_floats(body)
-    creates_lane = context.operation.path.endswith("/lane_create")
-    if creates_lane and isinstance(body, dict) and isinstance(body.get("quorum_id"), str):
-        body["quorum_id"] = os.environ["QUORUM_ID"]
+    if isinstance(body, dict) and type(body.get("wait_seconds")) in (int, float) and 0 < body["wait_seconds"] <= 30:
+        body["wait_seconds"] = 0  # nothing would end the job
+    name = EXISTING.get(context.operation.path.rpartition("/")[2])
+    if isinstance(body, dict) and isinstance(body.get(name), str):
+        body[name] = os.environ[name.upper()]
     return body
 
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue.contract import ALL_TOOLS, TOOLS
 from tests.support.cli import PROGRAM
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
@@ -38,12 +39,18 @@ def token(queue: Queue) -> str:
 
 
 @pytest.fixture
-def server(queue: Queue, token: str) -> Iterator[RunningServer]:
+def server(queue: Queue, token: str, extensions: bool) -> Iterator[RunningServer]:
     """A server that also admits clients that cannot send an Authorization header."""
-    with RunningServer(queue.engine.url, default_token=token) as server:
+    with RunningServer(queue.engine.url, default_token=token, extensions=extensions) as server:
         yield server
 
 
+@pytest.fixture
+def extensions() -> bool:
+    return False
+
+
+@pytest.mark.parametrize("extensions", [True])
 @pytest.mark.parametrize("scenario, version, checks", SCENARIOS)
 @pytest.mark.slow
 def test_conformance_suite(server: RunningServer, tmp_path: Path, scenario: str, version: str, checks: int) -> None:
@@ -65,10 +72,10 @@ def run_inspector(*argv: str, home: Path) -> subprocess.CompletedProcess[str]:
     return clients.run(clients.node(), program, "--cli", *argv, *fixed, home=home, PATH=path)
 
 
-@pytest.mark.parametrize("transport, protocol", [("http", "modern"), ("stdio", "legacy")])
+@pytest.mark.parametrize("transport, protocol, extensions", [("http", "modern", True), ("stdio", "legacy", False)])
 @pytest.mark.slow
 def test_inspector_accepts_the_schemas_and_calls_tools(
-    queue: Queue, server: RunningServer, token: str, tmp_path: Path, transport: str, protocol: str
+    queue: Queue, server: RunningServer, token: str, tmp_path: Path, transport: str, protocol: str, extensions: bool
 ) -> None:
     target = {
         "http": [f"{server.url}/mcp", "--transport", "http", "--header", f"Authorization: Bearer {token}"],
@@ -81,7 +88,7 @@ def test_inspector_accepts_the_schemas_and_calls_tools(
 
     status, listed = request("--method", "tools/list", "--strict")
     assert status == 0
-    assert len(listed["tools"]) == 9
+    assert {tool["name"] for tool in listed["tools"]} == {tool.name for tool in (ALL_TOOLS if extensions else TOOLS)}
     queue.shampoo.client("boss").job_create(kind="k", payload="null")
     claim = ["--method", "tools/call", "--tool-name", "job_claim", "--tool-args-json"]
     status, claimed = request(*claim, '{"kind":"k"}')

@@ -14,7 +14,7 @@ from tests.support.queue import Engine, Queue
 
 @pytest.fixture
 def server(engine: Engine) -> Iterator[RunningServer]:
-    with RunningServer(engine.url, failed_per_minute=1_000_000) as server:
+    with RunningServer(engine.url, extensions=True, failed_per_minute=1_000_000) as server:
         yield server
 
 
