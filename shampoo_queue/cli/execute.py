@@ -6,7 +6,6 @@ is dead or frozen.
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import select
@@ -23,7 +22,6 @@ import orjson
 import psutil
 
 from shampoo_queue import AttemptError, Client, ConfigurationError, Shampoo, ShampooError
-from shampoo_queue.cli.logs import service_logging
 from shampoo_queue.clock import now
 from shampoo_queue.contract import limit
 from shampoo_queue.worker import Defer, Job, Release, Result, Worker
@@ -32,7 +30,7 @@ from shampoo_queue.worker.retries import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.telemetry import log
 
 SHELL = "/bin/sh"
-SETTINGS_VARIABLE = "_SHAMPOO_EXEC"
+COMMAND_VARIABLE = "_SHAMPOO_EXEC"  # passes the command to the handler processes
 PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")
 # The first word after any simple assignments, unless it needs expansion or defines a function.
 PROGRAM = re.compile(r"\s*(?:(?!PATH=)\w+=[\w./:-]*\s+)*([\w./~+-]+)(?:$|;|\s+(?![\s(]))")
@@ -42,10 +40,10 @@ LINGER_SECONDS = 0.5  # how long background processes may hold the pipes after t
 TRUNCATED_RESULT_CHARS = 100_000  # fits in a result even if JSON escapes every character
 
 
-def build_worker(command: str, kinds: Sequence[str], log_level: str | None, log_format: str, **options: Any) -> Worker:
+def build_worker(command: str, kinds: Sequence[str], **options: Any) -> Worker:
     """Return a worker that runs a command. ``options`` are those of `Worker.handles`."""
     _check_command(command)
-    os.environ[SETTINGS_VARIABLE] = json.dumps([command, log_level or "info", log_format])
+    os.environ[COMMAND_VARIABLE] = command
     worker = Worker(concurrency=options["concurrency"])
     for kind in dict.fromkeys(kinds):
         worker.handles(kind, runs_in="process", **options)(handle)
@@ -54,15 +52,14 @@ def build_worker(command: str, kinds: Sequence[str], log_level: str | None, log_
 
 def handle(job: Job) -> Result:
     """Run the command for one job."""
-    command, log_level, log_format = json.loads(os.environ[SETTINGS_VARIABLE])
-    with service_logging(log_level, log_format):
-        try:
-            status, stdout, stderr = _run(command, job)
-            if status in NOT_RUNNABLE_STATUSES:
-                _check_command(command)
-        except (ShampooError, OSError) as error:
-            log.error("could not start job %s: %s", job.job_id, error)
-            raise Defer(DEFER_SECONDS, "not started") from None
+    command = os.environ[COMMAND_VARIABLE]
+    try:
+        status, stdout, stderr = _run(command, job)
+        if status in NOT_RUNNABLE_STATUSES:
+            _check_command(command)
+    except (ShampooError, OSError) as error:
+        log.error("could not start job %s: %s", job.job_id, error)
+        raise Defer(DEFER_SECONDS, "not started") from None
     if status == 0:
         return _encode_result(stdout)
     detail = stderr.decode(errors="replace").rstrip()
@@ -136,7 +133,7 @@ def _communicate(process: subprocess.Popen[bytes], payload: memoryview) -> Itera
             if process.poll() is not None:
                 deadline = min(deadline, now() + LINGER_SECONDS)
             for key, _ in selector.select(LINGER_SECONDS):
-                if key.fileobj is stdin:
+                if key.events == selectors.EVENT_WRITE:
                     with suppress(BrokenPipeError):  # the command need not read its input
                         if payload := payload[os.write(key.fd, payload[: select.PIPE_BUF]) :]:
                             continue

@@ -56,18 +56,16 @@ def work(
         raise click.UsageError("give either MODULE:APP, or --kind KIND and --exec COMMAND")
     if limits and command is None:
         raise click.UsageError("--lease-seconds, --time-limit and --attempts need --exec; a module sets them in code")
-    runner = Runner(target or "", live_view=command is None, **options)
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
         if command is None:
             worker = _configure(load_worker(target or "")).only(kinds)
         else:
-            limits["concurrency"] = concurrency or 1
-            worker = build_worker(command, kinds, runner.log_level, runner.log_format, **limits)
+            worker = build_worker(command, kinds, concurrency=concurrency or 1, **limits)
         return worker, partial(worker.run, concurrency=concurrency, on_stuck=_exit_stuck)
 
     _export_options()
-    return runner.run(load)
+    return Runner(target or "", live_view=command is None, **options).run(load)
 
 
 def _export_options() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import signal
@@ -58,14 +57,14 @@ def test_stdout_becomes_the_result(harness: Harness) -> None:
     assert [harness.conductor.result(job_id, timeout=0) for job_id in jobs] == list(expected.values())
 
 
-def test_failure_is_retried_with_stderr_stored_and_logged(harness: Harness, capfd: pytest.CaptureFixture[str]) -> None:
+def test_failure_is_retried_with_stderr_stored_and_logged(harness: Harness) -> None:
     job_id = enqueue(harness, r"os.write(2, b'first\n' + b'\xff.\n' * 50_000 + b'no disk\n'); sys.exit(127)")
-    burst(harness, "--log-format", "json")
+    log = Cli(harness.queue).process(*WORK, "--burst", "--log-format", "json", env=harness.env).err
     error = harness.job(job_id).errors[0]
     assert (error.message, error.status) == ("the command exited with status 127: no disk", 127)
     assert error.detail.endswith("\ufffd.\nno disk")
     assert harness.events(job_id)[:3] == ["created", "claimed", "released"]
-    assert json.loads(capfd.readouterr().err.splitlines()[0])["message"].startswith(f"job {job_id}: first")
+    assert f'"message": "job {job_id}: first' in log
 
 
 @pytest.mark.direct_only
