@@ -243,7 +243,7 @@ class _RemoteBatch:
         items = _encode_items(values, simplify, self._results)
         self._parts = [
             (chunk, RemoteRequest(caller, operation, **{parameter: [value for _, value in chunk]}, **arguments))
-            for chunk in split_batches(items, lambda item: len(dump_json(item)), MAX_JOBS_PER_SCRIPT)
+            for chunk in split_batches(items, _remote_size, MAX_JOBS_PER_SCRIPT)
         ]
 
     def send(self, resume: _Resume | None = None) -> Operation[list[Any]]:
@@ -266,19 +266,19 @@ class _RemoteBatch:
         """Send outcomes, with a claim in the last request."""
         items = self._parts.pop()[0] if self._parts else []
         request = RemoteRequest(self._caller, "finish_and_claim", outcomes=[value for _, value in items], **arguments)
+        return self._send_with_claim(items, request)
 
-        def run() -> Operation[tuple[list[Any], list[JobClaimResult]]]:
-            yield from self.send(run)
-            try:
-                replies, claims = yield from request.send()
-            except ToolError as error:
-                replies, claims = error.result or ([error] * len(items), [])
-                if error.result or not items:  # no outcome reports the error
-                    error.result, error.resume = (self._store(items, replies, run), []), run
-                    raise
-            return self._store(items, replies, run), claims
-
-        return run()
+    def _send_with_claim(self, items: list[_Item], request: RemoteRequest) -> Operation[tuple[list[Any], list[Any]]]:
+        resume = partial(self._send_with_claim, items, request)
+        yield from self.send(resume)
+        try:
+            replies, claims = yield from request.send()
+        except ToolError as error:
+            replies, claims = error.result or ([error] * len(items), [])
+            if error.result or not items:  # no outcome reports the error
+                error.result, error.resume = (self._store(items, replies, resume), []), resume
+                raise
+        return self._store(items, replies, resume), claims
 
     def _store(self, items: list[_Item], replies: list[Any], resume: _Resume) -> list[Any]:
         for (position, _), reply in zip(items, replies, strict=True):
@@ -300,6 +300,12 @@ def _claim_remotely(requests: list[RemoteRequest]) -> Operation[list[JobClaimRes
         if len(batch) < MAX_JOBS_PER_SCRIPT:
             break
     return claims
+
+
+def _remote_size(item: tuple[int, Any]) -> int:
+    _position, value = item
+    is_small = isinstance(value, JobOutcome) and not (value.result or value.error)  # Measuring is costly.
+    return 0 if is_small else len(dump_json(value))
 
 
 def _simplify_job(job: Any) -> Fields:

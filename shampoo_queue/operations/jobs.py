@@ -156,6 +156,8 @@ def encode_outcome(item: Any) -> ScriptArgs:
 def simplify_outcome(item: JobOutcome) -> JobOutcome:
     """Validate an outcome, and reduce its reason and error to what would be stored, which JSON can express."""
     encode_outcome(item)
+    if item.reason == "" and item.error is None:
+        return item
     error = None if item.error is None else orjson.loads(encode_error(item.error))
     return item._replace(reason=encode_reason(item.reason), error=error)
 

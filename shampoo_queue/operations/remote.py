@@ -129,9 +129,13 @@ def close_request(caller: Caller, undo_claim: bool = False) -> Operation[None]:
 
 def find_all(reply: Any, *types: type) -> list[Any]:
     """Return the results or errors of these types in a reply, which may be a batch."""
-    if isinstance(reply, list | tuple):
-        return [found for item in reply for found in find_all(item, *types)]
-    return [reply] if isinstance(reply, types) else []
+    found = []
+    for item in reply if isinstance(reply, (list, tuple)) else [reply]:
+        if isinstance(item, types):
+            found.append(item)
+        elif isinstance(item, list):
+            found += find_all(item, *types)
+    return found
 
 
 def dump_json(value: Any) -> str:

@@ -105,7 +105,9 @@ def _parse(name: str, body: bytes) -> tuple[_Envelope, dict[str, Any]]:
                 raise InvalidArgument(f"{safe_name(key)} may have at most {maximum:,} items per request")
         parsed = _build_model(name).model_validate(envelope.arguments)
         # pydantic validates an iterable only as it is consumed.
-        arguments = {key: list(value) if isinstance(value, Iterator) else value for key, value in parsed}
+        arguments: dict[str, Any] = {
+            key: list(value) if isinstance(value, Iterator) else value for key, value in parsed
+        }
     except ValidationError as error:
         problem = error.errors()[0]
         raise InvalidArgument(f"{safe_name('.'.join(map(str, problem['loc'])))}: {problem['msg']}") from None

@@ -10,7 +10,8 @@ import re
 import ssl
 import time
 from collections.abc import AsyncGenerator, Callable, Generator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from functools import lru_cache
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
@@ -26,11 +27,13 @@ from shampoo_queue.transport.retry import FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS
 from shampoo_queue.transport.urls import NEEDS_REDIS, is_loopback
 
 TIMEOUT_SECONDS = 7.0  # longer than a server retries Redis, but leaves time to try another server
+MAX_CONCURRENT_CALLS = 16  # per event loop, so that gathering many calls does not open a socket for each
 
 _RETRYABLE_STATUSES = (429, 502, 503, 504)
 _NEVER_SENT = (httpx2.ConnectError, httpx2.ConnectTimeout)
 # Long polls must never make a renewal wait for a connection.
 _LIMITS = httpx2.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=4.0)
+_parse_endpoint = lru_cache(httpx2.URL)
 
 _Plan = Generator[httpx2.Request | Sleep, Any, T]
 
@@ -80,7 +83,9 @@ class HttpExecutor:
     def _send(self, call: RemoteCall) -> _Plan[Any]:
         started_at, waited, backoff = now(), None, FIRST_DELAY_SECONDS
         while True:
-            response = yield self._build_request(call, self._timeout)
+            request = self._build_request(call, self._timeout)
+            request.extensions["may_queue"] = waited is None and not call.wait_seconds  # A retry must not be late.
+            response = yield request
             reply, retry_after = _classify(response) if isinstance(response, Exception) else _read(response)
             call.unanswered |= isinstance(reply, CallError) and reply.outcome_unknown
             if retry_after is None:
@@ -97,7 +102,7 @@ class HttpExecutor:
 
     def _build_request(self, call: RemoteCall, timeout: float) -> httpx2.Request:
         extensions = {"timeout": httpx2.Timeout(timeout, read=timeout + call.wait_seconds).as_dict()}
-        url = f"{self.url}/v1/client/{call.operation}"
+        url = _parse_endpoint(f"{self.url}/v1/client/{call.operation}")
         return httpx2.Request("POST", url, headers=self._headers, content=call.body, extensions=extensions)
 
     def _cancel(self, operation: Operation[Any]) -> httpx2.Request | None:
@@ -165,18 +170,19 @@ class AsyncHttpTransport(HttpExecutor):
         if isinstance(action, Sleep):
             return await asyncio.sleep(action.seconds)
         key = (os.getpid(), asyncio.get_running_loop())
-        client = await anext(self._clients.get(key) or self._clients.setdefault(key, self._provide_client(key)))
+        client, slots = await anext(self._clients.get(key) or self._clients.setdefault(key, self._provide_client(key)))
         try:
-            return await client.send(action)
+            async with slots if action.extensions.get("may_queue") else nullcontext():
+                return await client.send(action)
         except (httpx2.RequestError, OSError) as error:
             return error
 
-    async def _provide_client(self, key: object) -> AsyncGenerator[httpx2.AsyncClient, None]:
+    async def _provide_client(self, key: object) -> AsyncGenerator[tuple[httpx2.AsyncClient, asyncio.Semaphore], None]:
         """An event loop has no shutdown hook, but it closes suspended async generators before it ends."""
-        client = httpx2.AsyncClient(**self._options)
+        client, slots = httpx2.AsyncClient(**self._options), asyncio.Semaphore(MAX_CONCURRENT_CALLS)
         try:
             while True:
-                yield client
+                yield client, slots
         finally:
             del self._clients[key]
             await client.aclose()
