@@ -88,6 +88,7 @@ nav:
       - how-to/connect.md
       - how-to/workers.md
       - how-to/run-workers.md
+      - how-to/remote-workers.md
       - how-to/job-options.md
       - how-to/schedules.md
       - how-to/dependencies.md
