@@ -131,6 +131,7 @@ def test_idle_worker_respects_a_pause_and_resumes(harness: Harness, pause: str, 
         assert harness.wait(job_id).state == "completed"
 
 
+@pytest.mark.direct_only
 def test_worker_waits_out_a_paused_profile(harness: Harness) -> None:
     job_id = harness.create()
     harness.queue.shampoo.ops.pause_profile()
@@ -140,6 +141,7 @@ def test_worker_waits_out_a_paused_profile(harness: Harness) -> None:
         assert harness.wait(job_id).state == "completed"
 
 
+@pytest.mark.direct_only
 def test_idle_worker_prefetches_a_job_as_it_is_created(harness: Harness) -> None:
     with harness.run(make_worker()):
         harness.await_idle()
@@ -176,6 +178,7 @@ def test_prefetch_never_claims_without_a_free_slot(harness: Harness, concurrency
         assert {harness.wait(job_id).attempts for job_id in jobs} == {1}
 
 
+@pytest.mark.direct_only
 def test_job_prefetched_and_finished_while_results_are_collected_is_completed(
     harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:

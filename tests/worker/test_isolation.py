@@ -73,7 +73,7 @@ def without_gc() -> Iterator[None]:
 def run_app(harness: Harness, folder: Path, source: str) -> subprocess.CompletedProcess[str]:
     (folder / "app.py").write_text(source)
     command = [*PROGRAM, "work", "app", "--as", "w", "--burst"]
-    env = Cli(harness.queue).environment({})
+    env = Cli(harness.queue).environment(harness.env)
     return subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
 

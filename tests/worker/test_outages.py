@@ -22,6 +22,8 @@ from tests.support.servers import Server, valkey, wait_until
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, WorkerClock, make_worker
 
+pytestmark = pytest.mark.direct_only
+
 FIRST_CLAIM = 2  # a worker lists its grants first
 
 
