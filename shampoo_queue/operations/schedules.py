@@ -135,7 +135,7 @@ def remove_schedule(scope: Scope, name: str, project: str) -> Operation[bool]:
 def list_schedules(scope: Scope) -> Operation[list[Schedule]]:
     """Return the visible schedules, by project and name."""
     now_ms, records = yield from _read(scope)
-    return [_describe(record, now_ms) for record in records.values()]
+    return [_describe(records[key], now_ms) for key in sorted(records)]
 
 
 @remote("job_create")
@@ -214,7 +214,7 @@ def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: Fire
 
 def _read(scope: Scope, within_seconds: float = 0) -> Operation[tuple[int, dict[tuple[str, str], Record]]]:
     """Return the server's time, and the records by project and name."""
-    records, cursor, within_ms = {}, b"0", str(round(within_seconds * 1000) or "")
+    records, cursor, within_ms = {}, b"-", str(round(within_seconds * 1000) or "")
     while cursor:
         now_ms, cursor, rows = yield from run_query(scope, "schedule_list", decode_text(cursor), within_ms)
         for record in map(json.loads, map(decode_text, rows)):

@@ -11,6 +11,8 @@ import pytest
 
 from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded
+from shampoo_queue.operations.schedules import list_schedules
+from shampoo_queue.storage.commands import Operation
 from tests.support.cli import Cli, on_terminal
 from tests.support.queue import Clock, Queue
 
@@ -204,3 +206,24 @@ def test_doctor_repairs_the_index(queue: Queue) -> None:
     assert Cli(queue).run("doctor").status == 1
     Cli(queue).run("doctor", "--repair")
     assert (Cli(queue).run("doctor").status, [entry["name"] for entry in owner.schedules()]) == (0, ["s"])
+
+
+@pytest.mark.parametrize("grants", [("*",), ("p:", "p", "p-2")])
+def test_removal_between_pages_skips_no_schedule(queue: Queue, grants: tuple[str, ...]) -> None:
+    projects = ("p", "p-1", "p-2", "p:")
+    owner, reader = queue.principal("c", *projects, conductor=True), queue.principal("w", *grants)
+    keys = [(project, f"s{n:02}") for project in projects for n in range(60)]
+    for project, name in keys:
+        owner.add_schedule(name, kind="k", cron=MINUTELY, project=project)
+
+    def list_during_removal() -> Operation[Any]:
+        listing, page = list_schedules(reader.caller), None
+        try:
+            while True:
+                page = yield listing.send(page)
+                owner.remove_schedule("s00", project="p:")  # on the first page
+        except StopIteration as stop:
+            return stop.value
+
+    listed = [(each["project"], each["name"]) for each in reader.execute(list_during_removal())]
+    assert listed == [key for key in keys if key[0] in grants or "*" in grants]

@@ -160,13 +160,14 @@ def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> No
 
 
 def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) -> None:
-    scans = ("schedules", "fire_schedules", "job_list", "queue_status")  # they filter a profile-wide index
+    scans = ("job_list", "queue_status")  # they filter a profile-wide index
     compare_costs(*worlds, exempt=scans)
     add_hidden_controls(*worlds)
     # Every call reads whether the profile has any controls, so give both worlds some.
     for world in worlds:
         world.queue.shampoo.ops.limit_kind("unused", 1)
         world.queue.shampoo.ops.rate_limit_kind("unused", "1/s")
+        world.queue.shampoo.ops.change_project_setting("unused", "max_jobs", 1)
     # Calls that add, take or explain work also read the profile-wide quotas, drains and waiters.
     compare_costs(*worlds, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 
