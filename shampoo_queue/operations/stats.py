@@ -226,7 +226,7 @@ def measure_history(profile: str) -> Operation[dict[str, int]]:
     sample = yield Command(("XREVRANGE", key, "+", "-", "COUNT", str(_MEMORY_SAMPLE_SIZE)))
     if not sample:
         return {"events": 0, "newest": 0, "bytes": 0}
-    sample_bytes = sum(len(value) for _, fields in sample for value in decode_hash(fields).values())
+    sample_bytes = sum(len(value) for _, fields in sample for value in fields[1::2])
     return {"events": events, "newest": event_id(sample[0]), "bytes": sample_bytes * events // len(sample)}
 
 
