@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import random
 import shlex
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
+import time
 from collections import Counter
 from pathlib import Path
 
+from shampoo_queue.transport import scripts
 from tests.soak.faults import FAULTS
 from tests.soak.runner import Report, run_soak
 from tests.support.servers import valkey
@@ -28,6 +32,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--faults", nargs="*", choices=FAULTS, default=list(FAULTS), help="default: all")
     parser.add_argument("--server", help="server binary, such as redis-server (default: the embedded Valkey)")
     parser.add_argument("--scripting", choices=("auto", "functions", "evalsha"), help="how scripts are loaded")
+    parser.add_argument("--report", type=Path, help="write a JSON report to this file after every round")
     args = parser.parse_args(argv)
     binary = shutil.which(args.server) if args.server else valkey()
     if binary is None:
@@ -42,15 +47,28 @@ def main(argv: list[str]) -> int:
     print(f"to repeat this run: {parser.prog} {shlex.join(argv)}", flush=True)
 
     directory = Path(tempfile.mkdtemp(prefix="soak-"))
-    report = Report()
+    report, started = Report(), time.monotonic()
+    run = {"commit": _find_commit(), "script_digest": scripts.digest(), "seed": args.seed}
     try:
         for report in run_soak(directory, binary, args.minutes * 60, args.seed, args.faults):
             print(f"after round {report.rounds}: {_format_counts(report.counts)}", flush=True)
+            if args.report:
+                totals = {"seconds": round(time.monotonic() - started), **vars(report)}
+                args.report.write_text(json.dumps(run | totals, indent=2, default=str) + "\n")
     finally:
         if not report.violations:
             shutil.rmtree(directory, ignore_errors=True)
     _print_summary(report, directory)
     return 1 if report.violations else 0
+
+
+def _find_commit() -> str | None:
+    """Return the commit, with ``-dirty`` after uncommitted changes, or None if git cannot tell."""
+    command = ["git", "describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]
+    try:
+        return subprocess.check_output(command, cwd=Path(__file__).parent, text=True, stderr=subprocess.DEVNULL).strip()
+    except (OSError, subprocess.CalledProcessError):
+        return None
 
 
 def _print_summary(report: Report, directory: Path) -> None:

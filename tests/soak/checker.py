@@ -88,7 +88,11 @@ def _find_violations(history: History, counts: Counter[str]) -> Iterator[Violati
 
 def _spans_clock_step(history: History, entity: Entity) -> bool:
     """The linearizability search needs a rising clock, so such a job or lane is checked only for invariants."""
-    return any(history.repeated.overlaps(call.earliest_ms, call.latest_ms) for call in entity.calls)
+    return any(
+        start <= call.latest_ms and call.earliest_ms <= end
+        for start, end in history.repeated.ranges
+        for call in entity.calls
+    )
 
 
 def _count(history: History) -> Counter[str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from math import inf
 from typing import Any, NamedTuple
 
@@ -58,6 +59,17 @@ class Event(NamedTuple):
     number: int  # its position in the whole history
     version: int = 0  # its position among the entity's events, from 1
     holder: str = ""
+
+    @classmethod
+    def from_entry(cls, entry_id: bytes, fields: list[bytes]) -> Event:
+        """Decode a stream entry, which always starts with the same seven fields."""
+        name, entity_id, _, caller, at_ms, _, claim = map(bytes.decode, fields[1:14:2])
+        actor, request_id, holder = caller.split("\t", 2)
+        attempts, _, fence = claim.partition(" ")
+        number = int(entry_id.removeprefix(b"0-"))
+        return cls(
+            name, entity_id, actor, int(at_ms), int(attempts or 0), int(fence or 0), request_id, number, 0, holder
+        )
 
     @property
     def is_tick(self) -> bool:
@@ -201,6 +213,7 @@ def _parse_status(status: str) -> str:
     return status if status == "idempotent" or status.startswith("=") else ACCEPTED
 
 
+@lru_cache(maxsize=1024)
 def _parse_options(encoded: str) -> tuple[int, Options]:
     """Return the delay in milliseconds, and the other options."""
     options = json.loads(encoded) if encoded else {}

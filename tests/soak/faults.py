@@ -65,7 +65,7 @@ class FaultInjector:
     def _resume_clients(self, now: float) -> None:
         for client, resume_at in list(self._resume_at.items()):
             if resume_at <= now:
-                client.process.send_signal(signal.SIGCONT)
+                client.send_signal(signal.SIGCONT)
                 del self._resume_at[client]
 
     def _inject(self, name: str) -> None:
@@ -74,7 +74,7 @@ class FaultInjector:
                 self._rng.choice(self._fleet.killable).restart()
             case "pause-client":
                 client = self._rng.choice(self._fleet.clients)
-                client.process.send_signal(signal.SIGSTOP)
+                client.send_signal(signal.SIGSTOP)
                 self._resume_at[client] = time.monotonic() + self._rng.uniform(0, MAX_STALL_SECONDS)
             case "kill-server":
                 self._server.kill()

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-import json
-import subprocess
-import sys
-import threading
+import multiprocessing
+import os
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
 
-from tests.soak.workload import RoundConfig
+from tests.soak.workload import RoundConfig, serve
 
 # (workload, principal). Some processes share a principal, so that only fencing tokens distinguish their claims.
 LONG_LIVED = (("producer", "c1"), ("batch", "w1"), ("worker", "w3"), ("lanes", "c1"), ("pump", "w3"))
 KILLABLE = (("batch", "w2"), ("single", "w1"), ("worker", "w2"), ("lanes", "c2"))
 TIMEOUT_SECONDS = 60.0  # longer than any client retries a call
+# Importing the package costs as much as thousands of calls, so new processes are forked from one that has done it.
+PROCESSES = multiprocessing.get_context("forkserver")
+PROCESSES.set_forkserver_preload(["tests.soak.runner"])
 
 
 class ClientProcess:
@@ -24,54 +25,53 @@ class ClientProcess:
     def __init__(self, workload: str, principal: str, directory: Path) -> None:
         self.name = f"{workload}-{principal}"
         self.log = directory / f"{self.name}.log"
-        self._command = [sys.executable, "-m", "tests.soak.workload", workload, principal]
+        self._arguments = workload, principal, self.log, dict(os.environ)
         self._sessions = 0
-        self.process = self._spawn()
+        self._spawn()
 
-    def _spawn(self) -> subprocess.Popen[str]:
-        with self.log.open("ab") as log:
-            return subprocess.Popen(
-                self._command,
-                cwd=Path(__file__).parents[2],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                text=True,
-                process_group=0,  # Ctrl-C reaches only the runner, which then stops the clients
-            )
+    def _spawn(self) -> None:
+        self._pipe, child_pipe = PROCESSES.Pipe()
+        with child_pipe:
+            self.process = PROCESSES.Process(target=serve, args=(child_pipe, *self._arguments))
+            self.process.start()
 
     def start_round(self, config: RoundConfig) -> None:
         """Start the workload with its own seed and journal."""
         self._config = config
         self._sessions += 1
-        self.send(json.dumps(asdict(replace(config, seed=f"{config.seed}-{self.name}-{self._sessions}"))))
+        self.send(replace(config, seed=f"{config.seed}-{self.name}-{self._sessions}"))
 
-    def send(self, line: str) -> None:
-        """Write a line to the process. If it has died, the next `expect` reports that."""
-        assert self.process.stdin
-        with suppress(BrokenPipeError):
-            print(line, file=self.process.stdin, flush=True)
+    def send(self, message: RoundConfig | str) -> None:
+        """Send a message to the process. If it has died, the next `expect` reports that."""
+        with suppress(ConnectionError):
+            self._pipe.send(message)
 
-    def expect(self, line: str) -> bool:
-        """Wait for a line of output. Return False if the process exits first or is killed for hanging."""
-        assert self.process.stdout
-        watchdog = threading.Timer(TIMEOUT_SECONDS, self.process.kill)
-        watchdog.start()
+    def send_signal(self, number: int) -> None:
+        """Signal the process, unless it has exited."""
+        if self.process.pid and self.process.is_alive():
+            os.kill(self.process.pid, number)
+
+    def expect(self, message: str) -> bool:
+        """Wait for a message. Return False if the process exits first or is killed for hanging."""
         try:
-            return f"{line}\n" in self.process.stdout
-        finally:
-            watchdog.cancel()
+            while self._pipe.poll(TIMEOUT_SECONDS):
+                if self._pipe.recv() == message:
+                    return True
+        except (EOFError, ConnectionError):
+            self.process.join(TIMEOUT_SECONDS)  # let it write its traceback
+        self.kill()
+        return False
 
     def restart(self) -> None:
         """Kill the process and continue the round in a new one."""
         self.kill()
-        self.process = self._spawn()
+        self._spawn()
         self.start_round(self._config)
 
     def kill(self) -> None:
         """Send SIGKILL and reap the process."""
-        with suppress(BrokenPipeError), self.process:
-            self.process.kill()
+        self.process.kill()
+        self.process.join()
 
 
 class Fleet:
@@ -94,7 +94,7 @@ class Fleet:
         for client in self.clients:
             client.send("stop")
         failed = [client for client in self.clients if not client.expect("done")]
-        return [f"{client.name} exited with status {client.process.wait()}, see {client.log}" for client in failed]
+        return [f"{client.name} exited with status {client.process.exitcode}, see {client.log}" for client in failed]
 
     def close(self) -> None:
         """Kill every client."""

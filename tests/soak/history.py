@@ -9,12 +9,13 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from datetime import datetime
-from itertools import accumulate
+from itertools import accumulate, starmap
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from shampoo_queue import Shampoo
+from shampoo_queue.storage.commands import Command, Operation
+from shampoo_queue.storage.keys import build_key
 from tests.soak.clock import RepeatedTimes
 from tests.soak.decoding import DECODERS, Event, Item, Record, find_empty_kind, merge_repeats
 from tests.soak.model import ACCEPTED, ACTIONS_WITHOUT_EVENT, UNKNOWN, Call
@@ -82,21 +83,15 @@ class History:
 
 def read_events(queue: Shampoo, after: int) -> Iterator[Event]:
     """Yield the job and lane events after an event ID, except ``job.reclaimed``, which accompanies a claim's own."""
-    while page := queue.history(after=after, limit=1000):
-        after = int(page[-1].id)
-        for event in page:
-            if event.event.startswith(("job.", "lane.")) and event.event != "job.reclaimed":
-                yield Event(
-                    name=event.event,
-                    entity_id=event.entity_id,
-                    actor=event.actor,
-                    at_ms=round(datetime.fromisoformat(event.at).timestamp() * 1000),
-                    attempts=event.attempts or 0,
-                    fence=event.fence or 0,
-                    request_id=event.request_id or "",
-                    number=int(event.id),
-                    holder=event.holder or "",
-                )
+    while page := queue.execute(_read_page(queue.profile, after)):
+        for event in starmap(Event.from_entry, page):
+            after = event.number
+            if event.name.startswith(("job.", "lane.")) and event.name != "job.reclaimed":
+                yield event
+
+
+def _read_page(profile: str, after: int) -> Operation[Any]:
+    return (yield Command(("XRANGE", build_key(profile, "history"), f"0-{after + 1}", "+", "COUNT", 1000)))
 
 
 def build_history(records: Iterable[Record], events: Iterable[Event], repeated: RepeatedTimes) -> History:

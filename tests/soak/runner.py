@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import gc
-import multiprocessing
 import os
 import shutil
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+
+from redis import ResponseError
 
 from shampoo_queue import Shampoo
 from shampoo_queue.operations.retention import Retention
 from tests.soak import cleanup, clock
 from tests.soak.checker import CheckResult, Violation, check_history
 from tests.soak.faults import FaultInjector
-from tests.soak.fleet import Fleet
+from tests.soak.fleet import PROCESSES, Fleet
 from tests.soak.history import build_history, read_events
 from tests.soak.journal import read_journals
 from tests.soak.receiver import run_receiver
@@ -44,6 +45,8 @@ SERVER_OPTIONS = ("--appendonly", "yes", "--appendfsync", "always", "--maxmemory
 class Report:
     """Running totals. `memory` has one sample per round, in bytes, for each long-lived process and the stored data."""
 
+    server: str = ""
+    scripting: str = ""
     rounds: int = 0
     counts: Counter[str] = field(default_factory=Counter)
     faults: Counter[str] = field(default_factory=Counter)
@@ -73,7 +76,7 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
             queue.ops.limit_kind(kind, limit)
         queue.ops.rate_limit_kind(RATED_KIND, f"{CLAIMS_PER_SECOND}/s")
         injector = FaultInjector(fleet, server, faults, seed)
-        report = Report(faults=injector.counts)
+        report = Report(*_describe_server(server), faults=injector.counts)
         journals = directory / "journals"
         deadline = time.monotonic() + seconds
         while not report.violations and (remaining := deadline - time.monotonic()) > 0:
@@ -88,7 +91,17 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
             report.counts.update(result.counts)
             report.violations = result.violations
             _sample_memory(report, fleet, server)
+            if not report.violations:
+                with suppress(ResponseError):  # a rewrite is already running
+                    server.call("BGREWRITEAOF")  # or every restart would replay the pruned rounds
             yield report
+
+
+def _describe_server(server: Server) -> tuple[str, str]:
+    """Return the server's name and version, and the scripting mode that it has seen in use."""
+    info = server.call("INFO", "server", "commandstats")
+    name = "valkey" if "valkey_version" in info else "redis"
+    return f"{name} {info[f'{name}_version']}", "evalsha" if "cmdstat_evalsha" in info else "functions"
 
 
 def _run_round(
@@ -103,7 +116,7 @@ def _run_round(
     queue.client("c1").remove_schedule(SCHEDULE["name"], project=SCHEDULE["project"])
     problems += cleanup.finish_remaining_jobs(config.url, config.profile, Path(config.directory))
     # A history is large and is freed all at once, so check it in a throwaway process without garbage collection.
-    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), gc.disable) as pool:
+    with ProcessPoolExecutor(1, PROCESSES, gc.disable) as pool:
         result = pool.submit(_check_round, config, last_event, injector.repeated_times).result()
     if not problems and not result.violations:  # pruning would destroy the evidence
         problems += cleanup.prune(queue)

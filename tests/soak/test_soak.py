@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import tempfile
 from pathlib import Path
@@ -29,12 +30,15 @@ def _isolate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ids=["valkey", "redis"],
 )
 def test_short_soak_passes(options: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    status = main(["--minutes", "0.03", "--seed", "7", *options])
+    status = main(["--minutes", "0.03", "--seed", "7", "--report", str(tmp_path / "report.json"), *options])
     output = capsys.readouterr().out
     assert status == 0, output
     for counted in ("jobs", "lanes", "kill-client", "kill-server", "step-clock"):
         assert re.search(rf"[1-9][\d,]* {counted}", output), output
     assert not list(tmp_path.glob("soak-*"))
+    report = json.loads((tmp_path / "report.json").read_text())
+    assert (report["seed"], report["scripting"], report["violations"]) == (7, "evalsha" if options else "functions", [])
+    assert report["script_digest"] and report["server"] and report["counts"]["calls"]
 
 
 @pytest.mark.slow

@@ -1,7 +1,7 @@
-"""The workloads, and the client process that runs one: ``python -m tests.soak.workload NAME PRINCIPAL``.
+"""The workloads, and the client process that runs one.
 
-The process prints ``ready`` and then reads two lines per round: a `RoundConfig` as JSON, and any line to stop. When the
-workload has stopped it prints ``done``. It exits on an unexpected exception, which the fleet reports as a violation.
+The process sends ``ready`` and then receives two messages per round: a `RoundConfig`, and ``stop``. When the
+workload has stopped it sends ``done``. It exits on an unexpected exception, which the fleet reports as a violation.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import heapq
 import json
 import os
 import random
-import sys
 import threading
 import time
 from collections import deque
@@ -21,6 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
@@ -319,7 +319,7 @@ def run_worker(session: Session) -> None:
 
 def run_pump(session: Session) -> None:
     """Deliver webhooks to the local receiver."""
-    from shampoo_queue.pump import Pump, Sender, parse_networks  # late, so that killed clients restart quickly
+    from shampoo_queue.pump import Pump, Sender, parse_networks  # only this client needs the HTTP stack
 
     pump = Pump(sender=Sender(allowed=parse_networks(["127.0.0.0/8"])), lease_seconds=2, retry_schedule=[0.1] * 4)
     _run_until_stopped(
@@ -351,23 +351,31 @@ WORKLOADS = {
 }
 
 
-def _run_round(workload: str, session: Session) -> None:
+def _receive(pipe: Connection) -> Any:
+    try:
+        return pipe.recv()
+    except (EOFError, ConnectionError):
+        os._exit(0)  # the runner is gone
+
+
+def _run_round(pipe: Connection, workload: str, session: Session) -> None:
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(session.run, workload)
-        if not sys.stdin.readline():
-            os._exit(0)  # the runner is gone
+        _receive(pipe)
         session.stopped.set()
         running.result()
 
 
-def main(workload: str, principal: str) -> None:
-    """Run rounds until standard input closes."""
-    print("ready", flush=True)
-    while line := sys.stdin.readline():
-        _run_round(workload, Session(RoundConfig(**json.loads(line)), principal))
+def serve(pipe: Connection, workload: str, principal: str, log: Path, environment: dict[str, str]) -> None:
+    """Run rounds until the pipe closes."""
+    os.setpgid(0, 0)  # Ctrl-C reaches only the runner, which then stops the clients
+    os.environ.clear()  # the fork server has the environment of the first run
+    os.environ.update(environment)
+    with log.open("ab") as file:
+        os.dup2(file.fileno(), 2)
+    gc.freeze()  # collections need not visit the imported modules
+    pipe.send("ready")
+    while True:
+        _run_round(pipe, workload, Session(_receive(pipe), principal))
         gc.collect()  # the runner samples memory next, and garbage would look like a leak
-        print("done", flush=True)
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
+        pipe.send("done")
