@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import os
 import random
@@ -90,4 +91,5 @@ def _format_counts(counts: Counter[str]) -> str:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, so that child processes are stopped
+    gc.freeze()  # collections need not visit the imported modules
     sys.exit(main(sys.argv[1:]))

@@ -60,9 +60,9 @@ def _list_jobs(queue: Shampoo, status: str) -> Iterator[JobRecord]:
 def prune(queue: Shampoo) -> list[str]:
     """Prune to the retention limits."""
     retention = Retention(queue.operator, queue.profile)
-    more = True
+    jobs, more = None, True
     while more:
-        jobs = queue.execute(retention.jobs_to_prune())
+        jobs = queue.execute(retention.jobs_to_prune(jobs))
         if jobs.upto > jobs.after:
             queue.execute(retention.prune_jobs(jobs))
         more = jobs.more
