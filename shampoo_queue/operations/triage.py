@@ -27,6 +27,7 @@ ACTION_STATUSES = {
 }
 CANCEL_REASON = "cancelled by an operator"
 MAX_GROUPED = 5_000
+_GROUP_SECONDS = 5  # pages are slow to merge from thousands of projects and kinds
 _SAMPLE_SIZE = 20
 _VARIABLE_TEXT = re.compile(
     r"""
@@ -101,8 +102,8 @@ def group_failures(
     groups: dict[str, FailureGroup] = {}
     partial = False
     for status in FAILURE_STATUSES:
-        cursor, count = None, 0
-        while cursor != "" and count != limit:
+        cursor, count, deadline = None, 0, clock.now() + (_GROUP_SECONDS if limit else math.inf)
+        while cursor != "" and count != limit and clock.now() < deadline:
             page = yield from list_jobs(
                 scope, status=status, kind=kind, project=project, limit=limit - count if limit else 100, cursor=cursor
             )
