@@ -9,7 +9,7 @@ import json
 import os
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +21,7 @@ from tests.server.ui.helpers import BIDI, MARKUP, SignIn
 from tests.server.ui.sample_data import SampleData, build_error
 from tests.support.http_server import RunningServer
 from tests.support.programs import require
-from tests.support.queue import Queue
+from tests.support.queue import Engine, Queue
 from tests.system.interop import clients
 
 pytestmark = pytest.mark.timeout(300)
@@ -67,6 +67,13 @@ def drive(server: RunningServer, tmp_path: Path) -> Drive:
     return run
 
 
+@pytest.fixture
+def large_queue(engine: Engine) -> Iterator[Queue]:
+    """A profile without the final audit, which reads every key in one call."""
+    with closing(Queue(engine)) as queue:
+        yield queue
+
+
 def list_entity_ids(queue: Queue, event: str) -> list[str]:
     return [item["entity_id"] for item in queue.shampoo.history(limit=1000) if item["event"] == event]
 
@@ -78,7 +85,8 @@ def list_on_call_pages(queue: Queue) -> dict[str, str]:
 
 
 @pytest.mark.slow
-def test_larger_cause_is_found_read_and_retried_within_five_clicks(queue: Queue, drive: Drive) -> None:
+def test_larger_cause_is_found_read_and_retried_within_five_clicks(large_queue: Queue, drive: Drive) -> None:
+    queue = large_queue
     boss, ops = queue.principal("ada", "*", "p", conductor=True), queue.shampoo.ops
     queue.create(boss, 500, project="p")
     smaller = set()
