@@ -65,7 +65,7 @@ async def show_failures(request: Request, session: Session) -> Response:
     """Show failures by cause or, with ``cause``, one group and its latest error."""
     context, filters = session.context, _read_filters(request, "kind", "project")
     failures = await context.execute(triage.group_failures(context.caller, **filters))
-    values = _read_filters(request, "cause") | {"failures": failures, "filters": filters}
+    values: dict[str, Any] = _read_filters(request, "cause") | {"failures": failures, "filters": filters}
     values["can_operate"] = await actions.can_operate(context)
     for group in failures.groups:
         if group.cause == values.get("cause"):
