@@ -71,6 +71,7 @@ def test_get_job_returns_every_field(queue: Queue, clock: Clock) -> None:
         "event": queue.shampoo.history()[-1].id,
         "after": [],
         "blocked_by": [],
+        "unique_key": "",
         "cancelled": False,
         "last_error": "",
     }

@@ -38,7 +38,6 @@ NOT_IN_HISTORY = {
         "kind",
         "lane_id",
         "result_ref",
-        "cancelled",
         "lease_until",
         "due_at",
         "ready_at",
@@ -424,6 +423,8 @@ def _check_hashes(keys: ProfileKeys, history: History) -> Iterator[str]:
             expected = {field: value for field, value in history.entities[family].get(name, {}).items() if value}
             if family == "job" and stored:
                 stored = {"attempts": "0", "changed_at": stored.get("created_at")} | stored
+            if "cancelled" in stored and expected.get("state") == "failed":
+                expected["cancelled"] = "1"
             if family == "lane":
                 expected["seq"] = history.first.get((family, name), "")
             for field in NOT_IN_HISTORY.get(family, ()):
