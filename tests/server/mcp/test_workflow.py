@@ -19,7 +19,7 @@ from tests.support.queue import Clock, Queue
 @pytest.mark.anyio
 @pytest.mark.parametrize("mode", ["auto", pytest.param("legacy", marks=pytest.mark.slow)])
 async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock: Clock, mode: str) -> None:
-    succeeded = set()
+    succeeded: set[str] = set()
 
     @asynccontextmanager
     async def agent(name: str) -> AsyncIterator[Any]:

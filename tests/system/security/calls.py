@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from shampoo_queue.contract import ALL_TOOLS, AttemptError
-from tests.contract.argument_cases import MISSING, REQUIRED
+from tests.contract.argument_cases import REQUIRED
+from tests.contract.helpers import MISSING
 from tests.system.model.arguments import INVALID_CALLS
 from tests.system.security.worlds import (
     CLAIM_METHODS,

@@ -50,7 +50,7 @@ def corrupt_and_use(sample: SampleProfile, rng: random.Random, family: str, fiel
         arguments = {name: targets.get(name, example) for name, example in tool.example.items()}
         caller, fence = Caller(rng.choice(("worker", "boss", "star"))), 1 if tool.extension else None
         try:
-            sample.shampoo.execute(call_tool(caller, tool.name, arguments, fence=fence, extensions=True))
+            sample.shampoo.execute(call_tool(caller, tool.name, arguments, fence=fence))
         except CallError as error:
             assert "see the log" not in error.message, (edit, tool.name)  # noqa: PT017 (success is fine too)
 

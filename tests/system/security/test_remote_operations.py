@@ -95,8 +95,8 @@ def test_every_operation_checks_the_token_and_its_scope(server: RunningServer, q
 def test_hidden_entries_look_missing_and_stay_unchanged(server: RunningServer, queue: Queue, conductor: bool) -> None:
     owner, token = queue.principal("owner", "hidden", conductor=True), issue_token(queue, "eve", conductor=conductor)
 
-    def observe(series: str, *entries: Any) -> list[bytes]:
-        requests = enumerate(build_requests(*entries, "hidden").items())
+    def observe(series: str, job_id: str, fence: int | None, lane_id: str) -> list[bytes]:
+        requests = enumerate(build_requests(job_id, fence, lane_id, "hidden").items())
         bodies = [post(server, token, *request, request_id=f"~{series}.{n}.1").body for n, request in requests]
         return [body.replace(series.encode(), b"") for body in bodies]
 
