@@ -38,7 +38,7 @@ from tests.support.servers import Server
 PROFILE = "soak"
 ROUND_SECONDS = 30.0
 # Every write is on disk before it is acknowledged, so no fault may lose one.
-SERVER_OPTIONS = ("--appendonly", "yes", "--appendfsync", "always", "--maxmemory-policy", "noeviction")
+SERVER_OPTIONS: tuple[str, ...] = ("--appendonly", "yes", "--appendfsync", "always", "--maxmemory-policy", "noeviction")
 SERVER_OPTIONS += ("--latency-tracking", "no")  # it updates a histogram for every command of a script
 
 
