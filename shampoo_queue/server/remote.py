@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract import limit, safe_name
-from shampoo_queue.contract.errors import CallError, Denied, InvalidArgument, NotFound, Unavailable
+from shampoo_queue.contract.errors import CallError, InvalidArgument, NotFound, Unauthenticated, Unavailable
 from shampoo_queue.contract.replies import encode_reply
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.remote import MAX_WAIT_SECONDS, OPERATIONS
@@ -48,7 +48,7 @@ async def run_operation(service: ToolService, request: Request) -> Response:
     try:
         envelope, arguments = _parse(name, await read_json_body(request, context.verify))
         if envelope.principal not in ("", context.identity.client_id):
-            raise Denied(f"the token belongs to {safe_name(context.identity.client_id)}")
+            raise Unauthenticated(f"the token belongs to {safe_name(context.identity.client_id)}")
         caller = Caller(context.caller.client_id, envelope.holder, ForwardedRequestIds(envelope.request_id))
     except CallError:
         await context.verify()  # an invalid token takes precedence

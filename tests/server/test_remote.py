@@ -155,7 +155,7 @@ def test_cli_calls_tools_but_operator_commands_need_redis(server: RunningServer,
 
 
 def test_identity_comes_from_the_token(server: RunningServer, queue: Queue, worker: str) -> None:
-    with Shampoo.connect(server.url, token=worker) as remote, pytest.raises(errors.Denied, match="belongs to"):
+    with Shampoo.connect(server.url, token=worker) as remote, pytest.raises(errors.Unauthenticated, match="belongs to"):
         remote.client("boss").job_claim()
     conflicts: list[dict[str, Any]] = [{"principal": "boss"}, {"profile": "other"}, {"durability": "fsynced"}]
     for options in conflicts:
