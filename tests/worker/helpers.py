@@ -16,6 +16,8 @@ from typing import Any
 
 import pytest
 
+from benchmarks.harness import find_free_port, is_listening
+from shampoo_queue import Shampoo
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobInfo
 from shampoo_queue.worker import Stats, Worker
@@ -120,6 +122,18 @@ class Harness:
         with subprocess.Popen(command, cwd=ROOT, env=env, stderr=subprocess.PIPE, text=True) as process:
             try:
                 yield process
+            finally:
+                process.kill()
+
+    @contextmanager
+    def use_server_process(self) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
+        """Connect the workers through a new ``shampoo serve``, and yield its process and port."""
+        port, token = find_free_port(), self.queue.shampoo.registry.issue_token("w").token
+        with subprocess.Popen([*PROGRAM, "serve", f"--port={port}"], env=Cli(self.queue).environment()) as process:
+            try:
+                wait_until(lambda: is_listening(port), "the server listens")
+                with Shampoo.connect(f"http://127.0.0.1:{port}", token=token) as self.shampoo:
+                    yield process, port
             finally:
                 process.kill()
 

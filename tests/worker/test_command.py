@@ -22,7 +22,9 @@ def cli(harness: Harness, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cl
     """The command line, in an empty working directory."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", sys.path.copy())
-    return Cli(harness.queue)
+    cli = Cli(harness.queue)
+    cli.env.update(harness.env)
+    return cli
 
 
 def test_log_has_one_line_per_job_and_escaped_tracebacks(harness: Harness) -> None:
@@ -70,6 +72,7 @@ def test_unrelated_thread_does_not_force_an_exit(cli: Cli, monkeypatch: pytest.M
     assert exits == []
 
 
+@pytest.mark.direct_only
 def test_unreachable_queue_and_unknown_principal_have_distinct_statuses(cli: Cli) -> None:
     assert cli.run(*WORK_COMMAND, env={"SHAMPOO_URL": "redis://127.0.0.1:1"}).status == 3
     assert cli.run(*WORK_COMMAND, "--as", "nobody").error == "1 unauthenticated"

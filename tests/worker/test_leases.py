@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from contextlib import nullcontext
 from queue import SimpleQueue
 from typing import Any
 
@@ -213,7 +214,8 @@ def test_check_on_the_event_loop_suggests_acheck(harness: Harness) -> None:
 )
 def test_cpu_bound_handlers_keep_their_leases(harness: Harness, pool: str, count: int, lease_seconds: int) -> None:
     harness.create_many(count, "compute", 1.5 * lease_seconds)
-    stats = harness.burst(make_worker(pool, concurrency=count, lease_seconds=lease_seconds))
+    with harness.use_server_process() if harness.shampoo.remote else nullcontext():  # a server needs its own GIL
+        stats = harness.burst(make_worker(pool, concurrency=count, lease_seconds=lease_seconds))
     assert stats.completed == stats.ended == count
 
 

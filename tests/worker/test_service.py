@@ -70,7 +70,7 @@ def run_app(harness: Harness, folder: Path, setup: str, command: list[str]) -> s
 @contextmanager
 def service(harness: Harness, *options: str, wrapper: str = "") -> Iterator[subprocess.Popen[str]]:
     """Run a worker in its own process group, which is killed on exit."""
-    command, env = [*wrapper.split(), *PROGRAM, *WORK_COMMAND, *options], Cli(harness.queue).environment()
+    command, env = [*wrapper.split(), *PROGRAM, *WORK_COMMAND, *options], Cli(harness.queue).environment(harness.env)
     with subprocess.Popen(command, cwd=ROOT, env=env, stderr=subprocess.PIPE, text=True, process_group=0) as process:
         try:
             yield process
@@ -132,6 +132,7 @@ def test_logger_disabled_during_a_run_still_logs_failures(harness: Harness, capl
 
 
 @pytest.mark.parametrize("grants", [[], ["*"], ["a", "b"]])
+@pytest.mark.direct_only
 def test_warning_without_grants(harness: Harness, caplog: pytest.LogCaptureFixture, grants: list[str]) -> None:
     harness.queue.shampoo.registry.add_principal("new", grants=grants)
     assert harness.shampoo.client("new").grants() == grants
