@@ -45,8 +45,7 @@ end
 -- A job's `ready_at` lasts only until it returns to the queue. For earlier attempts, the previous event must do.
 local function claimable_since(claim, previous, ready_at)
   if ready_at and ready_at <= claim.at then return ready_at end
-  local fields = previous.entry[2]
-  return math.max(previous.at, fields[#fields - 1] == 'due_at' and tonumber(fields[#fields]) or 0)
+  return math.max(previous.at, tonumber(History.field(previous, 'due_at') or 0) or 0)
 end
 
 local function count(ctx, step, event)

@@ -48,7 +48,7 @@ function Views.last_error(ctx, job)
   if job.state == 'failed' then return Failures.summary(ctx, job) or job.reason or job.result_ref end
   if job.state == 'claimed' then return job.status ~= 'claimed' and 'lease expired' end
   if job.state ~= 'queued' or not job.fence then return nil end
-  return Failures.summary(ctx, job) or History.reason(ctx, tonumber(job.last_event))
+  return Failures.summary(ctx, job) or History.field(History.get(ctx, tonumber(job.last_event)), 'reason')
 end
 
 function Views.row(ctx, job)

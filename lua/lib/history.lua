@@ -1,7 +1,7 @@
 -- Reads the stream that lib.events writes.
 local int = require('lib.codec').int
 local call = redis.call
-local PAGE_SIZE = 100
+local PAGE_SIZE, FIXED_FIELDS = 100, 7
 local History = {}
 
 -- Names the fields of a stream entry, which come in a fixed order.
@@ -20,12 +20,11 @@ function History.get(ctx, number)
   return History.parse(call('XRANGE', ctx.history_key, '0-' .. int(number), '0-' .. int(number))[1])
 end
 
--- Returns the reason of the event with this number, if it has one.
-function History.reason(ctx, number)
-  local event = History.get(ctx, number)
+-- Returns an optional field (see lib.events), or nothing if it or the event is missing.
+function History.field(event, name)
   local fields = event and event.entry[2] or {}
-  for n = 1, #fields, 2 do
-    if fields[n] == 'reason' then return fields[n + 1] end
+  for n = 2 * FIXED_FIELDS + 1, #fields, 2 do
+    if fields[n] == name then return fields[n + 1] end
   end
 end
 
