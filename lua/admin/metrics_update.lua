@@ -38,7 +38,7 @@ local function add(totals, name, amount) totals[name] = (totals[name] or 0) + am
 local function observe(step, totals, histogram, ms)
   local n = 1
   while step.bounds[n] and ms > step.bounds[n] do n = n + 1 end
-  add(totals, histogram .. ' ' .. (step.bounds[n] and int(step.bounds[n]) or 'inf'), 1)
+  add(totals, histogram .. ' ' .. (step.labels[n] or 'inf'), 1)
   add(totals, histogram .. ' sum', math.max(0, ms))
 end
 
@@ -48,9 +48,15 @@ local function claimable_since(claim, previous, ready_at)
   return math.max(previous.at, tonumber(History.field(previous, 'due_at') or 0) or 0)
 end
 
+-- A short job's claim and outcome usually fall in the same step, and share one read.
+local function read_job(ctx, step, job_id)
+  step.jobs[job_id] = step.jobs[job_id]
+    or redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'kind', 'ready_at', 'cancelled')
+  return unpack(step.jobs[job_id])
+end
+
 local function count(ctx, step, event)
-  local kind, ready_at, cancelled =
-    unpack(redis.pcall('HMGET', ctx.prefix .. 'job:' .. event.entity_id, 'kind', 'ready_at', 'cancelled'))
+  local kind, ready_at, cancelled = read_job(ctx, step, event.entity_id)
   local totals, outcome = totals_for(step, kind), OUTCOMES[event.name]
   local previous = step.events[event.prev] or History.get(ctx, event.prev)
   if previous and not outcome then
@@ -80,8 +86,9 @@ end
 return Script.operator(function(ctx, _, ...)
   local key, newest = ctx.prefix .. 'metrics', tonumber(Events.newest(ctx))
   if newest == 0 then return { 'unchanged', 0 } end
-  local step = { key = key, kinds = trim_kinds(ctx, key), bounds = {}, totals = {}, events = {} }
-  for n, bound in ipairs({ ... }) do step.bounds[n] = tonumber(bound) end
+  local step = { key = key, labels = { ... }, bounds = {}, totals = {}, events = {}, jobs = {} }
+  step.kinds = trim_kinds(ctx, key)
+  for n, bound in ipairs(step.labels) do step.bounds[n] = tonumber(bound) end
   local cursor = tonumber(call('HGET', key, 'cursor')) or math.max(0, newest - MAX_INITIAL_EVENTS)
   for _, entry in ipairs(call('XRANGE', ctx.history_key, '0-' .. int(cursor + 1), '+', 'COUNT', MAX_EVENTS)) do
     local event = History.parse(entry)
