@@ -17,8 +17,6 @@ local Checks = {}
 
 local function exists(key) return call('EXISTS', key) == 1 end
 
-local function first_score(key) return tonumber(call('ZRANGE', key, '0', '0', 'WITHSCORES')[2]) end
-
 local function read_hash(key)
   local fields, hash = call('HGETALL', key), {}
   for n = 1, #fields, 2 do hash[fields[n]] = fields[n + 1] end
@@ -62,7 +60,7 @@ function Checks.profile(ctx)
   if exists(ctx.prefix .. 'ended_parents') then return expect(ctx, HASH, key, 'next_due', '0') end
   local due = exists(ctx.prefix .. 'unblocking') and 0 or math.huge
   for _, index in ipairs({ 'timers', 'group_delays' }) do
-    due = math.min(due, first_score(ctx.prefix .. index) or due)
+    due = math.min(due, Queues.first_score(ctx.prefix .. index) or due)
   end
   if due < math.huge then Findings.expect_bound(ctx, HASH, key, 'next_due', math.max(due, ctx.now)) end
 end
@@ -78,12 +76,12 @@ end
 -- The indexes that lead claims, timers and limits to a queue.
 function Checks.queue(ctx, project, kind)
   local queue, kinds = Queues.get(ctx, project, kind), ctx.prefix .. 'kinds:' .. project
-  local head, due, leases = first_score(Queues.key(ctx, 'ready', queue)), math.huge, 0
+  local head, due, leases = Queues.first_score(Queues.key(ctx, 'ready', queue)), math.huge, 0
   Findings.expect_bound(ctx, ZSET, kinds, kind, head)
   if kind ~= '' then check_rotation(ctx, kind, project, head) end
   check_rotation(ctx, '', project, head or exists(kinds))
   for _, index in ipairs({ 'leases', 'last_leases', 'delayed' }) do
-    due = math.min(due, first_score(Queues.key(ctx, index, queue)) or due)
+    due = math.min(due, Queues.first_score(Queues.key(ctx, index, queue)) or due)
     if index ~= 'delayed' then leases = leases + call('ZCARD', Queues.key(ctx, index, queue)) end
   end
   due = math.max(due, ctx.now) -- for an overdue timer, any bound in the past will do

@@ -33,6 +33,9 @@ end
 -- Returns the key of one of a queue's indexes.
 function Queues.key(ctx, index, queue) return ctx.prefix .. index .. ':' .. queue.name end
 
+-- Returns the lowest score in an index, or nil if it is empty.
+function Queues.first_score(key) return tonumber(call('ZRANGE', key, '0', '0', 'WITHSCORES')[2]) end
+
 -- Returns a score that sorts after all earlier ones of the same priority.
 function Queues.next_score(ctx, priority)
   ctx.offset, ctx.offset_changed = ctx.offset + 1, true

@@ -46,7 +46,7 @@ end
 -- Returns the number of due and of future timers in an index, and the time of the first.
 local function count_timers(ctx, index, queue)
   local key = Queues.key(ctx, index, queue)
-  local first = tonumber(call('ZRANGE', key, 0, 0, 'WITHSCORES')[2])
+  local first = Queues.first_score(key)
   if not first then return 0, 0, math.huge end
   local due = call('ZCOUNT', key, '-inf', ctx.now_text)
   return due, call('ZCARD', key) - due, first

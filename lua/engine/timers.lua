@@ -16,8 +16,6 @@ local MAX_PROMOTED = 100
 local TIMER_INDEXES = { 'leases', 'last_leases', 'delayed' }
 local Timers = {}
 
-local function first_score(key) return tonumber(call('ZRANGE', key, '0', '0', 'WITHSCORES')[2]) or math.huge end
-
 -- Returns up to MAX_PROMOTED due timers, earliest first, and the queues that were checked.
 local function find_due(ctx)
   local due, queues = {}, {}
@@ -67,7 +65,9 @@ end
 -- It goes only just behind them: a score of `now` would hide its overdue jobs if the clock stepped back.
 local function reschedule(ctx, queue)
   local key, at = ctx.prefix .. 'timers', math.huge
-  for _, index in ipairs(TIMER_INDEXES) do at = math.min(at, first_score(Queues.key(ctx, index, queue))) end
+  for _, index in ipairs(TIMER_INDEXES) do
+    at = math.min(at, Queues.first_score(Queues.key(ctx, index, queue)) or at)
+  end
   if at == math.huge then return call('ZREM', key, queue.name) end
   if at < ctx.now then
     local last_due = call('ZRANGE', key, ctx.now_text, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2]
@@ -97,7 +97,8 @@ function Timers.promote(ctx)
     reschedule(ctx, queue)
     Controls.recount(ctx, queue)
   end
-  Index.set_next_due(ctx, unfinished and 0 or math.min(next_delay_end, first_score(ctx.prefix .. 'timers')))
+  local next_timer = unfinished and 0 or Queues.first_score(ctx.prefix .. 'timers') or math.huge
+  Index.set_next_due(ctx, math.min(next_delay_end, next_timer))
   for kind in pairs(Throttle.rates(ctx)) do Index.watch_rate(ctx, kind, math.huge) end
   return #due
 end
