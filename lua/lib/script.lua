@@ -43,6 +43,7 @@ function Script.operator(body, options)
 end
 
 -- A write by an operator or a principal. The first argument selects which, as for `query`.
+-- A token that selects 'operator', as the dashboard does, gets ctx.operator_action but only its principal's role.
 function Script.scoped(body, guard_key)
   local function run(ctx, _, ...) return body(ctx, ...) end
   local as_operator = Script.operator(run, { guard_key = guard_key, tokens = true })

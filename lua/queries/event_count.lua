@@ -12,8 +12,7 @@ local TOTALS =
 local ENDS = { ['job.claimed'] = 'wait', ['job.completed'] = 'run', ['job.failed'] = 'run' }
 local STARTS = {
   ['job.created'] = 'wait', ['job.released'] = 'wait', ['job.deferred'] = 'wait', ['job.requeued'] = 'wait',
-  ['job.expedited'] = 'wait',
-  ['job.claimed'] = 'run',
+  ['job.expedited'] = 'wait', ['job.claimed'] = 'run',
 }
 
 local function add(totals, name, amount) totals[name] = (totals[name] or 0) + amount end

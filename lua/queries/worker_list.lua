@@ -1,5 +1,6 @@
 -- Lists the live workers that the caller may see.
 -- Flags:     no-writes
+-- Arguments: none
 -- Reply:     1 if the list may be incomplete; per worker: its client ID and its heartbeat (see lib.heartbeats)
 -- Cost:      O(grants + workers) for each of at most MAX_PRINCIPALS, until there are MAX_ROWS
 local Auth = require('lib.auth')
