@@ -71,7 +71,6 @@ def log_by_default(level: str, log_format: str) -> None:
             logging.root.addHandler(handler)
         if logging.root.level == logging.WARNING:
             logging.root.setLevel(level)
-        logging.getLogger("httpx2").setLevel(logging.WARNING)  # it would log each of a remote worker's calls
 
 
 def _has_no_other_handler(record: logging.LogRecord) -> bool:
