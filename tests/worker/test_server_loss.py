@@ -21,7 +21,7 @@ from tests.worker.helpers import Harness, make_worker
 def test_every_job_runs_once(
     queue: Queue, gate: Gate, monkeypatch: pytest.MonkeyPatch, stop: str, backlog: int
 ) -> None:
-    harness, send, reached = Harness(queue), httpx2.Client.send, set()
+    harness, send, reached = Harness(queue), httpx2.Client.send, set[int | None]()
 
     def balance(client: httpx2.Client, request: httpx2.Request) -> Any:
         request.url = request.url.copy_with(port=next(ports))
