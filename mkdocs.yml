@@ -51,7 +51,7 @@ plugins:
             show_root_heading: true
             show_signature_annotations: true
             show_source: false
-            # The methods of Registry and Ops are created at import time, so static analysis cannot see them.
+            # The methods of Client, Registry and Ops are created at import time, so static analysis cannot see them.
             force_inspection: true
 
 hooks:

@@ -1,4 +1,4 @@
-"""Griffe extension that corrects return types in the API reference."""
+"""Griffe extension that corrects signatures in the API reference."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ import griffe  # type: ignore[import-not-found, unused-ignore]
 
 
 class UnwrapOperations(griffe.Extension):  # type: ignore[misc, unused-ignore]  # untyped without the docs extra
-    """Shows `T` for `registry` and `ops` methods, which Griffe resolves to generators returning `Operation[T]`."""
+    """Griffe resolves a client's method to its operation. Hide the identity, and show `T` for `Operation[T]`."""
 
     def on_function_instance(self, *, func: griffe.Function, **_context: Any) -> None:
-        """Replace one function's return annotation."""
+        """Correct one function's signature."""
         if isinstance(func.returns, griffe.ExprSubscript) and str(func.returns.left) == "Operation":
             func.returns = func.returns.slice
+            func.parameters = griffe.Parameters(*list(func.parameters)[1:])

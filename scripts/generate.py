@@ -1,50 +1,18 @@
-"""Write the generated files: the synchronous client and the Redis ACL files."""
+"""Write the generated Redis ACL files."""
 
 from __future__ import annotations
 
 import argparse
-import re
-import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
+from deploy.redis import acl
+
 ROOT = Path(__file__).parent.parent
-ASYNC_CLIENT = ROOT / "shampoo_queue" / "client" / "asynchronous.py"
-SYNC_CLIENT = ASYNC_CLIENT.with_name("synchronous.py")
-SYNC_DOCSTRING = '"""The blocking API, generated from `asynchronous.py` by `make generate`. Do not edit."""'
-# unasync renames any other AsyncName to SyncName.
-SYNC_NAMES = {
-    "AsyncShampoo": "Shampoo",
-    "AsyncClient": "Client",
-    "AsyncRegistry": "Registry",
-    "AsyncOps": "Ops",
-    "bind_async": "bind_sync",
-}
-
-
-def render_sync_client() -> str:
-    """Return the source of the synchronous client."""
-    import unasync
-
-    with tempfile.TemporaryDirectory() as directory:
-        unasync.unasync_files([str(ASYNC_CLIENT)], [unasync.Rule(str(ASYNC_CLIENT.parent), directory, SYNC_NAMES)])
-        source = Path(directory, ASYNC_CLIENT.name).read_text("utf-8")
-    source = re.sub(r'\A""".*?"""', SYNC_DOCSTRING, source, flags=re.DOTALL)
-    return run_ruff(run_ruff(source, "check", "--select", "I", "--fix"), "format")
-
-
-def run_ruff(source: str, *arguments: str) -> str:
-    """Filter source code through ruff."""
-    command = [sys.executable, "-m", "ruff", *arguments, "--stdin-filename", str(SYNC_CLIENT), "-"]
-    return subprocess.run(command, input=source, encoding="utf-8", capture_output=True, check=True).stdout
 
 
 def render_acl_files() -> dict[Path, str]:
     """Return the contents of each Redis ACL file."""
-    # This imports the package, which may fail until the synchronous client has been regenerated.
-    from deploy.redis import acl
-
     return {ROOT / "deploy" / "redis" / name: text for name, text in acl.rules().items()}
 
 
@@ -65,11 +33,8 @@ def main(arguments: list[str]) -> int:
     """Run the command line and return its exit status."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="write nothing, and fail if a file is out of date")
-    parser.add_argument("--client", action="store_true", help="only the synchronous client")
     options = parser.parse_args(arguments)
-    stale = update({SYNC_CLIENT: render_sync_client()}, options.check)
-    if not options.client:
-        stale += update(render_acl_files(), options.check)
+    stale = update(render_acl_files(), options.check)
     return 1 if stale and options.check else 0
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
-from shampoo_queue.client.synchronous import Shampoo
+from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, run_step

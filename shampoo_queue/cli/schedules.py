@@ -65,7 +65,7 @@ def schedule_remove(name: str, project: str | None) -> None:
     with current().connect() as queue:
         project = queue.project if project is None else project
         scope = queue.client().caller if current().caller else queue.operator
-        if not queue.execute(schedules.remove_schedule(scope, name, project)):
+        if not queue.execute(schedules.delete_schedule(scope, name, project)):
             raise InvalidArgument(f"project {project!r} has no schedule {name!r}: see 'shampoo schedule list'")
     if name.startswith(schedules.CODE_PREFIX):
         streams.log("warning: a worker that still has this schedule in its code will add it again")

@@ -1,8 +1,9 @@
 """The public Python API: `Shampoo` for blocking code and `AsyncShampoo` for asyncio."""
 
-from shampoo_queue.client.asynchronous import AsyncClient, AsyncOps, AsyncRegistry, AsyncShampoo
+from shampoo_queue.client.clients import AsyncClient, Client
+from shampoo_queue.client.connection import AsyncShampoo, Shampoo
 from shampoo_queue.client.environment import DEFAULT_URL, DURABILITY_SECONDS
-from shampoo_queue.client.synchronous import Client, Ops, Registry, Shampoo
+from shampoo_queue.client.operators import AsyncOps, AsyncRegistry, Ops, Registry
 
 __all__ = [
     "DEFAULT_URL",

@@ -1,19 +1,20 @@
-"""Expose operations as methods of `registry` and `ops` without repeating their signatures and docstrings."""
+"""Turn an operation into a blocking and an async method, so that its signature and docstring are written once.
+
+A base class lists its operations with `Method`. A subclass that also inherits from `Blocking` or `Async` gets an
+ordinary function for each, which passes the operation to its `execute`.
+"""
 
 from __future__ import annotations
 
 import functools
 import inspect
-import re
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, overload
 
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.storage.commands import Operation, T
 
 P = ParamSpec("P")
-Group = TypeVar("Group")
-Execute = TypeVar("Execute")
 
 
 class SyncExecute(Protocol):
@@ -28,42 +29,71 @@ class AsyncExecute(Protocol):
     async def __call__(self, operation: Operation[T], /) -> T: ...
 
 
-class Namespace(Generic[Execute]):
-    """A set of methods that run as one operator on one profile."""
+class Blocking:
+    """Makes each inherited `Method` a blocking function."""
 
-    def __init__(self, operator: Operator, profile: str, execute: Execute) -> None:
-        self.operator = operator
-        self.profile = profile
-        self.execute = execute
-
-
-def bind_sync(
-    group: Callable[[Operator, str], Group], operation: Callable[Concatenate[Group, P], Operation[T]]
-) -> Callable[Concatenate[Namespace[SyncExecute], P], T]:
-    """Return a blocking `Namespace` method that runs `operation`, a method of the class `group`."""
-
-    def method(self: Namespace[SyncExecute], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self.execute(operation(group(self.operator, self.profile), *args, **kwargs))
-
-    _copy_documentation(operation, method)
-    return method
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        _define_methods(cls, is_async=False)
 
 
-def bind_async(
-    group: Callable[[Operator, str], Group], operation: Callable[Concatenate[Group, P], Operation[T]]
-) -> Callable[Concatenate[Namespace[AsyncExecute], P], Coroutine[Any, Any, T]]:
-    """Return an async `Namespace` method that runs `operation`, a method of the class `group`."""
+class Async:
+    """Makes each inherited `Method` a coroutine function."""
 
-    async def method(self: Namespace[AsyncExecute], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await self.execute(operation(group(self.operator, self.profile), *args, **kwargs))
-
-    _copy_documentation(operation, method)
-    return method
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        _define_methods(cls, is_async=True)
 
 
-def _copy_documentation(operation: Callable[..., Any], method: Any) -> None:
-    """Make `help()` show the operation's docstring and parameters, with `T` in place of `Operation[T]`."""
-    functools.update_wrapper(method, operation)
-    signature = inspect.signature(operation)
-    result = re.sub(r"^Operation\[(.*)\]$", r"\1", str(signature.return_annotation))
-    method.__signature__ = signature.replace(return_annotation=result)
+class Method(Generic[P, T]):
+    """Declares a method with an operation's docstring, and all its parameters but the first.
+
+    Args:
+        operation: Its first argument is the instance's `_identity`, a `Caller` or an `Operator`.
+        group: The class of an operation that is itself a method. The first argument is then an instance of it.
+    """
+
+    def __init__(
+        self,
+        operation: Callable[Concatenate[Any, P], Operation[T]],
+        group: Callable[[Operator, str], object] | None = None,
+    ) -> None:
+        self._operation = operation
+        self._group = group
+
+    # The overloads describe to type checkers the function that replaces this object.
+    @overload
+    def __get__(self, instance: Blocking, owner: object) -> Callable[P, T]: ...
+    @overload
+    def __get__(self, instance: Async, owner: object) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    @overload
+    def __get__(self, instance: None, owner: object) -> Callable[Concatenate[Any, P], Any]: ...
+    def __get__(self, instance: object, owner: object) -> Any:
+        return self
+
+    def build(self, is_async: bool) -> Any:
+        """Return the function, with the signature that `help()` should show."""
+        operation, group = self._operation, self._group
+
+        def run(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+            first = group(self._identity, self.profile) if group else self._identity
+            return self.execute(operation(first, *args, **kwargs))
+
+        async def run_async(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+            return await run(self, *args, **kwargs)
+
+        signature = inspect.signature(operation)
+        first, *parameters = signature.parameters.values()
+        result = signature.return_annotation.removeprefix("Operation[").removesuffix("]")
+        function: Any = functools.wraps(operation)(run_async if is_async else run)
+        function.__annotations__ = {each.name: each.annotation for each in parameters} | {"return": result}
+        parameters.insert(0, inspect.Parameter("self", first.kind))
+        function.__signature__ = inspect.Signature(parameters, return_annotation=result)
+        return function
+
+
+def _define_methods(cls: type, is_async: bool) -> None:
+    for name, method in inspect.getmembers(cls, lambda member: isinstance(member, Method)):
+        function = method.build(is_async)
+        function.__module__, function.__name__, function.__qualname__ = cls.__module__, name, f"{cls.__name__}.{name}"
+        setattr(cls, name, function)

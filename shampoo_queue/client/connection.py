@@ -1,16 +1,21 @@
-"""Connection options and lifecycle, the part of the client that differs between blocking and asyncio code."""
+"""`Shampoo` and `AsyncShampoo`: connection options and lifecycle."""
 
 from __future__ import annotations
 
 import getpass
 import shlex
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import cached_property
 from importlib.util import find_spec
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Any, Self, cast
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
+from shampoo_queue.client.binding import Async, Blocking, Method
+from shampoo_queue.client.clients import AsyncClient, Client
 from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, Environment, read_url
+from shampoo_queue.client.operators import AsyncOps, AsyncRegistry, Ops, Registry
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import (
     ConfigurationError,
@@ -22,6 +27,7 @@ from shampoo_queue.contract.errors import (
     Unavailable,
 )
 from shampoo_queue.operations.caller import Caller, Operator
+from shampoo_queue.operations.history import events_after
 from shampoo_queue.operations.queries import list_grants
 from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.storage import keys
@@ -39,8 +45,12 @@ RETRY_SECONDS = 10.0
 # The server keeps generated request IDs for 60 seconds. A retry after that could apply a write twice.
 MAX_RETRY_SECONDS = 45
 
+ClientT = TypeVar("ClientT")
+RegistryT = TypeVar("RegistryT")
+OpsT = TypeVar("OpsT")
 
-class Connection:
+
+class Connection(Generic[ClientT, RegistryT, OpsT]):
     """A connection to one profile of a queue.
 
     Attributes:
@@ -53,6 +63,10 @@ class Connection:
     """
 
     _transport: SyncTransport | AsyncTransport | SyncHttpTransport | AsyncHttpTransport
+    _client_type: Callable[..., ClientT]
+    _registry_type: Callable[..., RegistryT]
+    _ops_type: Callable[..., OpsT]
+    execute: Callable[..., Any]
 
     def __init__(self, target: Any, environment: Environment, retry_seconds: float = RETRY_SECONDS) -> None:
         profile = environment.profile
@@ -63,7 +77,7 @@ class Connection:
         self.profile = profile
         self.principal = DEFAULT_NAME if environment.principal is None else environment.principal
         self.project = DEFAULT_NAME if environment.project is None else environment.project
-        self.operator = Operator(environment.operator or _login_name())
+        self.operator = self._identity = Operator(environment.operator or _login_name())
         self.retry_seconds = retry_seconds
         level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
         self._environment = environment
@@ -152,6 +166,39 @@ class Connection:
         environment = Environment.read(durability=durability, durability_seconds=durability_seconds, **names)
         return cls(target, environment, retry_seconds)
 
+    def client(self, client_id: str | EllipsisType = ..., *, holder: str | None = None) -> ClientT:
+        """Return a client that calls the tools as one principal.
+
+        Args:
+            client_id: The principal. The server checks it on every call, not here. Defaults to `principal`. If none
+                is configured, the first call on `embedded://` or `memory://` registers it, with access to all jobs.
+            holder: The name of this process in the history. Defaults to SHAMPOO_HOLDER, or else `host/pid`.
+        """
+        holder = self._environment.holder if holder is None else holder
+        # The default is not None, so that an application's missing user ID cannot select the default principal.
+        is_default = client_id is ...
+        caller = Caller(self.principal if is_default else client_id, holder, remote=self.remote)
+        caller.project = self.project if is_default else self._environment.project
+        if is_default and not self.remote:
+            caller.with_setup = self._with_setup
+        return self._client_type(caller, self.execute)
+
+    @cached_property
+    def registry(self) -> RegistryT:
+        """Management of principals, tokens, quorums and tasks."""
+        return self._registry_type(self.operator, self.profile, self._execute_fully)
+
+    @cached_property
+    def ops(self) -> OpsT:
+        """Queries and controls for operators."""
+        return self._ops_type(self.operator, self.profile, self._execute_fully)
+
+    history = Method(events_after)
+
+    def _execute_fully(self, operation: Operation[Any]) -> Any:
+        """Run every step of an operation before reporting a durability timeout."""
+        return self.execute(defer_not_durable(operation))
+
     def _with_setup(self, operation: Operation[T], projects: Sequence[object] = ()) -> Operation[T]:
         """Run an operation of the default client: set up a local queue first, and explain missing rights.
 
@@ -170,7 +217,7 @@ class Connection:
             self._suggest_init(error, projects[0] if projects else None)
             raise
         for item, project in zip_longest(result, projects) if isinstance(result, list) else ():
-            if isinstance(item, Unauthenticated | Denied):
+            if isinstance(item, (Unauthenticated, Denied)):
                 self._suggest_init(item, project)
         return result
 
@@ -183,7 +230,8 @@ class Connection:
 
     def _suggest_init(self, error: Unauthenticated | Denied, project: object) -> None:
         if not isinstance(project, str):
-            if isinstance(error, Denied):  # the project is that of a job or lane, which only the server knows
+            # Only the server knows the project of a job or lane, and an operation that creates has added its own hint.
+            if isinstance(error, Denied) or "shampoo init" in error.message:
                 return
             project = self.project
         command = ["shampoo", "init", *(["--url", self.url] if self._url_is_explicit else [])]
@@ -215,9 +263,13 @@ class Connection:
         return list(self._transport.rollbacks)
 
 
-class SyncConnection(Connection):
-    """A blocking connection. Threads may share it, and a forked child opens its own sockets."""
+class Shampoo(Connection[Client, Registry, Ops], Blocking):
+    """One profile of a queue. Open it with `connect`, and close it with `close` or use it as a context manager.
 
+    Threads may share it, and a forked child opens its own sockets.
+    """
+
+    _client_type, _registry_type, _ops_type = Client, Registry, Ops
     _transport: SyncTransport | SyncHttpTransport
 
     def _open_remote(self, url: str) -> None:
@@ -248,10 +300,6 @@ class SyncConnection(Connection):
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
         return self._transport.run(operation)
 
-    def _execute_fully(self, operation: Operation[T]) -> T:
-        """Run every step of an operation before reporting a durability timeout."""
-        return self.execute(defer_not_durable(operation))
-
     def close(self) -> None:
         """Close the sockets. An embedded server started by this process stops with its last connection here."""
         self._transport.close()
@@ -263,9 +311,10 @@ class SyncConnection(Connection):
         self.close()
 
 
-class AsyncConnection(Connection):
-    """An asyncio connection. It connects lazily, once per event loop."""
+class AsyncShampoo(Connection[AsyncClient, AsyncRegistry, AsyncOps], Async):
+    """`Shampoo` for asyncio. It connects lazily, once per event loop."""
 
+    _client_type, _registry_type, _ops_type = AsyncClient, AsyncRegistry, AsyncOps
     _transport: AsyncTransport | AsyncHttpTransport
 
     def _open_remote(self, url: str) -> None:
@@ -287,10 +336,6 @@ class AsyncConnection(Connection):
         if self._needs_identity:
             await self._transport.run(self._identify())
         return await self._transport.run(operation)
-
-    async def _execute_fully(self, operation: Operation[T]) -> T:
-        """Run every step of an operation before reporting a durability timeout."""
-        return await self.execute(defer_not_durable(operation))
 
     async def close(self) -> None:
         """Close the sockets. An embedded server started by this process stops with its last connection here."""

@@ -16,13 +16,9 @@ from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobCreateR
 from shampoo_queue.contract.errors import Internal, InvalidArgument, NotDurable, ShampooError, ToolError, Unavailable
 from shampoo_queue.contract.script_errors import parse_script_error
 from shampoo_queue.operations import jobs
-from shampoo_queue.operations.arguments import (
-    JOB_OPTIONS,
-    ScriptArgs,
-    check_integer,
-    encode_payload,
-)
+from shampoo_queue.operations.arguments import JOB_OPTIONS, ScriptArgs, check_integer, encode_payload
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
+from shampoo_queue.operations.claims import renew
 from shampoo_queue.operations.jobs import ClaimReply, FinishResult, JobOutcome
 from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.remote import RemoteRequest, dump_json, find_all, remote
@@ -40,20 +36,31 @@ _Item = tuple[int, ScriptArgs]  # An encoded job or outcome, after its position 
 _Resume = Callable[[], Operation[Any]]
 
 
-def copy_jobs(new_jobs: Iterable[jobs.JobFields], project: str | None) -> list[jobs.JobFields]:
-    """Copy jobs and apply the default project. Do this first, so that nothing is sent if iterating them raises."""
-    copies = [dict(job) if isinstance(job, (dict, Mapping)) else job for job in new_jobs]
-    for job in copies if project else ():
+def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[list[JobCreateResult | ToolError]]:
+    """Create many jobs in few round trips. Each job succeeds or fails independently.
+
+    If any error has `outcome_unknown` set, pass it to `resume`. Creating those jobs again could duplicate them.
+
+    Args:
+        jobs: For each job, a mapping with the arguments of `enqueue`, except `request_id`.
+
+    Returns:
+        One result or error per job, in order.
+    """
+    # Copy first, so that nothing is sent if iterating the jobs raises.
+    copies = [dict(job) if isinstance(job, (dict, Mapping)) else job for job in jobs]
+    for job in copies if caller.project else ():
         if isinstance(job, dict) and job.get("project") is None and job.get("lane_id") is None:
-            job["project"] = project
-    return list(copies)
+            job["project"] = caller.project
+    projects = [job.get("project") if isinstance(job, dict) else None for job in copies]
+    return caller.with_setup(create_batch(caller, copies), projects)
 
 
 @remote("job_create", forward=False)
-def create_many(caller: Caller, new_jobs: Sequence[jobs.JobFields]) -> Operation[list[JobCreateResult | ToolError]]:
-    """Create the jobs from `copy_jobs`, and return one result or error per job, in order."""
+def create_batch(caller: Caller, new_jobs: Sequence[jobs.JobFields]) -> Operation[list[JobCreateResult | ToolError]]:
+    """Create jobs, consuming their dicts, and return one result or error per job, in order."""
     if caller.remote:
-        return _RemoteBatch(caller, "create_many", "new_jobs", new_jobs, _simplify_job).send()
+        return _RemoteBatch(caller, "create_batch", "new_jobs", new_jobs, _simplify_job).send()
     results: list[Any] = [None] * len(new_jobs)
     chunks = split_batches(_encode_items(new_jobs, _encode_job, results), _job_size, MAX_JOBS_PER_SCRIPT)
     return _create((_Request(caller, jobs.CREATE.script, (), items) for items in chunks), results)
@@ -61,9 +68,15 @@ def create_many(caller: Caller, new_jobs: Sequence[jobs.JobFields]) -> Operation
 
 @remote("job_claim", forward=False)
 def claim_many(
-    caller: Caller, count: int, kind: str | None = None, lease_seconds: int | None = None
+    caller: Caller, count: int, *, kind: str | None = None, lease_seconds: int | None = None
 ) -> Operation[list[JobClaimResult]]:
-    """Claim up to `count` jobs. If an error is raised, its `result` holds the claims made before it."""
+    """Claim up to `count` jobs (at most 10,000), each with its own lease and fence.
+
+    All leases start now, so claim only as many jobs as you can work on at once.
+
+    Raises:
+        ToolError: A round trip failed or was `NotDurable`. `error.result` holds the valid claims made so far.
+    """
     claimer = _Claimer(caller, check_integer("count", count, 0, MAX_CLAIMS), kind, lease_seconds)
     if caller.remote:
         sizes = [min(MAX_JOBS_PER_SCRIPT, count - done) for done in range(0, count, MAX_JOBS_PER_SCRIPT)]
@@ -74,12 +87,12 @@ def claim_many(
 
 @remote("job_renew", forward=False)
 def renew_many(
-    caller: Caller, claims: Iterable[JobClaimResult], lease_seconds: int | None = None
+    caller: Caller, claims: Sequence[JobClaimResult], *, lease_seconds: int | None = None
 ) -> Operation[list[JobRenewResult | ToolError]]:
-    """Renew claims in one pipeline, and return one result or error per claim, in order."""
+    """Renew many claims like `renew`, and return one result or error per claim, in order."""
     if caller.remote:
         return _RemoteBatch(caller, "renew_many", "claims", claims, _check_claim, lease_seconds=lease_seconds).send()
-    return gather(jobs.renew(caller, claim, lease_seconds) for claim in claims)
+    return gather(renew(caller, claim, lease_seconds=lease_seconds) for claim in claims)
 
 
 def complete_many(
@@ -95,7 +108,7 @@ def complete_many(
 
 @remote("job_complete", forward=False)
 def finish_many(caller: Caller, outcomes: Iterable[JobOutcome]) -> Operation[list[FinishResult | ToolError]]:
-    """Record outcomes, and return one result or error per outcome, in order."""
+    """Complete, fail, release or defer many claims, and return one result or error per outcome, in order."""
     if caller.remote:
         return _RemoteBatch(caller, "finish_many", "outcomes", outcomes, jobs.simplify_outcome).send()
     return _finish(*_prepare_outcomes(caller, outcomes, jobs.encode_outcome))
@@ -106,10 +119,18 @@ def finish_and_claim(
     caller: Caller,
     outcomes: Iterable[JobOutcome],
     count: int,
+    *,
     kind: str | None = None,
     lease_seconds: int | None = None,
 ) -> Operation[tuple[list[FinishResult | ToolError], list[JobClaimResult]]]:
-    """Record outcomes, then claim up to `count` jobs. Return the outcomes' results and the new claims."""
+    """Record outcomes and claim up to `count` more jobs (at most 100), normally in one round trip.
+
+    If a round trip fails, the error is returned for each of its outcomes. If it had none, the error is raised,
+    with the pair of results so far in `error.result`.
+
+    Returns:
+        The results of `finish_many` and `claim_many`, as a pair.
+    """
     claimer = _Claimer(caller, check_integer("count", count, 0, MAX_JOBS_PER_SCRIPT), kind, lease_seconds)
     if caller.remote:
         batch = _RemoteBatch(caller, "finish_many", "outcomes", outcomes, jobs.simplify_outcome)

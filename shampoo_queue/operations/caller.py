@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -13,7 +14,7 @@ from shampoo_queue.contract.errors import CallError, Denied, Unauthenticated
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.arguments import check_holder, check_name, is_unicode
 from shampoo_queue.operations.request_ids import RequestIds, Reservation, call_digest, is_final
-from shampoo_queue.storage.commands import Operation, ScriptCall
+from shampoo_queue.storage.commands import Operation, ScriptCall, T
 
 # Operator scripts that accept a token. The others would report even a valid one as unauthenticated.
 TOKEN_SCRIPTS = ("job_cancel", "job_requeue", "job_run_now", "kind_set", "token_revoke")
@@ -39,12 +40,19 @@ class Caller:
         holder: The name of this process in the history. Defaults to `host/pid`.
         ids: A source of request IDs to share with other callers.
         remote: Whether a server runs the operations; see `operations.remote`.
+
+    Attributes:
+        project: The project for a new job that has neither a project nor a lane.
+        with_setup: Wraps an operation, given the projects that it creates in. The default client uses it to get grants
+            on a local queue and to explain missing rights.
     """
 
     def __init__(
         self, client_id: Any, holder: str | None = None, ids: RequestIds | None = None, remote: bool = False
     ) -> None:
         self.remote = remote
+        self.project: str | None = None
+        self.with_setup = _without_setup
         self.client_id = client_id
         self.request_ids = ids or RequestIds()
         self.kinds_tried_at: dict[str, float] = {}  # for the round-robin order of `claim_wait`
@@ -104,20 +112,21 @@ class Operator:
             raise Denied("this operation needs direct access to Redis and cannot be run with a token")
         # Any server process may handle a token's request, so none of them is recorded as the holder.
         holder = "" if self._uses_token else default_holder()
-        return (yield from _run_once(self.operator, holder, self._request_ids, script, arguments))
+        reservation = self._request_ids.reserve()
+        digest = call_digest(script, arguments)
+        header = CallHeader(self.operator, holder, reservation.request_id, reservation.slot, digest)
+        call = ScriptCall(script, header + arguments, header.request_id)
+        try:
+            reply = yield call
+        except CallError as error:
+            yield from settle_call(call, reservation, error)
+            raise
+        yield from settle_call(call, reservation)
+        return reply
 
 
-def _run_once(identity: str, holder: str, ids: RequestIds, script: str, arguments: tuple[str, ...]) -> Operation[Any]:
-    reservation = ids.reserve()
-    header = CallHeader(identity, holder, reservation.request_id, reservation.slot, call_digest(script, arguments))
-    call = ScriptCall(script, header + arguments, header.request_id)
-    try:
-        reply = yield call
-    except CallError as error:
-        yield from settle_call(call, reservation, error)
-        raise
-    yield from settle_call(call, reservation)
-    return reply
+def _without_setup(operation: Operation[T], _projects: Sequence[object], /) -> Operation[T]:
+    return operation
 
 
 def default_holder() -> str:

@@ -95,6 +95,53 @@ SET_PARTICIPANT = _ChangeQuorum("quorum_set_participant", QuorumResult, "quorum_
 SCRIPTS: list[ToolScript[Any]] = [ENQUEUE, FINISH, DEFER, CANCEL, RETRY, OPEN_QUORUM, CLOSE_QUORUM, SET_PARTICIPANT]
 
 
+def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operation[None]:
+    """Mark an unfinished job as failed, with a reason of 1 to 512 characters. A worker then stops its handler.
+
+    Raises:
+        Denied: The caller may not create jobs in the job's project.
+        JobNotFound: The job is missing or outside the caller's grants.
+        JobAlreadyTerminal: The job has already finished.
+    """
+    yield from CANCEL.run(caller, {"job_id": job_id, "reason": reason})
+
+
+def retry(caller: Caller, job_id: str) -> Operation[None]:
+    """Queue a failed, cancelled or exhausted job again, with all its attempts. Rights are as for `cancel`.
+
+    Raises:
+        JobNotRequeueable: The job is neither failed nor exhausted.
+        UniqueKeyInUse: Another unfinished job now has its unique key.
+    """
+    yield from RETRY.run(caller, {"job_id": job_id})
+
+
+def quorum_open(
+    caller: Caller, project: str, participants: list[str] | None = None, *, request_id: str | None = None
+) -> Operation[QuorumResult]:
+    """Open a quorum for a project's lanes, with up to 1,000 principals as participants.
+
+    Raises:
+        Denied: The caller is not a conductor or has no explicit grant for the project.
+        UnknownPrincipal: A participant does not exist.
+    """
+    arguments = {"project": project, "participants": participants}
+    return caller.with_setup(OPEN_QUORUM.run(caller, arguments, request_id=request_id), [project])
+
+
+def quorum_close(caller: Caller, quorum_id: str) -> Operation[QuorumResult]:
+    """Close a quorum to new lanes. Rights are as for `quorum_open`; a hidden quorum raises `UnknownQuorum`."""
+    return CLOSE_QUORUM.run(caller, {"quorum_id": quorum_id})
+
+
+def quorum_set_participant(
+    caller: Caller, quorum_id: str, client_id: str, *, participant: bool = True
+) -> Operation[QuorumResult]:
+    """Add a principal to a quorum, or remove it. Errors are those of `quorum_open` and `quorum_close`."""
+    arguments = {"quorum_id": quorum_id, "client_id": client_id, "participant": participant}
+    return SET_PARTICIPANT.run(caller, arguments)
+
+
 def _get_job(caller: Caller, job_id: str, wait_seconds: float = 0) -> Operation[Fields]:
     return (yield from waiting.watch_job(caller, job_id, wait_seconds)).model_dump()
 

@@ -1,11 +1,11 @@
-"""The four job tools and their extensions. A single call is a batch of one: `batches` uses the same encoding."""
+"""Create and read jobs, and encode the job scripts. `claims` and `batches` use the same encoding."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
 from datetime import datetime
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, Unpack
 from urllib.parse import unquote
 
 import orjson
@@ -18,6 +18,7 @@ from shampoo_queue.contract import (
     JobCompleteResult,
     JobCreateResult,
     JobInfo,
+    JobOptions,
     JobReleaseResult,
     JobRenewResult,
     Meta,
@@ -330,38 +331,68 @@ RENEW = _Renew("job_renew", JobRenewResult)
 SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, CLAIM, COMPLETE, RELEASE, RENEW)
 
 
-# The next three operations omit empty options. The call then has the same digest as the plain tool call, so it can be
-# retried through the tool.
+def job_create(
+    caller: Caller,
+    *,
+    kind: str,
+    lane_id: str | None = None,
+    payload: str | None = None,
+    project: str | None = None,
+    request_id: str | None = None,
+    delay_seconds: float | None = None,
+) -> Operation[JobCreateResult]:
+    """Create a queued job. `enqueue` does the same with more options.
+
+    Args:
+        kind: The type of work, up to 64 characters. Claims can filter by it.
+        lane_id: The lane the job belongs to. The job inherits the lane's project.
+        payload: Opaque text for the executor, up to 1 MiB of UTF-8.
+        project: The job's project. Without a project or a lane, the job is untagged.
+        request_id: The idempotency key.
+        delay_seconds: How long until the job becomes claimable, up to a year.
+
+    Raises:
+        Denied: The caller is not a conductor or has no explicit grant for the project. `*` is not enough.
+        LaneNotFound: The lane does not exist.
+        ProjectMismatch: `project` differs from the lane's project.
+        QuotaExceeded: The project or the payload exceeds a limit set by an operator.
+    """
+    arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
+    options = {} if delay_seconds is None else {"delay_seconds": delay_seconds}
+    return caller.with_setup(create(caller, arguments, options, request_id), [project])
+
+
+def enqueue(
+    caller: Caller,
+    *,
+    kind: str,
+    project: str | None = None,
+    payload: str | dict[str, Any] | list[Any] | None = None,
+    lane_id: str | None = None,
+    request_id: str | None = None,
+    **options: Unpack[JobOptions],
+) -> Operation[JobCreateResult]:
+    """Create a queued job with scheduling options. Rights, result and errors are those of `job_create`.
+
+    Args:
+        kind: The type of work, up to 64 characters.
+        project: The job's project. Defaults to the lane's, or else the client's `project`. `""` means untagged.
+        payload: Text for the executor, or a dict or list to send as JSON. Up to 1 MiB of UTF-8.
+        lane_id: The lane the job belongs to.
+        request_id: The idempotency key.
+        **options: Any of `JobOptions`, such as `priority`, `delay_seconds` or `unique_key`.
+    """
+    if project is None and lane_id is None:
+        project = caller.project
+    arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
+    return caller.with_setup(create(caller, arguments, options, request_id), [project])
 
 
 @remote("job_create", options=simplify_options)
 def create(caller: Caller, arguments: Fields, options: JobFields, request_id: str | None) -> Operation[JobCreateResult]:
-    """Create a job, with `JobOptions`."""
+    """Create a job. Without options, the call has the digest of the plain tool call, so the tool can retry it."""
     options = options and encode_job_options(options)
     return CREATE.run(caller, arguments, request_id=request_id, extra=options and {"options": options})
-
-
-@remote("job_complete", item=simplify_outcome)
-def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
-    """Mark a job as completed or failed, using the claim's fence."""
-    fence, options = require_fence(item.claim), outcome_options(item)
-    arguments = {"job_id": item.claim.job_id, "outcome": item.outcome, "result_ref": item.result_ref}
-    return COMPLETE.run(caller, arguments, fence=fence, extra=options and {"options": options})
-
-
-@remote("job_release", item=simplify_outcome)
-def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseResult]:
-    """Release or defer a job, using the claim's fence."""
-    fence, options = require_fence(item.claim), outcome_options(item)
-    extra = {"outcome": item.outcome, "options": options} if options or item.outcome == "deferred" else None
-    return RELEASE.run(caller, {"job_id": item.claim.job_id}, fence=fence, extra=extra)
-
-
-def renew(caller: Caller, claim: JobClaimResult, lease_seconds: int | None = None) -> Operation[JobRenewResult]:
-    """Renew a claim's lease, by default for its original duration."""
-    fence = require_fence(claim)
-    seconds = claim.meta.lease_seconds if lease_seconds is None else lease_seconds
-    return (yield from RENEW.run(caller, {"job_id": claim.job_id, "lease_seconds": seconds}, fence=fence))
 
 
 @remote("job_complete")
@@ -383,7 +414,11 @@ def report_progress(
 
 @remote("job_get")
 def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
-    """Return a job's current state."""
+    """Return a job's current state.
+
+    Raises:
+        JobNotFound: The job is missing or outside the caller's grants.
+    """
     detail = yield from queries.get_job(caller, job_id)
     job: Fields = {**detail.job, "errors": detail.errors, "progress": detail.progress, "result": detail.result}
     if job["state"] not in JOB_STATES:

@@ -1,4 +1,4 @@
-"""Encode the arguments and decode the replies of the lane tools."""
+"""The lane tools."""
 
 from __future__ import annotations
 
@@ -94,15 +94,143 @@ MERGE = _Merge("lane_merge", LaneMergeResult)
 SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, LIST, SET_STATE, REVIEW, MERGE)
 
 
+def lane_create(
+    caller: Caller,
+    *,
+    quorum_id: str,
+    assignee_client_id: str | None = None,
+    base_ref: str | None = None,
+    branch: str | None = None,
+    depends_on: str | None = None,
+    repo: str | None = None,
+    task_id: str | None = None,
+    worktree: str | None = None,
+    request_id: str | None = None,
+) -> Operation[LaneCreateResult]:
+    """Create a lane, a reviewable stream of work.
+
+    Args:
+        quorum_id: An open quorum. The lane inherits its project.
+        assignee_client_id: The principal that may submit the lane for review.
+        base_ref: The Git ref the work starts from.
+        branch: The Git branch.
+        depends_on: Another lane of the same quorum.
+        repo: The Git repository.
+        task_id: The task the lane works on.
+        worktree: The path of the Git worktree.
+        request_id: The idempotency key.
+
+    Raises:
+        Denied: The caller is not a conductor or has no explicit grant for the project.
+        UnknownLane: The quorum is missing or outside the caller's grants.
+        QuorumNotOpen: The quorum is closed.
+        UnknownClient: The assignee is missing or disabled.
+        TaskNotFound: The task is missing or closed.
+        DependencyNotInQuorum: `depends_on` is not a lane of this quorum.
+    """
+    arguments = {
+        "quorum_id": quorum_id,
+        "assignee_client_id": assignee_client_id,
+        "base_ref": base_ref,
+        "branch": branch,
+        "depends_on": depends_on,
+        "repo": repo,
+        "task_id": task_id,
+        "worktree": worktree,
+    }
+    return CREATE.run(caller, arguments, request_id=request_id)
+
+
+def lane_list(
+    caller: Caller,
+    *,
+    limit: int | None = None,
+    project: str | None = None,
+    quorum_id: str | None = None,
+    state: str | None = None,
+) -> Operation[LaneListResult]:
+    """List the lanes visible to the caller, newest first.
+
+    Args:
+        limit: The page size, clamped to between 1 and 100. Defaults to 50.
+        project: Only lanes of this project; `""` selects untagged lanes.
+        quorum_id: Only lanes of this quorum.
+        state: Only lanes in this execution state.
+    """
+    arguments = {"limit": limit, "project": project, "quorum_id": quorum_id, "state": state}
+    return LIST.run(caller, arguments)
+
+
+def lane_set_state(
+    caller: Caller, *, lane_id: str, state: str, request_id: str | None = None
+) -> Operation[LaneSetStateResult]:
+    """Change a lane's execution state.
+
+    A lane goes from `open` to `in_progress`, and then to `done` or `failed`. Until then it can be `cancelled`.
+
+    Raises:
+        Denied: The caller is not a conductor.
+        UnknownLane: The lane or the state does not exist.
+        IllegalLaneTransition: The lane cannot reach `state` from its current state.
+    """
+    arguments = {"lane_id": lane_id, "state": state}
+    return SET_STATE.run(caller, arguments, request_id=request_id)
+
+
+def lane_review(
+    caller: Caller, *, lane_id: str, decision: str, request_id: str | None = None
+) -> Operation[LaneReviewResult]:
+    """Submit a lane for review, or decide a pending review.
+
+    Args:
+        lane_id: The lane.
+        decision: `"submit"` (assignee or conductor), `"approve"` or `"request-changes"` (conductor only).
+        request_id: The idempotency key.
+
+    Raises:
+        Denied: The caller may not make this decision.
+        UnknownLane: The lane is missing or not visible to the caller.
+        ReviewClosed: The lane was submitted while its review is pending or approved.
+        NothingUnderReview: There is no pending review to decide.
+    """
+    arguments = {"lane_id": lane_id, "decision": decision}
+    return REVIEW.run(caller, arguments, request_id=request_id)
+
+
+def lane_merge(
+    caller: Caller, *, lane_id: str, outcome: str, result_commit: str | None = None, request_id: str | None = None
+) -> Operation[LaneMergeResult]:
+    """Record the outcome of merging a lane. This does not run Git.
+
+    Args:
+        lane_id: The lane.
+        outcome: `"merged"` (the lane must be done and approved), `"conflicted"` (in progress or done) or
+            `"skipped"` (not done).
+        result_commit: The resulting commit. Required for `"merged"`.
+        request_id: The idempotency key.
+
+    Raises:
+        Denied: The caller is not a conductor.
+        UnknownLane: The lane does not exist.
+        LaneNotMergeable: The outcome's conditions are not met, or the lane is already merged.
+    """
+    arguments = {"lane_id": lane_id, "outcome": outcome, "result_commit": result_commit}
+    return MERGE.run(caller, arguments, request_id=request_id)
+
+
 @remote("lane_get")
 def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
-    """Return a lane with its job counts. Counting also finds a lease that gives the caller access to the lane."""
+    """Return a lane with its job counts. This reads every job of the lane; `job(job_id).lane` does not.
+
+    Raises:
+        UnknownLane: The lane is missing, or the caller neither sees it nor holds a live lease on one of its jobs.
+    """
     counts = Counter(dict.fromkeys(queries.STATUSES, 0))
     detail, cursor = None, b"0"
     while cursor:
         statuses, held, cursor = yield from queries.run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
         counts.update(map(decode_text, statuses))
-        if held and not detail:
+        if held and not detail:  # a lease gives the caller access to the lane
             detail = yield from queries.or_none(queries.get_lane(caller, lane_id, held.decode()))
     detail = detail or (yield from queries.get_lane(caller, lane_id))
     return LaneInfo.model_validate({**detail.lane, "jobs": counts})

@@ -8,13 +8,13 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Any, cast
+from typing import Any, Unpack, cast
 from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 from typing_extensions import TypedDict
 
-from shampoo_queue.contract import limit, safe_name
+from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, Unavailable
 from shampoo_queue.operations.arguments import check_name, encode_job_options, encode_payload, is_unicode, new_id
 from shampoo_queue.operations.caller import Caller
@@ -112,8 +112,45 @@ def define(
     }
 
 
+def add_schedule(
+    caller: Caller,
+    name: str,
+    cron: str,
+    *,
+    timezone: str = "UTC",
+    kind: str | None = None,
+    project: str | None = None,
+    payload: Any = "",
+    **options: Unpack[JobOptions],
+) -> Operation[bool]:
+    """Create or replace a schedule, and return whether anything changed. It fires with the caller's rights.
+
+    Args:
+        name: Identifies the schedule within its project.
+        cron: Five fields, such as `"0 9 * * 1-5"`, or six with the seconds first.
+        timezone: An IANA name, such as `"Europe/Berlin"`.
+        kind: The kind of the jobs. Defaults to `name`.
+        project: The project of the jobs. The default is the same as for `enqueue`.
+        payload: Their payload, as for `enqueue`, up to 16 KiB.
+        **options: As for `enqueue`, except `run_at` and `after`.
+
+    Raises:
+        Denied: The caller may not call `job_create` in the project.
+        QuotaExceeded: The project already has 500 schedules.
+    """
+    project = (caller.project or "") if project is None else project
+    job = {"kind": name if kind is None else kind, "project": project, "payload": payload, **options}
+    return caller.with_setup(set_schedule(caller, name, {"cron": cron, "timezone": timezone, **job}), [project])
+
+
+def remove_schedule(caller: Caller, name: str, *, project: str | None = None) -> Operation[bool]:
+    """Remove a schedule, and return whether it existed. Raises `Denied` as `add_schedule` does."""
+    project = (caller.project or "") if project is None else project
+    return caller.with_setup(delete_schedule(caller, name, project), [project])
+
+
 @remote("job_create")
-def add_schedule(caller: Caller, name: str, arguments: Record) -> Operation[bool]:
+def set_schedule(caller: Caller, name: str, arguments: Record) -> Operation[bool]:
     """Create or replace a schedule, given the arguments of `define`, and return whether anything changed."""
     definition = define(**arguments)
     if check_name("name", name, max_length=limit("kind")).startswith(CODE_PREFIX):
@@ -124,7 +161,7 @@ def add_schedule(caller: Caller, name: str, arguments: Record) -> Operation[bool
 
 
 @remote("job_create")
-def remove_schedule(scope: Scope, name: str, project: str) -> Operation[bool]:
+def delete_schedule(scope: Scope, name: str, project: str) -> Operation[bool]:
     """Remove a schedule, and return whether it existed."""
     arguments = check_name("project", project, empty=True), check_name("name", name)
     (effect,) = yield from run_query(scope, "schedule_remove", *arguments)
@@ -140,9 +177,14 @@ def list_schedules(scope: Scope) -> Operation[list[Schedule]]:
 
 @remote("job_create")
 def fire_schedules(
-    scope: Scope, declared: Sequence[Mapping[str, Any]] = (), replace: bool = False
+    scope: Scope, declared: Sequence[Mapping[str, Any]] = (), *, replace: bool = False
 ) -> Operation[FireResult]:
-    """Store the declared schedules and fire the due ones. See `Client.fire_schedules`."""
+    """Create the jobs of the due schedules in the caller's projects. Workers and servers do this themselves.
+
+    Args:
+        declared: The schedules in this process's code, each as the arguments of `Worker.schedule`.
+        replace: Override other versions of them even if those are still in use, as a starting worker does.
+    """
     own = {}
     for arguments in declared:
         definition = define(**arguments)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
@@ -23,24 +24,26 @@ _SCRIPTS = {script.tool.name: script for script in (*jobs.SCRIPTS, *lanes.SCRIPT
 def call_tool(
     caller: Caller,
     name: str,
-    arguments: Any = None,
+    arguments: SkipValidation[Mapping[str, Any] | None] = None,
     *,
     request_id: str | None = None,
     fence: SkipValidation[int | None] = None,
     holder: str | None = None,
 ) -> Operation[ToolResult]:
-    """Call a tool with a dict of arguments and return its result as a dict.
+    """Call one of the nine tools, or an extension tool, by name.
 
     Args:
-        caller: The calling principal.
-        name: The tool's name.
-        arguments: The tool's arguments, not yet validated.
+        name: The tool's name, such as `"job_claim"`.
+        arguments: The tool's arguments. A value of `None` counts as omitted.
         request_id: The idempotency key.
-        fence: The claim's fencing token.
-        holder: Overrides the caller's holder.
+        fence: The claim's fencing token, for a tool that acts on a claim.
+        holder: Overrides the client's holder for this call.
+
+    Returns:
+        The tool's JSON result as a dict, with the fence and request ID in its `meta` attribute.
 
     Raises:
-        CallError: The tool does not exist or the call failed.
+        CallError: The tool does not exist or rejected the call.
     """
     tool = BY_NAME.get(name) if isinstance(name, str) else None
     if tool is None:
@@ -60,8 +63,22 @@ def call_tool(
     return result
 
 
-def resume(error: ToolError) -> Operation[Any]:
-    """Continue the call that failed with `error`, and return what it would have returned."""
+def resume(caller: Caller, error: ToolError) -> Operation[Any]:
+    """Continue a call that failed with `Unavailable`, without applying anything twice.
+
+    This works for single calls and batches that create, claim or finish jobs, and for the lane tools. Call it
+    within 60 seconds of the original call, while the server still has its request ID.
+
+    Args:
+        error: The error that the call raised, or any `Unavailable` among a batch's results.
+
+    Returns:
+        What the original method returns: for a batch, the results of all its items, including earlier ones.
+        It can also fail in the same way, and the new error can be resumed in turn.
+
+    Raises:
+        InvalidArgument: The error did not come from such a call.
+    """
     if not isinstance(error, ToolError) or error.resume is None:
         raise InvalidArgument("this error has no call to resume; make the call again")
     return (yield from error.resume())

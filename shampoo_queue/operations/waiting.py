@@ -41,9 +41,25 @@ def new_waiter() -> str:
 
 
 def claim_wait(
-    caller: Caller, kind: str | Sequence[str] | None, lease_seconds: int | None, timeout: float | None
+    caller: Caller,
+    kind: str | Sequence[str] | None = None,
+    *,
+    lease_seconds: int | None = None,
+    timeout: float | None = None,
 ) -> Operation[JobClaimResult]:
-    """Claim a job, waiting up to `timeout` seconds for one. The result is falsy after a timeout."""
+    """Claim a job, waiting until one is available.
+
+    If the call is cancelled just as it claims a job, that job is deferred. A caller that crashes may have claimed
+    at most one job, which becomes claimable again when its lease expires.
+
+    Args:
+        kind: One kind, several kinds to serve round-robin across calls, or `None` for any.
+        lease_seconds: The lease duration, from 1 to 3,600. Defaults to 300.
+        timeout: The longest wait in seconds, or `None` to wait indefinitely.
+
+    Returns:
+        The claim, which is falsy after a timeout.
+    """
     kinds = _parse_kinds(kind)
     deadline = _deadline_after(timeout)
     waiter = new_waiter()
@@ -66,7 +82,16 @@ def claim_wait(
 
 @remote("job_claim", forward=False)
 def wait_for_work(caller: Caller, waiter: str, kinds: Sequence[str], timeout: float) -> Operation[bool]:
-    """Wait until a job of these kinds (any, if empty) may be claimable. Return false after `timeout` seconds."""
+    """Wait for a notification that a job may be claimable, without claiming it.
+
+    Args:
+        waiter: An ID from `operations.waiting.new_waiter`. Concurrent waits need different IDs.
+        kinds: The kinds to wait for; empty for any.
+        timeout: The longest wait in seconds.
+
+    Returns:
+        Whether a claim is worth trying; false after a timeout.
+    """
     _check_waiter(waiter)
     _check_kinds(kinds)
     if not caller.remote:
@@ -86,9 +111,17 @@ def wait_and_claim(
     lease_seconds: int | None,
     before_send: Callable[[], object] | None = None,
 ) -> Operation[JobClaimResult | bool]:
-    """Wait like `wait_for_work`, with a claim pipelined after each BLPOP to save a round trip.
+    """Wait like `wait_for_work`, and have the server claim the job as soon as the notification arrives.
 
-    The claim takes a job only if this waiter was notified, so a waiter that has crashed holds at most one job.
+    The claim is pipelined after each BLPOP and takes a job only if this waiter was notified, so a waiter that has
+    crashed holds at most one job.
+
+    Args:
+        waiter: An ID from `operations.waiting.new_waiter`.
+        kinds: The kinds to wait for; empty for any.
+        timeout: The longest wait in seconds.
+        lease_seconds: The lease duration, or `None` for the default.
+        before_send: Called before each claim is sent. The lease starts after the last such call.
 
     Returns:
         The claim if there is one, and otherwise whether a claim is worth trying.
@@ -122,13 +155,20 @@ def wait_and_claim(
 
 @remote("job_claim")
 def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
-    """Unregister a waiter and wake it if it is blocked."""
+    """Unregister a waiter, and wake it if it is blocked in another thread or task."""
     _check_waiter(waiter)
     yield from caller.run_script("waiter_leave", waiter, "interrupt")
 
 
-def wait_until_finished(caller: Caller, job_id: str, timeout: float | None) -> Operation[JobInfo]:
-    """Return a job once it has ended. Raise `TimeoutError` after `timeout` seconds."""
+def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operation[JobInfo]:
+    """Wait for the notification that a job has ended, and return it.
+
+    Its `status` is then `completed`, `failed`, `exhausted` (out of attempts) or `damaged` (quarantined).
+
+    Raises:
+        TimeoutError: The job did not finish within `timeout` seconds.
+        JobNotFound: The job is missing or outside the caller's grants.
+    """
     deadline = _deadline_after(timeout)
     while True:
         job = yield from watch_job(caller, job_id, max(0.0, min(deadline - time.monotonic(), MAX_WAIT_SECONDS)))
@@ -166,8 +206,13 @@ def _describe(job: JobInfo) -> str:
     return f"it is {job.status}"
 
 
-def unwrap_result(job: JobInfo) -> Any:
-    """Return the parsed result of a job that has ended, or raise `JobFailed`."""
+def result(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operation[Any]:
+    """Wait like `wait`, and return the job's parsed JSON result. Without one, return its `result_ref` or None.
+
+    Raises:
+        JobFailed: The job failed, was cancelled, ran out of attempts or was quarantined.
+    """
+    job = yield from wait(caller, job_id, timeout=timeout)
     if job.status == "completed":
         return json.loads(job.result) if job.result else job.result_ref or None  # orjson would round large integers
     reason = job.reason or job.result_ref or _DEFAULT_REASONS.get(job.status, "no reason was given")

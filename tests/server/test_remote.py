@@ -260,7 +260,7 @@ def test_server_validates_after_authentication(server: RunningServer, queue: Que
         *(("call_tool", {"name": "job_claim", **each}) for each in options),
         ("create", {"arguments": JOB | {"job_id": "mine"}, "options": {}, "request_id": None}),
         ("create", {"arguments": JOB, "options": {"run_at": "soon"}, "request_id": None}),
-        ("create_many", {"new_jobs": [JOB] * 101}),
+        ("create_batch", {"new_jobs": [JOB] * 101}),
         ("claim_many", {"count": 101}),
         ("finish_many", {"outcomes": [[claim, "deleted"]]}),
         ("report_progress", {"reports": [[claim, {"fraction": 7}]]}),
@@ -273,7 +273,7 @@ def test_server_validates_after_authentication(server: RunningServer, queue: Que
         for operation, arguments in invalid:
             assert post(server, conductor, operation, **arguments).status == status, arguments
         revoke(queue, conductor)
-    assert post(server, conductor, "create_many", new_jobs=[JOB]).status == 401
+    assert post(server, conductor, "create_batch", new_jobs=[JOB]).status == 401
 
 
 def test_waiters_are_private_to_a_principal(client: Any, server: RunningServer, worker: str) -> None:

@@ -4,26 +4,27 @@ import json
 from typing import Any
 
 from shampoo_queue import Shampoo
-from shampoo_queue.client.binding import Namespace, SyncExecute, bind_sync
+from shampoo_queue.client.binding import Blocking, Method, SyncExecute
+from shampoo_queue.client.operators import Namespace
 from shampoo_queue.operations.retention import Retention
 from tests.support.queue import Queue
 from tests.support.sample_jobs import stored_jobs
 
 
-class Pruner(Namespace[SyncExecute]):
+class Pruner(Namespace[SyncExecute], Blocking):
     """`Retention` with blocking methods."""
 
     def __init__(self, shampoo: Shampoo) -> None:
         super().__init__(shampoo.operator, shampoo.profile, shampoo.execute)
 
-    usage = bind_sync(Retention, Retention.usage)
-    count_finished = bind_sync(Retention, Retention.count_finished)
-    jobs_to_prune = bind_sync(Retention, Retention.jobs_to_prune)
-    prune_jobs = bind_sync(Retention, Retention.prune_jobs)
-    events_to_trim = bind_sync(Retention, Retention.events_to_trim)
-    trim_history = bind_sync(Retention, Retention.trim_history)
-    acquire_lock = bind_sync(Retention, Retention.acquire_lock)
-    release_lock = bind_sync(Retention, Retention.release_lock)
+    usage = Method(Retention.usage, Retention)
+    count_finished = Method(Retention.count_finished, Retention)
+    jobs_to_prune = Method(Retention.jobs_to_prune, Retention)
+    prune_jobs = Method(Retention.prune_jobs, Retention)
+    events_to_trim = Method(Retention.events_to_trim, Retention)
+    trim_history = Method(Retention.trim_history, Retention)
+    acquire_lock = Method(Retention.acquire_lock, Retention)
+    release_lock = Method(Retention.release_lock, Retention)
 
 
 class JobFactory:

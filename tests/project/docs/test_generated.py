@@ -12,11 +12,10 @@ from scripts import generate
 
 
 def test_check_reports_a_stale_file_without_rewriting_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    path = tmp_path / "synchronous.py"
+    path = tmp_path / "users.acl"
     path.write_text("stale")
     monkeypatch.setattr(generate, "ROOT", tmp_path)
-    monkeypatch.setattr(generate, "SYNC_CLIENT", path)
-    monkeypatch.setattr(generate, "render_sync_client", lambda: "current")
+    monkeypatch.setattr(generate, "render_acl_files", lambda: {path: "current"})
 
     assert (generate.main(["--check"]), path.read_text()) == (1, "stale")
     assert (generate.main([]), path.read_text()) == (0, "current")
@@ -30,6 +29,7 @@ def test_site_contains_the_generated_reference(tmp_path: Path) -> None:
     for page, text in [
         ("python-api", "Shampoo.connect"),
         ("python-api", "Registry.add_principal"),
+        ("python-api", "Client.job_claim"),
         ("python-api", "Ops.requeue"),
         ("python-api", "Worker.handles"),
         ("cli", "shampoo job retry"),

@@ -35,12 +35,12 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
     schedule = {**job, "cron": "0 0 1 1 *", "timezone": "UTC", "priority": 1}
     call_options = {"request_id": None, "fence": fence, "holder": "h"}
     return {
-        "add_schedule": {"name": "s", "arguments": schedule},
+        "set_schedule": {"name": "s", "arguments": schedule},
         "call_tool": {"name": "job_renew", "arguments": {"job_id": job_id}, **call_options},
         "claim_many": {"count": 1, "kind": "k", "lease_seconds": 60},
         "close_request": {"undo_claim": True},
         "create": {"arguments": job, "options": options, "request_id": None},
-        "create_many": {"new_jobs": [job | options]},
+        "create_batch": {"new_jobs": [job | options]},
         "finish": {"item": completed},
         "finish_and_claim": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
         "finish_many": {"outcomes": [released]},
@@ -50,7 +50,7 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
         "has_due_jobs": {"kinds": ["k"]},
         "list_grants": {},
         "list_schedules": {},
-        "remove_schedule": {"name": "s", "project": project},
+        "delete_schedule": {"name": "s", "project": project},
         "remove_worker": {"worker_id": "w"},
         "renew_many": {"claims": [claim], "lease_seconds": 60},
         "report_progress": {"reports": [[claim, {"fraction": 0.5, "message": "m"}]]},
@@ -122,7 +122,7 @@ def test_request_id_of_another_principal_neither_replays_nor_undoes(server: Runn
 
 def test_request_id_cannot_replay_a_different_batch(server: RunningServer, queue: Queue) -> None:
     token, job = issue_token(queue, "boss", conductor=True), {"kind": "k"}
-    requests: list[tuple[str, Any]] = [("create_many", {"new_jobs": [job] * size}) for size in (2, 3)]
+    requests: list[tuple[str, Any]] = [("create_batch", {"new_jobs": [job] * size}) for size in (2, 3)]
     requests.append(("claim_many", {"count": 1}))
     for n, (first, second) in enumerate(permutations(requests, 2)):
         post(server, token, *first, request_id=f"~abcdefghijkl.{n}.1")

@@ -1,0 +1,195 @@
+"""The methods of `registry` and `ops`. Each is documented at its operation."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from shampoo_queue import contract
+from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
+from shampoo_queue.contract.results import JobRecord, LaneRecord, LaneSummary
+from shampoo_queue.operations import queries, stats
+from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.controls import Controls
+from shampoo_queue.operations.explain import explain_claim, explain_job
+from shampoo_queue.operations.history import event_before
+from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.operations.settings import Settings
+from shampoo_queue.operations.workers import list_workers
+from shampoo_queue.storage.commands import Operation
+from shampoo_queue.transport import scripts
+
+Execute = TypeVar("Execute")
+
+
+@dataclass
+class _Queries:
+    """The queries whose public form differs from their operation."""
+
+    operator: Operator
+    profile: str
+
+    def job(self, job_id: str) -> Operation[JobRecord | None]:
+        """Return a job without its payload, or `None` if it does not exist."""
+        detail = yield from queries.or_none(queries.get_job(self.operator, job_id))
+        return detail.job if detail else None
+
+    def payload(self, job_id: str) -> Operation[str]:
+        """Return a job's payload, or an empty string if the job has none or does not exist."""
+        query = queries.get_job(self.operator, job_id, payload_bytes=contract.limit("payload"))
+        detail = yield from queries.or_none(query)
+        return detail.payload if detail else ""
+
+    def lane(self, lane_id: str) -> Operation[LaneRecord | None]:
+        """Return a lane, or `None` if it does not exist."""
+        detail = yield from queries.or_none(queries.get_lane(self.operator, lane_id))
+        return detail.lane if detail else None
+
+    def jobs(
+        self,
+        *,
+        status: str | None = None,
+        kind: str | None = None,
+        project: str | None = None,
+        lane_id: str | None = None,
+        owner: str | None = None,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> Operation[queries.Page[JobRecord]]:
+        """Return one page of jobs, most recently changed first.
+
+        Args:
+            status: `queued`, `delayed`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or
+                `damaged`.
+            kind: Only jobs of this kind.
+            project: Only jobs of this project; `""` selects untagged jobs.
+            lane_id: Only jobs of this lane, ordered by creation instead.
+            owner: Only jobs that this principal owns or finished.
+            limit: The page size, at most 100.
+            cursor: The previous page's cursor. Continue until it is empty, even after a short page.
+        """
+        filters = {"status": status, "kind": kind, "project": project, "lane_id": lane_id, "owner": owner}
+        return queries.list_jobs(self.operator, limit=limit, cursor=cursor, **filters)
+
+    def lanes(
+        self,
+        *,
+        state: str | None = None,
+        project: str | None = None,
+        quorum_id: str | None = None,
+        assignee: str | None = None,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> Operation[queries.Page[LaneSummary]]:
+        """Return one page of lanes, newest first. Filters and paging work as in `jobs`."""
+        filters = {"state": state, "project": project, "quorum_id": quorum_id, "assignee": assignee}
+        return queries.list_lanes(self.operator, limit=limit, cursor=cursor, **filters)
+
+    def profile_exists(self) -> Operation[bool]:
+        """Return whether the profile has ever recorded an event."""
+        return stats.profile_exists(self.profile)
+
+    def status(self, *, thorough: bool = True) -> Operation[stats.Status]:
+        """Return job counts, throughput, active controls and server health.
+
+        Args:
+            thorough: Count all combinations of project and kind instead of the first 5,000.
+        """
+        return stats.read_status(self.operator, self.profile, scripts.digest(), thorough=thorough)
+
+
+class Namespace(Generic[Execute]):
+    """A set of methods that run as one operator on one profile."""
+
+    def __init__(self, operator: Operator, profile: str, execute: Execute) -> None:
+        self.operator = self._identity = operator
+        self.profile = profile
+        self.execute = execute
+
+
+class _RegistryMethods(Namespace[Execute]):
+    add_principal = Method(RegistryOperations.add_principal, RegistryOperations)
+    ensure_principal = Method(RegistryOperations.ensure_principal, RegistryOperations)
+    grant = Method(RegistryOperations.grant, RegistryOperations)
+    revoke = Method(RegistryOperations.revoke, RegistryOperations)
+    set_conductor = Method(RegistryOperations.set_conductor, RegistryOperations)
+    disable_principal = Method(RegistryOperations.disable_principal, RegistryOperations)
+    enable_principal = Method(RegistryOperations.enable_principal, RegistryOperations)
+    principals = Method(RegistryOperations.principals, RegistryOperations)
+    principals_page = Method(RegistryOperations.principals_page, RegistryOperations)
+    open_quorum = Method(RegistryOperations.open_quorum, RegistryOperations)
+    close_quorum = Method(RegistryOperations.close_quorum, RegistryOperations)
+    add_participant = Method(RegistryOperations.add_participant, RegistryOperations)
+    remove_participant = Method(RegistryOperations.remove_participant, RegistryOperations)
+    quorums = Method(RegistryOperations.quorums, RegistryOperations)
+    add_task = Method(RegistryOperations.add_task, RegistryOperations)
+    close_task = Method(RegistryOperations.close_task, RegistryOperations)
+    tasks = Method(RegistryOperations.tasks, RegistryOperations)
+    issue_token = Method(RegistryOperations.issue_token, RegistryOperations)
+    rotate_token = Method(RegistryOperations.rotate_token, RegistryOperations)
+    revoke_token = Method(RegistryOperations.revoke_token, RegistryOperations)
+    tokens = Method(RegistryOperations.tokens, RegistryOperations)
+    tokens_page = Method(RegistryOperations.tokens_page, RegistryOperations)
+
+
+class _OpsMethods(Namespace[Execute]):
+    job = Method(_Queries.job, _Queries)
+    payload = Method(_Queries.payload, _Queries)
+    lane = Method(_Queries.lane, _Queries)
+    jobs = Method(_Queries.jobs, _Queries)
+    lanes = Method(_Queries.lanes, _Queries)
+    workers = Method(list_workers)
+    explain = Method(explain_job)
+    explain_claim = Method(explain_claim)
+    event_before = Method(event_before)
+    profile_exists = Method(_Queries.profile_exists, _Queries)
+    status = Method(_Queries.status, _Queries)
+
+    requeue = Method(Controls.requeue, Controls)
+    cancel = Method(Controls.cancel, Controls)
+    run_now = Method(Controls.run_now, Controls)
+    expire = Method(Controls.expire, Controls)
+
+    requeue_many = Method(Controls.requeue_many, Controls)
+    cancel_many = Method(Controls.cancel_many, Controls)
+
+    limit_kind = Method(Controls.limit_kind, Controls)
+    kind_limits = Method(Controls.kind_limits, Controls)
+    rate_limit_kind = Method(Controls.rate_limit_kind, Controls)
+    rate_limits = Method(Controls.rate_limits, Controls)
+    pause_kind = Method(Controls.pause_kind, Controls)
+    resume_kind = Method(Controls.resume_kind, Controls)
+    pause_profile = Method(Controls.pause_profile, Controls)
+    resume_profile = Method(Controls.resume_profile, Controls)
+    drain = Method(Controls.drain, Controls)
+    resume = Method(Controls.resume, Controls)
+    drained = Method(Controls.drained, Controls)
+    paused_kinds = Method(Controls.paused_kinds, Controls)
+    held_by = Method(Controls.held_by, Controls)
+    release = Method(Controls.release, Controls)
+
+    settings = Method(Settings.settings, Settings)
+    change_setting = Method(Settings.change_setting, Settings)
+    reset_setting = Method(Settings.reset_setting, Settings)
+    project_settings = Method(Settings.project_settings, Settings)
+    change_project_setting = Method(Settings.change_project_setting, Settings)
+    reset_project_setting = Method(Settings.reset_project_setting, Settings)
+
+
+class Registry(_RegistryMethods[SyncExecute], Blocking):
+    """Manages principals, tokens, quorums and tasks. Changes take effect on the next call.
+
+    Any method can raise `OperatorError`, `InvalidArgument` or `Unavailable`.
+    """
+
+
+class AsyncRegistry(_RegistryMethods[AsyncExecute], Async):
+    """The methods of `Registry`, as coroutines."""
+
+
+class Ops(_OpsMethods[SyncExecute], Blocking):
+    """Queries and controls for operators. They cover the whole profile, regardless of grants."""
+
+
+class AsyncOps(_OpsMethods[AsyncExecute], Async):
+    """The methods of `Ops`, as coroutines."""

@@ -1,0 +1,203 @@
+"""Claim one job, keep its lease and record its outcome."""
+
+from __future__ import annotations
+
+from shampoo_queue.contract import AttemptError, JobClaimResult, JobCompleteResult, JobReleaseResult, JobRenewResult
+from shampoo_queue.operations import jobs
+from shampoo_queue.operations.arguments import check_progress
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.jobs import JobOutcome, outcome_options, require_fence, simplify_outcome
+from shampoo_queue.operations.remote import remote
+from shampoo_queue.storage.commands import Operation
+
+
+def job_claim(
+    caller: Caller, *, kind: str | None = None, lease_seconds: int | None = None, request_id: str | None = None
+) -> Operation[JobClaimResult]:
+    """Claim one job that is queued or whose lease has expired, without waiting.
+
+    Only projects within the caller's grants are considered. Each claim uses one of the job's attempts.
+
+    Args:
+        kind: Claim only jobs of this kind.
+        lease_seconds: The lease duration, from 1 to 3,600. Defaults to 300.
+        request_id: The idempotency key.
+
+    Returns:
+        The claim, which is falsy if no job was available.
+    """
+    arguments = {"kind": kind, "lease_seconds": lease_seconds}
+    return jobs.CLAIM.run(caller, arguments, request_id=request_id)
+
+
+def job_complete(
+    caller: Caller,
+    *,
+    job_id: str,
+    outcome: str,
+    result_ref: str | None = None,
+    request_id: str | None = None,
+    fence: int | None = None,
+) -> Operation[JobCompleteResult]:
+    """Record the final outcome of a claimed job.
+
+    The owner needs an unexpired lease; a conductor may complete any claimed job within its grants. Repeating the
+    same outcome succeeds with `idempotent` set.
+
+    Args:
+        job_id: The claimed job.
+        outcome: `"completed"` or `"failed"`.
+        result_ref: An opaque reference to the job's output, up to 2,048 bytes of UTF-8.
+        request_id: The idempotency key.
+        fence: The claim's fencing token. It stops a late call from affecting a newer claim.
+
+    Raises:
+        JobNotFound: The job is missing or outside the caller's grants.
+        JobAlreadyTerminal: The job finished with a different outcome or owner.
+        JobNotClaimed: The job is queued or belongs to another principal.
+        LeaseExpired: The lease has expired or the fence is stale.
+    """
+    arguments = {"job_id": job_id, "outcome": outcome, "result_ref": result_ref}
+    return jobs.COMPLETE.run(caller, arguments, request_id=request_id, fence=fence)
+
+
+def job_release(
+    caller: Caller, *, job_id: str, request_id: str | None = None, fence: int | None = None
+) -> Operation[JobReleaseResult]:
+    """Return a claimed job to the queue, as its owner or a conductor. The attempt still counts.
+
+    Args:
+        job_id: The claimed job.
+        request_id: The idempotency key.
+        fence: The claim's fencing token. It stops a late call from affecting a newer claim.
+
+    Raises:
+        JobNotFound: The job is missing or outside the caller's grants.
+        JobNotClaimed: The job is not claimed or belongs to another principal.
+        LeaseExpired: The fence is stale.
+    """
+    arguments = {"job_id": job_id}
+    return jobs.RELEASE.run(caller, arguments, request_id=request_id, fence=fence)
+
+
+def renew(caller: Caller, claim: JobClaimResult, *, lease_seconds: int | None = None) -> Operation[JobRenewResult]:
+    """Restart the lease of a claim that has not expired. No event is recorded. Errors are as for `job_complete`.
+
+    Args:
+        claim: The caller's current claim.
+        lease_seconds: The duration from now, from 1 to 3,600. Defaults to the claim's original duration.
+    """
+    fence = require_fence(claim)
+    seconds = claim.meta.lease_seconds if lease_seconds is None else lease_seconds
+    return (yield from jobs.RENEW.run(caller, {"job_id": claim.job_id, "lease_seconds": seconds}, fence=fence))
+
+
+def progress(caller: Caller, claim: JobClaimResult, fraction: float, message: str = "") -> Operation[None]:
+    """Store an attempt's progress, which `job` returns. No event is recorded. Errors are as for `renew`.
+
+    Args:
+        claim: The caller's current claim.
+        fraction: How much is done, from 0 to 1.
+        message: The current step, truncated to 512 characters.
+    """
+    (error,) = yield from jobs.report_progress(caller, [(claim, check_progress(fraction, message))])
+    if error:
+        raise error
+
+
+def complete(
+    caller: Caller, claim: JobClaimResult, *, result: str | None = None, result_ref: str | None = None
+) -> Operation[JobCompleteResult]:
+    """Mark a job as completed by calling `job_complete` with the claim's fence. A repeat keeps the first result.
+
+    Args:
+        claim: The caller's current claim.
+        result: The job's output, as JSON text of up to 1 MiB.
+        result_ref: An opaque reference to output that is stored elsewhere.
+
+    Raises:
+        QuotaExceeded: Redis has no memory left for a large result. The job stays claimed.
+    """
+    return finish(caller, JobOutcome(claim, "completed", result_ref, result=result))
+
+
+def fail(
+    caller: Caller,
+    claim: JobClaimResult,
+    *,
+    reason: str = "",
+    result_ref: str | None = None,
+    error: AttemptError | None = None,
+) -> Operation[JobCompleteResult]:
+    """Mark a job as failed by calling `job_complete` with the claim's fence. To retry it, use `release` instead.
+
+    Args:
+        claim: The caller's current claim.
+        reason: Stored with the job, truncated to 512 characters.
+        result_ref: An opaque reference to the job's output.
+        error: What went wrong in this attempt. `job` returns it in `errors`.
+    """
+    return finish(caller, JobOutcome(claim, "failed", result_ref, reason, error=error))
+
+
+def release(
+    caller: Caller,
+    claim: JobClaimResult,
+    *,
+    delay_seconds: float = 0.0,
+    reason: str = "",
+    error: AttemptError | None = None,
+) -> Operation[JobReleaseResult]:
+    """Return a job to the queue by calling `job_release` with the claim's fence.
+
+    Args:
+        claim: The caller's current claim.
+        delay_seconds: How long until the job is claimable again, up to a year. Rounded up to a millisecond.
+        reason: Recorded in the history, truncated to 512 characters.
+        error: What went wrong in this attempt. `job` returns it in `errors`.
+    """
+    outcome = JobOutcome(claim, "released", reason=reason, delay_seconds=delay_seconds, error=error)
+    return return_to_queue(caller, outcome)
+
+
+def defer(
+    caller: Caller,
+    claim: JobClaimResult,
+    *,
+    delay_seconds: float = 0.0,
+    group: str | None = None,
+    group_limit: int | None = None,
+    reason: str = "",
+) -> Operation[JobReleaseResult]:
+    """Return a job to the queue and get the attempt back. Only the owner of the live lease may do this.
+
+    Errors are as for `job_complete`.
+
+    Args:
+        claim: The caller's current claim.
+        delay_seconds: How long until the job is claimable again, up to a year.
+        group: Moves the job to this concurrency group (see `enqueue`). By default it keeps its group and limit.
+        group_limit: The limit for `group`. Defaults to 1.
+        reason: Recorded in the `job.deferred` event, truncated to 512 characters.
+    """
+    outcome = JobOutcome(claim, "deferred", None, reason, delay_seconds, group, group_limit)
+    return return_to_queue(caller, outcome)
+
+
+# These two omit empty options. The call then has the digest of the plain tool call, so the tool can retry it.
+
+
+@remote("job_complete", item=simplify_outcome)
+def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
+    """Mark a job as completed or failed, using the claim's fence."""
+    fence, options = require_fence(item.claim), outcome_options(item)
+    arguments = {"job_id": item.claim.job_id, "outcome": item.outcome, "result_ref": item.result_ref}
+    return jobs.COMPLETE.run(caller, arguments, fence=fence, extra=options and {"options": options})
+
+
+@remote("job_release", item=simplify_outcome)
+def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseResult]:
+    """Release or defer a job, using the claim's fence."""
+    fence, options = require_fence(item.claim), outcome_options(item)
+    extra = {"outcome": item.outcome, "options": options} if options or item.outcome == "deferred" else None
+    return jobs.RELEASE.run(caller, {"job_id": item.claim.job_id}, fence=fence, extra=extra)
