@@ -1,4 +1,4 @@
-"""Commands that scan a whole profile: `doctor`, `verify` and `export`."""
+"""Maintenance commands: `doctor`, `verify`, `export`, `expire` and `scripts`."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from pathlib import Path
 import click
 
 from shampoo_queue import admin
+from shampoo_queue.admin import libraries
 from shampoo_queue.admin.export import PARTS, parse_cursor
-from shampoo_queue.cli import files, streams
-from shampoo_queue.cli.options import Command, current
-from shampoo_queue.cli.output import ExitStatus, emit, is_interactive, progress
+from shampoo_queue.cli import files, render, streams
+from shampoo_queue.cli.options import Command, Group, connect
+from shampoo_queue.cli.output import emit, emit_list, is_interactive, progress
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.retention import Retention
@@ -46,16 +47,8 @@ def doctor(repair: bool, dry_run: bool, resume: str | None) -> None:
     state = _scan(admin.ScanState("doctor"), resume, repair=repair, show_fixes=dry_run)
     if state.inconclusive:
         streams.log("some checks were inconclusive, because of pruning, a server restart or busy groups: run it again")
-    summary = {
-        "found": state.found,
-        "repaired": state.repaired,
-        "unrepairable": state.unrepairable,
-        "inconclusive": state.inconclusive,
-        "passes": state.passes,
-    }
+    summary = {name: getattr(state, name) for name in ("found", "repaired", "unrepairable", "inconclusive", "passes")}
     emit(summary, committed=repair, failed=bool(state.found))
-    if state.found:
-        raise click.exceptions.Exit(ExitStatus.FAILED)
 
 
 @click.command(cls=Command)
@@ -69,18 +62,10 @@ def verify(resume: str | None) -> None:
     queue is unavailable.
     """
     state = _scan(admin.ScanState("verify"), resume)
-    summary = {
-        "found": state.found,
-        "events": state.history.position - state.history.start,
-        "entities": state.entities,
-        "number": state.history.position,
-    }
-    if is_interactive():
-        labels = ("problems found", "events checked", "records checked", "last event ID")
-        summary = dict(zip(labels, summary.values(), strict=True))
-    emit(summary, failed=bool(state.found))
-    if state.found:
-        raise click.exceptions.Exit(ExitStatus.FAILED)
+    events = state.history.position - state.history.start
+    summary = {"found": state.found, "events": events, "entities": state.entities, "number": state.history.position}
+    labels = ("problems found", "events checked", "records checked", "last event ID")
+    emit(summary, [render.fields(dict(zip(labels, summary.values(), strict=True)))], failed=bool(state.found))
 
 
 def _scan(
@@ -89,8 +74,8 @@ def _scan(
     """Run a scan to its end, printing findings and progress, and return its final state."""
     state = _load_state(resume, requested) if resume else requested
     save_at = time.monotonic()
-    with current().connect() as queue, progress() as report:
-        for page in _pages_when_unlocked(queue, state, repair):
+    with progress() as report:
+        for page in _pages_when_unlocked(connect(), state, repair):
             state, history = page.state, page.state.history
             for finding in page.findings:
                 _print_finding(finding, show_fixes)
@@ -136,11 +121,6 @@ def _pages_when_unlocked(queue: Shampoo, state: admin.ScanState, repair: bool) -
 
 
 def _print_finding(finding: admin.Finding, show_fix: bool) -> None:
-    if not is_interactive():
-        streams.write_json(asdict(finding), committed=finding.repaired, failed=True)
-        return
-    from shampoo_queue.cli import render
-
     line = f"{finding.key}: {finding.message} ({finding.code})"
     if finding.repaired:
         line += "; repaired"
@@ -148,7 +128,7 @@ def _print_finding(finding: admin.Finding, show_fix: bool) -> None:
         line += f"; {finding.advice}"
     elif show_fix:
         line += f"; would apply {' '.join(finding.fix)}"
-    render.show(render.cell(line), committed=finding.repaired, failed=True)
+    emit(asdict(finding), [render.cell(line)], committed=finding.repaired, failed=True)
 
 
 @click.command(cls=Command)
@@ -166,8 +146,8 @@ def export(part: str, out: str | None, resume: str | None, after: str | None) ->
         raise click.UsageError("--resume cannot be combined with --out or --after")
     path = resume or out
     destination = files.open_export(path, resume=bool(resume)) if path else nullcontext((files.print_lines, None))
-    # Connect first, so that a failed connection leaves no empty file to block the next attempt.
-    with current().connect() as queue, destination as (write, last_cursor), progress() as report:
+    queue = connect()  # first, so that a failed connection leaves no empty file to block the next attempt
+    with destination as (write, last_cursor), progress() as report:
         for name, start in _remaining_parts(part, last_cursor or after):
             end = queue.execute(Retention(queue.operator, queue.profile).usage()).seq
             for page in admin.export_pages(queue, f"{name}:{start}"):
@@ -182,3 +162,45 @@ def _remaining_parts(part: str, cursor: str | None) -> list[tuple[str, int]]:
     if first not in parts:
         raise InvalidArgument(f"the cursor belongs to {first}, which is not being exported")
     return [(name, position if name == first else 0) for name in parts[parts.index(first) :]]
+
+
+@click.command(cls=Command)
+def expire() -> None:
+    """Process due delays and expired leases now.
+
+    Also releases or fails the dependents of jobs that have ended. You do not need to schedule this: claims do the same.
+    """
+    emit({"processed": connect().ops.expire()}, committed=True)
+
+
+@click.group(cls=Group)
+def scripts() -> None:
+    """Manage the Lua libraries on the server.
+
+    Each version of the code has its own library. In a cluster, these commands act on the node that stores the profile;
+    use a redis:// URL to reach another node.
+    """
+
+
+@scripts.command("list")
+def scripts_list() -> None:
+    """List the loaded libraries."""
+    loaded = libraries.list_libraries(connect())
+    emit_list("libraries", [{"name": name, "current": is_current} for name, is_current in loaded.items()])
+
+
+@scripts.command("load")
+def scripts_load() -> None:
+    """Load this version's library and redis-cli commands, for Redis users that may not."""
+    emit({"loaded": libraries.load_library(connect())}, committed=True)
+
+
+@scripts.command("prune")
+@click.option("--keep", multiple=True, metavar="NAME", help="Keep this library too. Repeatable.")
+def scripts_prune(keep: tuple[str, ...]) -> None:
+    """Delete the libraries of other versions.
+
+    A client that still needs one loads it again, or falls back to EVALSHA.
+    """
+    deleted = libraries.prune_libraries(connect(), keep)
+    emit({"deleted": "nothing" if is_interactive() and not deleted else deleted}, committed=True)

@@ -15,7 +15,7 @@ from click.shell_completion import shell_complete
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.options import Group, Invocation, global_options
 from shampoo_queue.cli.output import ExitStatus
-from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError
+from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError, InvalidArgument
 from shampoo_queue.version import __version__
 
 # Help section -> module -> the commands that the module defines.
@@ -29,12 +29,7 @@ SECTIONS = {
     },
     "Manage the registry": {"registry": ["principal", "token", "quorum", "task"]},
     "Control": {"controls": ["pause", "drain", "resume", "kind", "settings"]},
-    "Maintain": {
-        "admin": ["doctor", "verify", "export"],
-        "prune": ["prune"],
-        "jobs": ["expire"],
-        "scripts": ["scripts"],
-    },
+    "Maintain": {"admin": ["doctor", "verify", "export", "expire", "scripts"], "prune": ["prune"]},
 }
 COMMANDS = {name: module for section in SECTIONS.values() for module, names in section.items() for name in names}
 
@@ -83,18 +78,18 @@ def run(arguments: list[str]) -> int:
         if instruction := os.environ.get("_SHAMPOO_COMPLETE"):
             return shell_complete(shampoo, {}, "shampoo", "_SHAMPOO_COMPLETE", instruction)
         with shampoo.make_context("shampoo", arguments, obj=invocation) as context:
-            status = shampoo.invoke(context) or ExitStatus.OK
-            if invocation.durability_error and status == ExitStatus.OK:
-                return _report(invocation.durability_error, handler.errors)
-            return status
+            status: int = shampoo.invoke(context) or int(invocation.failed)
+        if invocation.durability_error and status == ExitStatus.OK:
+            return _report(invocation.durability_error, invocation, handler.errors)
+        return status
     except (Exception, KeyboardInterrupt) as error:
-        return _report(error, handler.errors)
+        return _report(error, invocation, handler.errors)
     finally:
         logger.removeHandler(handler)
         streams.flush()
 
 
-def _report(error: BaseException, logged_errors: list[str]) -> int:
+def _report(error: BaseException, invocation: Invocation, logged_errors: list[str]) -> int:
     """Print an error and return the matching exit status."""
     match error:
         case click.exceptions.Exit():
@@ -102,20 +97,19 @@ def _report(error: BaseException, logged_errors: list[str]) -> int:
         case KeyboardInterrupt() | click.Abort():
             return ExitStatus.INTERRUPTED
         case streams.OutputClosed():
-            return ExitStatus.FAILED if error.failed else ExitStatus.OK
+            return ExitStatus.FAILED if invocation.failed else ExitStatus.OK
         case BrokenPipeError() if streams.wait_for_hangup(0):
             return ExitStatus.OK
-        case streams.OutputError(committed=True):
-            # A failure status would invite the caller to repeat a write that has succeeded.
-            streams.log(f"warning: {error}; the result was {error.result}")
-            return ExitStatus.OK
         case streams.OutputError():
-            streams.log(f"output_failed: {error}")
+            streams.log(f"output_failed: cannot write to stdout: {error}")
             return ExitStatus.FAILED
         case click.ClickException():
             message = io.StringIO()
             error.show(message)
             streams.log(*message.getvalue().splitlines())
+            return ExitStatus.USAGE
+        case InvalidArgument() if not invocation.calls_tool:
+            streams.log(f"invalid_argument: {error.message.removeprefix('invalid argument: ')}")
             return ExitStatus.USAGE
         case CallError():
             streams.log(": ".join([error.code, error.message, *logged_errors]))

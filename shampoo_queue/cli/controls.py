@@ -11,8 +11,8 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.options import Command, Group, current, parse_int
-from shampoo_queue.cli.output import emit, emit_list, is_interactive
+from shampoo_queue.cli.options import Command, Group, connect, current, inspect, parse_int
+from shampoo_queue.cli.output import emit, emit_list
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.controls import MAX_CONCURRENCY
 from shampoo_queue.operations.settings import get_setting
@@ -43,11 +43,11 @@ def pause(kind: str | None, whole_profile: bool, reason: str) -> None:
         raise click.UsageError("Specify exactly one of KIND, --whole-profile.")
     if reason and not whole_profile:
         raise click.UsageError("--reason requires --whole-profile.")
-    with current().connect() as queue:
-        if kind is None:
-            emit({"profile": queue.profile, "paused": True, "changed": queue.ops.pause_profile(reason)}, committed=True)
-        else:
-            emit({"kind": kind, "paused": True, "changed": queue.ops.pause_kind(kind)}, committed=True)
+    queue = connect()
+    if kind is None:
+        emit({"profile": queue.profile, "paused": True, "changed": queue.ops.pause_profile(reason)}, committed=True)
+    else:
+        emit({"kind": kind, "paused": True, "changed": queue.ops.pause_kind(kind)}, committed=True)
 
 
 @click.command(cls=Command)
@@ -67,19 +67,19 @@ def resume(whole_profile: bool, **candidates: str | None) -> None:
         profile=current().environment.profile if whole_profile else None,
         **candidates,
     )
-    with current().connect() as queue:
-        if target == "name":
-            target = _infer_target(queue, name) or target
-        match target:
-            case "name":
-                result = {"changed": False}
-            case "kind":
-                result = {"paused": False, "changed": queue.ops.resume_kind(name)}
-            case "profile":
-                result = {"paused": False, "changed": queue.ops.resume_profile()}
-            case _:
-                result = {"drained": False, "changed": queue.ops.resume(target, name)}
-        emit({target: name, **result}, committed=True)
+    queue = connect()
+    if target == "name":
+        target = _infer_target(queue, name) or target
+    match target:
+        case "name":
+            result = {"changed": False}
+        case "kind":
+            result = {"paused": False, "changed": queue.ops.resume_kind(name)}
+        case "profile":
+            result = {"paused": False, "changed": queue.ops.resume_profile()}
+        case _:
+            result = {"drained": False, "changed": queue.ops.resume(target, name)}
+    emit({target: name, **result}, committed=True)
 
 
 def _list_suspended(queue: Shampoo) -> list[tuple[str, str]]:
@@ -112,19 +112,18 @@ def drain(wait: bool, release: bool, list_only: bool, **candidates: str | None) 
     if list_only:
         if wait or release or any(name is not None for name in candidates.values()):
             raise click.UsageError("--list cannot be combined with other arguments.")
-        with current().inspect() as queue:
-            emit_list("targets", [{"type": target, "name": name} for target, name in _list_suspended(queue)])
+        emit_list("targets", [{"type": target, "name": name} for target, name in _list_suspended(inspect())])
         return
     target, name = _select_target("CLIENT, --holder, --project", **candidates)
-    with current().connect() as queue:
-        result = {target: name, "drained": True, "changed": queue.ops.drain(target, name)}
-        result["released"] = _release_claims(queue, target, name) if release else 0
-        if wait:
-            _wait_for_leases(queue, target, name)
-        held = queue.ops.held_by(target, name)
-        live = sum(claim["status"] == "claimed" for claim in held.claims)
-        result |= {"still_held": live, "expired": len(held.claims) - live, "partial": held.more}
-        emit(result, committed=True)
+    queue = connect()
+    result = {target: name, "drained": True, "changed": queue.ops.drain(target, name)}
+    result["released"] = _release_claims(queue, target, name) if release else 0
+    if wait:
+        _wait_for_leases(queue, target, name)
+    held = queue.ops.held_by(target, name)
+    live = sum(claim["status"] == "claimed" for claim in held.claims)
+    result |= {"still_held": live, "expired": len(held.claims) - live, "partial": held.more}
+    emit(result, committed=True)
 
 
 def _release_claims(queue: Shampoo, target: str, name: str) -> int:
@@ -172,10 +171,10 @@ def kind_limit(kind: str, limit: int | None, rate: str | None) -> None:
     given = {name: value for name, value in (("limit", limit), ("rate", rate)) if value is not None}
     if not given:
         raise click.UsageError("Specify LIMIT, --rate or both.")
-    with current().connect() as queue:
-        changed = rate is not None and queue.ops.rate_limit_kind(kind, rate)
-        changed |= limit is not None and queue.ops.limit_kind(kind, limit)
-        emit({"kind": kind, **given, "changed": changed}, committed=True)
+    queue = connect()
+    changed = rate is not None and queue.ops.rate_limit_kind(kind, rate)
+    changed |= limit is not None and queue.ops.limit_kind(kind, limit)
+    emit({"kind": kind, **given, "changed": changed}, committed=True)
 
 
 @kind.command("unlimit")
@@ -185,17 +184,17 @@ def kind_limit(kind: str, limit: int | None, rate: str | None) -> None:
 def kind_unlimit(kind: str, concurrency: bool, rate: bool) -> None:
     """Remove the limits on KIND."""
     both = not (concurrency or rate)
-    with current().connect() as queue:
-        changed = (both or rate) and queue.ops.rate_limit_kind(kind, None)
-        changed |= (both or concurrency) and queue.ops.limit_kind(kind, None)
-        emit({"kind": kind, "changed": changed}, committed=True)
+    queue = connect()
+    changed = (both or rate) and queue.ops.rate_limit_kind(kind, None)
+    changed |= (both or concurrency) and queue.ops.limit_kind(kind, None)
+    emit({"kind": kind, "changed": changed}, committed=True)
 
 
 @kind.command("list")
 def kind_list() -> None:
     """List the kinds that have a limit."""
-    with current().connect() as queue:
-        limits, rates = queue.ops.kind_limits(), queue.ops.rate_limits()
+    queue = connect()
+    limits, rates = queue.ops.kind_limits(), queue.ops.rate_limits()
     rows = [{"kind": name, "limit": limits.get(name), "rate": rates.get(name)} for name in sorted(limits | rates)]
     emit_list("kinds", rows)
 
@@ -210,22 +209,19 @@ def settings(project: str | None, assignments: tuple[str, ...]) -> None:
     is valid. Quotas apply from the next call, and retention limits from the next pruning pass.
     """
     changes = _parse_assignments(assignments, for_project=project is not None)
-    with current().connect() as queue:
-        changed = [_apply_setting(queue, project, name, text) for name, text in changes.items()]
-        values = (queue.ops.settings() if project is None else queue.ops.project_settings(project)).values()
-    if not is_interactive():
-        entries = [
-            {key: UNLIMITED if field is None else field for key, field in asdict(value).items()} for value in values
-        ]
-        emit({"settings": entries, "count": len(entries)}, committed=any(changed))
-        return
+    queue = connect()
+    changed = [_apply_setting(queue, project, name, text) for name, text in changes.items()]
+    values = (queue.ops.settings() if project is None else queue.ops.project_settings(project)).values()
+    entries = [{key: UNLIMITED if field is None else field for key, field in asdict(value).items()} for value in values]
     rows = []
     for value in values:
         limit = Text(_format_limit(value.value), style="yellow" if value.is_set else "")
         default = f" (default: {_format_limit(value.default)})" if value.is_set else ""
-        rows.append((value.name, limit, value.unit, value.description + default))
-    table = render.table(("setting", "value", "unit", "description"), rows, numeric={"value"}, flexible={"description"})
-    render.show(table, committed=any(changed))
+        rows.append(
+            {"setting": value.name, "value": limit, "unit": value.unit, "description": value.description + default}
+        )
+    table = render.table(rows, numeric={"value"}, flexible={"description"})
+    emit({"settings": entries, "count": len(entries)}, [table], committed=any(changed))
 
 
 def _parse_assignments(assignments: tuple[str, ...], *, for_project: bool) -> dict[str, str]:

@@ -21,7 +21,6 @@ from typing import Any
 from urllib.parse import quote
 
 import click
-from rich.text import Text
 
 from shampoo_queue import Event, Shampoo, ToolError, replay
 from shampoo_queue.cli import demo_worker, render, streams
@@ -84,7 +83,7 @@ def demo(folder: Path | None, workers: int) -> ExitStatus:
 
 
 def _print(line: str, style: str = "") -> None:
-    render.show(Text(streams.escape(line), style), wrap=False)
+    render.show(render.line(line, style))
 
 
 def list_source_files() -> list[Path]:

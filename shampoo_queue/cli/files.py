@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import mmap
 import os
+import re
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -12,14 +14,13 @@ from typing import IO, Any
 
 import orjson
 
-from shampoo_queue.admin.export import parse_cursor
 from shampoo_queue.cli import streams
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 Lines = Iterable[Mapping[str, Any]]
 
-_CHUNK_BYTES = 65_536
 _LINE_PREFIX = b'{"cursor":"'  # of every line in an export or archive
+_CURSOR = re.compile(re.escape(_LINE_PREFIX) + rb'([a-z]+:[0-9]+)"')
 
 
 @contextmanager
@@ -77,25 +78,12 @@ def open_export(path: str, *, resume: bool) -> Iterator[tuple[Callable[[Lines], 
 
 def _resume_export(file: IO[bytes]) -> str | None:
     """Remove a partial last line, and return the cursor of the line before it."""
-    end = _line_start(file, file.seek(0, os.SEEK_END))
-    start = _line_start(file, max(0, end - 1))
-    file.seek(start)
-    last_line, partial_line = file.read(end - start), file.read()
-    cursor = _cursor_of(last_line)
-    if (last_line and cursor is None) or not _starts_like_export(partial_line):
+    last_line, partial_line = _read_tail(file)
+    match = _CURSOR.match(last_line)
+    if (last_line and not match) or not _starts_like_export(partial_line):
         raise InvalidArgument("cannot resume: the file is not an export")
-    file.truncate(end)
-    file.seek(end)
-    return cursor
-
-
-def _cursor_of(line: bytes) -> str | None:
-    try:
-        cursor: str = orjson.loads(line)["cursor"]
-        parse_cursor(cursor)
-    except (orjson.JSONDecodeError, KeyError, TypeError, InvalidArgument):
-        return None
-    return cursor
+    file.truncate(file.seek(-len(partial_line), os.SEEK_END))
+    return match[1].decode() if match else None
 
 
 def end_last_line(path: str) -> None:
@@ -107,29 +95,25 @@ def end_last_line(path: str) -> None:
     if not os.path.isfile(path):
         return
     with open(path, "r+b") as file:
-        start = _line_start(file, file.seek(0, os.SEEK_END))
-        file.seek(start)
-        line = file.read()
+        _, line = _read_tail(file)
         try:
             if line and orjson.loads(line) is not None:
                 file.write(b"\n")
         except orjson.JSONDecodeError:
             if not _starts_like_export(line):
                 raise InvalidArgument(f"{path} is not an archive; it was left unchanged") from None
-            file.truncate(start)
+            file.truncate(file.tell() - len(line))
 
 
 def _starts_like_export(partial_line: bytes) -> bool:
     return _LINE_PREFIX.startswith(partial_line[: len(_LINE_PREFIX)])
 
 
-def _line_start(file: IO[bytes], offset: int) -> int:
-    """Return the position after the last newline before ``offset``, or 0 if there is none."""
-    while offset:
-        start = max(0, offset - _CHUNK_BYTES)
-        file.seek(start)
-        newline = file.read(offset - start).rfind(b"\n")
-        if newline >= 0:
-            return start + newline + 1
-        offset = start
-    return 0
+def _read_tail(file: IO[bytes]) -> tuple[bytes, bytes]:
+    """Seek to the end, and return the last complete line and whatever follows it."""
+    if not file.seek(0, os.SEEK_END):
+        return b"", b""
+    with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        end = content.rfind(b"\n") + 1
+        start = content.rfind(b"\n", 0, max(0, end - 1)) + 1
+        return content[start:end], content[end:]

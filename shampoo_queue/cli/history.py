@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 import click
@@ -10,13 +10,14 @@ from rich.text import Text
 
 from shampoo_queue import Event, Shampoo, contract
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.options import Command, current
-from shampoo_queue.cli.output import emit_list, is_interactive
+from shampoo_queue.cli.options import Command, inspect
+from shampoo_queue.cli.output import emit, emit_list
 from shampoo_queue.operations.history import list_events
 
 PAGE_SIZE = contract.limit("history_page")
 DEFAULT_LIMIT = 100
 POLL_SECONDS = 1.0
+DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "reason")
 EVENT_COLORS = {
     **dict.fromkeys(("created", "requeued", "resumed"), "cyan"),
     **dict.fromkeys(("claimed", "reclaimed", "released", "deferred"), "yellow"),
@@ -30,12 +31,7 @@ EVENT_COLORS = {
 @click.option("--after", metavar="EVENT_ID", help="Start after this event.")
 @click.option("--since", metavar="WHEN", help="Start this long ago (90s, 15m, 2h, 7d) or at an ISO 8601 time.")
 @click.option("--all", "from_start", is_flag=True, help="With --follow, start at the oldest retained event.")
-@click.option(
-    "--limit",
-    type=click.IntRange(1, 10**12),
-    metavar="N",
-    help=f"Maximum events. Default: {DEFAULT_LIMIT}, or unlimited with --follow.",
-)
+@click.option("--limit", type=click.IntRange(1, 10**12), help=f"Default: {DEFAULT_LIMIT} events, or all with --follow.")
 @click.option("--follow", is_flag=True, help="Print new events as they happen.")
 def history(
     entity_id: str | None, after: str | None, since: str | None, from_start: bool, limit: int | None, follow: bool
@@ -47,25 +43,21 @@ def history(
     """
     if sum([after is not None, since is not None, from_start]) > 1:
         raise click.UsageError("Specify at most one of --after, --since, --all.")
-    with current().inspect() as queue:
-        if since is not None:
-            after = queue.ops.event_before(since)
-        elif follow and after is None and not from_start:
-            newest = queue.execute(list_events(queue.operator, limit=1)).events
-            after = str(newest[0].id) if newest else None
-        events = iter_events(queue, entity_id, after, follow=follow)
-        if follow:
-            for event in islice(events, limit):
-                print_event(event)
-            return
-        page = list(islice(events, limit or DEFAULT_LIMIT))
-        if is_interactive():
-            for event in page:
-                print_event(event)
-        else:
-            emit_list("events", page)
-        if next(events, None):
-            streams.log(f"more: --after {page[-1].id}")
+    queue = inspect()
+    if since is not None:
+        after = queue.ops.event_before(since)
+    elif follow and after is None and not from_start:
+        newest = queue.execute(list_events(queue.operator, limit=1)).events
+        after = str(newest[0].id) if newest else None
+    events = iter_events(queue, entity_id, after, follow=follow)
+    if follow:
+        for event in islice(events, limit):
+            emit(event, describe_events([event]))
+        return
+    page = list(islice(events, limit or DEFAULT_LIMIT))
+    emit_list("events", page, describe_events(page))
+    if next(events, None):
+        streams.log(f"more: --after {page[-1].id}")
 
 
 def iter_events(
@@ -81,20 +73,14 @@ def iter_events(
             return
 
 
-def print_event(event: Event) -> None:
-    """Print an event as one line of text or JSON."""
-    if not is_interactive():
-        streams.write_json(event)
-        return
-    parts = [f"{event.id} {event.at} {event.event} {event.entity_id}"]
-    if event.to:
-        parts.append(f"{event.from_ or ''} -> {event.to}".lstrip())
-    parts.append(f"by {render.format_caller(event.actor, event.holder)}")
-    parts += [
-        f"{name} {event[name]}"
-        for name in ("project", "attempts", "fence", "delay_ms", "group", "reason")
-        if event.get(name)
-    ]
-    line = Text(streams.escape(" ".join(parts)))
-    line.highlight_words([event.event], EVENT_COLORS.get(event.event.partition(".")[2], "bold"))
-    render.show(line)
+def describe_events(events: Iterable[Event]) -> Iterator[Text]:
+    """Yield a line of text for each event."""
+    for event in events:
+        parts = [f"{event.id} {event.at} {event.event} {event.entity_id}"]
+        if event.to:
+            parts.append(f"{event.from_ or ''} -> {event.to}".lstrip())
+        parts.append(f"by {render.format_caller(event.actor, event.holder)}")
+        parts += [f"{name} {event[name]}" for name in DETAILS if event.get(name)]
+        line = Text(streams.escape(" ".join(parts)))
+        line.highlight_words([event.event], EVENT_COLORS.get(event.event.partition(".")[2], "bold"))
+        yield line

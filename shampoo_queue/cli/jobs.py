@@ -13,23 +13,17 @@ import click
 from rich.console import RenderableType
 from rich.text import Text
 
-from shampoo_queue import Shampoo, contract
+from shampoo_queue import Event, Shampoo, contract
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.history import iter_events, print_event
-from shampoo_queue.cli.options import Command, Group, current, reject_empty
-from shampoo_queue.cli.output import ExitStatus, emit, is_interactive, progress
+from shampoo_queue.cli.history import describe_events, iter_events
+from shampoo_queue.cli.options import Command, Group, connect, inspect, reject_empty
+from shampoo_queue.cli.output import emit, is_interactive, progress
+from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.contract.errors import UnknownLane
+from shampoo_queue.operations import triage
 from shampoo_queue.operations.controls import BulkResult, check_reason
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation
 from shampoo_queue.operations.queries import STATUSES, Page, get_job
-from shampoo_queue.operations.triage import (
-    CANCEL_REASON,
-    MAX_GROUPED,
-    JobFilter,
-    Selection,
-    group_failures,
-    select_jobs,
-)
 
 PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
@@ -42,38 +36,28 @@ COLUMNS = {
     "lane": ("lane_id", "state", "review_state", "merge_state", "project", "assignee", "created_at"),
 }
 
-FetchPage = Callable[..., Page[Any]]  # takes `limit` and `cursor`
-
-_project_option = click.option("--project", help="Filter by project ('' for untagged work).")
-_history_option = click.option("--history", is_flag=True, help="Include its events.")
-
-
-def _paging_options() -> list[click.Parameter]:
-    return [
-        click.Option(["--limit"], type=click.IntRange(min=1), help=f"Maximum entries. Default: {DEFAULT_LIMIT}."),
-        click.Option(["--cursor"], help="Continue from the cursor of a previous listing."),
-        click.Option(["--all", "stream"], is_flag=True, help="Print every entry, one JSON object per line."),
-    ]
-
-
-def _filter_options() -> list[click.Parameter]:
-    option = partial(click.Option, callback=reject_empty)
-    return [
-        click.Option(["--status"], help=f"Filter by status: {', '.join(STATUSES)}."),
-        option(["--kind"], help="Filter by kind."),
-        click.Option(["--project"], help="Filter by project ('' for untagged work)."),
-        option(["--lane", "lane_id"], metavar="LANE_ID", help="Filter by lane."),
-        option(["--owner"], metavar="CLIENT", help="Filter by current or final owner."),
-    ]
-
-
-def _bulk_options() -> list[click.Parameter]:
-    return [
-        *_filter_options(),
-        click.Option(["--cause"], callback=reject_empty, help="Filter by a cause that 'shampoo failures' lists."),
-        click.Option(["--error"], callback=reject_empty, help="Filter by text in the last error, ignoring case."),
-        click.Option(["--yes", "-y"], is_flag=True, help="Do not ask to confirm the number of matching jobs."),
-    ]
+_filter = partial(click.Option, callback=reject_empty)
+_KIND = _filter(["--kind"], help="Filter by kind.")
+_PROJECT = click.Option(["--project"], help="Filter by project ('' for untagged work).")
+_HISTORY = click.Option(["--history"], is_flag=True, help="Include its events.")
+_FILTERS = (
+    click.Option(["--status"], help=f"Filter by status: {', '.join(STATUSES)}."),
+    _KIND,
+    _PROJECT,
+    _filter(["--lane", "lane_id"], metavar="LANE_ID", help="Filter by lane."),
+    _filter(["--owner"], metavar="CLIENT", help="Filter by current or final owner."),
+)
+_PAGING = (
+    click.Option(["--limit"], type=click.IntRange(min=1), help=f"Maximum entries. Default: {DEFAULT_LIMIT}."),
+    click.Option(["--cursor"], help="Continue from the cursor of a previous listing."),
+    click.Option(["--all", "stream"], is_flag=True, help="Print every entry, one JSON object per line."),
+)
+_BULK = (
+    click.Argument(["job_id"], required=False),
+    _filter(["--cause"], help="Filter by a cause that 'shampoo failures' lists."),
+    _filter(["--error"], help="Filter by text in the last error, ignoring case."),
+    click.Option(["--yes", "-y"], is_flag=True, help="Do not ask to confirm the number of matching jobs."),
+)
 
 
 @click.group(cls=Group)
@@ -81,49 +65,46 @@ def job() -> None:
     """List, show, retry and cancel jobs."""
 
 
-@job.command("list", params=[*_filter_options(), *_paging_options()])
+@job.command("list", params=[*_FILTERS, *_PAGING])
 def job_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
     """List jobs, most recently changed first.
 
     With --status, claimed and expired jobs are ordered by the end of their lease, and delayed jobs by due time.
     A job that changes during the listing may be skipped or appear twice.
     """
-    with current().inspect() as queue:
-        _print_listing("job", partial(queue.ops.jobs, **filters), limit, cursor, stream)
+    _print_listing("job", partial(inspect().ops.jobs, **filters), limit, cursor, stream)
 
 
-@job.command("show")
+@job.command("show", params=[_HISTORY])
 @click.argument("job_id")
 @click.option("--payload", is_flag=True, help="Include the payload.")
-@_history_option
 def job_show(job_id: str, payload: bool, history: bool) -> None:
     """Show a job, its result and the tracebacks of its failed attempts.
 
     'state' is the stored value. 'status' also reflects time and attempts, for example 'expired' or 'exhausted'.
     """
-    with current().connect() as queue:
-        detail = queue.execute(
-            get_job(queue.operator, job_id, payload_bytes=contract.limit("payload") if payload else 0)
-        )
-        record = {**detail.job, "result": detail.result, "errors": [asdict(error) for error in detail.errors]}
-        if report := detail.progress:
-            record["progress"] = f"{report.fraction:.0%} {report.message}" if is_interactive() else asdict(report)
-        _print_record(queue, job_id, {**record, "payload": detail.payload} if payload else record, history)
+    queue = connect()
+    detail = queue.execute(get_job(queue.operator, job_id, payload_bytes=contract.limit("payload") if payload else 0))
+    record = {**detail.job, "result": detail.result, "errors": [asdict(error) for error in detail.errors]}
+    if report := detail.progress:
+        record["progress"] = f"{report.fraction:.0%} {report.message}" if is_interactive() else asdict(report)
+    _print_record(queue, job_id, {**record, "payload": detail.payload} if payload else record, history)
 
 
-@click.command(cls=Command)
-@click.option("--kind", callback=reject_empty, help="Filter by kind.")
-@_project_option
-@click.option("--all", "everything", is_flag=True, help=f"Read all failures instead of the latest {MAX_GROUPED:,}.")
+@click.command(cls=Command, params=[_KIND, _PROJECT])
+@click.option("--all", "everything", is_flag=True, help=f"Read all, not only the latest {triage.MAX_GROUPED:,}.")
 def failures(kind: str | None, project: str | None, everything: bool) -> None:
     """Group failed and exhausted jobs by kind and error.
 
     Errors that differ only in IDs or numbers are one cause. Read a traceback with 'shampoo job show JOB_ID', and
     retry a group with 'shampoo job retry --cause CAUSE'.
     """
-    with current().inspect() as queue, progress() as report:
-        limit = None if everything else MAX_GROUPED
-        result = queue.execute(group_failures(queue.operator, kind=kind, project=project, limit=limit, report=report))
+    queue = inspect()
+    with progress() as report:
+        limit = None if everything else triage.MAX_GROUPED
+        result = queue.execute(
+            triage.group_failures(queue.operator, kind=kind, project=project, limit=limit, report=report)
+        )
     rows = []
     for group in result.groups:
         latest: Mapping[str, Any] = group.jobs[0]
@@ -131,65 +112,60 @@ def failures(kind: str | None, project: str | None, everything: bool) -> None:
         rows.append({"cause": group.cause, "jobs": group.count, "exhausted": group.exhausted, **example})
     emit({"causes": rows, "count": len(rows), "partial": result.partial})
     if result.partial:
-        streams.log(
-            f"only the latest {sum(group.count for group in result.groups):,} were counted; use --all or --kind"
-        )
+        streams.log(f"only the latest {sum(row['jobs'] for row in rows):,} were counted; use --all or --kind")
 
 
 @job.command("run-now")
 @click.argument("job_id")
 def job_run_now(job_id: str) -> None:
     """End a job's delay. Pauses and limits still apply."""
-    with current().connect() as queue:
-        queue.ops.run_now(job_id)
-        emit({"job_id": job_id, "state": "queued"}, committed=True)
+    connect().ops.run_now(job_id)
+    emit({"job_id": job_id, "state": "queued"}, committed=True)
 
 
-@job.command("retry", params=_bulk_options())
-@click.argument("job_id", required=False)
-def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> ExitStatus:
+@job.command("retry", params=[*_FILTERS, *_BULK])
+def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     """Queue failed or exhausted jobs again, with all their attempts.
 
     Takes JOB_ID or filters. Cancelled jobs are retried only by JOB_ID or --cause.
     """
     where = _parse_filter(job_id, filters)
-    with current().connect() as queue:
-        if job_id is None:
-            return _apply_in_bulk("retried", queue.ops.requeue_many, _confirm(queue, "retry", where, yes))
+    queue = connect()
+    if job_id is None:
+        _apply_in_bulk("retried", queue.ops.requeue_many, _confirm(queue, "retry", where, yes))
+    else:
         queue.ops.requeue(job_id)
         emit({"job_id": job_id, "state": "queued"}, committed=True)
-        return ExitStatus.OK
 
 
-@job.command("cancel", params=_bulk_options())
-@click.argument("job_id", required=False)
-@click.option("--reason", default=CANCEL_REASON, help="Reason to record (1 to 512 characters).")
-def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None) -> ExitStatus:
+@job.command("cancel", params=[*_FILTERS, *_BULK])
+@click.option("--reason", default=triage.CANCEL_REASON, help="Reason to record (1 to 512 characters).")
+def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None) -> None:
     """Mark unfinished jobs as failed, even if they are claimed.
 
     Takes JOB_ID or filters.
     """
     where = _parse_filter(job_id, filters)
-    with current().connect() as queue:
-        if job_id is None:
-            cancel = partial(queue.ops.cancel_many, reason=check_reason(reason, min_length=1))
-            return _apply_in_bulk("cancelled", cancel, _confirm(queue, "cancel", where, yes))
+    queue = connect()
+    if job_id is None:
+        cancel = partial(queue.ops.cancel_many, reason=check_reason(reason, min_length=1))
+        _apply_in_bulk("cancelled", cancel, _confirm(queue, "cancel", where, yes))
+    else:
         queue.ops.cancel(job_id, reason)
         emit({"job_id": job_id, "state": "failed"}, committed=True)
-        return ExitStatus.OK
 
 
-def _parse_filter(job_id: str | None, filters: Mapping[str, str | None]) -> JobFilter:
-    where = JobFilter(**filters)
-    if (job_id is None) == (where == JobFilter()):
+def _parse_filter(job_id: str | None, filters: Mapping[str, str | None]) -> triage.JobFilter:
+    where = triage.JobFilter(**filters)
+    if (job_id is None) == (where == triage.JobFilter()):
         raise click.UsageError("Specify either JOB_ID or filters, such as --kind, --status or --cause.")
     return where
 
 
-def _confirm(queue: Shampoo, action: str, where: JobFilter, yes: bool) -> Selection:
+def _confirm(queue: Shampoo, action: str, where: triage.JobFilter, yes: bool) -> triage.Selection:
     """Select the jobs and ask to confirm their number. Jobs that match only later are not included."""
     with progress() as report:
-        selection = queue.execute(select_jobs(queue.operator, action, where, report=report))
+        selection = queue.execute(triage.select_jobs(queue.operator, action, where, report=report))
     if selection.events and not yes:
         count = render.pluralize(len(selection.events), "job")
         if not (sys.stdin and sys.stdin.isatty()):
@@ -198,11 +174,10 @@ def _confirm(queue: Shampoo, action: str, where: JobFilter, yes: bool) -> Select
     return selection
 
 
-def _apply_in_bulk(label: str, action: Callable[[dict[str, int]], BulkResult], selection: Selection) -> ExitStatus:
+def _apply_in_bulk(label: str, action: Callable[[dict[str, int]], BulkResult], selection: triage.Selection) -> None:
     """Apply `action` to the selected jobs. Print the count, and the rejections by error code."""
     succeeded = 0
     rejected: Counter[str] = Counter()
-    finished = False
     try:
         with progress() as report:
             for batch in selection.batches():
@@ -210,21 +185,9 @@ def _apply_in_bulk(label: str, action: Callable[[dict[str, int]], BulkResult], s
                 succeeded += len(result.succeeded)
                 rejected.update(code for _, code in result.rejected)
                 report(f"jobs {label}", succeeded, len(selection.events))
-        finished = True
     finally:
-        if finished or succeeded or rejected:  # earlier batches stay committed after an error or Ctrl-C
+        if succeeded or rejected or not selection.events:  # earlier batches stay committed after an error or Ctrl-C
             emit({label: succeeded, "rejected": dict(rejected)}, committed=True, failed=bool(rejected))
-    return ExitStatus.FAILED if rejected else ExitStatus.OK
-
-
-@click.command(cls=Command)
-def expire() -> None:
-    """Process due delays and expired leases now.
-
-    Also releases or fails the dependents of jobs that have ended. You do not need to schedule this: claims do the same.
-    """
-    with current().connect() as queue:
-        emit({"processed": queue.ops.expire()}, committed=True)
 
 
 @click.group(cls=Group)
@@ -232,107 +195,81 @@ def lane() -> None:
     """List and show lanes."""
 
 
-@lane.command("list", params=_paging_options())
+@lane.command("list", params=[_PROJECT, *_PAGING])
 @click.option("--state", help="Filter by state: open, in_progress, done, failed, cancelled.")
-@_project_option
 @click.option("--quorum-id", callback=reject_empty, help="Filter by quorum.")
 @click.option("--assignee", metavar="CLIENT", callback=reject_empty, help="Filter by assignee.")
 def lane_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
     """List lanes, newest first."""
-    with current().inspect() as queue:
-        _print_listing("lane", partial(queue.ops.lanes, **filters), limit, cursor, stream)
+    _print_listing("lane", partial(inspect().ops.lanes, **filters), limit, cursor, stream)
 
 
-@lane.command("show")
+@lane.command("show", params=[_HISTORY])
 @click.argument("lane_id")
-@_history_option
 def lane_show(lane_id: str, history: bool) -> None:
     """Show a lane."""
-    with current().connect() as queue:
-        record = queue.ops.lane(lane_id)
-        if record is None:
-            raise UnknownLane
-        _print_record(queue, lane_id, record, history)
+    queue = connect()
+    record = queue.ops.lane(lane_id)
+    if record is None:
+        raise UnknownLane
+    _print_record(queue, lane_id, record, history)
 
 
-def _iter_pages(fetch: FetchPage, cursor: str | None = None, limit: int | None = None) -> Iterator[Page[Any]]:
-    """Yield at least one page, and at most `limit` entries in total."""
-    fetched = 0
-    while True:
-        page = fetch(limit=PAGE_SIZE if limit is None else min(limit - fetched, PAGE_SIZE), cursor=cursor)
-        yield page
-        cursor = page.cursor
-        fetched += len(page.entries)
-        if not cursor or fetched == limit:
-            return
-
-
-def _print_listing(noun: str, fetch: FetchPage, limit: int | None, cursor: str | None, stream: bool) -> None:
-    if stream:
-        if limit is not None:
-            raise click.UsageError("--all cannot be combined with --limit.")
-        for page in _iter_pages(fetch, cursor):
-            for entry in page.entries:
-                streams.write_json(entry)
-        return
+def _print_listing(
+    noun: str, fetch: Callable[..., Page[Any]], limit: int | None, cursor: str | None, stream: bool
+) -> None:
+    if stream and limit:
+        raise click.UsageError("--all cannot be combined with --limit.")
     entries: list[Mapping[str, Any]] = []
-    for page in _iter_pages(fetch, cursor, limit or DEFAULT_LIMIT):
-        entries += page.entries
-    if not is_interactive():
-        streams.write_json({f"{noun}s": entries, "count": len(entries), "cursor": page.cursor})
-        return
-    if entries:
-        render.show(_listing_table(entries, COLUMNS[noun], page.now))
-    render.show(render.pluralize(len(entries), noun))
-    if page.cursor:
-        streams.log(f"more: --cursor {page.cursor}")
+    while wanted := PAGE_SIZE if stream else (limit or DEFAULT_LIMIT) - len(entries):
+        page = fetch(limit=min(wanted, PAGE_SIZE), cursor=cursor)
+        for entry in page.entries:
+            if stream:
+                streams.write_json(entry)
+            else:
+                entries.append(entry)
+        if not (cursor := page.cursor):
+            break
+    if not stream:
+        emit({f"{noun}s": entries, "count": len(entries), "cursor": cursor}, _describe_listing(noun, entries, page.now))
+    if cursor and is_interactive():
+        streams.log(f"more: --cursor {cursor}")
 
 
-def _listing_table(entries: Sequence[Mapping[str, Any]], columns: Sequence[str], now: str) -> RenderableType:
-    if render.terminal_width() < WIDE_TERMINAL:
-        columns = columns[:4]
-    if any(entry.get("last_error") for entry in entries):
-        columns = [*columns[:3], *columns[6:], "reason"]  # it needs the room of project, attempts and owner
-        entries = [
-            {
-                **job,
-                "status": "cancelled" if job["cancelled"] else job["status"],
-                "reason": job["last_error"][:ERROR_PREVIEW_LENGTH],
-            }
-            for job in entries
-        ]
-    headers = [name.removesuffix("_at").removesuffix("_state") for name in columns]
-    rows = [
-        [render.format_relative(entry[name], now) if name.endswith("_at") else entry[name] for name in columns]
-        for entry in entries
-    ]
-    return render.table(headers, rows, numeric={"attempts"}, flexible=headers[1:])
+def _describe_listing(noun: str, entries: Sequence[Mapping[str, Any]], now: str) -> Iterator[RenderableType]:
+    columns = COLUMNS[noun][: 4 if render.terminal_width() < WIDE_TERMINAL else None]
+    if has_errors := any(entry.get("last_error") for entry in entries):
+        columns = columns[:3] + columns[6:]  # the reason needs the room of project, attempts and owner
+    rows = []
+    for entry in entries:
+        row = {name: format_relative(entry[name], now) if name.endswith("_at") else entry[name] for name in columns}
+        if has_errors:
+            row["status"] = "cancelled" if entry["cancelled"] else entry["status"]
+            row["reason"] = entry["last_error"][:ERROR_PREVIEW_LENGTH]
+        rows.append({name.removesuffix("_at").removesuffix("_state"): value for name, value in row.items()})
+    if rows:
+        yield render.table(rows, numeric={"attempts"}, flexible=list(rows[0])[1:])
+    yield render.pluralize(len(entries), noun)
 
 
 def _print_record(queue: Shampoo, entity_id: str, record: Mapping[str, Any], history: bool) -> None:
     events = list(iter_events(queue, entity_id)) if history else []
-    if not is_interactive():
-        streams.write_json({**record, "history": events} if history else record)
-        return
-    render.show(render.fields({name: value for name, value in record.items() if value != "" and name != "errors"}))
+    emit({**record, "history": events} if history else record, _describe_record(record, events))
+
+
+def _describe_record(record: Mapping[str, Any], events: list[Event]) -> Iterator[RenderableType]:
+    yield render.fields({name: value for name, value in record.items() if value != "" and name != "errors"})
     for error in record.get("errors", ()):
-        _print_error(error)
+        heading = f"attempt {error['attempt']} failed at {error['at']}"
+        if error["duration_ms"] is not None:
+            heading += f" after {error['duration_ms']:,} ms"
+        if error["status"] is not None:
+            heading += f" with status {error['status']}"
+        yield from ("", render.line(heading, "bold red"))
+        for line in f"{error['type']}: {error['message']}\n{error['detail']}".expandtabs().splitlines():
+            yield render.line(f"  {line}")
     if events:
-        render.show("")
-    for event in events:
-        print_event(event)
-
-
-def _print_error(error: Mapping[str, Any]) -> None:
-    heading = f"attempt {error['attempt']} failed at {error['at']}"
-    if error["duration_ms"] is not None:
-        heading += f" after {error['duration_ms']:,} ms"
-    if error["status"] is not None:
-        heading += f" with status {error['status']}"
-    lines = f"{error['type']}: {error['message']}\n{error['detail']}".expandtabs().splitlines()
-    render.show(
-        "", Text(streams.escape(heading), "bold red"), *(f"  {streams.escape(line)}" for line in lines), wrap=False
-    )
+        yield from ("", *describe_events(events))
 
 
 @click.command(cls=Command)
@@ -349,23 +286,26 @@ def explain(job_id: str | None, client_id: str | None, kind: str | None, holder:
         raise click.UsageError("Specify exactly one of JOB_ID, --claim.")
     if job_id is not None and (kind is not None or holder is not None):
         raise click.UsageError("--kind and --holder require --claim.")
-    with current().inspect() as queue:
-        result = (
-            queue.ops.explain(str(job_id)) if client_id is None else queue.ops.explain_claim(client_id, kind, holder)
-        )
-    if not is_interactive():
-        streams.write_json(result.model_dump() if isinstance(result, JobExplanation) else asdict(result))
-        return
-    heading = "claimable" if result.claimable else f"not claimable: {result.reason}"
-    render.show(Text(heading, "bold green" if result.claimable else "bold yellow"), result.message)
+    if client_id is None:
+        job = inspect().ops.explain(str(job_id))
+        emit(job.model_dump(), [*_describe_verdict(job), "", *_describe_job(job)])
+    else:
+        claim = inspect().ops.explain_claim(client_id, kind, holder)
+        emit(asdict(claim), [*_describe_verdict(claim), "", *_describe_claim(claim)])
+
+
+def _describe_verdict(result: JobExplanation | ClaimExplanation) -> Iterator[RenderableType]:
+    yield (
+        Text("claimable", "bold green") if result.claimable else Text(f"not claimable: {result.reason}", "bold yellow")
+    )
+    yield result.message
     if result.until:
         caveat = " at the latest, unless renewed" if result.reason in ("group_full", "kind_full") else ""
-        render.show(f"until {result.until}, {render.format_relative(result.until, result.now)}{caveat}")
-    render.show("", *(_describe_job(result) if isinstance(result, JobExplanation) else _describe_claim(result)))
+        yield f"until {result.until}, {format_relative(result.until, result.now)}{caveat}"
 
 
 def _describe_job(job: JobExplanation) -> Iterator[RenderableType]:
-    project = render.format_project(job.project)
+    project = format_project(job.project)
     yield f"kind {streams.escape(job.kind)}, project {project}, attempts {job.attempts} of {job.attempts_max}"
     if job.priority:
         yield f"priority {job.priority}"
@@ -395,18 +335,10 @@ def _describe_claim(claim: ClaimExplanation) -> Iterator[RenderableType]:
     counts = [f"{count:,} {label}" for label, count in totals.items()]
     yield f"jobs in its projects: {', '.join(counts)}{' (partial counts)' if claim.partial else ''}"
     rows = [
-        (
-            render.format_project(pair["project"]),
-            pair["kind"],
-            f"{pair['due']:,}",
-            f"{pair['later']:,}",
-            pair["reason"],
-            render.format_relative(pair["until"], claim.now),
-        )
+        {**pair, "project": format_project(pair["project"]), "until": format_relative(pair["until"], claim.now)}
         for pair in claim.pairs
         if pair["reason"]
     ]
     if rows:
-        headers = ("project", "kind", "due", later, "reason", "clears")
         yield ""
-        yield render.table(headers, rows[: render.MAX_ROWS], numeric={"due", later}, flexible={"project", "kind"})
+        yield render.table(rows, numeric={"due", "later"}, flexible={"project", "kind"}, limit=render.MAX_ROWS)

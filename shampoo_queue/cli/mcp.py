@@ -9,7 +9,7 @@ import sys
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import Command, caller_options, current, require_extra
+from shampoo_queue.cli.options import Command, caller_options, connect, current, require_extra
 from shampoo_queue.client.environment import LOCAL_SCHEMES, REMOTE_SCHEMES
 from shampoo_queue.contract.errors import ConfigurationError
 
@@ -29,7 +29,7 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
     invocation = current()
     # Not an option, so that it stays out of the process list. Removed so that child processes do not inherit it.
     token = os.environ.pop("SHAMPOO_TOKEN", "").strip() or None
-    if token is not None and invocation.caller is not None:
+    if token is not None and invocation.principal is not None:
         raise ConfigurationError("--as cannot be combined with SHAMPOO_TOKEN")
     if remote is None and invocation.resolve_url().startswith(REMOTE_SCHEMES):
         remote = invocation.resolve_url()
@@ -40,7 +40,7 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
     if token is None and client_id is None:
         if not invocation.resolve_url().startswith(LOCAL_SCHEMES):  # a forgotten token must not widen an agent's rights
             raise click.UsageError("Set SHAMPOO_TOKEN, or name a principal with --as; 'shampoo init' creates one.")
-        client = click.get_current_context().with_resource(invocation.connect()).client()
+        client = connect().client()
         client.grants()  # sets up the local principal
         client_id = client.client_id
     require_extra("mcp", "mcp", "cachetools", "limits", "starlette", "prometheus_client")

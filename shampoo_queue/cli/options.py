@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import re
 import resource
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, fields
 from functools import partial
 from importlib.util import find_spec
-from typing import IO, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
 from click.core import ParameterSource
@@ -18,15 +16,17 @@ from click.core import ParameterSource
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import streams
 from shampoo_queue.client.environment import DURABILITY_SECONDS, Environment, read_url
+from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, NotDurable
 from shampoo_queue.storage.commands import Operation
 
 T = TypeVar("T")
+UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 
 @dataclass
 class Invocation:
-    """The state of one command line: the value of each `SharedOption`, and any deferred error."""
+    """The state of one command line: the value of each `SharedOption`, and what decides the exit status."""
 
     argv: list[str] = field(default_factory=list)
     url: str | None = None
@@ -38,45 +38,20 @@ class Invocation:
     durability: str | None = None
     durability_seconds: float | None = None
     json: bool = False
-    caller: str | None = None
+    principal: str | None = None
     holder: str | None = None
     request_id: str | None = None
     fence: str | None = None
     arguments: str | None = None
     meta: bool = False
     durability_error: NotDurable | None = None
+    failed: bool = False  # the latest result reported a failure
+    calls_tool: bool = False  # an invalid argument is then the tool's error, not a usage error
 
     @property
     def environment(self) -> Environment:
         """The options, completed from the environment."""
-        return Environment.read(
-            token=self.token,
-            profile=self.profile,
-            principal=self.caller,
-            project=self.project,
-            operator=self.operator,
-            holder=self.holder,
-            durability=self.durability,
-            durability_seconds=self.durability_seconds,
-        )
-
-    def connect(self, *, defer_durability_errors: bool = True) -> Shampoo:
-        """Connect to the selected profile.
-
-        Args:
-            defer_durability_errors: If a write is committed but misses its durability level, return its result
-                and report `NotDurable` on exit. Otherwise the user would never see a new token or job id.
-        """
-        factory = _DeferringShampoo if defer_durability_errors else Shampoo
-        return factory(self.url if self.url_file is None else self.resolve_url(), self.environment)
-
-    @contextmanager
-    def inspect(self) -> Iterator[Shampoo]:
-        """Connect, and warn if the profile is unused: a mistyped name would look like a healthy, empty queue."""
-        with self.connect() as queue:
-            if not queue.ops.profile_exists():
-                streams.log(f"warning: profile {queue.profile} has no events yet")
-            yield queue
+        return Environment.read(**{setting.name: getattr(self, setting.name) for setting in fields(Environment)})
 
     @property
     def write_options(self) -> dict[str, Any]:
@@ -94,6 +69,8 @@ def current() -> Invocation:
 
 
 class _DeferringShampoo(Shampoo):
+    """Reports `NotDurable` on exit instead of raising it, so that the user still sees a new token or job id."""
+
     def execute(self, operation: Operation[T]) -> T:
         try:
             return super().execute(operation)
@@ -103,64 +80,74 @@ class _DeferringShampoo(Shampoo):
             return result
 
 
+def connect(factory: type[Shampoo] = _DeferringShampoo) -> Shampoo:
+    """Connect to the selected profile until the command ends."""
+    url = current().url if current().url_file is None else current().resolve_url()
+    return click.get_current_context().with_resource(factory(url, current().environment))
+
+
+def inspect() -> Shampoo:
+    """Connect, and warn if the profile is unused: a mistyped name would look like a healthy, empty queue."""
+    queue = connect()
+    if not queue.ops.profile_exists():
+        streams.log(f"warning: profile {queue.profile} has no events yet")
+    return queue
+
+
 class SharedOption(click.Option):
     """An option stored on the `Invocation`, so it may come before or after a subcommand. The last value wins."""
 
     def __init__(self, *names: str, **attributes: Any) -> None:
-        super().__init__(names, expose_value=False, show_envvar=True, callback=self._store, **attributes)
-
-    def resolve_envvar_value(self, _context: click.Context) -> None:
-        """Leave the variable to `Environment`. It is declared only for the help text."""
+        super().__init__(names, expose_value=False, callback=self._store, **attributes)
 
     @staticmethod
     def _store(context: click.Context, option: click.Parameter, value: Any) -> None:
-        invocation, name = context.ensure_object(Invocation), str(option.name)
-        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
-            setattr(invocation, name, streams.as_utf8(value) if isinstance(value, str) else value)
+        if context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE:
+            setattr(context.ensure_object(Invocation), str(option.name), value)
+
+
+def _setting(flag: str, variable: str, metavar: str, description: str, **attributes: Any) -> SharedOption:
+    """Build an option that overrides a variable. Reading that is left to `Environment`."""
+    return SharedOption(flag, metavar=metavar, help=f"{description}  [env var: {variable}]", **attributes)
 
 
 def global_options(*, hidden: bool) -> list[click.Parameter]:
     """Build the options that every command accepts."""
-    option = partial(SharedOption, hidden=hidden)
+    setting = partial(_setting, hidden=hidden)
     return [
-        option("--url", metavar="URL", envvar="SHAMPOO_URL", help="Server URL. Default: the embedded server."),
-        option("--url-file", metavar="FILE", envvar="SHAMPOO_URL_FILE", help="Read the URL from this file."),
-        option("--profile", metavar="NAME", envvar="SHAMPOO_PROFILE", help="Profile (namespace). Default: 'default'."),
-        option(
-            "--operator",
-            metavar="NAME",
-            envvar="SHAMPOO_OPERATOR",
-            help="Name to record in the history for operator actions. Default: your user name.",
+        setting("--url", "SHAMPOO_URL", "URL", "Server URL. Default: the embedded server."),
+        setting("--url-file", "SHAMPOO_URL_FILE", "FILE", "Read the URL from this file."),
+        setting("--profile", "SHAMPOO_PROFILE", "NAME", "Profile (namespace). Default: 'default'."),
+        setting("--operator", "SHAMPOO_OPERATOR", "NAME", "Your name in the history. Default: your user name."),
+        setting(
+            "--durability", "SHAMPOO_DURABILITY", "LEVEL", "For writes: memory (default), fsynced or replicated:N."
         ),
-        option(
-            "--durability",
-            metavar="LEVEL",
-            envvar="SHAMPOO_DURABILITY",
-            help="Level that writes must reach: memory (default), fsynced or replicated:N.",
-        ),
-        option(
+        setting(
             "--durability-seconds",
+            "SHAMPOO_DURABILITY_SECONDS",
+            "SECONDS",
+            f"How long to wait for that level. Default: {DURABILITY_SECONDS:g}.",
             type=float,
-            envvar="SHAMPOO_DURABILITY_SECONDS",
-            help=f"How long to wait for that level. Default: {DURABILITY_SECONDS:g}.",
         ),
-        option("--json", is_flag=True, help="Print JSON even on a terminal."),
+        SharedOption("--json", is_flag=True, hidden=hidden, help="Print JSON even on a terminal."),
     ]
 
 
 def caller_options(default_holder: str = "HOST/PID") -> list[click.Parameter]:
     """Build the options of commands that act as a principal."""
     return [
-        SharedOption(
-            "--as", "caller", metavar="CLIENT", envvar="SHAMPOO_CLIENT", help="Principal. Default: 'default'."
-        ),
-        SharedOption(
-            "--holder",
-            metavar="NAME",
-            envvar="SHAMPOO_HOLDER",
-            help=f"Name of this process in claims and history. Default: {default_holder}.",
+        SharedOption("--as", "principal", metavar="CLIENT", help="Principal. Default: SHAMPOO_CLIENT, or 'default'."),
+        _setting(
+            "--holder", "SHAMPOO_HOLDER", "NAME", f"This process in claims and history. Default: {default_holder}."
         ),
     ]
+
+
+def duration(text: str) -> float:
+    """Convert an option's value, such as "90d" or "1.5m", to seconds."""
+    if not (match := re.fullmatch(r"([0-9]{0,12}\.?[0-9]{1,12})([smhd]?)", text)):
+        raise InvalidArgument(f"expected a duration such as 90d, 12h, 30m or 45s, not {safe_name(text)}")
+    return float(match[1]) * UNIT_SECONDS[match[2]]
 
 
 def parse_int(text: str) -> int | str:
@@ -194,20 +181,7 @@ def require_extra(extra: str, *modules: str) -> None:
         raise ConfigurationError(f"missing optional dependencies: pip install 'shampoo_queue[{extra}]'")
 
 
-class _InvalidValue(click.ClickException):
-    def show(self, file: IO[str] | None = None) -> None:
-        print(f"invalid_argument: {self.message}", file=file)
-
-
-@contextmanager
-def _as_usage_error() -> Iterator[None]:
-    try:
-        yield
-    except InvalidArgument as error:
-        raise _InvalidValue(error.message.removeprefix("invalid argument: ")) from None
-
-
-class BaseCommand(click.Command):
+class Command(click.Command):
     """A command that accepts the global options without listing them in its help."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -217,19 +191,7 @@ class BaseCommand(click.Command):
         self.params += [option for option in global_options(hidden=True) if option.name not in declared]
 
 
-class Command(BaseCommand):
-    """An operator command. It reports `InvalidArgument` as a usage error."""
-
-    def make_context(self, *args: Any, **kwargs: Any) -> click.Context:
-        with _as_usage_error():
-            return super().make_context(*args, **kwargs)
-
-    def invoke(self, ctx: click.Context) -> Any:
-        with _as_usage_error():
-            return super().invoke(ctx)
-
-
-class Group(BaseCommand, click.Group):
+class Group(Command, click.Group):
     """A command group whose help wraps long summaries instead of truncating them."""
 
     command_class = Command
@@ -242,7 +204,7 @@ class Group(BaseCommand, click.Group):
         width = max(map(len, self.list_commands(ctx)))
         for title, names in self.help_sections(ctx).items():
             rows = [
-                (name.ljust(width), command.get_short_help_str(sys.maxsize))
+                (name.ljust(width), (command.help or "").partition("\n\n")[0])
                 for name in names
                 if (command := self.get_command(ctx, name))
             ]

@@ -5,10 +5,11 @@ rich is imported on demand, because scripts that only read JSON should not pay f
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from typing import Any, NoReturn
@@ -42,19 +43,35 @@ def is_interactive() -> bool:
     return sys.stdout.isatty() and not current().json
 
 
-def emit(result: Mapping[str, Any], *, committed: bool = False, failed: bool = False) -> None:
-    """Print a command's result. See `streams.write_text` for the flags."""
-    if is_interactive():
-        from shampoo_queue.cli import render
+def emit(
+    result: Mapping[str, Any], view: Iterable[Any] | None = None, *, committed: bool = False, failed: bool = False
+) -> None:
+    """Print a command's result.
 
-        render.show(*render.layout(result), committed=committed, failed=failed)
-    else:
-        streams.write_json(result, committed=committed, failed=failed)
+    Args:
+        result: The JSON form.
+        view: The renderables for a terminal, instead of the default layout. A generator runs only if it is needed.
+        committed: The result reports a change. The command then succeeds even if stdout fails, because a failure
+            would invite the caller to repeat the change.
+        failed: The command fails if this is its last result, even if the reader has gone.
+    """
+    current().failed = failed
+    try:
+        if is_interactive():
+            from shampoo_queue.cli import render
+
+            render.show(*(render.layout(result) if view is None else view))
+        else:
+            streams.write_json(result)
+    except streams.OutputError as error:
+        if not committed:
+            raise
+        streams.log(f"warning: cannot write to stdout: {error}; the result was {json.dumps(result)}")
 
 
-def emit_list(name: str, entries: Sequence[Mapping[str, Any]]) -> None:
-    """Print `{name: entries, "count": n}`, or a table on a terminal."""
-    emit({name: list(entries), "count": len(entries)})
+def emit_list(name: str, entries: Sequence[Mapping[str, Any]], view: Iterable[Any] | None = None) -> None:
+    """Print `{name: entries, "count": n}`, by default as a table on a terminal."""
+    emit({name: list(entries), "count": len(entries)}, view)
 
 
 @contextmanager

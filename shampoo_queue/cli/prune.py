@@ -14,7 +14,7 @@ import click
 from shampoo_queue.admin.prune import Archive, Pruner
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.files import encode_lines, end_last_line, file_errors, print_lines
-from shampoo_queue.cli.options import Command, current
+from shampoo_queue.cli.options import Command, connect
 from shampoo_queue.cli.output import ExitStatus, emit, progress
 
 
@@ -28,8 +28,8 @@ def prune(only: str | None, archive: str | None, dry_run: bool) -> ExitStatus:
     See 'shampoo settings' for the limits. Unfinished jobs are never deleted. Deleted events are folded into a
     checkpoint, so 'shampoo verify' keeps working. Each batch is synced to the archive before it is deleted.
     """
-    with _open_archive(None if dry_run else archive) as append, current().connect() as queue, progress() as update:
-        pruner = Pruner(queue, archive=append, dry_run=dry_run)
+    with _open_archive(None if dry_run else archive) as append, progress() as update:
+        pruner = Pruner(connect(), archive=append, dry_run=dry_run)
         report = asdict(pruner.run(update, jobs=only != "history", history=only != "jobs"))
     errors = report.pop("errors")
     streams.log(*(f"{error}; run 'shampoo verify' for details" for error in errors))

@@ -3,81 +3,41 @@
 from __future__ import annotations
 
 import gc
-import re
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import click
 
-from shampoo_queue.cli.options import Command, raise_open_file_limit, require_extra
-from shampoo_queue.cli.registry import UNIT_SECONDS
+from shampoo_queue.cli.options import Command, duration, raise_open_file_limit, require_extra
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
-from shampoo_queue.contract import limit
 from shampoo_queue.worker import Stats, Worker
 
 # At the default, the collector keeps scanning the requests in flight, which takes a tenth of the CPU time.
 GC_THRESHOLD = 50_000
 
 
-class _CommaSeparated(click.types.StringParamType):
-    def split_envvar_value(self, rv: str) -> list[str]:
-        return rv.replace(",", " ").split()
+def _split(text: str) -> list[str]:
+    return text.replace(",", " ").split()
 
 
-def _parse_schedule(_context: click.Context, _option: click.Parameter, text: str) -> list[float]:
-    """Convert a list such as "5s,1.5m" to seconds."""
-    delays = []
-    for delay in text.replace(",", " ").split():
-        if not (match := re.fullmatch(r"([0-9]*\.?[0-9]+)([smhd]?)", delay)):
-            raise click.BadParameter("expected durations separated by commas, such as 5s,5m,1h,1d")
-        delays.append(float(match[1]) * UNIT_SECONDS[match[2]])
-    return delays
-
-
-@click.command(cls=Command, params=worker_options(), epilog=EPILOG)
-@click.option("--kind", default="delivery", show_default=True, help="Kind of job to deliver.")
+@click.command(cls=Command, params=worker_options(), epilog=EPILOG, context_settings={"show_default": True})
+@click.option("--kind", default="delivery", help="Kind of job to deliver.")
 @click.option(
     "--allow-network",
     "networks",
-    type=_CommaSeparated(),
     metavar="CIDR",
     multiple=True,
     envvar="SHAMPOO_PUMP_ALLOW_NETWORKS",
     show_envvar=True,
-    help="Allow deliveries to this private network. Repeatable; comma-separated in the environment.",
+    help="Allow deliveries to this private network. Repeatable or comma-separated.",
 )
 @click.option("--secrets", metavar="FILE", envvar="SHAMPOO_PUMP_SECRETS", show_envvar=True, help="Signing secrets.")
-@click.option(
-    "--per-host",
-    type=click.IntRange(1, limit("group_limit")),
-    default=4,
-    show_default=True,
-    help="Parallel deliveries per project and host, across all pumps.",
-)
-@click.option(
-    "--concurrency",
-    type=click.IntRange(1, 10_000),
-    default=1000,
-    show_default=True,
-    help="Parallel deliveries in total.",
-)
-@click.option(
-    "--retry-schedule",
-    metavar="DELAYS",
-    default="5s,5m,1h,12h",
-    show_default=True,
-    callback=_parse_schedule,
-    help="One delay per retry, up to four. The job fails after the last retry.",
-)
-@click.option(
-    "--lease",
-    type=click.IntRange(limit("lease_min"), limit("lease_max")),
-    metavar="SECONDS",
-    default=15,
-    show_default=True,
-    help="How long a crashed pump keeps its jobs.",
-)
-@click.option("--timeout", default=30.0, metavar="SECONDS", show_default=True, help="Time limit of one attempt.")
+@click.option("--per-host", default=4, help="Parallel deliveries per project and host, across all pumps.")
+@click.option("--concurrency", type=click.IntRange(1, 10_000), default=1000, help="Parallel deliveries in total.")
+@click.option("--retry-schedule", default="5s,5m,1h,12h", help="One delay per retry, up to four. Then the job fails.")
+@click.option("--lease", "lease_seconds", default=15, metavar="SECONDS", help="How long a crashed pump keeps its jobs.")
+@click.option("--timeout", default=30.0, metavar="SECONDS", help="Time limit of one attempt.")
 @click.option("--ca-file", metavar="FILE", help="Also trust the certificate authorities in this PEM file.")
 @click.option(
     "--proxy",
@@ -87,13 +47,8 @@ def _parse_schedule(_context: click.Context, _option: click.Parameter, text: str
     help="Send through this HTTP proxy. It resolves names again, so it must block private addresses too.",
 )
 def pump(
-    kind: str,
     networks: tuple[str, ...],
     secrets: str | None,
-    per_host: int,
-    concurrency: int,
-    retry_schedule: list[float],
-    lease: int,
     timeout: float,
     ca_file: str | None,
     proxy: str | None,
@@ -113,24 +68,17 @@ def pump(
     require_extra("pump", "aiohttp", "standardwebhooks")
     from shampoo_queue.pump import Pump, Sender, Signer, parse_networks
 
+    settings = {name: options.pop(name) for name in ("kind", "per_host", "concurrency", "lease_seconds")}
+    delays = [duration(delay) for delay in _split(options.pop("retry_schedule"))]
+    allowed = _split(",".join(networks))
+
     def load() -> tuple[Worker, Callable[..., Stats]]:
         signer = Signer.read(secrets) if secrets else Signer.none()
-        sender = Sender(allowed=parse_networks(networks), timeout_seconds=timeout, ca_file=ca_file, proxy=proxy)
-        service = Pump(
-            signer,
-            sender=sender,
-            kind=kind,
-            per_host=per_host,
-            concurrency=concurrency,
-            retry_schedule=retry_schedule,
-            lease_seconds=lease,
-        )
+        sender = Sender(allowed=parse_networks(allowed), timeout_seconds=timeout, ca_file=ca_file, proxy=proxy)
+        service = Pump(signer, sender=sender, retry_schedule=delays, **settings)
         return service.worker, service.run
 
     raise_open_file_limit()
-    thresholds = gc.get_threshold()
+    click.get_current_context().call_on_close(partial(gc.set_threshold, *gc.get_threshold()))
     gc.set_threshold(GC_THRESHOLD)
-    try:
-        return Runner("pump", quiet=True, **options).run(load)
-    finally:
-        gc.set_threshold(*thresholds)
+    return Runner("pump", quiet=True, **options).run(load)

@@ -2,20 +2,37 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import asdict
+from functools import partial
+from math import ceil
 
 import click
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import Command, Group, caller_options, current
+from shampoo_queue.cli.options import Command, Group, caller_options, connect, current, duration
 from shampoo_queue.cli.output import emit, emit_list
-from shampoo_queue.contract.errors import CallError, InvalidArgument, Unauthenticated
+from shampoo_queue.contract.errors import CallError, Unauthenticated
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.registry import IssuedToken
 
-UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
+
+def _add_change(group: click.Group, usage: str, method: str, summary: str) -> None:
+    """Add a command that passes the arguments in `usage` to a `Registry` method, and prints whether that changed it."""
+    name, *arguments = usage.lower().split()
+
+    @group.command(name, params=[click.Argument([argument]) for argument in arguments], help=summary)
+    def change(**values: str) -> None:
+        changed = getattr(connect().registry, method)(*(values[argument] for argument in arguments))
+        _emit_change(changed, **{arguments[0]: values[arguments[0]]})
+
+
+def _add_list(group: click.Group, method: str, summary: str) -> None:
+    """Add a command that lists the entries that a `Registry` method returns."""
+
+    @group.command("list", help=summary)
+    def list_entries() -> None:
+        emit_list(method, [asdict(entry) for entry in getattr(connect().registry, method)()])
 
 
 def _emit_change(changed: bool, **identity: str) -> None:
@@ -32,13 +49,13 @@ def init(project: str | None, worker_only: bool) -> None:
     only ever adds rights.
     """
     current().project = project
-    with current().connect() as queue:
-        changed = queue.registry.ensure_principal(queue.principal, conductor=not worker_only, grants=[queue.project])
-        try:
-            queue.client(queue.principal).grants()
-        except Unauthenticated:
-            raise Unauthenticated("the principal is disabled; see 'shampoo principal enable --help'") from None
-        _emit_change(changed, url=queue.url, profile=queue.profile, client_id=queue.principal, project=queue.project)
+    queue = connect()
+    changed = queue.registry.ensure_principal(queue.principal, conductor=not worker_only, grants=[queue.project])
+    try:
+        queue.client(queue.principal).grants()
+    except Unauthenticated:
+        raise Unauthenticated("the principal is disabled; see 'shampoo principal enable --help'") from None
+    _emit_change(changed, url=queue.url, profile=queue.profile, client_id=queue.principal, project=queue.project)
 
 
 @click.group(cls=Group)
@@ -55,26 +72,7 @@ def principal() -> None:
 @click.option("--grant", "grants", multiple=True, metavar="PROJECT", help="Grant access to a project. Repeatable.")
 def principal_add(client_id: str, conductor: bool, grants: tuple[str, ...]) -> None:
     """Register a principal."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.add_principal(client_id, conductor=conductor, grants=grants), client_id=client_id)
-
-
-@principal.command("grant")
-@click.argument("client_id")
-@click.argument("project")
-def principal_grant(client_id: str, project: str) -> None:
-    """Grant access to a project."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.grant(client_id, project), client_id=client_id)
-
-
-@principal.command("revoke")
-@click.argument("client_id")
-@click.argument("project")
-def principal_revoke(client_id: str, project: str) -> None:
-    """Revoke access to a project."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.revoke(client_id, project), client_id=client_id)
+    _emit_change(connect().registry.add_principal(client_id, conductor=conductor, grants=grants), client_id=client_id)
 
 
 @principal.command("conductor")
@@ -82,31 +80,14 @@ def principal_revoke(client_id: str, project: str) -> None:
 @click.argument("role", type=click.Choice(["on", "off"]))
 def principal_conductor(client_id: str, role: str) -> None:
     """Assign or remove the conductor role."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.set_conductor(client_id, role == "on"), client_id=client_id)
+    _emit_change(connect().registry.set_conductor(client_id, role == "on"), client_id=client_id)
 
 
-@principal.command("disable")
-@click.argument("client_id")
-def principal_disable(client_id: str) -> None:
-    """Reject all further calls from a principal."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.disable_principal(client_id), client_id=client_id)
-
-
-@principal.command("enable")
-@click.argument("client_id")
-def principal_enable(client_id: str) -> None:
-    """Re-enable a disabled principal."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.enable_principal(client_id), client_id=client_id)
-
-
-@principal.command("list")
-def principal_list() -> None:
-    """List principals, oldest first."""
-    with current().connect() as queue:
-        emit_list("principals", [asdict(entry) for entry in queue.registry.principals()])
+_add_change(principal, "grant CLIENT_ID PROJECT", "grant", "Grant access to a project.")
+_add_change(principal, "revoke CLIENT_ID PROJECT", "revoke", "Revoke access to a project.")
+_add_change(principal, "disable CLIENT_ID", "disable_principal", "Reject all further calls from a principal.")
+_add_change(principal, "enable CLIENT_ID", "enable_principal", "Re-enable a disabled principal.")
+_add_list(principal, "principals", "List principals, oldest first.")
 
 
 @click.group(cls=Group)
@@ -119,42 +100,14 @@ def quorum() -> None:
 @click.option("--participant", "participants", multiple=True, metavar="CLIENT", help="Add a participant. Repeatable.")
 def quorum_open(project: str, participants: tuple[str, ...]) -> None:
     """Open a quorum for PROJECT ('' for untagged work) and print its id."""
-    with current().connect() as queue:
-        quorum_id = queue.registry.open_quorum(project, participants)
-        emit({"quorum_id": quorum_id, "project": project, "open": True}, committed=True)
+    quorum_id = connect().registry.open_quorum(project, participants)
+    emit({"quorum_id": quorum_id, "project": project, "open": True}, committed=True)
 
 
-@quorum.command("close")
-@click.argument("quorum_id")
-def quorum_close(quorum_id: str) -> None:
-    """Close a quorum to new lanes."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.close_quorum(quorum_id), quorum_id=quorum_id)
-
-
-@quorum.command("add")
-@click.argument("quorum_id")
-@click.argument("client_id")
-def quorum_add(quorum_id: str, client_id: str) -> None:
-    """Add a participant."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.add_participant(quorum_id, client_id), quorum_id=quorum_id)
-
-
-@quorum.command("remove")
-@click.argument("quorum_id")
-@click.argument("client_id")
-def quorum_remove(quorum_id: str, client_id: str) -> None:
-    """Remove a participant."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.remove_participant(quorum_id, client_id), quorum_id=quorum_id)
-
-
-@quorum.command("list")
-def quorum_list() -> None:
-    """List quorums, oldest first."""
-    with current().connect() as queue:
-        emit_list("quorums", [asdict(entry) for entry in queue.registry.quorums()])
+_add_change(quorum, "close QUORUM_ID", "close_quorum", "Close a quorum to new lanes.")
+_add_change(quorum, "add QUORUM_ID CLIENT_ID", "add_participant", "Add a participant.")
+_add_change(quorum, "remove QUORUM_ID CLIENT_ID", "remove_participant", "Remove a participant.")
+_add_list(quorum, "quorums", "List quorums, oldest first.")
 
 
 @click.group(cls=Group)
@@ -166,38 +119,14 @@ def task() -> None:
 @click.argument("task_id", required=False)
 def task_add(task_id: str | None) -> None:
     """Register a task and print its id (by default a new UUID)."""
-    with current().connect() as queue:
-        emit({"task_id": queue.registry.add_task(task_id), "live": True}, committed=True)
+    emit({"task_id": connect().registry.add_task(task_id), "live": True}, committed=True)
 
 
-@task.command("close")
-@click.argument("task_id")
-def task_close(task_id: str) -> None:
-    """Close a task to new lanes."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.close_task(task_id), task_id=task_id)
+_add_change(task, "close TASK_ID", "close_task", "Close a task to new lanes.")
+_add_list(task, "tasks", "List tasks, oldest first.")
 
-
-@task.command("list")
-def task_list() -> None:
-    """List tasks, oldest first."""
-    with current().connect() as queue:
-        emit_list("tasks", [asdict(entry) for entry in queue.registry.tasks()])
-
-
-def _parse_duration(_context: click.Context, option: click.Parameter, text: str | None) -> int | None:
-    """Convert a duration such as "90d" to seconds."""
-    if text is None:
-        return None
-    match = re.fullmatch("([0-9]{1,12})([smhd]?)", text)
-    if match is None:
-        raise InvalidArgument(f"{option.opts[0]} must be a duration such as 90d, 12h, 30m or 45s")
-    return int(match[1]) * UNIT_SECONDS[match[2]]
-
-
-_expires_option = click.option(
-    "--expires", metavar="DURATION", callback=_parse_duration, help="Token lifetime, such as 90d. Default: no expiry."
-)
+_duration_option = partial(click.option, type=lambda text: ceil(duration(text)), metavar="DURATION", show_default=True)
+_expires_option = _duration_option("--expires", help="Token lifetime, such as 90d. Default: no expiry.")
 
 
 @click.group(cls=Group)
@@ -217,41 +146,23 @@ def token_issue(client_id: str, scope: str, expires: int | None) -> None:
 
     Prints the token to stdout and its details to stderr, or both as one object with --json.
     """
-    with current().connect() as queue:
-        _print_token(queue, queue.registry.issue_token(client_id, scope=scope, expires_seconds=expires))
+    queue = connect()
+    _print_token(queue, queue.registry.issue_token(client_id, scope=scope, expires_seconds=expires))
 
 
 @token.command("rotate")
 @click.argument("token_id")
-@click.option(
-    "--overlap",
-    metavar="DURATION",
-    default="24h",
-    show_default=True,
-    callback=_parse_duration,
-    help="How long the old token stays valid.",
-)
+@_duration_option("--overlap", default="24h", help="How long the old token stays valid.")
 @_expires_option
 def token_rotate(token_id: str, overlap: int, expires: int | None) -> None:
     """Replace a valid token with a new one."""
-    with current().connect() as queue:
-        issued = queue.registry.rotate_token(token_id, overlap_seconds=overlap, expires_seconds=expires)
-        _print_token(queue, issued, error_suffix=f"; {token_id} still expires after the overlap")
+    queue = connect()
+    issued = queue.registry.rotate_token(token_id, overlap_seconds=overlap, expires_seconds=expires)
+    _print_token(queue, issued, error_suffix=f"; {token_id} still expires after the overlap")
 
 
-@token.command("revoke")
-@click.argument("token_id")
-def token_revoke(token_id: str) -> None:
-    """Revoke a token immediately."""
-    with current().connect() as queue:
-        _emit_change(queue.registry.revoke_token(token_id), token_id=token_id)
-
-
-@token.command("list")
-def token_list() -> None:
-    """List issued tokens, without their secrets."""
-    with current().connect() as queue:
-        emit_list("tokens", [asdict(entry) for entry in queue.registry.tokens()])
+_add_change(token, "revoke TOKEN_ID", "revoke_token", "Revoke a token immediately.")
+_add_list(token, "tokens", "List issued tokens, without their secrets.")
 
 
 def _print_token(queue: Shampoo, issued: IssuedToken, error_suffix: str = "") -> None:

@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
@@ -43,16 +43,20 @@ def make_console(**options: Any) -> Console:
     return Console(highlight=False, markup=False, emoji=False, **options)
 
 
-def show(*parts: RenderableType, committed: bool = False, failed: bool = False, wrap: bool = True) -> None:
-    """Print renderables to stdout. See `streams.write_text` for `committed` and `failed`."""
+def show(*parts: RenderableType) -> None:
+    """Print renderables to stdout."""
     color = sys.stdout.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM", "") not in ("", "dumb")
     buffer = io.StringIO()
     console = make_console(
         file=buffer, width=terminal_width(), force_terminal=color, color_system="standard" if color else None
     )
-    console.print(Group(*parts), soft_wrap=not wrap)
-    text = "\n".join(line.rstrip() for line in buffer.getvalue().split("\n"))
-    streams.write_text(text, committed=committed, failed=failed)
+    console.print(Group(*parts), crop=False)
+    streams.write_text("\n".join(line.rstrip() for line in buffer.getvalue().split("\n")))
+
+
+def line(text: str, style: str = "") -> Text:
+    """Escape a line and leave its wrapping to the terminal, so that it can be copied in one piece."""
+    return Text(streams.escape(text), style, no_wrap=True, overflow="ignore")
 
 
 def layout(result: Mapping[str, Any]) -> list[RenderableType]:
@@ -66,7 +70,7 @@ def layout(result: Mapping[str, Any]) -> list[RenderableType]:
     footer = f"{len(entries):,} {singular if len(entries) == 1 else name}"
     if not entries:
         return [footer]
-    rows = table(list(entries[0]), [entry.values() for entry in entries])
+    rows = table(entries)
     if make_console(width=10_000, height=1).measure(rows).maximum <= terminal_width():
         return [rows, footer]
     blocks = [fields({key: value for key, value in entry.items() if value != ""}) for entry in entries]
@@ -84,18 +88,19 @@ def fields(values: Mapping[str, Any]) -> Table:
 
 
 def table(
-    headers: Sequence[str],
-    rows: Iterable[Iterable[Any]],
-    *,
-    numeric: Collection[str] = (),
-    flexible: Collection[str] = (),
+    rows: Sequence[Mapping[str, Any]], *, numeric: Collection[str] = (), flexible: Collection[str] = (), limit: int = 0
 ) -> Table:
-    """Build a table. `numeric` columns are right-aligned; `flexible` columns shrink on a narrow terminal."""
+    """Build a table of one or more rows, keyed by column header. Rows beyond `limit` are only counted.
+
+    `numeric` columns are right-aligned; `flexible` columns shrink on a narrow terminal.
+    """
     result = Table(box=None, padding=PADDING, pad_edge=False, header_style="bold", caption_justify="left")
-    for header in headers:
+    for header in rows[0]:
         result.add_column(header, justify="right" if header in numeric else "left", no_wrap=header not in flexible)
-    for row in rows:
-        result.add_row(*map(cell, row))
+    for row in rows[: limit or None]:
+        result.add_row(*map(cell, row.values()))
+    if omitted := len(rows) - result.row_count:
+        result.caption = f"and {omitted:,} more"
     return result
 
 

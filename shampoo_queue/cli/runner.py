@@ -20,7 +20,7 @@ from rich.text import Text
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.logs import LogHandler, log_by_default, log_options, service_logging
-from shampoo_queue.cli.options import caller_options, current, require_extra
+from shampoo_queue.cli.options import caller_options, connect, current, require_extra
 from shampoo_queue.cli.output import ExitStatus, exit_now, is_interactive
 from shampoo_queue.cli.processes import Supervisor, open_supervisor_pipe, report_stats
 from shampoo_queue.client.maintenance import maintenance_thread
@@ -93,7 +93,7 @@ class Runner:
                     worker.on_startup(update_wrapper(hook, log_by_default))
                 live_view = self.live_view and is_interactive() and self.log_format == "text" and not pipe
                 self._configure_logging(handler, logging.WARNING if live_view or self.quiet else logging.INFO)
-                queue = stack.enter_context(current().connect(defer_durability_errors=False))
+                queue = stack.enter_context(connect(Shampoo))
                 if pipe:
                     threading.Thread(target=report_stats, args=(pipe, worker), daemon=True).start()
                 else:
@@ -133,7 +133,7 @@ class Runner:
     def _supervise(self, count: int, handler: LogHandler, stack: ExitStack) -> int:
         self._configure_logging(handler, logging.INFO)
         # Connecting first also ties an embedded server to this process, so that it survives any child.
-        queue = stack.enter_context(current().connect(defer_durability_errors=False))
+        queue = stack.enter_context(connect(Shampoo))
         if queue.in_memory:
             raise ConfigurationError("processes cannot share an in-memory queue: use a server or omit --processes")
         supervisor = Supervisor(current().argv, count, self.burst)
@@ -212,12 +212,14 @@ class WorkerView:
 
 
 def _running_table(jobs: tuple[RunningJob, ...]) -> RenderableType:
-    rows = []
-    for job in sorted(jobs, key=lambda job: -job.seconds)[: render.MAX_ROWS]:
-        lease_age = f"{max(0.0, job.lease_seconds - job.lease_seconds_left):.0f} of {job.lease_seconds} s"
-        rows.append((job.job_id[:13], job.kind, job.attempt, f"{job.seconds:.1f} s", lease_age))
-    numeric = ("attempt", "elapsed", "lease age")
-    table = render.table(("job", "kind", *numeric), rows, numeric=numeric, flexible={"kind"})
-    if len(jobs) > len(rows):
-        table.caption = f"and {len(jobs) - len(rows)} more"
-    return table
+    rows = [
+        {
+            "job": job.job_id[:13],
+            "kind": job.kind,
+            "attempt": job.attempt,
+            "elapsed": f"{job.seconds:.1f} s",
+            "lease age": f"{max(0.0, job.lease_seconds - job.lease_seconds_left):.0f} of {job.lease_seconds} s",
+        }
+        for job in sorted(jobs, key=lambda job: -job.seconds)
+    ]
+    return render.table(rows, numeric={"attempt", "elapsed", "lease age"}, flexible={"kind"}, limit=render.MAX_ROWS)

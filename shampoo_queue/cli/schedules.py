@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import Group, caller_options, current
+from shampoo_queue.cli.options import Group, caller_options, connect, current, inspect
 from shampoo_queue.cli.output import emit, emit_list, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations import schedules
@@ -35,17 +35,17 @@ def schedule_add(name: str, project: str | None, **options: Any) -> None:
 
     Running workers, pumps and servers create its jobs, for as long as the principal may call job_create.
     """
-    with current().connect() as queue:
-        project = queue.project if project is None else project
-        changed = queue.client().add_schedule(name, project=project, **options)
+    queue = connect()
+    project = queue.project if project is None else project
+    changed = queue.client().add_schedule(name, project=project, **options)
     emit({"name": name, "project": project, "changed": changed}, committed=True)
 
 
 @schedule.command("list", params=caller_options())
 def schedule_list() -> None:
     """List all schedules, or with --as those that a principal can see."""
-    with current().inspect() as queue:
-        entries = queue.execute(schedules.list_schedules(queue.client().caller if current().caller else queue.operator))
+    queue = inspect()
+    entries = queue.execute(schedules.list_schedules(queue.client().caller if current().principal else queue.operator))
     if not is_interactive():
         emit_list("schedules", entries)
         return
@@ -62,11 +62,11 @@ def schedule_remove(name: str, project: str | None) -> None:
 
     With --as, the principal needs the rights to add it.
     """
-    with current().connect() as queue:
-        project = queue.project if project is None else project
-        scope = queue.client().caller if current().caller else queue.operator
-        if not queue.execute(schedules.delete_schedule(scope, name, project)):
-            raise InvalidArgument(f"project {project!r} has no schedule {name!r}: see 'shampoo schedule list'")
+    queue = connect()
+    project = queue.project if project is None else project
+    scope = queue.client().caller if current().principal else queue.operator
+    if not queue.execute(schedules.delete_schedule(scope, name, project)):
+        raise InvalidArgument(f"project {project!r} has no schedule {name!r}: see 'shampoo schedule list'")
     if name.startswith(schedules.CODE_PREFIX):
         streams.log("warning: a worker that still has this schedule in its code will add it again")
     emit({"name": name, "project": project, "changed": True}, committed=True)

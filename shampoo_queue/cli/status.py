@@ -17,8 +17,8 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.options import Command, current
-from shampoo_queue.cli.output import is_interactive
+from shampoo_queue.cli.options import Command, inspect
+from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
 from shampoo_queue.operations.stats import UNFINISHED_STATUSES, Status, count_unfinished
 from shampoo_queue.operations.workers import Workers
@@ -31,54 +31,38 @@ OVERVIEW_LINES = 22  # the height of `top` without the rows of its three variabl
 @click.command(cls=Command)
 def status() -> None:
     """Show job counts, throughput and server health."""
-    with current().inspect() as queue:
-        snapshot = queue.ops.status()
-    if is_interactive():
-        render.show(*_overview(snapshot, MAX_ROWS))
-    else:
-        streams.write_json(_as_json(snapshot))
+    snapshot = inspect().ops.status()
+    emit(_as_json(snapshot), _overview(snapshot, MAX_ROWS))
 
 
 @click.command(cls=Command)
 def who() -> None:
     """List live workers and other lease holders."""
-    with current().inspect() as queue:
-        listing = queue.ops.workers()
-    if is_interactive():
-        render.show(_workers_table(listing, len(listing.workers)))
-    else:
-        streams.write_json({**asdict(listing), "count": len(listing.workers)})
+    listing = inspect().ops.workers()
+    emit({**asdict(listing), "count": len(listing.workers)}, [_workers_table(listing, len(listing.workers))])
 
 
-@click.command(cls=Command)
-@click.option(
-    "--every",
-    type=click.FloatRange(0.2, 3600, clamp=True),
-    metavar="SECONDS",
-    default=1,
-    show_default=True,
-    help="Refresh interval.",
-)
+@click.command(cls=Command, context_settings={"show_default": True})
+@click.option("--every", type=click.FloatRange(0.2, 3600, clamp=True), default=1, help="Seconds between refreshes.")
 @click.option("--count", type=click.IntRange(min=1), help="Exit after this many refreshes.")
 def top(every: float, count: int | None) -> None:
     """Watch the queue live.
 
     If stdout is not a terminal, prints the status and the workers as one line of JSON per refresh.
     """
-    with current().inspect() as queue:
-        samples = islice(_poll(queue, every), count)
-        if not is_interactive():
-            for snapshot, listing in samples:
-                streams.write_json({**_as_json(snapshot), "workers": listing.workers, "more_workers": listing.more})
-            return
-        console = render.make_console()
-        # With --count, stay off the alternate screen so that the last frame remains visible.
-        with Live(
-            console=console, screen=count is None, auto_refresh=False, redirect_stdout=False, redirect_stderr=False
-        ) as live:
-            for snapshot, listing in samples:
-                max_rows = max(2, min(MAX_ROWS, (console.height - OVERVIEW_LINES) // 3))
-                live.update(Group(*_overview(snapshot, max_rows), "", _workers_table(listing, max_rows)), refresh=True)
+    samples = islice(_poll(inspect(), every), count)
+    if not is_interactive():
+        for snapshot, listing in samples:
+            streams.write_json({**_as_json(snapshot), "workers": listing.workers, "more_workers": listing.more})
+        return
+    console = render.make_console()
+    # With --count, stay off the alternate screen so that the last frame remains visible.
+    with Live(
+        console=console, screen=count is None, auto_refresh=False, redirect_stdout=False, redirect_stderr=False
+    ) as live:
+        for snapshot, listing in samples:
+            max_rows = max(2, min(MAX_ROWS, (console.height - OVERVIEW_LINES) // 3))
+            live.update(Group(*_overview(snapshot, max_rows), "", _workers_table(listing, max_rows)), refresh=True)
 
 
 def _poll(queue: Shampoo, interval_seconds: float) -> Iterator[tuple[Status, Workers]]:
@@ -155,19 +139,14 @@ def _count_lines(snapshot: Status) -> Iterator[RenderableType]:
         yield Text("partial counts: some jobs and kinds are not included", style="yellow")
 
 
-def _format_total(totals: Mapping[str, Any], name: str) -> str:
-    return f"{'' if totals['exact'] else '~'}{totals[name]:,}"
-
-
 def _throughput_table(throughput: Mapping[str, Any]) -> Table:
-    minute, hour = throughput["minute"], throughput["hour"]
+    periods = {"last full minute": throughput["minute"], "last hour": throughput["hour"]}
     recent = throughput["minutes"][-min(SPARKLINE_MINUTES, render.terminal_width() // 3) :]
-    rows = [
-        (name, _format_total(minute, name), _format_total(hour, name), _sparkline([row[name] for row in recent], color))
-        for name, color in (("created", "cyan"), ("completed", "green"), ("failed", "red"))
-    ]
-    numeric = ("last full minute", "last hour")
-    return render.table(("jobs", *numeric, "trend"), rows, numeric=numeric, flexible={"trend"})
+    rows = []
+    for name, color in (("created", "cyan"), ("completed", "green"), ("failed", "red")):
+        totals = {period: f"{'' if total['exact'] else '~'}{total[name]:,}" for period, total in periods.items()}
+        rows.append({"jobs": name, **totals, "trend": _sparkline([minute[name] for minute in recent], color)})
+    return render.table(rows, numeric=periods, flexible={"trend"})
 
 
 def _sparkline(counts: Sequence[float], color: str) -> Text:
@@ -183,54 +162,44 @@ def _kinds_table(snapshot: Status, max_rows: int) -> Table:
     # Most profiles use no dependencies, and a narrow terminal needs the space.
     statuses = [name for name in UNFINISHED_STATUSES if name != "blocked" or snapshot.jobs[name]]
     rows = []
-    for kind in kinds[:max_rows]:
-        bar, counts = Text(overflow="crop"), []
+    for kind in kinds:
+        bar, counts = Text(overflow="crop"), {}
         for name in statuses:
             bar.append(render.bar(kind[name] / largest, bar_width, STATE_COLORS[name]))
-            counts.append(Text(f"{kind[name]:,}", STATE_COLORS[name]) if kind[name] else Text("-", "dim"))
+            counts[name] = Text(f"{kind[name]:,}", STATE_COLORS[name]) if kind[name] else Text("-", "dim")
         limits = ", ".join(str(limit) for limit in (kind["limit"], kind["rate"]) if limit)
-        rows.append((kind["kind"], bar, *counts, "paused" if kind["paused"] else limits))
-    numeric = (*statuses, "limit")
-    return _note_omitted(render.table(("kind", "", *numeric), rows, numeric=numeric, flexible={"kind", ""}), len(kinds))
+        rows.append({"kind": kind["kind"], "": bar, **counts, "limit": "paused" if kind["paused"] else limits})
+    return render.table(rows, numeric={*statuses, "limit"}, flexible={"kind", ""}, limit=max_rows)
 
 
 def _projects_table(snapshot: Status, max_rows: int) -> Table:
     largest = max(project["jobs"] for project in snapshot.projects) or 1
     rows = [
-        (
-            ("drained: " if project["drained"] else "") + format_project(project["project"]),
-            render.bar(project["jobs"] / largest, BAR_WIDTH, "cyan"),
-            f"{project['jobs']:,}",
-            format_bytes(project["bytes"]),
-        )
-        for project in snapshot.projects[:max_rows]
+        {
+            "project": ("drained: " if project["drained"] else "") + format_project(project["project"]),
+            "": render.bar(project["jobs"] / largest, BAR_WIDTH, "cyan"),
+            "jobs": f"{project['jobs']:,}",
+            "payloads": format_bytes(project["bytes"]),
+        }
+        for project in snapshot.projects
     ]
-    numeric = ("jobs", "payloads")
-    table = render.table(("project", "", *numeric), rows, numeric=numeric, flexible={"project", ""})
-    return _note_omitted(table, len(snapshot.projects))
+    return render.table(rows, numeric={"jobs", "payloads"}, flexible={"project", ""}, limit=max_rows)
 
 
 def _workers_table(listing: Workers, max_rows: int) -> RenderableType:
     if not listing.workers:
         return "no workers"
     rows = [
-        (
-            render.format_caller(worker["client_id"], worker["holder"]),
-            f"{worker['running']:,}" + (f"/{worker['concurrency']:,}" if worker["concurrency"] else ""),
-            f"{worker['expired']:,}",
-            render.format_relative(worker["last_seen"], listing.now),
-            ", ".join(worker["kinds"]),
-        )
-        for worker in listing.workers[:max_rows]
+        {
+            "worker": render.format_caller(worker["client_id"], worker["holder"]),
+            "running": f"{worker['running']:,}" + (f"/{worker['concurrency']:,}" if worker["concurrency"] else ""),
+            "expired": f"{worker['expired']:,}",
+            "last seen": render.format_relative(worker["last_seen"], listing.now),
+            "kinds": ", ".join(worker["kinds"]),
+        }
+        for worker in listing.workers
     ]
-    numeric = ("running", "expired", "last seen")
-    table = render.table(("worker", *numeric, "kinds"), rows, numeric=numeric, flexible={"worker", "kinds"})
-    if listing.more:
-        table.caption = "partial list: there may be more workers"
-    return _note_omitted(table, len(listing.workers))
-
-
-def _note_omitted(table: Table, total: int) -> Table:
-    if total > table.row_count:
-        table.caption = f"and {total - table.row_count:,} more"
-    return table
+    table = render.table(
+        rows, numeric={"running", "expired", "last seen"}, flexible={"worker", "kinds"}, limit=max_rows
+    )
+    return Group(table, "partial list: there may be more workers") if listing.more else table

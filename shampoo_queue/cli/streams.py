@@ -28,47 +28,26 @@ before_write: list[Callable[[], None]] = []
 class OutputClosed(Exception):
     """The reader closed stdout, as `head` does. This is not an error unless the output reported a failure."""
 
-    def __init__(self, failed: bool = False) -> None:
-        super().__init__()
-        self.failed = failed
-
 
 class OutputError(Exception):
-    """Writing `result` to stdout failed, for example because the disk is full."""
-
-    def __init__(self, reason: str, result: str = "", committed: bool = False) -> None:
-        super().__init__(f"cannot write to stdout: {reason}")
-        self.result = result
-        self.committed = committed
+    """Writing to stdout failed, for example because the disk is full."""
 
 
 def reserve_descriptors() -> None:
-    """Reopen closed standard descriptors, so that a socket or lock file cannot take their numbers.
-
-    A closed stdout becomes a pipe without a reader, so writing to it raises `OutputClosed`.
-    """
-    if not _is_open(0):
-        os.open(os.devnull, os.O_RDONLY)  # takes the lowest free descriptor
-    if not _is_open(1):
+    """Reopen closed standard descriptors, so that a socket or lock file cannot take their numbers."""
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:  # takes the lowest free number
+        pass
+    os.close(descriptor)
+    if sys.stdout is None:  # becomes a pipe without a reader, so that writing raises OutputClosed
         read_end, write_end = os.pipe()
         os.dup2(write_end, 1)
-        for descriptor in {read_end, write_end} - {1}:
-            os.close(descriptor)
-    if not _is_open(2):
-        os.open(os.devnull, os.O_WRONLY)
+        os.close(read_end)
+        os.close(write_end)
     sys.stdout = sys.stdout or os.fdopen(1, "w", closefd=False)
     sys.stderr = sys.stderr or os.fdopen(2, "w", closefd=False)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")  # for click and job handlers, which print directly
-
-
-def _is_open(descriptor: int) -> bool:
-    try:
-        os.fstat(descriptor)
-    except OSError:
-        return False
-    return True
 
 
 def as_utf8(text: str) -> str:
@@ -88,20 +67,15 @@ def escape(text: str) -> str:
     return _UNSAFE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 
-def write_json(value: Any, *, committed: bool = False, failed: bool = False) -> None:
-    """Write one line of JSON to stdout. See `write_text` for the flags and errors."""
+def write_json(value: Any) -> None:
+    """Write one line of JSON to stdout. See `write_text` for the errors."""
     text = json.dumps(value, ensure_ascii=sys.stdout.isatty() and not supports_unicode())
     text = _UNSAFE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
-    write_text(text + "\n", committed=committed, failed=failed)
+    write_text(text + "\n")
 
 
-def write_text(text: str, *, committed: bool = False, failed: bool = False) -> None:
-    """Write to stdout: in the terminal's encoding, or as UTF-8 to a pipe or file.
-
-    Args:
-        text: The output, with any untrusted content already escaped.
-        committed: The text reports a committed change, so the command succeeds even if it cannot be written.
-        failed: The text reports a failure, so the command fails even if the reader has gone.
+def write_text(text: str) -> None:
+    """Write text that is already escaped to stdout: in the terminal's encoding, or as UTF-8 to a pipe or file.
 
     Raises:
         OutputClosed: The reader closed the pipe.
@@ -109,12 +83,9 @@ def write_text(text: str, *, committed: bool = False, failed: bool = False) -> N
     """
     try:
         _write(sys.stdout.buffer, text.encode(sys.stdout.encoding if sys.stdout.isatty() else "utf-8", "replace"))
-    except BrokenPipeError:
-        _discard(sys.stdout)
-        raise OutputClosed(failed) from None
     except OSError as error:
         _discard(sys.stdout)
-        raise OutputError(error.strerror or type(error).__name__, text.strip(), committed) from None
+        raise OutputClosed if isinstance(error, BrokenPipeError) else OutputError(error.strerror) from None
 
 
 def log(*lines: str) -> None:
@@ -179,11 +150,10 @@ def read_stdin(name: str, max_bytes: int, encoding: str = "utf-8") -> str:
         raise InvalidArgument(f"cannot read {name} from stdin: it is closed")
     try:
         content = sys.stdin.buffer.read(max_bytes + 1)
+        if len(content) > max_bytes:
+            raise InvalidArgument(f"{name} is larger than {max_bytes:,} UTF-8 bytes")
+        return content.decode(encoding)
     except OSError as error:
         raise InvalidArgument(f"cannot read {name} from stdin: {error.strerror}") from None
-    if len(content) > max_bytes:
-        raise InvalidArgument(f"{name} is larger than {max_bytes:,} UTF-8 bytes")
-    try:
-        return content.decode(encoding)
     except UnicodeDecodeError as error:
         raise InvalidArgument(f"{name} is not valid UTF-8 at byte {error.start + 1} of stdin") from None

@@ -11,7 +11,7 @@ import click
 
 from shampoo_queue import ToolResult, contract
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import BaseCommand, Command, Group, SharedOption, caller_options, current, parse_int
+from shampoo_queue.cli.options import Command, Group, SharedOption, caller_options, connect, current, parse_int
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
 from shampoo_queue.contract.schemas import non_null_schema
@@ -19,6 +19,7 @@ from shampoo_queue.contract.strict_json import InvalidJson, load_object
 
 # The potentially large arguments, for which "-" means stdin.
 STDIN_ARGUMENTS = ("payload", "result", "result_ref")
+JOB_CREATORS = ("job_create", "job_enqueue")
 METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean": "true|false"}
 # JSON escaping can turn one payload byte into six.
 MAX_ARGS_BYTES = 8 * contract.limit("payload")
@@ -106,7 +107,7 @@ class ToolGroup(Group):
             return None
         tool = _find_tool(cmd_name)
         names = [name for name in tool.arguments.model_fields if name != "fence"]  # every tool has --fence
-        return BaseCommand(
+        return Command(
             tool.name,
             callback=partial(_call_tool, tool),
             params=[*(_build_option(tool, name) for name in names), *_call_options()],
@@ -142,29 +143,26 @@ def call() -> None:
 
 def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     invocation = current()
+    invocation.calls_tool = True
     arguments = _collect_arguments(tool, {name: value for name, value in options.items() if value is not None})
-    if tool.name in ("job_create", "job_enqueue", "quorum_open") and invocation.environment.principal is None:
+    if tool.name in (*JOB_CREATORS, "quorum_open") and invocation.environment.principal is None:
         invocation.project = options.get("project")  # so that a local principal is granted it
     environment = invocation.environment
     fence: Any = None if invocation.fence is None else parse_int(invocation.fence)
     # No process id in the default holder: a retry comes from another process.
     holder = environment.holder or f"{socket.gethostname()[:100]}/cli"
-    with invocation.connect() as queue:
-        # A named principal gets the tools' errors without setup hints.
-        client = queue.client() if environment.principal is None else queue.client(environment.principal)
-        if (
-            tool.name in ("job_create", "job_enqueue")
-            and arguments.get("project") is None
-            and arguments.get("lane_id") is None
-        ):
-            arguments["project"] = client.project
-        try:
-            result = client.call(tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
-        except Unavailable as error:
-            if error.outcome_unknown and tool.writes:
-                error.message += f"; the call may have succeeded: retry with --request-id '{error.request_id}'"
-            raise
-        _print_result(result, committed=tool.writes)
+    queue = connect()
+    # A named principal gets the tools' errors without setup hints.
+    client = queue.client() if environment.principal is None else queue.client(environment.principal)
+    if tool.name in JOB_CREATORS and arguments.get("project") is None and arguments.get("lane_id") is None:
+        arguments["project"] = client.project
+    try:
+        result = client.call(tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
+    except Unavailable as error:
+        if error.outcome_unknown and tool.writes:
+            error.message += f"; the call may have succeeded: retry with --request-id '{error.request_id}'"
+        raise
+    _print_result(result, committed=tool.writes)
 
 
 def _print_result(result: ToolResult, *, committed: bool) -> None:

@@ -71,7 +71,7 @@ def work(
 def _export_options() -> None:
     """Put the connection options in the environment, so that jobs enqueue to this queue, also in child processes."""
     invocation, saved = current(), dict(os.environ)
-    values = {"CLIENT": invocation.caller, "PROFILE": invocation.profile, "DURABILITY": invocation.durability}
+    values = {"CLIENT": invocation.principal, "PROFILE": invocation.profile, "DURABILITY": invocation.durability}
     values |= {"URL": invocation.url, "URL_FILE": "" if invocation.url else invocation.url_file}
     os.environ.update({f"SHAMPOO_{name}": value for name, value in values.items() if value is not None})
 
@@ -89,10 +89,9 @@ def _configure(target: App | Worker) -> Worker:
     if invocation.url_file:
         invocation.url = invocation.resolve_url()
     for name, value in {"url": target.connection.url, **target.connection.settings}.items():
-        option = "caller" if name == "principal" else name
-        if getattr(invocation, option) is None:
-            setattr(invocation, option, value)
-        elif name in ("url", "profile") and value not in (None, getattr(invocation, option)):
+        if getattr(invocation, name) is None:
+            setattr(invocation, name, value)
+        elif name in ("url", "profile") and value not in (None, getattr(invocation, name)):
             raise ConfigurationError(f"--{name} differs from the {name} passed to App(): remove one of them")
     return target.worker
 

@@ -66,7 +66,7 @@ def test_installed_script_prints_the_version() -> None:
 def test_shell_completion_offers_tools(cli: Cli) -> None:
     env = {"_SHAMPOO_COMPLETE": "bash_complete", "COMP_WORDS": "shampoo call job_c", "COMP_CWORD": "2"}
     offered = cli.run(env=env).out.decode().split()
-    assert offered == ["plain,job_claim", "plain,job_complete", "plain,job_create"]
+    assert offered == ["plain,job_claim", "plain,job_complete", "plain,job_create", "plain,job_cancel"]
 
 
 @pytest.mark.parametrize(

@@ -151,7 +151,7 @@ def test_rotate_keeps_the_old_token_for_the_overlap(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize(
-    "value, seconds", [("90d", 7_776_000), ("12h", 43_200), ("30m", 1_800), ("45s", 45), ("7", 7), ("1d", 86_400)]
+    "value, seconds", [("90d", 7_776_000), ("12h", 43_200), ("30m", 1_800), ("45s", 45), ("7", 7), ("1.5h", 5_400)]
 )
 def test_duration_units(cli: Cli, value: str, seconds: int) -> None:
     details = cli.done("token", "issue", "w", "--json", "--expires", value)
@@ -162,7 +162,7 @@ def test_duration_units(cli: Cli, value: str, seconds: int) -> None:
     assert stored["expires_at"] - stored["created_at"] == seconds * 1000
 
 
-@pytest.mark.parametrize("value", ["", "d", "1w", "1.5h", "-1", "1 d", "１d", "1dd", "1h30m", "forever", "\udcff"])
+@pytest.mark.parametrize("value", ["", "d", "1w", "1.h", "-1", "1 d", "１d", "1dd", "1h30m", "forever", "\udcff"])
 def test_invalid_duration_issues_nothing(cli: Cli, value: str) -> None:
     before = cli.queue.contents()
     result = cli.run("token", "issue", "w", "--expires", value)
