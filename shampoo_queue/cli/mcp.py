@@ -45,7 +45,7 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
         client_id = client.client_id
     require_extra("mcp", "mcp", "cachetools", "limits", "starlette", "prometheus_client")
     from shampoo_queue.server.mcp import stdio
-    from shampoo_queue.server.service import ToolService
+    from shampoo_queue.server.service import ServerConfig, ToolService
 
     if sys.stdout.isatty():
         streams.log("waiting for an MCP client on stdin; this command is normally started by the client")
@@ -54,8 +54,9 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
             remote += ("&" if "?" in remote else "?") + "allow_http=true"
         server = stdio.serve_remote(remote, token, extensions=with_extensions, holder=environment.holder)
     else:
+        config = ServerConfig(extensions=with_extensions, durability=invocation.write_options)
         server = stdio.serve_local(
-            ToolService(invocation.resolve_url(), extensions=with_extensions, durability=invocation.write_options),
+            ToolService(invocation.resolve_url(), config),
             token=token,
             client_id=client_id or "",
             profile=environment.profile,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import os
 from typing import TYPE_CHECKING, Any
@@ -34,7 +35,7 @@ Exit status:
 @click.option("--behind-proxy", is_flag=True, help="Trust a proxy to terminate TLS and set X-Forwarded-For.")
 @click.option("--allow-host", "hosts", metavar="NAME", multiple=True, help="Also accept this Host header. Repeatable.")
 @click.option("--allow-origin", "origins", metavar="ORIGIN", multiple=True, help="Allow this CORS origin. Repeatable.")
-@click.option("--with-extensions", is_flag=True, help="Offer the extension tools over MCP too, as HTTP always does.")
+@click.option("--with-extensions", "extensions", is_flag=True, help="Offer the extension tools over MCP too.")
 @click.option("--open-metrics", is_flag=True, help="Serve /metrics to loopback clients without a token.")
 @click.option("--jwt-issuer", metavar="URL", help="Also accept JSON Web Tokens from this issuer.")
 @click.option("--jwt-audience", metavar="URL", help="Required JWT audience, ideally this server's URL.")
@@ -46,6 +47,7 @@ Exit status:
 )
 @click.option(
     "--failed-logins-per-minute",
+    "failed_per_minute",
     type=click.IntRange(min=1),
     default=60,
     help="Authentication failures allowed per address and token.",
@@ -59,23 +61,7 @@ Exit status:
 @click.option("--grace", type=click.FloatRange(min=0), metavar="SECONDS", default=20, help="Shutdown grace period.")
 @click.option("--no-maintenance", is_flag=True, help="Leave pruning of old jobs and history to another process.")
 def serve(
-    host: str,
-    port: int,
-    tls_cert: str | None,
-    tls_key: str | None,
-    behind_proxy: bool,
-    hosts: tuple[str, ...],
-    origins: tuple[str, ...],
-    with_extensions: bool,
-    open_metrics: bool,
-    calls_per_second: float | None,
-    failed_logins_per_minute: int,
-    limit_concurrency: int,
-    grace: float,
-    no_maintenance: bool,
-    log_level: str | None,
-    log_format: str,
-    **jwt_options: Any,
+    limit_concurrency: int, grace: float, no_maintenance: bool, log_level: str | None, log_format: str, **options: Any
 ) -> None:
     """Serve the HTTP API, MCP, metrics and dashboard.
 
@@ -85,39 +71,29 @@ def serve(
     The URL is printed to stderr, and with --json also to stdout. On SIGTERM or Ctrl-C, the server rejects new requests
     and gives open ones --grace seconds to finish. A second signal exits immediately.
     """
-    if open_metrics and behind_proxy:
+    if options["open_metrics"] and options["behind_proxy"]:
         raise ConfigurationError("--open-metrics cannot be combined with --behind-proxy: every client could look local")
     require_extra("serve", "cachetools", "jinja2", "limits", "prometheus_client", "starlette", "uvicorn")
-    from shampoo_queue.server.app import create_app
-    from shampoo_queue.server.middleware import RequestPolicy
-    from shampoo_queue.server.run import Server, ServerConfig, bind, format_url
-    from shampoo_queue.server.service import ToolService
+    from shampoo_queue.server.run import Server, bind, format_url
+    from shampoo_queue.server.service import ServerConfig, ToolService
 
-    verifier = _create_verifier(**jwt_options)
+    jwt_options = {name: options.pop(name) for name in list(options) if name.startswith("jwt_")}
+    config = ServerConfig(
+        verifier=_create_verifier(**jwt_options),
+        concurrency=limit_concurrency,
+        max_long_polls=limit_concurrency,
+        grace_seconds=grace,
+        maintenance=not no_maintenance,
+        durability=current().write_options,
+        **options,
+    )
     raise_open_file_limit()
-    config = ServerConfig(host, port, tls_cert, tls_key, behind_proxy, grace, maintenance=not no_maintenance)
-    own_host = f"[{host}]" if ":" in host else host
-    policy = RequestPolicy((own_host, *hosts), origins, behind_proxy, limit_concurrency, open_metrics)
     logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # its warnings are only about malformed requests
     with bind(config) as listener, service_logging(log_level or "info", log_format):
-        service = ToolService(
-            current().resolve_url(),
-            extensions=with_extensions,
-            verifier=verifier,
-            failed_per_minute=failed_logins_per_minute,
-            calls_per_second=calls_per_second,
-            max_long_polls=limit_concurrency,
-            durability=current().write_options,
-        )
-        url = format_url(config, listener)
-        server = Server(
-            create_app(service, policy),
-            service,
-            config,
-            on_ready=lambda: _announce(url, log_format),
-            on_abort=exit_now,
-        )
-        server.run_as_main(listener)
+        service, url = ToolService(current().resolve_url(), config), format_url(config, listener)
+        server = Server(service, on_ready=lambda: _announce(url, log_format), on_abort=exit_now)
+        gc.freeze()  # keeps full collections short by excluding everything imported so far
+        server.run([listener])
 
 
 def _create_verifier(

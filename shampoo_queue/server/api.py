@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any
@@ -15,12 +15,12 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
 from shampoo_queue.contract import ALL_TOOLS, BY_NAME, Meta, Tool, ToolResult, argument_schema, limit, result_schema
-from shampoo_queue.contract.errors import BadRequest, CallError, Denied, InvalidArgument
+from shampoo_queue.contract.errors import BadRequest, CallError, InvalidArgument
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.jobs import RELEASE
 from shampoo_queue.server import openapi
 from shampoo_queue.server.auth import Verifier
-from shampoo_queue.server.http import JsonResponse, read_json_body, run_long_poll
+from shampoo_queue.server.http import JsonResponse, read_json_body
 from shampoo_queue.server.remote import run_operation
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.strict_json import parse_object
@@ -36,7 +36,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     routes: list[BaseRoute] = [
         Route("/v1/tools/{tool}", partial(_call_tool, service), methods=["POST"]),
         Route("/v1/client/{operation}", partial(run_operation, service), methods=["POST"]),
-        _serve_document("/v1/tools", partial(_list_tools, ALL_TOOLS)),
+        _serve_document("/v1/tools", lambda: {"tools": [_describe_tool(tool) for tool in ALL_TOOLS]}),
         _serve_document("/v1/openapi.json", partial(openapi.build_document, ALL_TOOLS)),
     ]
     if verifier := service.auth.verifier:
@@ -65,21 +65,21 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
     except CallError:
         # Authentication and scope errors take precedence over a malformed request.
         await context.verify()
-        if not context.has_scope("tools:read"):
-            raise Denied from None
+        await context.require_scope("tools:read")
         raise
 
     wait_seconds = _parse_wait(request.headers) if tool == "job_claim" and service.can_long_poll else None
     if wait_seconds:
         claim = call(tool, arguments, wait_seconds=wait_seconds, **options)
-        result = await run_long_poll(claim, request, service.draining) or ToolResult(claimed=False)
+        # The body has been read, so the next ASGI message can only be a disconnect.
+        result = await service.run_long_poll(claim, request.receive()) or ToolResult(claimed=False)
         if await request.is_disconnected():
             # With an idempotency key, a retry may already have received this job. Deferring it would then give the
             # job two owners.
             if result["claimed"] and "request_id" not in options:
                 with suppress(CallError):  # at worst the lease expires
                     job, defer = {"job_id": result["job_id"]}, {"outcome": "deferred"}
-                    await context.execute(RELEASE.run(context.caller, job, fence=result.meta.fence, extra=defer))
+                    await context.run(RELEASE.run, job, fence=result.meta.fence, extra=defer)
             raise ClientDisconnect
     else:
         result = await call(tool, arguments, **options)
@@ -140,19 +140,15 @@ def _serve_document(path: str, build: Callable[[], dict[str, Any]]) -> Route:
     return Route(path, endpoint)
 
 
-def _list_tools(tools: Iterable[Tool]) -> dict[str, Any]:
-    entries = [
-        {
-            "name": tool.name,
-            "access": tool.access,
-            "description": f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
-            "inputSchema": argument_schema(tool),
-            "outputSchema": result_schema(tool),
-            "errors": list(tool.error_codes),
-        }
-        for tool in tools
-    ]
-    return {"tools": entries}
+def _describe_tool(tool: Tool) -> dict[str, Any]:
+    return {
+        "name": tool.name,
+        "access": tool.access,
+        "description": f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
+        "inputSchema": argument_schema(tool),
+        "outputSchema": result_schema(tool),
+        "errors": list(tool.error_codes),
+    }
 
 
 def _build_oauth_metadata(verifier: Verifier) -> dict[str, Any]:

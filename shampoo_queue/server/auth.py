@@ -10,11 +10,10 @@ behalf must call `RequestContext.verify` first.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Protocol
+from typing import Concatenate, ParamSpec, Protocol
 
 from cachetools import LRUCache, TTLCache, cached
 from limits import RateLimitItemPerMinute
@@ -23,27 +22,19 @@ from limits.strategies import FixedWindowRateLimiter
 from starlette.requests import Request
 
 from shampoo_queue.client import AsyncShampoo
-from shampoo_queue.contract import tokens
-from shampoo_queue.contract.errors import (
-    ConfigurationError,
-    Denied,
-    RateLimited,
-    ShampooError,
-    Unauthenticated,
-    Unavailable,
-)
+from shampoo_queue.contract import errors, tokens
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.request_ids import RequestIds
 from shampoo_queue.server.backend import Backend
+from shampoo_queue.server.logs import log
 from shampoo_queue.server.metrics import Metrics
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation, ScriptCall, T
 
-log = logging.getLogger("shampoo_queue.server")
-
+P = ParamSpec("P")
 _CACHE_SIZE = 10_000
 
 
@@ -94,7 +85,7 @@ class RequestContext:
     def operator(self) -> Operator:
         """The caller as an operator. Raises `Denied` without an access token."""
         if self.token is None:
-            raise Denied("operator actions require an access token")
+            raise errors.Denied("operator actions require an access token")
         return Operator(self.token)
 
     @property
@@ -106,19 +97,39 @@ class RequestContext:
         """Return whether the credential's scope includes ``scope``."""
         return scope in tokens.SCOPES[self.identity.scope]
 
+    async def require_scope(self, scope: str, hint: str = "") -> None:
+        """Raise `Denied` unless the credential has a scope. An invalid credential takes precedence."""
+        if not self.has_scope(scope):
+            await self.verify()
+            raise errors.Denied(hint)
+
+    async def run(self, op: Callable[Concatenate[Caller, P], Operation[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Run an operation as the caller. If it fails before a script checks the token, a bad token still wins."""
+        try:
+            return await self.execute(op(self.caller, *args, **kwargs))
+        except errors.InvalidArgument:
+            await self.verify()
+            raise
+        except errors.Unavailable as error:
+            if not error.outcome_unknown:  # for example, Redis is read-only or out of memory
+                await self.verify_if_reachable()
+            raise
+
     async def execute(self, operation: Operation[T]) -> T:
         """Run an operation in the caller's profile, counting authentication failures."""
         try:
             return await self.queue.execute(operation)
-        except Unauthenticated:
+        except errors.Unauthenticated:
             self.record_failure()
             raise
-        except ConfigurationError as error:
+        except errors.ConfigurationError as error:
             # The message may describe the deployment, so only the log gets it.
             _warn_once_per_minute(str(error))
             if (schema := self.queue.transport.schema) not in (0, keys.SCHEMA):
-                raise Unavailable(f"the profile uses schema {schema}; this server needs schema {keys.SCHEMA}") from None
-            raise Unavailable from None
+                raise errors.Unavailable(
+                    f"the profile uses schema {schema}; this server needs schema {keys.SCHEMA}"
+                ) from None
+            raise errors.Unavailable from None
 
     async def verify(self) -> Role:
         """Check the credential against Redis and return the principal's role.
@@ -135,10 +146,10 @@ class RequestContext:
         assert isinstance(call, ScriptCall)
         try:
             await self.queue.transport.once(call)
-        except Unauthenticated:
+        except errors.Unauthenticated:
             self.record_failure()
             raise
-        except ShampooError:
+        except errors.ShampooError:
             pass
 
 
@@ -180,20 +191,16 @@ class Authenticator:
             identity = await self.verifier.verify(credential)
         key = _build_failure_key(address, identity, token)
         if not self._limiter.test(self._failure_limit, key):
-            raise RateLimited("too many failed attempts")
+            raise errors.RateLimited("too many failed attempts")
         if identity is None:
             self._record_failure(key)
-            raise Unauthenticated
-        return self._create_context(identity, token, address)
+            raise errors.Unauthenticated
+        return self.create_context(identity, token, address)
 
     async def restore(self, token: TokenCredential, address: str) -> RequestContext | None:
         """Return the context for the token digest stored in a session, or None if the token is unknown."""
         identity = await self._look_up(token.token_id)
-        return self._create_context(identity, token, address) if identity else None
-
-    def trust(self, client_id: str, profile: str) -> RequestContext:
-        """Return a context without a credential, for a local user who has direct access to Redis anyway."""
-        return self._create_context(Identity(client_id, profile, "tools"), None, "")
+        return self.create_context(identity, token, address) if identity else None
 
     async def _look_up(self, token_id: str) -> Identity | None:
         if token_id not in self._identities:
@@ -205,7 +212,8 @@ class Authenticator:
             self._identities[token_id] = Identity(client_id, profile, scope)
         return self._identities[token_id]
 
-    def _create_context(self, identity: Identity, token: TokenCredential | None, address: str) -> RequestContext:
+    def create_context(self, identity: Identity, token: TokenCredential | None, address: str) -> RequestContext:
+        """Return the context for an identity. Without a token, the identity is trusted."""
         principal = identity.profile, identity.client_id
         if principal not in self._request_ids:
             self._request_ids[principal] = RequestIds()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
@@ -19,12 +20,8 @@ class Backend:
     def __init__(
         self, url: str, retry_seconds: float, durability: str = "memory", durability_seconds: float = DURABILITY_SECONDS
     ) -> None:
-        self._url = url
-        self._options: dict[str, Any] = {
-            "retry_seconds": retry_seconds,
-            "durability": durability,
-            "durability_seconds": durability_seconds,
-        }
+        options: dict[str, Any] = {"durability": durability, "durability_seconds": durability_seconds}
+        self._connect = partial(AsyncShampoo.connect, url, retry_seconds=retry_seconds, **options)
         level = DurabilityLevel.parse(durability, durability_seconds)
         self._global = AsyncTransport(
             resolve_route(url, keys.GLOBAL_PROFILE), keys.GLOBAL_PROFILE, retry_seconds, level=level
@@ -49,7 +46,7 @@ class Backend:
     def get_queue(self, profile: str) -> AsyncShampoo:
         """Return the client for a profile. It connects on first use."""
         if profile not in self._queues:
-            self._queues[profile] = AsyncShampoo.connect(self._url, profile=profile, **self._options)
+            self._queues[profile] = self._connect(profile=profile)
         return self._queues[profile]
 
     async def list_profiles(self) -> set[str]:

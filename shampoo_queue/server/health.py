@@ -7,10 +7,10 @@ from contextlib import suppress
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
+from starlette.routing import Route
 
 from shampoo_queue.client import AsyncShampoo
-from shampoo_queue.contract.errors import CallError, Denied, EngineError, Unauthenticated, Unavailable
+from shampoo_queue.contract.errors import CallError, EngineError, Unauthenticated, Unavailable
 from shampoo_queue.operations.caller import CallHeader
 from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS, JsonResponse
@@ -31,23 +31,19 @@ _CHECK_BY_ERROR = {"": "redis", "LOADING": "redis", "READONLY": "primary", "MAST
 _PROBE = ScriptCall("job_create", CallHeader(identity=""))
 
 
-def build_routes(service: ToolService, *, open_metrics: bool) -> list[BaseRoute]:
-    """Return the routes. With ``open_metrics``, loopback clients can scrape all profiles without a token."""
-    endpoints = _Endpoints(service, open_metrics)
-    return [Route("/livez", endpoints.livez), Route("/readyz", endpoints.readyz), Route("/metrics", endpoints.metrics)]
+class Monitoring:
+    """The endpoints and their ``routes``. With ``open_metrics``, loopback clients can scrape all profiles."""
 
-
-class _Endpoints:
-    def __init__(self, service: ToolService, open_metrics: bool) -> None:
+    def __init__(self, service: ToolService) -> None:
+        self.routes = [Route("/livez", self._livez), Route("/readyz", self._readyz), Route("/metrics", self._metrics)]
         self._service = service
-        self._open_metrics = open_metrics
         self._queues: dict[str, AsyncShampoo] = {}
         self._probe: asyncio.Task[dict[str, str]] | None = None
 
-    async def livez(self, _request: Request) -> Response:
+    async def _livez(self, _request: Request) -> Response:
         return JsonResponse({"status": "live", "version": __version__})
 
-    async def readyz(self, _request: Request) -> Response:
+    async def _readyz(self, _request: Request) -> Response:
         if self._probe is None or self._probe.done():  # concurrent requests share one probe
             self._probe = asyncio.create_task(_run_checks(self._service.backend))
         checks = dict(await asyncio.shield(self._probe))
@@ -56,16 +52,15 @@ class _Endpoints:
         document = {"status": "ready" if ready else "not ready", "version": __version__, "checks": checks}
         return JsonResponse(document) if ready else JsonResponse(document, 503, ERROR_HEADERS[503])
 
-    async def metrics(self, request: Request) -> Response:
-        if self._open_metrics and request.client and is_loopback(request.client.host):
+    async def _metrics(self, request: Request) -> Response:
+        if self._service.config.open_metrics and request.client and is_loopback(request.client.host):
             with suppress(CallError, EngineError, TimeoutError):  # during an outage, keep the previous list
                 self._queues = await asyncio.wait_for(self._service.list_queues(), _LIST_PROFILES_SECONDS)
             queues = self._queues
         else:
             context = await self._service.auth.identify_request(request)
             await context.verify()
-            if not context.has_scope("metrics"):
-                raise Denied("this endpoint requires a token with the metrics scope")
+            await context.require_scope("metrics", "this endpoint requires a token with the metrics scope")
             queues = {context.identity.profile: context.queue}
         return Response(await self._service.metrics.render(queues), headers=DEFAULT_HEADERS, media_type=CONTENT_TYPE)
 

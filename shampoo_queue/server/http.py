@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
 import orjson
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract.errors import CallError, TooLarge, UnsupportedMediaType
-from shampoo_queue.storage.commands import T
 
 MAX_BODY_BYTES = 8 * 1024 * 1024  # a 1 MiB payload of NUL characters is 6 MiB of JSON
 DEFAULT_HEADERS = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
@@ -53,20 +52,6 @@ def format_error(error: CallError) -> dict[str, Any]:
     return {"error": {"code": error.code, "message": error.message}}
 
 
-async def run_long_poll(call: Coroutine[Any, Any, T], request: Request, draining: asyncio.Event) -> T | None:
-    """Run a call that waits. Cancel it and return None if the client disconnects or the server starts to shut down."""
-    poll = asyncio.create_task(call)
-    # The body has been read, so the next ASGI message can only be a disconnect.
-    tasks = (poll, asyncio.ensure_future(request.receive()), asyncio.create_task(draining.wait()))
-    try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-    return None if poll.cancelled() else poll.result()
-
-
 async def read_json_body(request: Request, verify: Verify) -> bytes:
     """Read a body like `read_body`. Raises `UnsupportedMediaType` unless it is declared as uncompressed JSON."""
     if not _JSON_TYPE.fullmatch(request.headers.get("content-type", "")):
@@ -86,37 +71,27 @@ async def read_body(request: Request, max_bytes: int, verify: Verify | None = No
         TooLarge: The body exceeds ``max_bytes``.
         ClientDisconnect: The client disconnected.
     """
-    too_large = f"the body exceeds {max_bytes:,} bytes"
+    too_large, chunks = f"the body exceeds {max_bytes:,} bytes", request.stream()
     if int(request.headers.get("content-length", 0)) > max_bytes:
         if "expect" not in request.headers:  # with Expect: 100-continue, the upload has not started
-            await _discard_body(request)
+            await _discard(chunks)
         raise TooLarge(too_large)
-    body, more = bytearray(), True
-    while more:
+    body = bytearray()
+    async for chunk in chunks:
+        body += chunk
+        if len(body) > max_bytes:
+            await _discard(chunks)
+            raise TooLarge(too_large)
         if verify and len(body) > _MAX_UNVERIFIED_BYTES:
             await verify()
             verify = None
-        chunk, more = await _receive_chunk(request)
-        body += chunk
-        if len(body) > max_bytes:
-            if more:
-                await _discard_body(request)
-            raise TooLarge(too_large)
     return bytes(body)
 
 
-async def _receive_chunk(request: Request) -> tuple[bytes, bool]:
-    message = await request.receive()
-    if message["type"] == "http.disconnect":
-        raise ClientDisconnect
-    return message.get("body", b""), message.get("more_body", False)
-
-
-async def _discard_body(request: Request) -> None:
+async def _discard(chunks: AsyncIterator[bytes]) -> None:
     """Drain an oversized upload, within limits. A client that is cut off while sending never reads the 413."""
-    remaining, more = _MAX_DISCARD_BYTES, True
-    with suppress(TimeoutError):
+    remaining = _MAX_DISCARD_BYTES
+    with suppress(TimeoutError, StopAsyncIteration):
         async with asyncio.timeout(_DISCARD_SECONDS):
-            while more and remaining > 0:
-                chunk, more = await asyncio.wait_for(_receive_chunk(request), _DISCARD_IDLE_SECONDS)
-                remaining -= len(chunk)
+            while remaining > 0:
+                remaining -= len(await asyncio.wait_for(anext(chunks), _DISCARD_IDLE_SECONDS))

@@ -7,8 +7,6 @@ import ipaddress
 import logging
 import re
 import secrets
-from collections.abc import Sequence
-from dataclasses import dataclass
 
 import h11
 from starlette.datastructures import Headers
@@ -22,6 +20,7 @@ from shampoo_queue.contract.errors import BadRequest, CallError, Denied, MethodN
 from shampoo_queue.server.api import build_challenge
 from shampoo_queue.server.http import ErrorResponse
 from shampoo_queue.server.logs import redact_tokens, report_internal_error
+from shampoo_queue.server.openapi import REQUEST_HEADERS, RESPONSE_HEADERS
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.trace import continue_trace
 
@@ -34,67 +33,36 @@ _LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "[::1]")
 _PROBE_PATHS = ("/livez", "/readyz")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=@~-]{1,128}")
 _HOST_AND_PORT = re.compile(r"(?P<host>\[[0-9a-fA-F:.]+\]|[^:\[\]/@\s]+)(:[0-9]{1,5})?")
-_REQUEST_HEADERS = ("Authorization", "Idempotency-Key", "Shampoo-Fence", "Shampoo-Holder", "Prefer", "X-Request-Id")
-_RESPONSE_HEADERS = (
-    "Shampoo-Fence",
-    "Shampoo-Durability",
-    "Idempotency-Replayed",
-    "Preference-Applied",
-    "X-Request-Id",
-    "Retry-After",
-)
 
 
-@dataclass(frozen=True)
-class RequestPolicy:
-    """Which requests the server accepts.
+class Middleware:
+    """Wraps an application. Lifespan events pass straight through."""
 
-    Attributes:
-        hosts: Allowed Host values in addition to loopback; ``*`` allows any.
-        origins: Origins allowed to make cross-origin requests.
-        behind_proxy: Whether to trust the last X-Forwarded-For and X-Forwarded-Proto entries.
-        concurrency: Maximum active requests. Uploads and long polls do not count while they wait.
-        open_metrics: Whether loopback clients may read ``/metrics`` without a token.
-    """
-
-    hosts: Sequence[str] = ()
-    origins: Sequence[str] = ()
-    behind_proxy: bool = False
-    concurrency: int = 1_000
-    open_metrics: bool = False
-
-
-def add_middleware(app: ASGIApp, service: ToolService, policy: RequestPolicy) -> ASGIApp:
-    """Wrap an application in the middleware stack. Lifespan events bypass it."""
-    origins = [origin.lower().rstrip("/") for origin in policy.origins]
-    stack: ASGIApp = ErrorMiddleware(AdmissionMiddleware(app, service, policy, origins), service)
-    if origins:
-        stack = CORSMiddleware(stack, origins, ("GET", "POST"), _REQUEST_HEADERS, expose_headers=_RESPONSE_HEADERS)
-    stack = AccessLogMiddleware(stack, policy.behind_proxy)
-
-    async def dispatch(scope: Scope, receive: Receive, send: Send) -> None:
-        await (stack if scope["type"] == "http" else app)(scope, receive, send)
-
-    return dispatch
-
-
-class AccessLogMiddleware:
-    """Logs each request, without headers, query string or secrets.
-
-    Sets ``request_id``, ``address``, ``token_id`` and ``status`` (0 until the response starts) on ``request.state``.
-    """
-
-    def __init__(self, app: ASGIApp, behind_proxy: bool) -> None:
+    def __init__(self, app: ASGIApp, service: ToolService) -> None:
         self._app = app
-        self._behind_proxy = behind_proxy
+        self._service = service
+        self._config = config = service.config
+        self._hosts = {host.lower().strip("[]") for host in (*_LOOPBACK_HOSTS, config.host, *config.hosts)}
+        self._origins = [origin.lower().rstrip("/") for origin in config.origins]
+        self._waiting = 0  # open requests that are blocked on their client
+        self._respond: ASGIApp = self._convert_errors
+        if self._origins:
+            allow, expose = ["Authorization", *REQUEST_HEADERS], list(RESPONSE_HEADERS)
+            self._respond = CORSMiddleware(self._respond, self._origins, ("GET", "POST"), allow, expose_headers=expose)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Handle a request and log it, without headers, query string or secrets.
+
+        Sets ``request_id``, ``address``, ``token_id`` and ``status`` (0 until a response starts) on ``request.state``.
+        """
+        if scope["type"] != "http":
+            return await self._app(scope, receive, send)
         started_at, request = now(), Request(scope)
         state = request.state
         state.request_id = _choose_request_id(request.headers)
         state.address = request.client.host if request.client else ""
         state.token_id, state.status = "", 0
-        if self._behind_proxy:
+        if self._config.behind_proxy:
             state.address = _parse_address(_get_last_hop(request.headers, "x-forwarded-for")) or state.address
             scope["scheme"] = "http" if _get_last_hop(request.headers, "x-forwarded-proto") == "http" else "https"
 
@@ -109,7 +77,7 @@ class AccessLogMiddleware:
 
         try:
             with continue_trace(scope["headers"]):
-                await self._app(scope, receive, send_with_id)
+                await self._respond(scope, receive, send_with_id)
         except ClientDisconnect:
             state.status = _CLIENT_CLOSED_REQUEST
         finally:
@@ -124,25 +92,17 @@ class AccessLogMiddleware:
                 state.token_id or "-",
             )
 
-
-class ErrorMiddleware:
-    """Converts exceptions to JSON error responses."""
-
-    def __init__(self, app: ASGIApp, service: ToolService) -> None:
-        self._app = app
-        self._draining = service.draining
-        self._challenge = build_challenge(service.auth.verifier)
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _convert_errors(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Convert exceptions to JSON error responses."""
         scope["app"] = self._app  # makes the router raise its 404 and 405 instead of sending plain text
         state = Request(scope).state
         try:
-            await self._app(scope, receive, send)
+            await self._admit(scope, receive, send)
             return
         except ClientDisconnect:
             raise
         except asyncio.CancelledError:
-            if not self._draining.is_set():
+            if not self._service.draining.is_set():
                 raise
             response = ErrorResponse(Unavailable("the server shut down; the call may have been applied"))
         except HTTPException as error:
@@ -152,23 +112,12 @@ class ErrorMiddleware:
         except Exception as error:
             response = ErrorResponse(report_internal_error(error, state.request_id))
         if response.status_code == 401:
-            response.headers["www-authenticate"] = self._challenge
+            response.headers["www-authenticate"] = build_challenge(self._config.verifier)
         if not state.status:  # otherwise the response has started, and uvicorn closes the connection
             await response(scope, receive, send)
 
-
-class AdmissionMiddleware:
-    """Rejects bad headers, unknown hosts and origins, and requests during overload or shutdown."""
-
-    def __init__(self, app: ASGIApp, service: ToolService, policy: RequestPolicy, origins: Sequence[str]) -> None:
-        self._app = app
-        self._service = service
-        self._policy = policy
-        self._origins = origins
-        self._hosts = {host.lower() for host in (*_LOOPBACK_HOSTS, *policy.hosts)}
-        self._waiting = 0  # open requests that are blocked on their client
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _admit(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Reject bad headers, unknown hosts and origins, and requests during overload or shutdown."""
         headers = Headers(scope=scope)
         if problem := _find_header_problem(headers):
             return await ErrorResponse(BadRequest(problem), connection="close")(scope, receive, send)
@@ -180,7 +129,7 @@ class AdmissionMiddleware:
             raise Denied("origin not allowed; an operator can add it with --allow-origin")
         if self._service.draining.is_set():
             raise Unavailable("the server is shutting down")
-        if self._service.open_requests - self._service.open_watches - self._waiting >= self._policy.concurrency:
+        if self._service.open_requests - self._service.open_watches - self._waiting >= self._config.concurrency:
             raise Unavailable("too many concurrent requests")
 
         async def receive_and_count() -> Message:
@@ -198,13 +147,13 @@ class AdmissionMiddleware:
 
     def _allows_host(self, scope: Scope, headers: Headers) -> bool:
         """Guard against DNS rebinding. Starlette's TrustedHostMiddleware has neither exemptions nor JSON errors."""
-        if scope["path"] == "/metrics" and not self._policy.open_metrics:
+        if scope["path"] == "/metrics" and not self._config.open_metrics:
             return True  # Prometheus scrapes unpredictable addresses, and the endpoint requires a token
         match = _HOST_AND_PORT.fullmatch(headers.get("host", "").lower())
         if match is None:
             return False
         local_address, _ = scope.get("server") or (None, None)
-        return match["host"] in self._hosts or "*" in self._hosts or match["host"].strip("[]") == local_address
+        return "*" in self._hosts or match["host"].strip("[]") in (*self._hosts, local_address)
 
     def _allows_origin(self, headers: Headers) -> bool:
         origin = headers.get("origin", "").lower()

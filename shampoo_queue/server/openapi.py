@@ -36,7 +36,7 @@ _STATUS_DESCRIPTIONS = {
 }
 _STATUS_HEADERS = {401: ["WWW-Authenticate"], 405: ["Allow"], 429: ["Retry-After"], 503: ["Retry-After"]}
 
-_REQUEST_HEADERS: dict[str, Json] = {
+REQUEST_HEADERS: dict[str, Json] = {
     "X-Request-Id": {"description": "Identifies the request in the server log.", "schema": _STRING},
     "Idempotency-Key": {
         "description": "Makes the call safe to retry: a retry with the same key returns the original result.",
@@ -55,8 +55,8 @@ _REQUEST_HEADERS: dict[str, Json] = {
         "schema": _STRING | {"examples": ["wait=1"]},
     },
 }
-_RESPONSE_HEADERS: dict[str, Json] = {
-    "X-Request-Id": _REQUEST_HEADERS["X-Request-Id"],
+RESPONSE_HEADERS: dict[str, Json] = {
+    "X-Request-Id": REQUEST_HEADERS["X-Request-Id"],
     "Retry-After": {"description": "Seconds to wait.", "required": True, "schema": {"type": "integer", "minimum": 0}},
     "Allow": {"description": "The supported methods.", "required": True, "schema": _STRING},
     "WWW-Authenticate": {"required": True, "schema": _STRING | {"pattern": "^Bearer"}},
@@ -102,8 +102,8 @@ def build_document(tools: Iterable[Tool]) -> Json:
                     "description": "A token from `shampoo token issue`. It determines the principal and profile.",
                 }
             },
-            "parameters": {name: {"name": name, "in": "header", **header} for name, header in _REQUEST_HEADERS.items()},
-            "headers": _RESPONSE_HEADERS,
+            "parameters": {name: {"name": name, "in": "header", **header} for name, header in REQUEST_HEADERS.items()},
+            "headers": RESPONSE_HEADERS,
             "responses": {f"Status{status}": _describe_error(status, codes) for status, codes in shared_errors.items()},
             "schemas": schemas,
         },

@@ -20,7 +20,7 @@ from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.remote import MAX_WAIT_SECONDS, OPERATIONS
 from shampoo_queue.operations.request_ids import ForwardedRequestIds, call_digest
 from shampoo_queue.server.auth import RequestContext
-from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_body, run_long_poll
+from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_body
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.strict_json import parse_object
 from shampoo_queue.trace import forwarded_context
@@ -55,9 +55,8 @@ async def run_operation(service: ToolService, request: Request) -> Response:
         raise
     previous_trace = forwarded_context.set(envelope.trace)
     try:
-        return JsonResponse(
-            encode_reply(await _run(service, replace(context, caller=caller), request, name, arguments))
-        )
+        result = await _run(service, replace(context, caller=caller), request, name, arguments)
+        return JsonResponse(encode_reply(result))
     except CallError as error:
         return JsonResponse(encode_reply(error), error.http_status, ERROR_HEADERS.get(error.http_status))
     finally:
@@ -89,7 +88,7 @@ async def _run(
     elif arguments.get("name") != "job_get":
         return await call()
     # No wait claims a job, so a disconnect costs no attempt.
-    if (result := await run_long_poll(wait() if "timeout" in arguments else call(), request, service.draining)) is None:
+    if (result := await service.run_long_poll(wait() if "timeout" in arguments else call(), request.receive())) is None:
         raise Unavailable("the server is shutting down")
     return result
 
@@ -105,13 +104,11 @@ def _parse(name: str, body: bytes) -> tuple[_Envelope, dict[str, Any]]:
                 raise InvalidArgument(f"{safe_name(key)} may have at most {maximum:,} items per request")
         parsed = _build_model(name).model_validate(envelope.arguments)
         # pydantic validates an iterable only as it is consumed.
-        arguments: dict[str, Any] = {
-            key: list(value) if isinstance(value, Iterator) else value for key, value in parsed
-        }
+        arguments = {key: list(value) if isinstance(value, Iterator) else value for key, value in parsed}
     except ValidationError as error:
         problem = error.errors()[0]
         raise InvalidArgument(f"{safe_name('.'.join(map(str, problem['loc'])))}: {problem['msg']}") from None
-    if arguments.get("count", 0) > limit("batch_jobs"):
+    if getattr(parsed, "count", 0) > limit("batch_jobs"):
         raise InvalidArgument(f"count may be at most {limit('batch_jobs')} per request")
     return envelope, {key: arguments[key] for key in envelope.arguments}
 

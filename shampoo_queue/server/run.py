@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 import socket
 import ssl
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Any
 
 import h11
 import uvicorn
-from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from shampoo_queue import systemd
@@ -22,31 +19,18 @@ from shampoo_queue.client.maintenance import run_maintenance
 from shampoo_queue.client.scheduler import run_schedules
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.server.app import create_app
+from shampoo_queue.server.logs import log
 from shampoo_queue.server.middleware import MAX_HEADER_BYTES
-from shampoo_queue.server.service import ToolService
+from shampoo_queue.server.service import ServerConfig, ToolService
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.transport.urls import is_loopback
-
-log = logging.getLogger("shampoo_queue.server")
 
 # Seconds that a client may take to send its headers, send its body and read the response.
 CLIENT_TIMEOUTS = {"headers": 10.0, "body": 60.0, "response": 60.0}
 WATCHDOG_SECONDS = 1.0
 _KEEP_ALIVE_SECONDS = 75
 _CLOSE_SECONDS = 2
-
-
-@dataclass(frozen=True)
-class ServerConfig:
-    """Where to listen, how long requests may run after a stop signal, and whether to run retention."""
-
-    host: str = "127.0.0.1"
-    port: int = 8080
-    tls_cert: str | None = None
-    tls_key: str | None = None
-    behind_proxy: bool = False
-    grace_seconds: float = 20.0
-    maintenance: bool = False
 
 
 def bind(config: ServerConfig) -> socket.socket:
@@ -97,44 +81,30 @@ class Server(uvicorn.Server):
     ``on_ready`` is called once it accepts connections, and ``on_abort`` with an exit status on a second stop signal.
     """
 
-    def __init__(
-        self,
-        app: ASGIApp,
-        service: ToolService,
-        config: ServerConfig,
-        on_ready: Callable[[], None],
-        on_abort: Callable[[int], None] = lambda _status: None,
-    ) -> None:
-        super().__init__(
-            uvicorn.Config(
-                app,
-                http="h11",  # httptools is faster, but buffers headers without limit
-                h11_max_incomplete_event_size=2 * MAX_HEADER_BYTES,
-                ws="none",
-                lifespan="on",
-                log_config=None,
-                access_log=False,
-                server_header=False,
-                proxy_headers=False,
-                timeout_keep_alive=_KEEP_ALIVE_SECONDS,
-                timeout_graceful_shutdown=_CLOSE_SECONDS,
-                ssl_certfile=config.tls_cert,
-                ssl_keyfile=config.tls_key,
-            )
+    def __init__(self, service: ToolService, on_ready: Callable[[], None], on_abort: Callable[[int], None]) -> None:
+        config = uvicorn.Config(
+            create_app(service),
+            http="h11",  # httptools is faster, but buffers headers without limit
+            h11_max_incomplete_event_size=2 * MAX_HEADER_BYTES,
+            ws="none",
+            lifespan="on",
+            log_config=None,
+            access_log=False,
+            server_header=False,
+            proxy_headers=False,
+            timeout_keep_alive=_KEEP_ALIVE_SECONDS,
+            timeout_graceful_shutdown=_CLOSE_SECONDS,
+            ssl_certfile=service.config.tls_cert,
+            ssl_keyfile=service.config.tls_key,
         )
+        super().__init__(config)
         logging.getLogger("uvicorn.access").disabled = True  # any handler added later would get query strings
         self._service = service
-        self._options = config
         self._on_ready, self._on_abort = on_ready, on_abort
         self._background: list[asyncio.Task[Any]] = []
 
-    def run_as_main(self, listener: socket.socket) -> None:
-        """Tune this process and serve until a stop signal. Raises `EngineError` if Redis is unusable at startup."""
-        gc.freeze()  # keeps full collections short by excluding everything imported so far
-        self.run([listener])
-
     async def serve(self, sockets: list[socket.socket] | None = None) -> None:
-        """Open the service and serve until stopped."""
+        """Open the service and serve until stopped. Raises `EngineError` if Redis is unusable at startup."""
         self.loop = asyncio.get_running_loop()
         self.loop.set_exception_handler(_ignore_protocol_errors)
         async with self._service:
@@ -150,7 +120,7 @@ class Server(uvicorn.Server):
         await super().startup(sockets)
         self._background.append(asyncio.create_task(self._run_watchdog()))
         self._background.append(asyncio.create_task(run_schedules(self._service.list_queues)))
-        if self._options.maintenance:
+        if self._service.config.maintenance:
             self._background.append(asyncio.create_task(run_maintenance(self._service.list_queues)))
         self._on_ready()
         systemd.notify("READY=1")
@@ -174,7 +144,7 @@ class Server(uvicorn.Server):
         self._background.append(asyncio.create_task(self._drain()))
 
     async def _drain(self) -> None:
-        deadline = now() + self._options.grace_seconds
+        deadline = now() + self._service.config.grace_seconds
         while self._service.open_requests and now() < deadline:
             await asyncio.sleep(0.02)
         self.should_exit = True

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 from limits import RateLimitItem, RateLimitItemPerSecond
@@ -13,8 +14,8 @@ from limits.strategies import FixedWindowRateLimiter
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.clock import now
-from shampoo_queue.contract import ALL_TOOLS, BY_NAME, TOOLS, Result, ToolResult, safe_name
-from shampoo_queue.contract.errors import CallError, Denied, InvalidArgument, RateLimited, Unavailable, UnknownTool
+from shampoo_queue.contract import BY_NAME, Result, ToolResult, safe_name
+from shampoo_queue.contract.errors import CallError, RateLimited, UnknownTool
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.remote import AnyOperation, find_all
 from shampoo_queue.operations.tools import call_tool
@@ -23,48 +24,51 @@ from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
 from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.metrics import Interface, Metrics
+from shampoo_queue.storage.commands import T
 from shampoo_queue.trace import span
 
 _MIN_BACKOFF_SECONDS = 0.01
 _MAX_BACKOFF_SECONDS = 1.0
 
 
+@dataclass(frozen=True, kw_only=True)
+class ServerConfig:
+    """A server's settings. ``shampoo serve --help`` describes those that are command-line options."""
+
+    host: str = "127.0.0.1"
+    port: int = 8080
+    tls_cert: str | None = None
+    tls_key: str | None = None
+    behind_proxy: bool = False
+    hosts: Sequence[str] = ()  # in addition to loopback and `host`; "*" allows any
+    origins: Sequence[str] = ()
+    extensions: bool = False
+    open_metrics: bool = False
+    verifier: Verifier | None = None
+    failed_per_minute: int = 60
+    calls_per_second: float | None = None
+    concurrency: int = 1_000  # uploads and long polls do not count while they wait
+    max_long_polls: int = 1_000  # each occupies a Redis connection
+    grace_seconds: float = 20.0
+    maintenance: bool = False
+    retry_seconds: float = 5.0  # how long a call is retried while Redis is unavailable
+    durability: Mapping[str, Any] = field(default_factory=dict)  # options of `AsyncShampoo.connect`
+
+
 class ToolService:
-    """The state of one server process. Use it as an async context manager.
+    """The state of one server process, connected to the Redis at ``url``. Use it as an async context manager."""
 
-    Args:
-        url: The Redis URL.
-        extensions: Whether MCP offers the extension tools too. The HTTP API always does.
-        verifier: Accepts JWTs in addition to access tokens.
-        failed_per_minute: Authentication failures allowed per address and credential.
-        calls_per_second: Calls allowed per principal in this process. None means unlimited.
-        max_long_polls: Calls that may wait concurrently. A waiting claim occupies a Redis connection.
-        retry_seconds: How long a call is retried while Redis is unavailable.
-        durability: The durability options of `AsyncShampoo.connect`.
-    """
-
-    def __init__(
-        self,
-        url: str,
-        *,
-        extensions: bool = False,
-        verifier: Verifier | None = None,
-        failed_per_minute: int = 60,
-        calls_per_second: float | None = None,
-        max_long_polls: int = 1_000,
-        retry_seconds: float = 5.0,
-        durability: Mapping[str, Any] | None = None,
-    ) -> None:
-        self.mcp_tools = ALL_TOOLS if extensions else TOOLS
+    def __init__(self, url: str, config: ServerConfig) -> None:
+        self.config = config
         self.metrics = Metrics()
-        self.backend = Backend(url, retry_seconds, **(durability or {}))
-        self.auth = Authenticator(self.backend, self.metrics, verifier, failed_per_minute)
+        self.backend = Backend(url, config.retry_seconds, **config.durability)
+        self.auth = Authenticator(self.backend, self.metrics, config.verifier, config.failed_per_minute)
         self.draining = asyncio.Event()
         self.open_requests = 0  # HTTP requests that a graceful shutdown waits for
         self.open_watches = 0  # calls of job_get that are waiting
-        self._free_long_polls = max_long_polls
+        self._free_long_polls = config.max_long_polls
         self._limiter = FixedWindowRateLimiter(MemoryStorage())
-        self._call_limit = _build_rate_limit(calls_per_second) if calls_per_second else None
+        self._call_limit = _build_rate_limit(config.calls_per_second) if config.calls_per_second else None
 
     async def __aenter__(self) -> Self:
         await self.backend.open()
@@ -86,6 +90,18 @@ class ToolService:
             yield
         finally:
             self._free_long_polls += 1
+
+    async def run_long_poll(self, call: Awaitable[T], *interrupts: Awaitable[object]) -> T | None:
+        """Run a call that waits. Cancel it and return None if an interrupt completes or the server starts to stop."""
+        poll = asyncio.ensure_future(call)
+        tasks = [poll, *map(asyncio.ensure_future, (self.draining.wait(), *interrupts))]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        return None if poll.cancelled() else poll.result()
 
     async def list_queues(self) -> dict[str, AsyncShampoo]:
         """Return a client for each profile that a credential can name."""
@@ -130,12 +146,15 @@ class ToolService:
             ):
                 await self._authorize(context, tool, interface)
                 if operation:
-                    return await _execute_operation(context, operation, arguments)
+                    result = await context.run(operation, **arguments)
+                    if not find_all(result, Result):  # only a result shows that a script has accepted the token
+                        await context.verify_if_reachable()
+                    return result
                 if wait_seconds and tool == "job_claim":
                     return await self._long_poll(context, arguments, options, started_at + wait_seconds)
                 if tool == "job_get" and isinstance(arguments, dict) and arguments.get("wait_seconds"):
                     return await self._watch_job(context, arguments, options)
-                return await _execute(context, tool, arguments, options)
+                return await context.run(call_tool, tool, arguments, **options)
         except CallError as error:
             code = error.code
             raise
@@ -151,9 +170,7 @@ class ToolService:
     async def _authorize(self, context: RequestContext, name: str, interface: Interface) -> None:
         tool = BY_NAME.get(name)
         tool_scope = "tools:read" if tool and not tool.writes else "tools"
-        if not context.has_scope("ops:write" if interface == "ui" else tool_scope):
-            await context.verify()
-            raise Denied
+        await context.require_scope("ops:write" if interface == "ui" else tool_scope)
         if self._call_limit:
             # Verify first, or anyone who knows a token ID could use up its principal's allowance.
             await context.verify()
@@ -166,20 +183,14 @@ class ToolService:
 
     async def _watch_job(self, context: RequestContext, arguments: Any, options: dict[str, Any]) -> ToolResult:
         """Wait for a job to end, but return its current state if the server is shutting down or full of waits."""
-        watch = asyncio.create_task(_execute(context, "job_get", arguments, options))
-        draining = asyncio.create_task(self.draining.wait())
-        timeout = None if self.can_long_poll else _MIN_BACKOFF_SECONDS
+        interrupts = [] if self.can_long_poll else [asyncio.sleep(_MIN_BACKOFF_SECONDS)]
         self.open_watches += 1
         try:
             with self.long_poll_slot():
-                done, _ = await asyncio.wait((watch, draining), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+                result = await self.run_long_poll(context.run(call_tool, "job_get", arguments, **options), *interrupts)
         finally:
             self.open_watches -= 1
-            watch.cancel()
-            draining.cancel()
-        if watch in done:
-            return watch.result()
-        return await _execute(context, "job_get", arguments | {"wait_seconds": 0}, options)
+        return result or await context.run(call_tool, "job_get", arguments | {"wait_seconds": 0}, **options)
 
     async def _long_poll(
         self, context: RequestContext, arguments: Any, options: dict[str, Any], deadline: float
@@ -204,34 +215,9 @@ class ToolService:
                 backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
 
 
-async def _execute(context: RequestContext, tool: str, arguments: Any, options: dict[str, Any]) -> ToolResult:
-    """Run a tool. If it fails before its script can check the token, a bad token still takes precedence."""
-    try:
-        return await context.execute(call_tool(context.caller, tool, arguments, **options))
-    except InvalidArgument:
-        await context.verify()
-        raise
-    except Unavailable as error:
-        if not error.outcome_unknown:  # for example, Redis is read-only or out of memory
-            await context.verify_if_reachable()
-        raise
-
-
-async def _execute_operation(context: RequestContext, operation: AnyOperation, arguments: dict[str, Any]) -> Any:
-    """Run an operation, and check the token unless a result shows that a script has accepted it."""
-    try:
-        result = await context.execute(operation(context.caller, **arguments))
-    except InvalidArgument:
-        await context.verify()
-        raise
-    if not find_all(result, Result):
-        await context.verify_if_reachable()
-    return result
-
-
 async def _claim_shielded(context: RequestContext, arguments: Any, options: dict[str, Any]) -> ToolResult:
     """Claim once. A claim that succeeds during cancellation is still returned, so the lease is not orphaned."""
-    claim = asyncio.create_task(_execute(context, "job_claim", arguments, options))
+    claim = asyncio.create_task(context.run(call_tool, "job_claim", arguments, **options))
     try:
         return await asyncio.shield(claim)
     except asyncio.CancelledError:

@@ -8,7 +8,6 @@ from functools import cache
 
 import pytest
 
-from shampoo_queue.server.middleware import RequestPolicy
 from tests.server.helpers import (
     issue_token,
 )
@@ -18,9 +17,14 @@ from tests.support.queue import Engine, Queue
 
 @pytest.fixture(scope="package")
 def start_shared_server() -> Iterator[Callable[[str], RunningServer]]:
-    policy = RequestPolicy(hosts=["shampoo.example"], origins=["https://board.example/"])
     with ExitStack() as stack:
-        yield cache(lambda url: stack.enter_context(RunningServer(url, policy, failed_per_minute=1_000_000)))
+        yield cache(
+            lambda url: stack.enter_context(
+                RunningServer(
+                    url, hosts=["shampoo.example"], origins=["https://board.example/"], failed_per_minute=1_000_000
+                )
+            )
+        )
 
 
 @pytest.fixture

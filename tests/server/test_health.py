@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from shampoo_queue import __version__
-from shampoo_queue.server.middleware import RequestPolicy
 from tests.server.helpers import (
     issue_token,
     pause_writes,
@@ -113,7 +112,7 @@ def test_open_metrics_cover_all_profiles_and_survive_an_outage(
     with other.shampoo:
         issue_token(other, "worker")
     issue_token(own_queue, "worker")
-    with RunningServer(redis.url, RequestPolicy(open_metrics=True), retry_seconds=0) as server:
+    with RunningServer(redis.url, open_metrics=True, retry_seconds=0) as server:
         assert server.request("GET", "/metrics", headers={"Host": "evil.example"}).status == 400
         text = server.request("GET", "/metrics").body
         assert set(read_metric(text, "shampoo_damaged_jobs", "profile")) == {own_queue.profile, other.profile}

@@ -10,7 +10,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from shampoo_queue.server.middleware import RequestPolicy
 from tests.server.helpers import (
     CLAIM,
     pause_writes,
@@ -37,8 +36,7 @@ def wait_until_idle(server: RunningServer) -> None:
 
 
 def test_waiters_have_their_own_limit_and_each_get_one_job(queue: Queue, conductor: str, worker: str) -> None:
-    policy = RequestPolicy(concurrency=2)
-    with RunningServer(queue.engine.url, policy, max_long_polls=120) as server, ExitStack() as stack:
+    with RunningServer(queue.engine.url, concurrency=2, max_long_polls=120) as server, ExitStack() as stack:
         connections = []
         for count in range(1, 121):  # more than redis-py's default pool size
             connections.append(stack.enter_context(start_poll(server, worker)))
@@ -139,7 +137,7 @@ def test_waiting_for_a_job_counts_as_a_long_poll(queue: Queue, conductor: str) -
     job_id = queue.shampoo.client("boss").job_create(kind="k").job_id
     watch = {"job_id": job_id, "wait_seconds": 30}
     with (
-        RunningServer(queue.engine.url, RequestPolicy(concurrency=1), max_long_polls=1) as server,
+        RunningServer(queue.engine.url, concurrency=1, max_long_polls=1) as server,
         server.connect() as first,
     ):
         first.sendall(server.encode("POST", "/v1/tools/job_get", json.dumps(watch).encode(), token=conductor))

@@ -11,7 +11,6 @@ import pytest
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from shampoo_queue.contract import tokens
-from shampoo_queue.server.middleware import RequestPolicy
 from tests.server.helpers import (
     CLAIM,
     pause_writes,
@@ -74,7 +73,7 @@ def test_header_size_and_count_are_limited(server: RunningServer) -> None:
 
 
 def test_concurrency_limit_counts_only_active_requests(queue: Queue, worker: str) -> None:
-    with RunningServer(queue.engine.url, RequestPolicy(concurrency=1)) as server, server.connect() as connection:
+    with RunningServer(queue.engine.url, concurrency=1) as server, server.connect() as connection:
         assert server.call("job_claim", {}, worker).status == 200
         request = server.encode("POST", CLAIM, b"{}", token=worker)
         connection.sendall(request[:-1])

@@ -9,6 +9,7 @@ import pytest
 
 from shampoo_queue.contract import errors
 from shampoo_queue.server import run
+from shampoo_queue.server.service import ServerConfig
 from tests.server.helpers import (
     CLAIM,
     CREATE,
@@ -22,13 +23,13 @@ from tests.support.servers import wait_until
     ("host", "address"), [("localhost", "127.0.0.1"), pytest.param("::1", "[::1]", marks=pytest.mark.integration)]
 )
 def test_loopback_needs_no_tls(host: str, address: str) -> None:
-    config = run.ServerConfig(host, 0)
+    config = ServerConfig(host=host, port=0)
     with run.bind(config) as listener:
         assert run.format_url(config, listener) == f"http://{address}:{listener.getsockname()[1]}"
 
 
 def test_public_address_is_allowed_behind_a_proxy() -> None:
-    with run.bind(run.ServerConfig("0.0.0.0", 0, behind_proxy=True)) as listener:  # bound, but never listening
+    with run.bind(ServerConfig(host="0.0.0.0", port=0, behind_proxy=True)) as listener:  # bound, but never listening
         assert listener.getsockname()[0] == "0.0.0.0"
 
 

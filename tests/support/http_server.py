@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import sys
 import threading
 from collections.abc import Mapping
 from concurrent.futures import Future
@@ -13,9 +14,8 @@ from typing import IO, Any, Self
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from shampoo_queue.server.app import create_app
-from shampoo_queue.server.middleware import RequestPolicy
-from shampoo_queue.server.run import Server, ServerConfig, bind
-from shampoo_queue.server.service import ToolService
+from shampoo_queue.server.run import Server, bind
+from shampoo_queue.server.service import ServerConfig, ToolService
 
 TIMEOUT_SECONDS = 60.0
 
@@ -43,31 +43,22 @@ class Response:
 
 
 class RunningServer:
-    """Serves on a free port inside a ``with`` block. ``options`` go to `ToolService`.
+    """Serves on a free port inside a ``with`` block. ``options`` go to `ServerConfig`.
 
     ``default_token`` is added to requests without one, for third-party clients that cannot set headers.
     """
 
-    def __init__(
-        self,
-        redis_url: str,
-        policy: RequestPolicy | None = None,
-        *,
-        grace_seconds: float = TIMEOUT_SECONDS,
-        maintenance: bool = False,
-        default_token: str | None = None,
-        **options: Any,
-    ) -> None:
-        self.service = ToolService(redis_url, **options)
-        app = create_app(self.service, policy or RequestPolicy())
-        if default_token:
-            app = _add_default_token(app, default_token)
-        config = ServerConfig(port=0, grace_seconds=grace_seconds, maintenance=maintenance)
+    def __init__(self, redis_url: str, *, default_token: str | None = None, **options: Any) -> None:
+        options.setdefault("grace_seconds", TIMEOUT_SECONDS)
+        config = ServerConfig(port=0, **options)
+        self.service = ToolService(redis_url, config)
         self._listener = bind(config)
         self.port: int = self._listener.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}"
         self._ready: Future[None] = Future()
-        self.uvicorn = Server(app, self.service, config, lambda: self._ready.set_result(None))
+        self.uvicorn = Server(self.service, lambda: self._ready.set_result(None), sys.exit)
+        if default_token:
+            self.uvicorn.config.app = _add_default_token(create_app(self.service), default_token)
         self._thread = threading.Thread(target=self._run, name="http-server", daemon=True)
 
     def _run(self) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from functools import partial
 
 from mcp.server.streamable_http_manager import StreamableHTTPSessionManager
@@ -12,6 +10,7 @@ from starlette.requests import Request
 from starlette.routing import Route
 from starlette.types import Message, Receive, Scope, Send
 
+from shampoo_queue.contract import ALL_TOOLS, TOOLS
 from shampoo_queue.contract.errors import CallError, Unauthenticated
 from shampoo_queue.server.http import MAX_BODY_BYTES, JsonResponse, read_json_body
 from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
@@ -25,19 +24,14 @@ class McpEndpoint:
     def __init__(self, service: ToolService) -> None:
         self._service = service
         self._manager = StreamableHTTPSessionManager(
-            create_server(service.mcp_tools),
+            create_server(ALL_TOOLS if service.config.extensions else TOOLS),
             stateless=True,
             json_response=True,
             max_request_body_size=2 * MAX_BODY_BYTES,
         )
         # Both forms are served because some clients do not follow redirects.
         self.routes = [Route(path, self, methods=["POST"]) for path in ("/mcp", "/mcp/")]
-
-    @asynccontextmanager
-    async def lifespan(self, _app: object) -> AsyncIterator[None]:
-        """Run the SDK's task group for the lifetime of the application."""
-        async with self._manager.run():
-            yield
+        self.lifespan = lambda _app: self._manager.run()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)

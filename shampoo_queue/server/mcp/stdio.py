@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import sys
@@ -20,6 +21,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.connection import MAX_RETRY_SECONDS
 from shampoo_queue.contract import ALL_TOOLS, TOOLS, Tool
 from shampoo_queue.operations.caller import default_holder
+from shampoo_queue.server.auth import Identity
 from shampoo_queue.server.http import MAX_BODY_BYTES
 from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
 from shampoo_queue.server.mcp.tools import CallTool, ToolCall, create_server
@@ -39,30 +41,26 @@ async def serve_local(
         EngineError: Redis is unreachable or misconfigured.
     """
     async with service:
-        context = service.auth.trust(client_id, profile) if token is None else await service.auth.identify(token)
+        if token is None:  # this user has direct access to Redis anyway
+            context = service.auth.create_context(Identity(client_id, profile, "tools"), None, "")
+        else:
+            context = await service.auth.identify(token)
         await context.verify()
-        await _serve(service.mcp_tools, partial(service.call, context, interface="mcp"), holder)
+        await _serve(service.config.extensions, partial(service.call, context, interface="mcp"), holder)
 
 
 async def serve_remote(url: str, token: str, *, extensions: bool, holder: str | None = None) -> None:
     """Forward calls to a remote ``shampoo serve``. Errors are as for `serve_local`."""
     async with AsyncShampoo.connect(url, token=token, retry_seconds=MAX_RETRY_SECONDS) as queue:
-        await _serve(ALL_TOOLS if extensions else TOOLS, queue.client().call, holder)
+        await _serve(extensions, queue.client().call, holder)
 
 
-async def _serve(tools: Iterable[Tool], call_tool: CallTool, holder: str | None) -> None:
+async def _serve(extensions: bool, call_tool: CallTool, holder: str | None) -> None:
     call_tool = partial(call_tool, holder=default_holder() if holder is None else holder)
-    async with anyio.create_task_group() as tasks:
-        tasks.start_soon(_exit_on_signal)
-        await StdioTransport(call_tool, *_take_standard_streams()).serve(tools)
-        tasks.cancel_scope.cancel()
-
-
-async def _exit_on_signal() -> None:
-    """Exit immediately: a thread blocked on stdin cannot be interrupted, and all state is in Redis."""
-    with anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-        async for number in signals:
-            os._exit(128 + number)
+    # Exit immediately: a thread blocked on stdin cannot be interrupted, and all state is in Redis.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, os._exit, 128 + number)
+    await StdioTransport(call_tool, *_take_standard_streams()).serve(ALL_TOOLS if extensions else TOOLS)
 
 
 def _take_standard_streams() -> tuple[BinaryIO, BinaryIO]:
@@ -87,7 +85,6 @@ class StdioTransport:
         self._call_tool = call_tool
         self._reader, self._writer = reader, writer
         self._pending = 0
-        self._request_finished = anyio.Event()
 
     async def serve(self, tools: Iterable[Tool]) -> None:
         """Handle requests until end of input."""
@@ -110,8 +107,7 @@ class StdioTransport:
                     await anyio.to_thread.run_sync(self._write_line, orjson.dumps(error.response))
             with anyio.move_on_after(DRAIN_SECONDS):
                 while self._pending > 0:
-                    self._request_finished = anyio.Event()
-                    await self._request_finished.wait()
+                    await anyio.sleep(0.01)
 
     def _read_line(self) -> bytes:
         """Read a line. An oversized one is truncated just past the limit and its remainder is discarded."""
@@ -148,4 +144,3 @@ class StdioTransport:
 
     async def _finish_request(self) -> None:
         self._pending -= 1
-        self._request_finished.set()

@@ -21,7 +21,6 @@ from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import NotDurable, Unavailable
 from shampoo_queue.operations.registry import RegistryOperations
-from shampoo_queue.server.middleware import RequestPolicy
 from shampoo_queue.server.ui.sessions import SessionStore
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
@@ -444,8 +443,7 @@ def test_server_role_covers_api_metrics_sessions_and_pruning(
         context = await http.service.auth.identify(dashboard_token.token)
         await context.execute(RegistryOperations(context.operator, PROFILE).revoke_token(api_token.token_id))
 
-    policy = RequestPolicy(open_metrics=True)
-    with assert_no_denials(server), RunningServer(urls["server"], policy) as http:
+    with assert_no_denials(server), RunningServer(urls["server"], open_metrics=True) as http:
         assert http.request("GET", "/readyz").status == 200
         assert http.call("job_create", {"kind": "k", "project": "p"}, api_token.token).status == 200
         assert b"\nshampoo_jobs{" in http.request("GET", "/metrics").body

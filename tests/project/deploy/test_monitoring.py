@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from shampoo_queue.server.middleware import RequestPolicy
 from tests.project.deploy.helpers import DEPLOY, read_yaml, run, spawn
 from tests.server.helpers import issue_token, scrape
 from tests.support.http_server import RunningServer
@@ -58,7 +57,7 @@ def test_token_scrapes_work_with_any_host_header(queue: Queue) -> None:
     with RunningServer(queue.engine.url) as server:
         assert server.request("GET", "/metrics", headers=headers, token=token).status == 200
         assert server.request("GET", "/metrics", headers=headers).status == 401
-    with RunningServer(queue.engine.url, RequestPolicy(open_metrics=True)) as server:
+    with RunningServer(queue.engine.url, open_metrics=True) as server:
         assert server.request("GET", "/metrics", headers=headers).status == 400
 
 

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from shampoo_queue.server.middleware import RequestPolicy
 from tests.project.deploy.helpers import DEPLOY, spawn
 from tests.server.helpers import issue_token, write_certificate
 from tests.support.http_server import RunningServer
@@ -56,10 +55,9 @@ def test_proxy_passes_large_payloads_and_survives_losing_a_server(queue: Queue, 
             connection.request("POST", "/v1/tools/job_create", json.dumps({"kind": "k", "payload": payload}), headers)
             return connection.getresponse().status
 
-    policy = RequestPolicy(behind_proxy=True)
     with (
-        RunningServer(queue.engine.url, policy) as first,
-        RunningServer(queue.engine.url, policy) as second,
+        RunningServer(queue.engine.url, behind_proxy=True) as first,
+        RunningServer(queue.engine.url, behind_proxy=True) as second,
         run_nginx(tmp_path, certificate, first, second) as port,
     ):
         wait_until(lambda: create_job() == 200, "nginx starts")

@@ -24,7 +24,7 @@ from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.server import jwt
 from shampoo_queue.server.auth import Identity
 from shampoo_queue.server.jwt import ALGORITHMS, JwtVerifier
-from shampoo_queue.server.service import ToolService
+from shampoo_queue.server.service import ServerConfig, ToolService
 from tests.server.auth.issuer import AUDIENCE, ISSUER, Key, key_set, serve_jwks
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
@@ -405,7 +405,8 @@ def test_server_accepts_jwts_and_advertises_the_issuer(queue: Queue, jwks_file: 
 
 def test_jwt_profile_is_included_in_maintenance(queue: Queue, jwks_file: Path) -> None:
     async def list_profiles() -> set[str]:
-        async with ToolService(queue.engine.url, verifier=create_verifier(jwks_file, profile=queue.profile)) as service:
+        config = ServerConfig(verifier=create_verifier(jwks_file, profile=queue.profile))
+        async with ToolService(queue.engine.url, config) as service:
             return set(await service.list_queues())
 
     assert queue.profile in asyncio.run(list_profiles())

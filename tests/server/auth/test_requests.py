@@ -5,7 +5,6 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 from shampoo_queue.contract import tokens
-from shampoo_queue.server.middleware import RequestPolicy
 from tests.server.helpers import (
     CLAIM,
     issue_token,
@@ -70,7 +69,7 @@ def test_last_forwarded_address_is_trusted_only_behind_a_proxy(queue: Queue) -> 
     def attempt(forwarded: str) -> int:
         return server.call("job_claim", {}, "x", X_Forwarded_For=forwarded).status
 
-    with RunningServer(queue.engine.url, RequestPolicy(behind_proxy=True), failed_per_minute=1) as server:
+    with RunningServer(queue.engine.url, behind_proxy=True, failed_per_minute=1) as server:
         for first, same_client in (
             ("10.0.0.1", "10.0.0.9, 10.0.0.1"),
             ("10.0.0.1, 10.0.0.2", "10.0.0.2:4000"),

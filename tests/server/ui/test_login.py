@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from shampoo_queue.server.middleware import RequestPolicy
 from tests.server.ui.helpers import Browser, SignIn
 from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
@@ -66,7 +65,7 @@ def test_sign_out_invalidates_copies_of_the_cookie(sign_in: SignIn) -> None:
 @pytest.fixture
 def proxied(engine: Engine) -> Iterator[Browser]:
     """An anonymous browser behind a trusted proxy."""
-    with RunningServer(engine.url, RequestPolicy(hosts=("shampoo.example",), behind_proxy=True)) as server:
+    with RunningServer(engine.url, hosts=("shampoo.example",), behind_proxy=True) as server:
         browser = Browser(server.url)
         yield browser
         browser.close()
