@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import math
 import re
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -24,20 +22,15 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.server.auth import Identity
+from shampoo_queue.server.logs import log
 from shampoo_queue.storage import keys
 from shampoo_queue.transport.urls import is_loopback
 
-log = logging.getLogger("shampoo_queue.server")
-
 # The key type and curve of each algorithm. Symmetric algorithms are excluded because the key set is public.
-ALGORITHMS: dict[str, tuple[str, str | None]] = {
-    **dict.fromkeys(("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"), ("RSA", None)),
-    "ES256": ("EC", "P-256"),
-    "ES384": ("EC", "P-384"),
-    "ES512": ("EC", "P-521"),
-    "EdDSA": ("OKP", "Ed25519"),
-}
+ALGORITHMS = {"RS256": ("RSA", None), "ES256": ("EC", "P-256"), "EdDSA": ("OKP", "Ed25519")}
 FETCH_SECONDS = 5.0
+REFRESH_SECONDS = 30.0  # the minimum interval between fetches
+_LEEWAY_SECONDS = 30.0  # tolerated clock skew
 _FRESH_SECONDS = 600.0  # how long a withdrawn key stays valid
 _STALE_SECONDS = 86_400.0  # the same, while the issuer is unreachable
 _MAX_KEYS = 100
@@ -57,40 +50,21 @@ class JwtVerifier:
         jwks: The issuer's key set: a file or an HTTPS URL. Plain HTTP is allowed on loopback.
         profile: The profile that all of the issuer's tokens belong to.
         client_claim: The claim that contains the client ID.
-        scope_claim: The claim that contains the scopes, as a list or separated by spaces. If it names several of ours,
-            the first in `SCOPES` applies.
-        algorithms: The allowed signature algorithms.
-        leeway_seconds: The tolerated clock skew.
-        refresh_seconds: The minimum interval between fetches of the key set.
 
     Raises:
         ConfigurationError: An argument is invalid.
     """
 
     def __init__(
-        self,
-        issuer: str,
-        audience: str,
-        jwks: str | Path,
-        *,
-        profile: str = "default",
-        client_claim: str = "sub",
-        scope_claim: str = "scope",
-        algorithms: Sequence[str] = ("RS256", "ES256", "EdDSA"),
-        leeway_seconds: float = 30.0,
-        refresh_seconds: float = 30.0,
+        self, issuer: str, audience: str, jwks: str | Path, *, profile: str = "default", client_claim: str = "sub"
     ) -> None:
-        if not algorithms or not set(algorithms) <= ALGORITHMS.keys():
-            raise ConfigurationError(f"JWT algorithms must be one or more of {', '.join(ALGORITHMS)}")
         if not issuer or not audience:
             raise ConfigurationError("a JWT issuer and audience are required")
         if not keys.PROFILE.fullmatch(profile):
             raise ConfigurationError(f"invalid profile name {profile!r}")
         self.issuer, self.audience, self.profile = issuer, audience, profile
-        self._client_claim, self._scope_claim = client_claim, scope_claim
-        self._algorithms = tuple(algorithms)
-        self._leeway_seconds = leeway_seconds
-        self._keys = _KeyCache(str(jwks), refresh_seconds)
+        self._client_claim = client_claim
+        self._keys = _KeyCache(str(jwks))
 
     async def verify(self, credential: str) -> Identity | None:
         """Return a valid token's identity, otherwise None. Raises `Unavailable` without a usable key set."""
@@ -100,7 +74,7 @@ class JwtVerifier:
             unverified = jwt.decode_complete(credential, options={"verify_signature": False})
             header = unverified["header"]
             # Checked early, so that unrelated tokens cannot trigger a fetch.
-            if unverified["payload"]["iss"] != self.issuer or header["alg"] not in self._algorithms or "crit" in header:
+            if unverified["payload"]["iss"] != self.issuer or header["alg"] not in ALGORITHMS or "crit" in header:
                 return None
             key = await self._keys.get(header.get("kid"), header["alg"])
             if key is None:
@@ -111,7 +85,7 @@ class JwtVerifier:
                 algorithms=[key.algorithm_name],
                 issuer=self.issuer,
                 audience=self.audience,
-                leeway=self._leeway_seconds,
+                leeway=_LEEWAY_SECONDS,
                 options={"require": ["exp", "iss", "aud"]},
             )
         except _PARSE_ERRORS:
@@ -119,7 +93,8 @@ class JwtVerifier:
         return self._parse_identity(claims)
 
     def _parse_identity(self, claims: dict[str, Any]) -> Identity | None:
-        client_id, scopes = claims.get(self._client_claim), claims.get(self._scope_claim)
+        """Read the principal and scope. If a token has several of our scopes, the first in `SCOPES` applies."""
+        client_id, scopes = claims.get(self._client_claim), claims.get("scope")
         if isinstance(scopes, str):
             scopes = scopes.split(" ")
         if not isinstance(scopes, list) or not isinstance(client_id, str) or not _CLIENT_ID.fullmatch(client_id):
@@ -136,12 +111,11 @@ class _KeyCache:
     would not throttle failed fetches.
     """
 
-    def __init__(self, source: str, refresh_seconds: float) -> None:
+    def __init__(self, source: str) -> None:
         url = urlsplit(source)
         if url.scheme == "http" and not is_loopback(url.hostname or ""):
             raise ConfigurationError("the JWT key set must be a file or an https URL")
         self._source = source
-        self._refresh_seconds = refresh_seconds
         self._keys: list[jwt.PyJWK] = []
         self._attempted_at = self._loaded_at = -math.inf
         self._lock = asyncio.Lock()
@@ -162,7 +136,7 @@ class _KeyCache:
 
     async def _refresh(self) -> None:
         async with self._lock:
-            if now() - self._attempted_at < self._refresh_seconds:
+            if now() - self._attempted_at < REFRESH_SECONDS:
                 return
             self._attempted_at = now()
             try:
@@ -177,16 +151,11 @@ class _KeyCache:
         else:
             document = json.loads(Path(self._source).read_bytes())
         entries = [entry for entry in document["keys"] if isinstance(entry, dict) and entry.get("use", "sig") == "sig"]
-        return [key for entry in entries[:_MAX_KEYS] for key in _parse_key(entry)]
-
-
-def _parse_key(entry: dict[str, Any]) -> list[jwt.PyJWK]:
-    """Return one key per algorithm that a JWK supports, or none if it is malformed or too weak."""
-    usable = []
-    for algorithm, key_type in ALGORITHMS.items():
-        if (entry.get("kty"), entry.get("crv")) == key_type and entry.get("alg", algorithm) == algorithm:
-            with suppress(*_PARSE_ERRORS):
-                key = jwt.PyJWK(entry, algorithm)
-                if key.key_type != "RSA" or key.key.key_size >= _MIN_RSA_BITS:
+        usable = []
+        for entry in entries[:_MAX_KEYS]:
+            with suppress(*_PARSE_ERRORS, NotImplementedError):  # one malformed key must not disable the others
+                key = jwt.PyJWK(entry)
+                strong = key.key_type != "RSA" or key.key.key_size >= _MIN_RSA_BITS
+                if strong and ALGORITHMS[key.algorithm_name] == (key.key_type, entry.get("crv")):
                     usable.append(key)
-    return usable
+        return usable

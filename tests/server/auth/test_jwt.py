@@ -23,7 +23,7 @@ from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.server import jwt
 from shampoo_queue.server.auth import Identity
-from shampoo_queue.server.jwt import ALGORITHMS, JwtVerifier
+from shampoo_queue.server.jwt import JwtVerifier
 from shampoo_queue.server.service import ServerConfig, ToolService
 from tests.server.auth.issuer import AUDIENCE, ISSUER, Key, key_set, serve_jwks
 from tests.support.http_server import RunningServer
@@ -57,9 +57,9 @@ def test_valid_token_yields_its_identity(jwks_file: Path, key: Key) -> None:
     assert verify_all(create_verifier(jwks_file, profile="p1"), key.sign()) == [Identity("w", "p1", "tools")]
 
 
-def test_claim_names_are_configurable(jwks_file: Path) -> None:
-    verifier = create_verifier(jwks_file, client_claim="azp", scope_claim="scp")
-    token = RSA.sign(azp="agent-7", scp=["openid", "metrics"], scope=None)
+def test_client_claim_is_configurable(jwks_file: Path) -> None:
+    verifier = create_verifier(jwks_file, client_claim="azp")
+    token = RSA.sign(azp="agent-7", scope=["openid", "metrics"])
     (claims,) = verify_all(verifier, token)
     assert claims is not None
     assert (claims.client_id, claims.scope) == ("agent-7", "metrics")
@@ -119,7 +119,6 @@ def test_leeway_tolerates_clock_skew(jwks_file: Path) -> None:
     now = int(time.time())
     just_expired, almost_valid = RSA.sign(exp=now - 20), RSA.sign(nbf=now + 20, iat=now + 20)
     assert None not in verify_all(create_verifier(jwks_file), just_expired, almost_valid)
-    assert verify_all(create_verifier(jwks_file, leeway_seconds=0), just_expired, almost_valid) == [None, None]
 
 
 def encode_segment(value: Any) -> str:
@@ -221,6 +220,7 @@ def test_invalid_and_weak_keys_are_skipped(tmp_path: Path) -> None:
         7,
         None,
         {"kid": "no type"},
+        RSA.public(kid="unsigned", alg="none"),
     ]
     file.write_text(json.dumps({"keys": [*invalid, ED.public()]}))
     with pytest.warns(pyjwt.warnings.InsecureKeyLengthWarning):
@@ -242,11 +242,12 @@ def test_token_without_a_kid_needs_exactly_one_matching_key(tmp_path: Path) -> N
     assert verify_all(create_verifier(file), without_kid.sign()) == [None]
 
 
-def test_key_rotation_is_picked_up() -> None:
+def test_key_rotation_is_picked_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(jwt, "REFRESH_SECONDS", 0)
     old, new = Key("old", "ES256"), Key("new", "ES256")
     with serve_jwks() as endpoint:
         endpoint.body = key_set(old)
-        verifier = create_verifier(endpoint.url, refresh_seconds=0.0)
+        verifier = create_verifier(endpoint.url)
         assert [bool(result) for result in verify_all(verifier, old.sign(), new.sign())] == [True, False]
         endpoint.body = key_set(old, new)
         assert None not in verify_all(verifier, new.sign(), old.sign())
@@ -363,25 +364,11 @@ def test_unreachable_issuer_is_logged_without_the_token(caplog: pytest.LogCaptur
     assert token.split(".")[2] not in caplog.text
 
 
-@pytest.mark.parametrize("algorithm", ["none", "HS256", "HS384", "HS512", "RS1", "ES256K", ""])
-def test_only_asymmetric_algorithms_are_allowed(jwks_file: Path, algorithm: str) -> None:
-    with pytest.raises(ConfigurationError):
-        create_verifier(jwks_file, algorithms=["RS256", algorithm])
-
-
-@pytest.mark.parametrize("algorithm", ALGORITHMS)
-def test_each_supported_algorithm_verifies(tmp_path: Path, algorithm: str) -> None:
-    file, key = tmp_path / "keys.json", Key("k", algorithm, RSA.private if algorithm[0] in "RP" else None)
-    file.write_bytes(key_set(key))
-    assert verify_all(create_verifier(file, algorithms=[algorithm]), key.sign()) != [None]
-
-
 def test_invalid_settings_are_rejected(jwks_file: Path) -> None:
     bad: list[tuple[tuple[Any, ...], dict[str, Any]]] = [
         (("", AUDIENCE, jwks_file), {}),
         ((ISSUER, "", jwks_file), {}),
         ((ISSUER, AUDIENCE, "http://login.example/keys"), {}),
-        ((ISSUER, AUDIENCE, jwks_file), {"algorithms": ()}),
         ((ISSUER, AUDIENCE, jwks_file), {"profile": "P!"}),
     ]
     for arguments, options in bad:
