@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterator
-from dataclasses import dataclass
-from functools import cache
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract import COMMON_ERRORS, LIMITS, TOOLS, LaneEntry, Tool, limit, result_schema
-from shampoo_queue.contract.errors import ERRORS_BY_CODE
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
 from shampoo_queue.contract.schemas import non_null_schema
 from shampoo_queue.server.ui.rendering import render
 
@@ -29,72 +27,33 @@ class FieldRow(NamedTuple):
     description: str
 
 
-class ErrorRow(NamedTuple):
-    """An error that a tool can return."""
-
-    code: str
-    http_status: int
-    message: str
-    description: str
-
-
-class Example(NamedTuple):
-    """A sample call and its result on one interface."""
-
-    interface: str
-    call: str
-    result: str
-
-
-@dataclass(frozen=True, slots=True)
 class Entry:
-    """Everything the page shows about one tool."""
+    """Everything the page shows about one tool. ``search_text`` is the lowercase text that searches match against."""
 
-    tool: Tool
-    arguments: list[FieldRow]
-    results: list[FieldRow]
-    errors: list[ErrorRow]
-    examples: list[Example]
-
-    @property
-    def search_text(self) -> str:
-        """The lowercase text that searches match against."""
-        tool = self.tool
+    def __init__(self, tool: Tool) -> None:
+        self.tool = tool
+        self.arguments = [_describe_argument(tool, name) for name in (*tool.required, *tool.optional)]
+        self.results = list(_describe_results(tool))
+        self.errors = _describe_errors(tool.error_codes)
+        self.examples = _build_examples(tool)
         parts = [tool.name, tool.access, tool.summary, tool.boundaries, tool.lifecycle, *tool.events]
         parts += [f"{row.name} {row.limits} {row.description}" for row in self.arguments + self.results]
-        parts += [f"{row.code} {row.message} {row.description}" for row in self.errors]
-        return " ".join(parts).lower().replace("``", "")
+        parts += [f"{error.code} {error.base_message} {description}" for error, description in self.errors.items()]
+        self.search_text = " ".join(parts).lower().replace("``", "")
 
 
 async def show_catalogue(request: Request) -> Response:
     """Show the tools, hiding those that do not match every word of the ``q`` parameter."""
     query = request.query_params.get("q", "")[:_MAX_QUERY_LENGTH]
-    entries, words = build_entries(), query.lower().split()
+    entries, words = [Entry(tool) for tool in TOOLS], query.lower().split()
     matches = {entry.tool.name for entry in entries if all(word in entry.search_text for word in words)}
-    common_errors = [_describe_error(code) for code in COMMON_ERRORS]
+    common_errors = _describe_errors(COMMON_ERRORS)
     return render(request, "catalogue.html", query=query, entries=entries, matches=matches, common_errors=common_errors)
 
 
-@cache
-def build_entries() -> list[Entry]:
-    """Describe the nine standard tools."""
-    return [
-        Entry(
-            tool,
-            list(_describe_arguments(tool)),
-            list(_describe_results(tool)),
-            [_describe_error(code) for code in tool.error_codes],
-            _build_examples(tool),
-        )
-        for tool in TOOLS
-    ]
-
-
-def _describe_arguments(tool: Tool) -> Iterator[FieldRow]:
-    for name in (*tool.required, *tool.optional):
-        schema = non_null_schema(tool, name)
-        description = tool.arguments.model_fields[name].description or ""
-        yield FieldRow(name, schema["type"], _describe_limits(name, schema), description)
+def _describe_argument(tool: Tool, name: str) -> FieldRow:
+    schema, description = non_null_schema(tool, name), tool.arguments.model_fields[name].description
+    return FieldRow(name, schema["type"], _describe_limits(name, schema), description or "")
 
 
 def _describe_results(tool: Tool) -> Iterator[FieldRow]:
@@ -121,12 +80,12 @@ def _describe_limits(name: str, schema: dict[str, Any]) -> str:
     return f"{prefix} {schema['maxLength']:,} characters" if "maxLength" in schema else ""
 
 
-def _describe_error(code: str) -> ErrorRow:
-    error = ERRORS_BY_CODE[code]
-    return ErrorRow(code, error.http_status, error.base_message, (error.__doc__ or "").split("\n\n")[0])
+def _describe_errors(codes: Iterable[str]) -> dict[type[CallError], str]:
+    return {ERRORS_BY_CODE[code]: (ERRORS_BY_CODE[code].__doc__ or "").split("\n\n")[0] for code in codes}
 
 
-def _build_examples(tool: Tool) -> list[Example]:
+def _build_examples(tool: Tool) -> dict[str, tuple[str, str]]:
+    """Return a sample call and its result for each interface."""
     arguments, result = dict(tool.example), dict(tool.example_result)
     document = json.dumps(result, indent=2)
     keywords = ", ".join(f"{name}={value!r}" for name, value in arguments.items())
@@ -140,9 +99,9 @@ def _build_examples(tool: Tool) -> list[Example]:
         "  -H 'Content-Type: application/json' \\",
         f"  -d {shlex.quote(json.dumps(arguments))}",
     )
-    return [
-        Example("HTTP", "\n".join(curl), document),
-        Example("Python", f"client.{tool.name}({keywords})", repr(tool.result.model_validate(result))),
-        Example("Command line", f"shampoo call {tool.name} --as {caller} {options}", document),
-        Example("MCP", json.dumps(mcp_request, indent=2), json.dumps(mcp_result, indent=2)),
-    ]
+    return {
+        "HTTP": ("\n".join(curl), document),
+        "Python": (f"client.{tool.name}({keywords})", repr(tool.result.model_validate(result))),
+        "Command line": (f"shampoo call {tool.name} --as {caller} {options}", document),
+        "MCP": (json.dumps(mcp_request, indent=2), json.dumps(mcp_result, indent=2)),
+    }

@@ -98,8 +98,8 @@ def test_long_query_is_truncated(anonymous: Browser) -> None:
 
 
 def test_curl_examples_match_the_contract() -> None:
-    for entry in catalogue.build_entries():
-        http = entry.examples[0]
-        body = http.call.partition("-d ")[2].strip("'")
+    for entry in map(catalogue.Entry, contract.TOOLS):
+        call, result = entry.examples["HTTP"]
+        body = call.partition("-d ")[2].strip("'")
         assert json.loads(body) == entry.tool.example
-        assert json.loads(http.result) == entry.tool.example_result
+        assert json.loads(result) == entry.tool.example_result
