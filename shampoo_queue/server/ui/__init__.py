@@ -38,7 +38,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/ui/kinds", action(actions.update_kind), methods=["POST"]),
         Route("/ui/tokens/{token_id}/revoke", action(actions.revoke_token), methods=["POST"]),
         Route(SIGN_IN_PATH, login.sign_in, methods=["GET", "POST"]),
-        Route("/ui/sign-out", login.sign_out, methods=["POST"]),
+        Route("/ui/sign-out", view(login.sign_out), methods=["POST"]),
         # Opening a form's URL, for example from the browser history, leads to the page with the form.
         *(Route(f"/ui/jobs/{{id}}/{name}", redirect_to("/ui/jobs/{id}")) for name in actions.JOB_ACTIONS),
         *(Route(f"/ui/lanes/{{id}}/{name}", redirect_to("/ui/lanes/{id}")) for name in actions.LANE_ACTIONS),

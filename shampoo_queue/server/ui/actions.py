@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_TRANSITIONS
@@ -19,8 +18,7 @@ from shampoo_queue.server.auth import RequestContext, Role
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
 from shampoo_queue.server.ui.login import Form
-from shampoo_queue.server.ui.rendering import redirect_with_flash, render
-from shampoo_queue.server.ui.sessions import Session
+from shampoo_queue.server.ui.rendering import Page
 
 JOB_ACTIONS = ("release", "fail", "retry", "cancel", "run-now")
 # The tool behind each action, and the form fields that become its arguments.
@@ -41,84 +39,64 @@ class LaneChoices:
     outcomes: tuple[str, ...] = ()
 
 
-async def update_job(service: ToolService, request: Request, session: Session, form: Form) -> Response:
+async def update_job(service: ToolService, page: Page, form: Form, job_id: str, action: str) -> Response:
     """Apply one of `JOB_ACTIONS` to a job."""
-    job_id, action = request.path_params["job_id"], request.path_params["action"]
-    context, fence = session.context, _parse_fence(form)
-    try:
-        if action == "release":
-            await service.call(context, "job_release", {"job_id": job_id}, fence=fence, interface="ui")
-        elif action == "fail":
-            arguments = {"job_id": job_id, "outcome": "failed", "result_ref": form.get("result_ref", "")}
-            await service.call(context, "job_complete", arguments, fence=fence, interface="ui")
-        elif action == "retry":
-            await context.execute(context.controls.requeue(job_id, fence=fence))
-        elif action == "cancel":
-            await context.execute(context.controls.cancel(job_id, form.get("reason") or CANCEL_REASON))
-        elif action == "run-now":
-            await context.execute(context.controls.run_now(job_id))
-        else:
-            raise NotFound
-    except CallError as error:
-        return _flash_or_raise(session, build_job_url(job_id), error)
-    return redirect_with_flash(session, build_job_url(job_id), action)
+    fence = _parse_fence(form)
+    if action == "release":
+        change = service.call(page.user, "job_release", {"job_id": job_id}, fence=fence, interface="ui")
+    elif action == "fail":
+        arguments = {"job_id": job_id, "outcome": "failed", "result_ref": form.get("result_ref", "")}
+        change = service.call(page.user, "job_complete", arguments, fence=fence, interface="ui")
+    elif action == "retry":
+        change = page.user.execute(page.user.controls.requeue(job_id, fence=fence))
+    elif action == "cancel":
+        change = page.user.execute(page.user.controls.cancel(job_id, form.get("reason") or CANCEL_REASON))
+    elif action == "run-now":
+        change = page.user.execute(page.user.controls.run_now(job_id))
+    else:
+        raise NotFound
+    return await _apply(page, change, build_job_url(job_id), action)
 
 
-async def update_jobs(request: Request, session: Session, form: Form) -> Response:
+async def update_jobs(page: Page, form: Form, action: str) -> Response:
     """Retry or cancel the jobs that the confirmation page counted. Its form lists them as ``job_id.event``."""
-    action, context, controls = request.path_params["action"], session.context, session.context.controls
+    controls = page.user.controls
     if action not in ACTION_STATUSES:
         raise NotFound
-    await context.verify()
+    await page.user.verify()
     pairs = re.findall(r"([0-9a-f-]{36})\.([0-9]{1,18})", form.get("jobs", ""))
     reason, succeeded, rejected = form.get("reason") or CANCEL_REASON, 0, Counter[str]()
     for batch in Selection({job_id: int(event) for job_id, event in pairs}).batches():
         operation = controls.requeue_many(batch) if action == "retry" else controls.cancel_many(batch, reason)
-        result = await context.execute(operation)
+        result = await page.user.execute(operation)
         succeeded += len(result.succeeded)
         rejected.update(ERRORS_BY_CODE[code].base_message for _, code in result.rejected)
-    next_query = request.url.query if "partial" in form else None
-    return render(
-        request, "bulk_result.html", session, action=action, succeeded=succeeded, rejected=rejected, next=next_query
-    )
+    next_query = page.request.url.query if "partial" in form else None
+    return page.render("bulk_result.html", action=action, succeeded=succeeded, rejected=rejected, next=next_query)
 
 
-async def update_kind(_request: Request, session: Session, form: Form) -> Response:
+async def update_kind(page: Page, form: Form) -> Response:
     """Pause or resume a kind."""
-    action, controls = form.get("action", ""), session.context.controls
+    action, controls = form.get("action", ""), page.user.controls
     change = {"pause": controls.pause_kind, "resume": controls.resume_kind}.get(action)
     if change is None:
         raise NotFound
-    try:
-        await session.context.execute(change(form.get("kind", "")))
-    except CallError as error:
-        return _flash_or_raise(session, "/ui/kinds", error)
-    return redirect_with_flash(session, "/ui/kinds", action)
+    return await _apply(page, page.user.execute(change(form.get("kind", ""))), "/ui/kinds", action)
 
 
-async def update_lane(service: ToolService, request: Request, session: Session, form: Form) -> Response:
+async def update_lane(service: ToolService, page: Page, form: Form, lane_id: str, action: str) -> Response:
     """Change a lane's execution, review or merge state."""
-    lane_id, action = request.path_params["lane_id"], request.path_params["action"]
     if action not in LANE_ACTIONS:
         raise NotFound
     tool, fields = LANE_ACTIONS[action]
     arguments = {"lane_id": lane_id} | {field: form.get(field, "") for field in fields}
-    try:
-        await service.call(session.context, tool, arguments, interface="ui")
-    except CallError as error:
-        return _flash_or_raise(session, build_lane_url(lane_id), error)
-    return redirect_with_flash(session, build_lane_url(lane_id), action)
+    return await _apply(page, service.call(page.user, tool, arguments, interface="ui"), build_lane_url(lane_id), action)
 
 
-async def revoke_token(request: Request, session: Session, _form: Form) -> Response:
+async def revoke_token(page: Page, _form: Form, token_id: str) -> Response:
     """Revoke a token."""
-    context = session.context
-    registry = RegistryOperations(context.operator, context.identity.profile)
-    try:
-        changed = await context.execute(registry.revoke_token(request.path_params["token_id"]))
-    except CallError as error:
-        return _flash_or_raise(session, "/ui/principals", error)
-    return redirect_with_flash(session, "/ui/principals", "revoke" if changed else "already_revoked")
+    registry = RegistryOperations(page.user.operator, page.user.identity.profile)
+    return await _apply(page, page.user.execute(registry.revoke_token(token_id)), "/ui/principals", "revoke")
 
 
 def _parse_fence(form: Form) -> int | None:
@@ -129,32 +107,36 @@ def _parse_fence(form: Form) -> int | None:
     return int(fence) if fence else None
 
 
-def _flash_or_raise(session: Session, path: str, error: CallError) -> Response:
-    """Report a denial or conflict on the original page. Other errors get the error page."""
-    if error.http_status not in (403, 409):
-        raise error
-    return redirect_with_flash(session, path, error.code)
+async def _apply(page: Page, change: Awaitable[object], path: str, action: str) -> Response:
+    """Make a change, and report success, a denial or a conflict at ``path``. Other errors get the error page."""
+    try:
+        changed = await change
+    except CallError as error:
+        if error.http_status not in (403, 409):
+            raise
+        return page.redirect_with_flash(path, error.code)
+    return page.redirect_with_flash(path, "already_revoked" if action == "revoke" and not changed else action)
 
 
-def list_job_actions(context: RequestContext, role: Role, job: Mapping[str, Any]) -> set[str]:
+def list_job_actions(user: RequestContext, role: Role, job: Mapping[str, Any]) -> set[str]:
     """Return the `JOB_ACTIONS` that would currently succeed for this user."""
-    owns, claimed = job["owner"] == context.identity.client_id, job["state"] == "claimed"
+    owns, claimed = job["owner"] == user.identity.client_id, job["state"] == "claimed"
     allowed = {
         "release": claimed and (role.conductor or owns),
         "fail": claimed and (role.conductor or (owns and job["status"] == "claimed")),
         "run-now": role.conductor and job["status"] == "delayed",
         **{action: role.conductor and job["status"] in statuses for action, statuses in ACTION_STATUSES.items()},
     }
-    return {action for action in JOB_ACTIONS if allowed[action] and context.has_scope("ops:write")}
+    return {action for action in JOB_ACTIONS if allowed[action] and user.has_scope("ops:write")}
 
 
-def list_lane_choices(context: RequestContext, role: Role, lane: Mapping[str, Any]) -> LaneChoices:
+def list_lane_choices(user: RequestContext, role: Role, lane: Mapping[str, Any]) -> LaneChoices:
     """Return the lane updates that would currently succeed for this user."""
-    if not context.has_scope("ops:write"):
+    if not user.has_scope("ops:write"):
         return LaneChoices()
     decisions = _REVIEW_DECISIONS.get(lane["review_state"], ())
     if not role.conductor:
-        can_submit = "submit" in decisions and lane["assignee"] == context.identity.client_id
+        can_submit = "submit" in decisions and lane["assignee"] == user.identity.client_id
         return LaneChoices(decisions=decisions if can_submit else ())
     allowed = {
         "merged": lane["state"] == "done" and lane["review_state"] == "approved",
@@ -165,12 +147,12 @@ def list_lane_choices(context: RequestContext, role: Role, lane: Mapping[str, An
     return LaneChoices(LANE_TRANSITIONS.get(lane["state"], ()), decisions, outcomes)
 
 
-async def can_operate(context: RequestContext) -> bool:
+async def can_operate(user: RequestContext) -> bool:
     """Return whether the user may retry and cancel the jobs that they can see."""
-    return context.has_scope("ops:write") and (await context.verify()).conductor
+    return user.has_scope("ops:write") and (await user.verify()).conductor
 
 
-def can_revoke(context: RequestContext, role: Role, token: Token) -> bool:
+def can_revoke(user: RequestContext, role: Role, token: Token) -> bool:
     """Return whether the user may revoke a token: their own, or any as a conductor with access to all projects."""
-    owns = token.client_id == context.identity.client_id
-    return context.has_scope("ops:write") and (owns or (role.conductor and role.all_projects))
+    owns = token.client_id == user.identity.client_id
+    return user.has_scope("ops:write") and (owns or (role.conductor and role.all_projects))

@@ -1,123 +1,150 @@
-"""Sign-in, sign-out, and the session and CSRF checks in front of every view."""
+"""Sign-in, sign-out, and the session and CSRF checks in front of every view.
+
+Redis stores only digests of a session's cookie and token, never the secrets themselves.
+"""
 
 from __future__ import annotations
 
+import hashlib
 import hmac
+import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from urllib.parse import parse_qsl, urlsplit
 
+import orjson
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from shampoo_queue.contract.errors import BadRequest, CallError, Denied, NotFound, Unauthenticated
+from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.server.http import read_body
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.server.ui.rendering import HEADERS, Endpoint, redirect, render, render_error
-from shampoo_queue.server.ui.sessions import SESSION_SECONDS, Session, SessionStore
+from shampoo_queue.server.ui.rendering import HEADERS, Endpoint, Page, redirect, render
+from shampoo_queue.storage import keys
 from shampoo_queue.transport.urls import is_loopback
 
 SIGN_IN_PATH = "/ui/sign-in"
+_SESSION_SECONDS = 12 * 60 * 60
 _MAX_FORM_BYTES = 64 * 1024
 _MAX_SESSION_FORM_BYTES = 1024 * 1024  # a bulk action lists its jobs
 _MAX_FORM_FIELDS = 20
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 
 Form = Mapping[str, str]
-View = Callable[[Request, Session], Awaitable[Response]]
-Action = Callable[[Request, Session, Form], Awaitable[Response]]
+View = Callable[..., Awaitable[Response]]  # takes a `Page`, an action's `Form`, and the path parameters
 
 
 class Login:
     """The endpoints and wrappers that manage the session cookie."""
 
     def __init__(self, service: ToolService) -> None:
-        self._sessions = SessionStore(service)
+        self._auth = service.auth
+        self._backend = service.backend
 
     async def sign_in(self, request: Request) -> Response:
         """Show the sign-in form, or exchange a submitted token for a session."""
         if request.method != "POST":
-            return render(request, "sign_in.html", error=None)
+            return render(request, "sign_in.html")
         try:
             form = await _read_form(request, None)
             _require_private_connection(request)
-            cookie = await self._sessions.create(form.get("token", "").strip(" \t\r\n"), request.state.address)
+            user = await self._auth.identify(form.get("token", "").strip(" \t\r\n"), request.state.address)
+            await user.verify()
+            if user.token is None or not user.has_scope("ops:read"):
+                raise Denied("the dashboard requires a token with the ops:read or ops:write scope")
+            cookie, csrf = secrets.token_urlsafe(32), secrets.token_urlsafe(24)
+            record = orjson.dumps([user.token.token_id, user.token.digest, csrf])
+            await self._backend.send_command("SET", _build_key(cookie), record, "EX", _SESSION_SECONDS)
         except CallError as error:
-            return render(request, "sign_in.html", status=error.http_status, error=error)
-        await self._sessions.delete(_get_cookie(request))
+            return render(request, "sign_in.html", error)
+        await self._end_session(request)
         response = redirect("/ui")
-        _set_cookie(request, response, cookie, SESSION_SECONDS)
+        _set_cookie(request, response, cookie, _SESSION_SECONDS)
         return response
 
-    async def sign_out(self, request: Request) -> Response:
+    async def sign_out(self, page: Page) -> Response:
         """End the session."""
-        try:
-            await _read_form(request, await self._get_session(request))
-            await self._sessions.delete(_get_cookie(request))
-        except CallError as error:
-            return render_error(request, error)
-        return _redirect_to_sign_in(request)
+        await _read_form(page.request, page)
+        await self._end_session(page.request)
+        return _redirect_to_sign_in(page.request)
 
     async def show_not_found(self, request: Request) -> Response:
         """Show a 404 page, with navigation if the user is signed in. A trailing slash redirects instead."""
         if request.url.path.endswith("/"):
             return redirect(request.url.path.rstrip("/"))
         try:
-            if session := await self._get_session(request):
-                await session.context.verify()
+            if page := await self._load_session(request):
+                await page.user.verify()
         except CallError:
-            session = None
-        return render_error(request, NotFound("there is no such page"), session)
+            page = None
+        return _render_error(request, page, NotFound("there is no such page"))
 
     def protect_view(self, view: View) -> Endpoint:
         """Require a session, and render errors as HTML."""
 
         async def endpoint(request: Request) -> Response:
-            session = None
+            page = None
             try:
-                session = await self._get_session(request)
-                return await view(request, session) if session else _redirect_to_sign_in(request)
+                page = await self._load_session(request)
+                return await view(page, **request.path_params) if page else _redirect_to_sign_in(request)
             except Unauthenticated:  # the token expired or was revoked after sign-in
-                await self._sessions.delete(_get_cookie(request))
+                await self._end_session(request)
                 return _redirect_to_sign_in(request)
             except CallError as error:
-                return render_error(request, error, session)
+                return _render_error(request, page, error)
             except ClientDisconnect:
                 raise
             except Exception as error:
-                return render_error(request, report_internal_error(error, request.state.request_id), session)
+                return _render_error(request, page, report_internal_error(error, request.state.request_id))
 
         return endpoint
 
-    def protect_action(self, action: Action) -> Endpoint:
+    def protect_action(self, action: View) -> Endpoint:
         """Require a session, its CSRF token and the ``ops:write`` scope."""
 
-        async def view(request: Request, session: Session) -> Response:
-            form = await _read_form(request, session)
-            if not session.context.has_scope("ops:write"):
-                await session.context.verify()
-                raise Denied("your token is read-only; this action requires the ops:write scope")
-            return await action(request, session, form)
+        async def view(page: Page, **path_params: str) -> Response:
+            form = await _read_form(page.request, page)
+            hint = "your token is read-only; this action requires the ops:write scope"
+            await page.user.require_scope("ops:write", hint)
+            return await action(page, form, **path_params)
 
         return self.protect_view(view)
 
-    async def _get_session(self, request: Request) -> Session | None:
-        session = await self._sessions.get(_get_cookie(request), request.state.address)
-        if session:
-            request.state.token_id = session.context.token_id
-        return session
+    async def _load_session(self, request: Request) -> Page | None:
+        """Look up the cookie's session. Each later operation checks that its token is still valid."""
+        cookie = _get_cookie(request)
+        record = await self._backend.send_command("GET", _build_key(cookie)) if cookie else None
+        if record is None:
+            return None
+        token_id, digest, csrf = orjson.loads(record)
+        request.state.token_id = token_id
+        user = await self._auth.restore(TokenCredential(token_id, digest), request.state.address)
+        return Page(request, user, csrf) if user else None
+
+    async def _end_session(self, request: Request) -> None:
+        if cookie := _get_cookie(request):
+            await self._backend.send_command("DEL", _build_key(cookie))
 
 
-async def _read_form(request: Request, session: Session | None) -> Form:
+def _build_key(cookie: str) -> str:
+    return keys.build_key(keys.GLOBAL_PROFILE, "session", hashlib.sha256(cookie.encode()).hexdigest())
+
+
+def _render_error(request: Request, page: Page | None, error: CallError) -> Response:
+    return page.render("error.html", error=error) if page else render(request, "error.html", error)
+
+
+async def _read_form(request: Request, page: Page | None) -> Form:
     """Parse a form. Raises `Denied` if it came from another site or lacks the session's CSRF token."""
-    body = await read_body(request, _MAX_SESSION_FORM_BYTES if session else _MAX_FORM_BYTES)
+    body = await read_body(request, _MAX_SESSION_FORM_BYTES if page else _MAX_FORM_BYTES)
     try:
         form = dict(parse_qsl(body.decode(), keep_blank_values=True, max_num_fields=_MAX_FORM_FIELDS, errors="strict"))
     except ValueError:
         raise BadRequest("malformed form data") from None
     if _is_cross_site(request):
         raise Denied("the form was submitted from another site")
-    if session and not hmac.compare_digest(form.get("csrf", "").encode(), session.csrf.encode()):
+    if page and not hmac.compare_digest(form.get("csrf", "").encode(), page.csrf.encode()):
         raise Denied("invalid CSRF token; reload the page and try again")
     return form
 

@@ -6,6 +6,7 @@ import hashlib
 import hmac
 import re
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -17,9 +18,9 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
 
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
+from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
 from shampoo_queue.server.ui.filters import FILTERS
-from shampoo_queue.server.ui.sessions import Session
 
 HEADERS = DEFAULT_HEADERS | {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -46,6 +47,42 @@ _STATIC_FILES = StaticFiles(directory=Path(__file__).with_name("static"))
 Endpoint = Callable[[Request], Awaitable[Response]]
 
 
+@dataclass(frozen=True, slots=True)
+class Page:
+    """A request by a signed-in user, with the CSRF token that their forms must include."""
+
+    request: Request
+    user: RequestContext
+    csrf: str
+
+    def get(self, name: str) -> str | None:
+        """Return a query parameter, unless it is empty."""
+        return self.request.query_params.get(name) or None
+
+    def read_filters(self, *names: str) -> dict[str, Any]:
+        """Return the named query parameters that are not empty."""
+        return {name: value for name in names if (value := self.get(name))}
+
+    def render(self, name: str, **values: Any) -> Response:
+        """Render a template with the user's navigation and flash message."""
+        return render(self.request, name, user=self.user, csrf=self.csrf, flash=self._read_flash(), **values)
+
+    def redirect_with_flash(self, path: str, code: str) -> Response:
+        """Redirect to a page that reports an action or error code. The code is signed, so a link cannot fake it."""
+        return redirect(f"{path}?flash={code}.{self._sign(path, code)}")
+
+    def _read_flash(self) -> dict[str, str] | None:
+        code, _, signature = (self.get("flash") or "").partition(".")
+        if not hmac.compare_digest(signature.encode(), self._sign(self.request.url.path, code).encode()):
+            return None
+        if code in ERRORS_BY_CODE:
+            return {"text": f"Rejected: {ERRORS_BY_CODE[code].base_message}.", "tone": "failed"}
+        return {"text": _FLASH_MESSAGES[code], "tone": "completed"} if code in _FLASH_MESSAGES else None
+
+    def _sign(self, path: str, code: str) -> str:
+        return hmac.new(self.csrf.encode(), f"{path} {code}".encode(), hashlib.sha256).hexdigest()[:20]
+
+
 @cache
 def _load_templates() -> Environment:
     environment = Environment(
@@ -61,25 +98,13 @@ def _load_templates() -> Environment:
     return environment
 
 
-def render(request: Request, name: str, session: Session | None = None, status: int = 200, **values: Any) -> Response:
-    """Render a page or, for ``?part=live``, only the blocks that live.js refreshes."""
-    template = _load_templates().get_template(name)
-    values = {
-        "user": session.context if session else None,
-        "csrf": session.csrf if session else "",
-        "flash": _read_flash(request, session) if session else None,
-        "path": request.url.path,
-        "now": "",
-        **values,
-    }
-    if request.query_params.get("part") == "live" and status == 200:
+def render(request: Request, name: str, error: CallError | None = None, **values: Any) -> Response:
+    """Render a page with the status of ``error`` or, for ``?part=live``, only the blocks that live.js refreshes."""
+    template, status = _load_templates().get_template(name), error.http_status if error else 200
+    values = {"user": None, "csrf": "", "flash": None, "now": "", "path": request.url.path, "error": error} | values
+    if request.query_params.get("part") == "live" and not error:
         return _render_live_blocks(request, template, values)
     return HTMLResponse(template.render(values), status, HEADERS | ERROR_HEADERS.get(status, {}))
-
-
-def render_error(request: Request, error: CallError, session: Session | None = None) -> Response:
-    """Render the error page with the error's HTTP status."""
-    return render(request, "error.html", session, error.http_status, error=error)
 
 
 def _render_live_blocks(request: Request, template: Template, values: dict[str, Any]) -> Response:
@@ -116,21 +141,3 @@ def redirect_to(pattern: str) -> Endpoint:
         return redirect(pattern.format_map({name: quote(text, safe="") for name, text in request.path_params.items()}))
 
     return endpoint
-
-
-def redirect_with_flash(session: Session, path: str, code: str) -> Response:
-    """Redirect to a page that reports an action or error code. The code is signed, so a link cannot fake it."""
-    return redirect(f"{path}?flash={code}.{_sign_flash(session, path, code)}")
-
-
-def _read_flash(request: Request, session: Session) -> dict[str, str] | None:
-    code, _, signature = request.query_params.get("flash", "").partition(".")
-    if not hmac.compare_digest(signature.encode(), _sign_flash(session, request.url.path, code).encode()):
-        return None
-    if code in ERRORS_BY_CODE:
-        return {"text": f"Rejected: {ERRORS_BY_CODE[code].base_message}.", "tone": "failed"}
-    return {"text": _FLASH_MESSAGES[code], "tone": "completed"} if code in _FLASH_MESSAGES else None
-
-
-def _sign_flash(session: Session, path: str, code: str) -> str:
-    return hmac.new(session.csrf.encode(), f"{path} {code}".encode(), hashlib.sha256).hexdigest()[:20]

@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from cachetools import LRUCache
-from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_STATES, limit
@@ -20,8 +19,7 @@ from shampoo_queue.operations.workers import list_workers
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
 from shampoo_queue.server.ui.filters import build_job_url
-from shampoo_queue.server.ui.rendering import redirect, render
-from shampoo_queue.server.ui.sessions import Session
+from shampoo_queue.server.ui.rendering import Page, redirect
 from shampoo_queue.storage.codec import format_timestamp
 
 _PAGE_SIZE = 50
@@ -33,20 +31,17 @@ _JOB_FILTERS = ("status", "kind", "project", "lane", "owner", "untagged")
 _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", "kind.")
 
 
-async def show_overview(request: Request, session: Session) -> Response:
+async def show_overview(page: Page) -> Response:
     """Show job counts, throughput, active leases, the backlog and Redis health."""
-    context = session.context
-    counts = await context.execute(stats.count_jobs(context.caller))
-    claims = await context.execute(queries.list_claims(context.caller, limit=_OVERVIEW_ROWS))
-    last_hour = await context.execute(rates.read_rates(context.caller))
+    counts = await page.user.run(stats.count_jobs)
+    claims = await page.user.execute(queries.list_claims(page.user.caller, limit=_OVERVIEW_ROWS))
+    last_hour = await page.user.run(rates.read_rates)
     backlog = sorted((row for row in counts.kinds if row["oldest_since"]), key=lambda row: str(row["oldest_since"]))
     started_at = time.perf_counter()
-    role = await context.verify()
+    role = await page.user.verify()
     round_trip_ms = (time.perf_counter() - started_at) * 1_000
-    return render(
-        request,
+    return page.render(
         "overview.html",
-        session,
         now=counts.now,
         counts=counts,
         backlog=backlog[:_OVERVIEW_ROWS],
@@ -56,99 +51,90 @@ async def show_overview(request: Request, session: Session) -> Response:
         wait_times=charts.plot_durations(last_hour.minutes, "wait_ms"),
         run_times=charts.plot_durations(last_hour.minutes, "run_ms"),
         rows=charts.tabulate(last_hour.minutes),
-        redis=await context.queue.execute(stats.read_info()) if role.all_projects else None,
+        redis=await page.user.queue.execute(stats.read_info()) if role.all_projects else None,
         round_trip_ms=round_trip_ms,
     )
 
 
-async def show_failures(request: Request, session: Session) -> Response:
+async def show_failures(page: Page) -> Response:
     """Show failures by cause or, with ``cause``, one group and its latest error."""
-    context, filters = session.context, _read_filters(request, "kind", "project")
-    failures = await context.execute(triage.group_failures(context.caller, **filters))
-    values: dict[str, Any] = _read_filters(request, "cause") | {"failures": failures, "filters": filters}
-    values["can_operate"] = await actions.can_operate(context)
+    filters = page.read_filters("kind", "project")
+    failures = await page.user.run(triage.group_failures, **filters)
+    values: dict[str, Any] = page.read_filters("cause") | {"failures": failures, "filters": filters}
+    values["can_operate"] = await actions.can_operate(page.user)
     for group in failures.groups:
         if group.cause == values.get("cause"):
-            detail = await context.execute(queries.get_job(context.caller, group.jobs[0]["job_id"]))
-            return render(request, "cause.html", session, now=detail.now, group=group, detail=detail, **values)
-    counts = await context.execute(stats.count_jobs(context.caller))
-    return render(request, "failures.html", session, now=counts.now, counts=counts, **values)
+            detail = await page.user.run(queries.get_job, group.jobs[0]["job_id"])
+            return page.render("cause.html", now=detail.now, group=group, detail=detail, **values)
+    counts = await page.user.run(stats.count_jobs)
+    return page.render("failures.html", now=counts.now, counts=counts, **values)
 
 
-async def confirm_bulk(request: Request, session: Session) -> Response:
+async def confirm_bulk(page: Page, action: str) -> Response:
     """Count the jobs that a bulk action would change, and ask for confirmation."""
-    context, action = session.context, request.path_params["action"]
     if action not in triage.ACTION_STATUSES:
         raise NotFound
-    if not await actions.can_operate(context):
+    if not await actions.can_operate(page.user):
         raise Denied("bulk actions require a conductor's token with the ops:write scope")
-    filters = _read_filters(request, *_JOB_FILTERS, "cause", "error")
+    filters = page.read_filters(*_JOB_FILTERS, "cause", "error")
     where = triage.JobFilter(**_to_arguments(filters))
-    query = triage.select_jobs(context.caller, action, where, limit=_BULK_JOBS, seconds=_BULK_SEARCH_SECONDS)
-    selection = await context.execute(query)
-    return render(request, "bulk.html", session, now=_format_now(), action=action, filters=filters, selection=selection)
+    query = triage.select_jobs(page.user.caller, action, where, limit=_BULK_JOBS, seconds=_BULK_SEARCH_SECONDS)
+    selection = await page.user.execute(query)
+    return page.render("bulk.html", now=_format_now(), action=action, filters=filters, selection=selection)
 
 
-async def show_kinds(request: Request, session: Session) -> Response:
+async def show_kinds(page: Page) -> Response:
     """Show each kind's counts, limits and pause."""
-    context = session.context
-    counts, role = await context.execute(stats.count_jobs(context.caller)), await context.verify()
+    counts, role = await page.user.run(stats.count_jobs), await page.user.verify()
     kinds: dict[str, dict[str, Any]] = {row["kind"]: dict(row) for row in counts.kinds}
     if role.all_projects:  # the counts omit kinds that have no jobs
-        paused = await context.execute(context.controls.paused_kinds())
-        limits = await context.execute(context.controls.kind_limits())
-        rate_limits = await context.execute(context.controls.rate_limits())
+        paused = await page.user.execute(page.user.controls.paused_kinds())
+        limits = await page.user.execute(page.user.controls.kind_limits())
+        rate_limits = await page.user.execute(page.user.controls.rate_limits())
         for kind in (*paused, *limits, *rate_limits):
             kinds.setdefault(kind, {"paused": kind in paused, "limit": limits.get(kind), "rate": rate_limits.get(kind)})
-    can_pause = role.all_projects and await actions.can_operate(context)
-    return render(request, "kinds.html", session, kinds=kinds, partial=counts.partial, can_pause=can_pause)
+    can_pause = role.all_projects and await actions.can_operate(page.user)
+    return page.render("kinds.html", kinds=kinds, partial=counts.partial, can_pause=can_pause)
 
 
-async def show_schedules(request: Request, session: Session) -> Response:
+async def show_schedules(page: Page) -> Response:
     """Show the schedules, and why any of them is stopped."""
-    rows = await session.context.execute(schedules.list_schedules(session.context.caller))
-    return render(request, "schedules.html", session, schedules=rows)
+    rows = await page.user.run(schedules.list_schedules)
+    return page.render("schedules.html", schedules=rows)
 
 
-async def show_jobs(request: Request, session: Session) -> Response:
+async def show_jobs(page: Page) -> Response:
     """Show one page of jobs, most recently changed first, or go to the job that ``id`` names."""
-    if job_id := request.query_params.get("id", "").strip():
+    if job_id := page.request.query_params.get("id", "").strip():
         return redirect(build_job_url(job_id.lower()))
-    filters = _read_filters(request, *_JOB_FILTERS)
-    cursor = request.query_params.get("cursor") or None
-    query = queries.list_jobs(session.context.caller, limit=_PAGE_SIZE, cursor=cursor, **_to_arguments(filters))
-    page = await session.context.execute(query)
-    return render(
-        request,
+    filters = page.read_filters(*_JOB_FILTERS)
+    query = queries.list_jobs(page.user.caller, limit=_PAGE_SIZE, cursor=page.get("cursor"), **_to_arguments(filters))
+    listing = await page.user.execute(query)
+    bulk_actions = triage.ACTION_STATUSES if await actions.can_operate(page.user) else {}
+    paging = _describe_paging(page, filters, listing.cursor)
+    return page.render(
         "jobs.html",
-        session,
-        now=page.now,
-        jobs=page.entries,
+        now=listing.now,
+        jobs=listing.entries,
         statuses=queries.STATUSES,
-        bulk_actions=triage.ACTION_STATUSES if await actions.can_operate(session.context) else {},
-        filters=filters,
-        page_size=_PAGE_SIZE,
-        cursor=cursor,
-        next=filters | {"cursor": page.cursor} if page.cursor else None,
+        bulk_actions=bulk_actions,
+        **paging,
     )
 
 
-async def show_job(request: Request, session: Session) -> Response:
+async def show_job(page: Page, job_id: str) -> Response:
     """Show a job's fields, payload and history, and explain whether it can be claimed."""
-    context, job_id = session.context, request.path_params["job_id"]
-    before = request.query_params.get("before") or None
-    detail = await context.execute(queries.get_job(context.caller, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES))
-    return render(
-        request,
+    before = page.get("before")
+    detail = await page.user.run(queries.get_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
+    return page.render(
         "job.html",
-        session,
         now=detail.now,
         job=detail.job,
         detail=detail,
-        explanation=await context.execute(explain.explain_job(context.caller, job_id)),
-        events=await context.execute(history.job_history(context.caller, job_id, cursor=before)),
+        explanation=await page.user.run(explain.explain_job, job_id),
+        events=await page.user.run(history.job_history, job_id, cursor=before),
         before=before,
-        actions=actions.list_job_actions(context, await context.verify(), detail.job),
+        actions=actions.list_job_actions(page.user, await page.user.verify(), detail.job),
     )
 
 
@@ -158,88 +144,69 @@ class LaneBoard:
     def __init__(self) -> None:
         self._names: LRUCache[tuple[str, str], dict[str, str]] = LRUCache(10_000)
 
-    async def show(self, request: Request, session: Session) -> Response:
+    async def show(self, page: Page) -> Response:
         """Show a column of lanes for each execution state."""
-        context, page_size = session.context, limit("list_max")
-        filters = _read_filters(request, "project", "quorum_id", "state")
-        await context.verify()  # an unknown state filter runs no other query
+        page_size = limit("list_max")
+        filters = page.read_filters("project", "quorum_id", "state")
+        await page.user.verify()  # an unknown state filter runs no other query
         columns = []
         for state in LANE_STATES:
             if filters.get("state", state) == state:
                 arguments = {**filters, "state": state, "limit": page_size}
-                result = await context.execute(call_tool(context.caller, "lane_list", arguments))
-                lanes = await asyncio.gather(*(self._add_name(context, lane) for lane in result["lanes"]))
+                result = await page.user.run(call_tool, "lane_list", arguments)
+                lanes = await asyncio.gather(*(self._add_name(page.user, lane) for lane in result["lanes"]))
                 columns.append({"state": state, "lanes": lanes, "full": len(lanes) == page_size})
-        return render(
-            request, "lanes.html", session, now=_format_now(), columns=columns, filters=filters, states=LANE_STATES
-        )
+        return page.render("lanes.html", now=_format_now(), columns=columns, filters=filters, states=LANE_STATES)
 
-    async def _add_name(self, context: RequestContext, lane: Mapping[str, Any]) -> dict[str, Any]:
-        key = context.identity.profile, lane["lane_id"]
+    async def _add_name(self, user: RequestContext, lane: Mapping[str, Any]) -> dict[str, Any]:
+        key = user.identity.profile, lane["lane_id"]
         if key not in self._names:
-            detail = await context.execute(queries.get_lane(context.caller, lane["lane_id"]))
+            detail = await user.run(queries.get_lane, lane["lane_id"])
             self._names[key] = {"repo": detail.lane["repo"], "branch": detail.lane["branch"]}
         return {**lane, **self._names[key]}
 
 
-async def show_lane(request: Request, session: Session) -> Response:
+async def show_lane(page: Page, lane_id: str) -> Response:
     """Show a lane's states, fields, jobs and history."""
-    context, lane_id = session.context, request.path_params["lane_id"]
-    before = request.query_params.get("before") or None
-    detail = await context.execute(queries.get_lane(context.caller, lane_id))
-    return render(
-        request,
+    before = page.get("before")
+    detail = await page.user.run(queries.get_lane, lane_id)
+    return page.render(
         "lane.html",
-        session,
         now=detail.now,
         lane=detail.lane,
-        jobs=await context.execute(queries.list_jobs(context.caller, lane_id=lane_id, limit=_PAGE_SIZE)),
-        events=await context.execute(history.lane_history(context.caller, lane_id, cursor=before)),
+        jobs=await page.user.run(queries.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE),
+        events=await page.user.run(history.lane_history, lane_id, cursor=before),
         before=before,
-        choices=actions.list_lane_choices(context, await context.verify(), detail.lane),
+        choices=actions.list_lane_choices(page.user, await page.user.verify(), detail.lane),
     )
 
 
-async def show_workers(request: Request, session: Session) -> Response:
+async def show_workers(page: Page) -> Response:
     """Show the live workers and other lease holders."""
-    listing = await session.context.execute(list_workers(session.context.caller))
-    return render(request, "workers.html", session, now=listing.now, listing=listing)
+    listing = await page.user.run(list_workers)
+    return page.render("workers.html", now=listing.now, listing=listing)
 
 
-async def show_history(request: Request, session: Session) -> Response:
+async def show_history(page: Page) -> Response:
     """Show one page of events, newest first."""
-    context, filters = session.context, _read_filters(request, "event", "project", "actor")
-    cursor = request.query_params.get("cursor") or None
-    page = await context.execute(history.list_events(context.caller, limit=_PAGE_SIZE, cursor=cursor, **filters))
-    return render(
-        request,
-        "history.html",
-        session,
-        now=page.now,
-        events=page.events,
-        prefixes=_EVENT_PREFIXES,
-        filters=filters,
-        page_size=_PAGE_SIZE,
-        cursor=cursor,
-        next=filters | {"cursor": page.cursor} if page.more else None,
-    )
+    filters = page.read_filters("event", "project", "actor")
+    listing = await page.user.run(history.list_events, limit=_PAGE_SIZE, cursor=page.get("cursor"), **filters)
+    paging = _describe_paging(page, filters, listing.cursor if listing.more else None)
+    return page.render("history.html", now=listing.now, events=listing.events, prefixes=_EVENT_PREFIXES, **paging)
 
 
-async def show_principals(request: Request, session: Session) -> Response:
+async def show_principals(page: Page) -> Response:
     """Show principals and tokens. Without access to all projects, users see only their own principal."""
-    context = session.context
-    registry = RegistryOperations(context.operator, context.identity.profile)
-    cursors = {name: request.query_params.get(name, "") for name in ("principals", "tokens")}
-    principals, next_principals = await context.execute(registry.principals_page(cursors["principals"] or None))
-    tokens, next_tokens = await context.execute(registry.tokens_page(cursors["tokens"] or None))
-    role, now = await context.verify(), _format_now()
-    return render(
-        request,
+    registry = RegistryOperations(page.user.operator, page.user.identity.profile)
+    cursors = {name: page.request.query_params.get(name, "") for name in ("principals", "tokens")}
+    principals, next_principals = await page.user.execute(registry.principals_page(cursors["principals"] or None))
+    tokens, next_tokens = await page.user.execute(registry.tokens_page(cursors["tokens"] or None))
+    role, now = await page.user.verify(), _format_now()
+    return page.render(
         "principals.html",
-        session,
         now=now,
         principals=principals,
-        tokens=[(token, _get_token_status(token, now), actions.can_revoke(context, role, token)) for token in tokens],
+        tokens=[(token, _get_token_status(token, now), actions.can_revoke(page.user, role, token)) for token in tokens],
         role=role,
         cursors=cursors,
         next_principals=cursors | {"principals": next_principals} if next_principals else None,
@@ -247,9 +214,9 @@ async def show_principals(request: Request, session: Session) -> Response:
     )
 
 
-def _read_filters(request: Request, *names: str) -> dict[str, Any]:
-    """Return the named query parameters that are not empty."""
-    return {name: request.query_params[name] for name in names if request.query_params.get(name)}
+def _describe_paging(page: Page, filters: dict[str, Any], next_cursor: str | None) -> dict[str, Any]:
+    next_query = filters | {"cursor": next_cursor} if next_cursor else None
+    return {"filters": filters, "page_size": _PAGE_SIZE, "cursor": page.get("cursor"), "next": next_query}
 
 
 def _to_arguments(filters: Mapping[str, str]) -> dict[str, Any]:

@@ -21,7 +21,6 @@ from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import NotDurable, Unavailable
 from shampoo_queue.operations.registry import RegistryOperations
-from shampoo_queue.server.ui.sessions import SessionStore
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_code
@@ -437,9 +436,7 @@ def test_server_role_covers_api_metrics_sessions_and_pruning(
     shampoo.ops.change_setting("keep_jobs", 0)
     scenario.fail_job()
 
-    async def sign_in_and_revoke() -> None:
-        sessions = SessionStore(http.service)
-        assert await sessions.get(await sessions.create(dashboard_token.token)) is not None
+    async def revoke() -> None:
         context = await http.service.auth.identify(dashboard_token.token)
         await context.execute(RegistryOperations(context.operator, PROFILE).revoke_token(api_token.token_id))
 
@@ -447,7 +444,9 @@ def test_server_role_covers_api_metrics_sessions_and_pruning(
         assert http.request("GET", "/readyz").status == 200
         assert http.call("job_create", {"kind": "k", "project": "p"}, api_token.token).status == 200
         assert b"\nshampoo_jobs{" in http.request("GET", "/metrics").body
-        asyncio.run_coroutine_threadsafe(sign_in_and_revoke(), http.uvicorn.loop).result(60)
+        cookie = http.request("POST", "/ui/sign-in", f"token={dashboard_token.token}".encode()).headers["set-cookie"]
+        assert http.request("GET", "/ui/jobs", headers={"Cookie": cookie.partition(";")[0]}).status == 200
+        asyncio.run_coroutine_threadsafe(revoke(), http.uvicorn.loop).result(60)
         assert http.call("job_claim", {}, api_token.token).status == 401
         with Shampoo.connect(urls["server"], profile=PROFILE) as restricted:
             restricted.execute(Maintenance(PROFILE).once())
