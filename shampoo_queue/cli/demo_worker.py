@@ -30,7 +30,7 @@ def main(profile: str, client_id: str) -> None:
         with Shampoo.connect(profile=profile, durability="memory") as queue:
             worker.run(queue, client_id)
     except ShampooError as error:
-        sys.exit(f"error: {error}")
+        sys.exit(f"{client_id}: error: {error}")
 
 
 def _stop_at_eof() -> None:

@@ -265,11 +265,13 @@ def _describe_record(record: Mapping[str, Any], events: list[Event]) -> Iterator
             heading += f" after {error['duration_ms']:,} ms"
         if error["status"] is not None:
             heading += f" with status {error['status']}"
-        yield from ("", render.line(heading, "bold red"))
+        yield ""
+        yield render.line(heading, "bold red")
         for line in f"{error['type']}: {error['message']}\n{error['detail']}".expandtabs().splitlines():
             yield render.line(f"  {line}")
     if events:
-        yield from ("", *describe_events(events))
+        yield ""
+        yield from describe_events(events)
 
 
 @click.command(cls=Command)

@@ -136,10 +136,10 @@ def test_worker_exits_if_stdin_closes_before_it_starts(cli: Cli) -> None:
     assert process.returncode == 0
 
 
-def test_worker_errors_are_relayed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_worker_errors_are_relayed(capfd: pytest.CaptureFixture[str]) -> None:
     with closing(demo.Fleet("redis://127.0.0.1:1", "demo")) as fleet:
         fleet.start("worker-1").wait(60)
-    assert re.fullmatch(r"worker-1: error: .*127.0.0.1:1.*\nworker-1 exited with status 1\n", capsys.readouterr().err)
+    assert re.fullmatch(r"worker-1: error: .*127.0.0.1:1.*\nworker-1 exited with status 1\n", capfd.readouterr().err)
 
 
 def test_source_files_exclude_site_packages() -> None:
