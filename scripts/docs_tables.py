@@ -12,6 +12,7 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 
 from shampoo_queue import AsyncShampoo, admin, contract, errors
+from shampoo_queue.contract.states import JOB_REASONS
 from shampoo_queue.operations import explain, settings
 from shampoo_queue.server import metrics, openapi
 from shampoo_queue.storage import keys
@@ -132,7 +133,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "tool-errors": lambda: _render_errors(errors.TOOL_ERRORS),
     "operator-errors": lambda: _render_errors(errors.OPERATOR_ERRORS),
     "request-errors": lambda: _render_errors(errors.REQUEST_ERRORS),
-    "job-reasons": lambda: _render_codes(explain.JOB_REASONS),
+    "job-reasons": lambda: _render_codes(JOB_REASONS),
     "claim-reasons": lambda: _render_codes(explain.CLAIM_REASONS),
     "findings": lambda: _render_codes(admin.CODES),
     "profile-keys": lambda: _render_keys(keys.KEYS),

@@ -24,7 +24,7 @@ from shampoo_queue.contract.results import (
     ToolResult,
 )
 from shampoo_queue.contract.schemas import argument_schema, result_schema
-from shampoo_queue.contract.states import JOB_STATES, LANE_STATES, LANE_TRANSITIONS, REVIEW_STATES
+from shampoo_queue.contract.states import JOB_STATES, LANE_STATES, LANE_TRANSITIONS
 from shampoo_queue.contract.tools import ALL_TOOLS, BY_NAME, COMMON_ERRORS, EXTENSIONS, TOOLS, Tool
 from shampoo_queue.contract.validation import safe_name, validate_arguments
 
@@ -40,7 +40,6 @@ __all__ = [
     "LANE_STATES",
     "LANE_TRANSITIONS",
     "LIMITS",
-    "REVIEW_STATES",
     "TOOLS",
     "Arguments",
     "AttemptError",

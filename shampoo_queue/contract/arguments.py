@@ -7,7 +7,6 @@ from datetime import datetime
 from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
-from pydantic_core import PydanticCustomError
 
 from shampoo_queue.contract.failures import AttemptError
 from shampoo_queue.contract.limits import limit
@@ -25,9 +24,7 @@ def _limit_bytes(name: str) -> AfterValidator:
 
     def check(text: str) -> str:
         if len(text) * 4 > maximum and len(text.encode()) > maximum:
-            raise PydanticCustomError(
-                "too_many_bytes", "is larger than {maximum} UTF-8 bytes", {"maximum": f"{maximum:,}"}
-            )
+            raise ValueError(f"is larger than {maximum:,} UTF-8 bytes")
         return text
 
     return AfterValidator(check)
@@ -38,7 +35,7 @@ def _check_unicode(text: str) -> str:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise PydanticCustomError("string_unicode", "must be valid Unicode text") from None
+        raise ValueError("must be valid Unicode text") from None
     return text
 
 
@@ -46,16 +43,10 @@ def _parse_time(value: object) -> datetime:
     with suppress(ValueError):
         if (moment := datetime.fromisoformat(str(value))).tzinfo:
             return moment
-    raise PydanticCustomError("timestamp", "must be an ISO 8601 time with a zone, such as 2030-01-31T09:00:00Z")
-
-
-def _clamp_page_size(number: int) -> int:
-    return max(1, min(number, limit("list_max")))
+    raise ValueError("must be an ISO 8601 time with a zone, such as 2030-01-31T09:00:00Z")
 
 
 Text = Annotated[str, AfterValidator(_check_unicode)]
-JobId = Annotated[Text, Field(description="the job's ID, from job_create or job_claim")]
-LaneId = Annotated[Text, Field(description="the lane's ID, from lane_create or lane_list")]
 Kind = Annotated[str, Field(min_length=1, max_length=limit("kind"), pattern=_NO_CONTROLS)]
 Link = Annotated[str, Field(min_length=1, max_length=limit("link"))]
 GitLocation = Annotated[str, Field(max_length=limit("git_location"), pattern=_NO_CONTROLS)]
@@ -65,7 +56,7 @@ ProjectFilter = Annotated[str, Field(pattern=_NO_CONTROLS)]
 Payload = Annotated[str, Field(max_length=limit("payload")), _limit_bytes("payload")]
 ResultRef = Annotated[str, Field(max_length=limit("result_ref")), _limit_bytes("result_ref")]
 LeaseSeconds = Annotated[int, Field(ge=limit("lease_min"), le=limit("lease_max"))]
-ListLimit = Annotated[int, AfterValidator(_clamp_page_size)]
+ListLimit = Annotated[int, AfterValidator(lambda size: max(1, min(size, limit("list_max"))))]
 
 
 class Arguments(BaseModel):
@@ -83,15 +74,22 @@ class Arguments(BaseModel):
         }
 
 
+class JobArguments(Arguments):
+    job_id: Text = Field(description="the job's ID, from job_create or job_claim")
+
+
+class LaneArguments(Arguments):
+    lane_id: Text = Field(description="the lane's ID, from lane_create or lane_list")
+
+
 class JobClaimArguments(Arguments):
     kind: Kind | None = Field(None, description="claim only this kind")
     lease_seconds: LeaseSeconds | None = Field(None, description="lease duration in seconds; default 300")
 
 
-class JobCompleteArguments(Arguments):
+class JobCompleteArguments(JobArguments):
     omit_if_empty = ("result_ref",)
 
-    job_id: JobId
     outcome: Literal["completed", "failed"]
     result_ref: ResultRef | None = Field(None, description="opaque reference to the output, stored unchanged")
 
@@ -103,10 +101,6 @@ class JobCreateArguments(Arguments):
     lane_id: Link | None = Field(None, description="the lane this job belongs to; its project is inherited")
     payload: Payload | None = Field(None, description="opaque text for the executor, stored unchanged")
     project: Project | None = Field(None, description="the job's project; defaults to the lane's, or untagged")
-
-
-class JobReleaseArguments(Arguments):
-    job_id: JobId
 
 
 class LaneCreateArguments(Arguments):
@@ -129,21 +123,18 @@ class LaneListArguments(Arguments):
     state: Text | None = Field(None, description="only this execution state")
 
 
-class LaneMergeArguments(Arguments):
+class LaneMergeArguments(LaneArguments):
     omit_if_empty = ("result_commit",)
 
-    lane_id: LaneId
     outcome: Literal["merged", "conflicted", "skipped"]
     result_commit: Commit | None = Field(None, description="the resulting commit; required for merged")
 
 
-class LaneReviewArguments(Arguments):
-    lane_id: LaneId
+class LaneReviewArguments(LaneArguments):
     decision: Literal["submit", "approve", "request-changes"]
 
 
-class LaneSetStateArguments(Arguments):
-    lane_id: LaneId
+class LaneSetStateArguments(LaneArguments):
     state: Text = Field(description="open, in_progress, done, failed or cancelled")
 
 
@@ -158,10 +149,6 @@ JsonContainer = dict[str, Any] | list[Any]
 Priority = Annotated[int, Field(ge=-limit("priority"), le=limit("priority"))]
 Timestamp = Annotated[datetime, BeforeValidator(_parse_time)]
 UniqueKey = Annotated[str, Field(min_length=1, max_length=limit("unique_key"), pattern=_NO_CONTROLS)]
-
-
-class JobArguments(Arguments):
-    job_id: JobId
 
 
 class ClaimArguments(JobArguments):
@@ -222,18 +209,9 @@ class JobListArguments(Arguments):
     cursor: Text | None = Field(None, description="the cursor returned with the previous page")
 
 
-class JobHistoryArguments(Arguments):
-    job_id: JobId
+class JobHistoryArguments(JobArguments):
     limit: ListLimit | None = Field(None, description="page size, clamped to 1..100; default 50")
     cursor: Text | None = Field(None, description="the cursor returned with the previous page")
-
-
-class QueueStatusArguments(Arguments):
-    pass
-
-
-class LaneGetArguments(Arguments):
-    lane_id: LaneId
 
 
 class QuorumOpenArguments(Arguments):

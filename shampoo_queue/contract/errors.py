@@ -56,16 +56,8 @@ class CallError(ShampooError):
             cls.code, cls.base_message, cls.http_status = code, message, http
 
     def __reduce__(self) -> tuple[object, ...]:
-        return _rebuild, (type(self), self.message, self.request_id, self.outcome_unknown, self.retryable)
-
-
-def _rebuild(
-    error_type: type[CallError], message: str, request_id: str | None, unknown: bool, retryable: bool
-) -> CallError:
-    """Reconstruct a pickled or copied error."""
-    error = error_type(request_id=request_id, outcome_unknown=unknown)
-    error.message, error.args, error.retryable = message, (message,), retryable
-    return error
+        names = ("args", "message", "request_id", "outcome_unknown", "retryable")
+        return type(self), (), {name: getattr(self, name) for name in names}
 
 
 class ToolError(CallError):
@@ -352,11 +344,7 @@ class EngineError(ConfigurationError):
     """The Redis server is unreachable, rejects the credentials or is not supported."""
 
 
-def _index_by_code(base: type[CallError]) -> dict[str, type[CallError]]:
-    return {error_type.code: error_type for error_type in base.__subclasses__()}
-
-
-TOOL_ERRORS: dict[str, type[CallError]] = _index_by_code(ToolError)
-OPERATOR_ERRORS: dict[str, type[CallError]] = _index_by_code(OperatorError)
-REQUEST_ERRORS: dict[str, type[CallError]] = _index_by_code(RequestError)
-ERRORS_BY_CODE: dict[str, type[CallError]] = TOOL_ERRORS | OPERATOR_ERRORS
+TOOL_ERRORS: dict[str, type[CallError]] = {error.code: error for error in ToolError.__subclasses__()}
+OPERATOR_ERRORS: dict[str, type[CallError]] = {error.code: error for error in OperatorError.__subclasses__()}
+REQUEST_ERRORS: dict[str, type[CallError]] = {error.code: error for error in RequestError.__subclasses__()}
+ERRORS_BY_CODE = TOOL_ERRORS | OPERATOR_ERRORS

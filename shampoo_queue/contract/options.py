@@ -25,8 +25,7 @@ class JobOptions(TypedDict, total=False):
         unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job
             is returned with `meta.duplicate` set, and nothing is created.
         after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is
-            exhausted,
-            this job fails. A missing or hidden one raises `JobNotFound`.
+            exhausted, this job fails. A missing or hidden one raises `JobNotFound`.
     """
 
     priority: int | None

@@ -11,7 +11,7 @@ from typing_extensions import TypedDict  # pydantic rejects typing.TypedDict bef
 
 from shampoo_queue.contract.failures import FailedAttempt
 from shampoo_queue.contract.limits import limit
-from shampoo_queue.contract.states import ExplainReason, JobStatus
+from shampoo_queue.contract.states import JOB_REASONS, JobStatus
 
 
 class Meta(NamedTuple):
@@ -424,7 +424,7 @@ class JobExplainResult(Result):
 
     job_id: str
     claimable: bool
-    reason: ExplainReason
+    reason: str = Field(json_schema_extra={"enum": list(JOB_REASONS)})
     message: str
     until: str
     since: str

@@ -31,14 +31,9 @@ def result_schema(tool: Tool | str) -> dict[str, Any]:
 def _build_schema(model: type[BaseModel]) -> dict[str, Any]:
     schema: dict[str, Any] = _simplify(model.model_json_schema())
     if model is JobClaimResult:
-        keys = list(schema["properties"])
-        claimed = schema | {"properties": schema["properties"] | {"claimed": {"const": True}}, "required": keys}
-        empty = {
-            "type": "object",
-            "properties": {"claimed": {"const": False}},
-            "required": ["claimed"],
-            "additionalProperties": False,
-        }
+        fields = schema["properties"] | {"claimed": {"const": True}}
+        claimed = schema | {"properties": fields, "required": list(fields)}
+        empty = schema | {"properties": {"claimed": {"const": False}}}
         return {"type": "object", "oneOf": [claimed, empty]}
     if model is JobCompleteResult:
         schema["properties"]["idempotent"] = {"const": True}

@@ -5,30 +5,28 @@ from typing import Literal
 LANE_STATES = ("open", "in_progress", "done", "failed", "cancelled")
 JOB_STATES = ("queued", "claimed", "completed", "failed")
 LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
-# The review state that each decision leads to.
-REVIEW_STATES = {"submit": "pending", "approve": "approved", "request-changes": "changes_requested"}
 
 # A job's status is derived from its stored state, its attempts and the current time.
 JobStatus = Literal["queued", "delayed", "blocked", "claimed", "expired", "exhausted", "completed", "failed", "damaged"]
 
 # Why a job can or cannot be claimed.
-ExplainReason = Literal[
-    "claimable",
-    "leased",
-    "delayed",
-    "blocked",
-    "exhausted",
-    "terminal",
-    "group_full",
-    "group_delayed",
-    "kind_full",
-    "rate_limited",
-    "kind_paused",
-    "project_drained",
-    "profile_paused",
-    "principal_drained",
-    "holder_drained",
-    "no_principal_covers",
-    "unindexed",
-    "damaged",
-]
+JOB_REASONS = {
+    "claimable": "The job can be claimed now.",
+    "leased": "The job is claimed. It can be claimed again if the lease expires.",
+    "delayed": "The job is not due yet.",
+    "blocked": "The job is waiting for other jobs to complete.",
+    "exhausted": "The job has no attempts left. An operator can requeue it.",
+    "terminal": "The job has already finished.",
+    "group_full": "The job's group is at its concurrency limit.",
+    "group_delayed": "A worker has delayed the job's whole group.",
+    "kind_full": "The job's kind is at its concurrency limit.",
+    "rate_limited": "The job's kind is at its rate limit.",
+    "kind_paused": "The job's kind is paused. An operator can resume it.",
+    "project_drained": "The job's project is drained. An operator can resume it.",
+    "profile_paused": "The profile is paused. An operator can resume it.",
+    "principal_drained": "The principal that would claim the job is drained. An operator can resume it.",
+    "holder_drained": "This holder is drained. An operator can resume it.",
+    "no_principal_covers": "No enabled principal has a grant for the job's project. An operator can add one.",
+    "unindexed": "The job is missing from the indexes. Run `shampoo doctor --repair`.",
+    "damaged": "The job's record is corrupt, so claims skip it. Run `shampoo doctor`.",
+}

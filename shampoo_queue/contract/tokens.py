@@ -54,8 +54,5 @@ def _random_base62(length: int) -> str:
 
 
 def _checksum(body: bytes) -> str:
-    number, text = zlib.crc32(body), ""
-    for _ in range(6):
-        number, digit = divmod(number, 62)
-        text = _BASE62[digit] + text
-    return text
+    number = zlib.crc32(body)
+    return "".join(_BASE62[number // 62**power % 62] for power in reversed(range(6)))

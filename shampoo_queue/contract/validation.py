@@ -13,6 +13,17 @@ from shampoo_queue.contract.limits import limit
 from shampoo_queue.contract.schemas import non_null_schema
 from shampoo_queue.contract.tools import Tool
 
+# Our wording for pydantic's error types.
+_RULES = {
+    "int_type": "must be a whole number",
+    "literal_error": "must be {expected}",
+    "string_pattern_mismatch": "must not contain control characters",
+    "string_too_long": "is longer than {max_length:,} characters",
+    "string_type": "must be a string",
+    "string_unicode": "must be valid Unicode text",
+    "value_error": "{error}",
+}
+
 
 def validate_arguments(tool: Tool, arguments: Any) -> Arguments:
     """Validate a call's arguments without reading any stored data.
@@ -43,39 +54,22 @@ def _describe_error(tool: Tool, error: ValidationError) -> str:
     """Return the message for the first invalid argument."""
     first = error.errors(include_url=False, include_input=True)[0]
     name = str(first["loc"][0])
-    context = first.get("ctx", {})
     match first["type"]:
         case _ if name == "error":
             return "error must be an object with type and message, and optionally detail, status and duration_ms"
         case _ if len(first["loc"]) > 1 and isinstance(first["loc"][1], int):
             return f"{name} must be a list of IDs"
-        case "missing":
+        case problem if problem == "missing" or first["input"] is None:
             return f"{name} is required"
-        case _ if first["input"] is None:
-            return f"{name} is required"
-        case "string_type":
-            return f"{name} must be a string"
-        case "string_unicode":
-            return f"{name} must be valid Unicode text"
         case "string_too_short":
             hint = "" if name in tool.required else "; omit it instead"
             return f"{name} must not be empty{hint}"
         case "string_too_long" if name in ("payload", "result_ref"):  # These limits are documented in bytes.
             return f"{name} is larger than {limit(name):,} UTF-8 bytes"
-        case "string_too_long":
-            return f"{name} is longer than {context['max_length']:,} characters"
         case "string_pattern_mismatch" if first["input"] == "*":
             return f"{name} must not be '*'"
-        case "string_pattern_mismatch":
-            return f"{name} must not contain control characters"
-        case "int_type":
-            return f"{name} must be a whole number"
         case "greater_than_equal" | "less_than_equal":
             schema = non_null_schema(tool, name)
             return f"{name} must be from {schema['minimum']} to {schema['maximum']}"
-        case "literal_error":
-            return f"{name} must be {context['expected']}"
-        case "too_many_bytes" | "timestamp":
-            return f"{name} {first['msg']}"
-        case _:
-            return f"{name} is invalid: {first['msg']}"
+    rule = _RULES.get(first["type"], "is invalid: {message}")
+    return f"{name} {rule.format(message=first['msg'], **first.get('ctx', {}))}"

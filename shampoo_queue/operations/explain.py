@@ -6,10 +6,10 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import starmap
-from typing import Any, NamedTuple, TypedDict, cast
+from typing import Any, NamedTuple, TypedDict
 
 from shampoo_queue.contract.results import JobExplainResult, JobRecord
-from shampoo_queue.contract.states import ExplainReason
+from shampoo_queue.contract.states import JOB_REASONS
 from shampoo_queue.operations.arguments import check_name, encode_id
 from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.operations.queries import Scope, encode_filter, parse_row, parse_time, run_query
@@ -19,28 +19,6 @@ from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation
 
 _MAX_PAIRS = 50
-
-JOB_REASONS = {
-    "claimable": "The job can be claimed now.",
-    "leased": "The job is claimed. It can be claimed again if the lease expires.",
-    "delayed": "The job is not due yet.",
-    "blocked": "The job is waiting for other jobs to complete.",
-    "exhausted": "The job has no attempts left. An operator can requeue it.",
-    "terminal": "The job has already finished.",
-    "group_full": "The job's group is at its concurrency limit.",
-    "group_delayed": "A worker has delayed the job's whole group.",
-    "rate_limited": "The job's kind is at its rate limit.",
-    "kind_full": "The job's kind is at its concurrency limit.",
-    "kind_paused": "The job's kind is paused. An operator can resume it.",
-    "project_drained": "The job's project is drained. An operator can resume it.",
-    "profile_paused": "The profile is paused. An operator can resume it.",
-    "principal_drained": "The principal that would claim the job is drained. An operator can resume it.",
-    "holder_drained": "This holder is drained. An operator can resume it.",
-    "no_principal_covers": "No enabled principal has a grant for the job's project. An operator can add one.",
-    "unindexed": "The job is missing from the indexes. Run `shampoo doctor --repair`.",
-    "damaged": "The job's record is corrupt, so claims skip it. Run `shampoo doctor`.",
-}
-"""The reason codes of `explain_job` and their messages."""
 
 CLAIM_REASONS = {
     "claimable": "A claim would return a job now.",
@@ -162,7 +140,7 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         JobNotFound: The job is missing or outside the scope.
     """
     reply = _JobReply(*(yield from run_query(scope, "job_explain", encode_id(job_id))))
-    job, reason = parse_row(JobRecord, reply.job), cast(ExplainReason, decode_text(reply.reason))
+    job, reason = parse_row(JobRecord, reply.job), decode_text(reply.reason)
     return JobExplanation(
         job_id=job_id,
         claimable=reason == "claimable",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import typing
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -11,13 +10,12 @@ import jsonschema  # type: ignore[import-untyped]
 import pytest
 
 from shampoo_queue import contract
-from shampoo_queue.contract import EXTENSIONS, argument_schema, errors, result_schema, states
+from shampoo_queue.contract import EXTENSIONS, argument_schema, errors, result_schema
 from shampoo_queue.contract.errors import (
     InvalidArgument,
     LeaseExpired,
 )
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.explain import JOB_REASONS
 from shampoo_queue.operations.queries import STATUSES
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.storage.codec import format_timestamp
@@ -28,10 +26,6 @@ from tests.support.sample_jobs import add_principals, create_sample_jobs
 def call(queue: Queue, client_id: str, tool: str, arguments: Any = None, **options: Any) -> Any:
     arguments = {} if arguments is None else arguments
     return queue.shampoo.execute(call_tool(Caller(client_id), tool, arguments, **options))
-
-
-def test_schema_lists_every_explain_reason() -> None:
-    assert set(typing.get_args(states.ExplainReason)) == set(JOB_REASONS)
 
 
 @pytest.mark.parametrize("tool", EXTENSIONS, ids=lambda tool: tool.name)
