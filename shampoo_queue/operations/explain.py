@@ -8,11 +8,13 @@ from dataclasses import dataclass
 from itertools import starmap
 from typing import Any, NamedTuple, TypedDict
 
+from pydantic import ConfigDict
+
 from shampoo_queue.contract.results import JobExplainResult, JobRecord
 from shampoo_queue.contract.states import JOB_REASONS
 from shampoo_queue.operations.arguments import check_name, encode_id
 from shampoo_queue.operations.caller import Caller, Operator
-from shampoo_queue.operations.queries import Scope, encode_filter, parse_row, parse_time, run_query
+from shampoo_queue.operations.queries import Scope, check_filters, parse_row, parse_time, run_query
 from shampoo_queue.operations.schedules import list_schedules
 from shampoo_queue.operations.stats import QueueCounts
 from shampoo_queue.storage.codec import decode_text
@@ -58,6 +60,8 @@ class JobExplanation(JobExplainResult):
         claimable_by: One principal that may claim the job. Set for operators only.
         partial: Only the first 1,000 principals were considered.
     """
+
+    model_config = ConfigDict(extra="ignore")
 
     blocked_by: tuple[str, ...]
     other_reasons: tuple[str, ...]
@@ -109,20 +113,6 @@ class ClaimExplanation:
     now: str
 
 
-class _JobReply(NamedTuple):
-    now: bytes
-    job: list[bytes]
-    reason: bytes
-    until: int | bytes
-    other_reasons: list[bytes]
-    since: bytes
-    jobs_ahead: int
-    kind_limit: int  # -1 for none.
-    last_event: bytes
-    claimable_by: bytes
-    partial: int
-
-
 class _ClaimReply(NamedTuple):
     now: bytes
     rejection: bytes  # The reason if the principal cannot claim at all. No other field follows then.
@@ -139,32 +129,23 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     Raises:
         JobNotFound: The job is missing or outside the scope.
     """
-    reply = _JobReply(*(yield from run_query(scope, "job_explain", encode_id(job_id))))
-    job, reason = parse_row(JobRecord, reply.job), decode_text(reply.reason)
+    reply = yield from run_query(scope, "job_explain", encode_id(job_id))
+    now, row, reason, until, other_reasons, since, jobs_ahead, kind_limit, last_event, claimable_by, partial = reply
+    job: dict[str, Any] = {**parse_row(JobRecord, row), "reason": decode_text(reason)}
     return JobExplanation(
-        job_id=job_id,
-        claimable=reason == "claimable",
-        reason=reason,
-        message=JOB_REASONS[reason],
-        until=parse_time(reply.until),
-        since=parse_time(reply.since),
-        other_reasons=tuple(map(decode_text, reply.other_reasons)),
-        jobs_ahead=reply.jobs_ahead,
-        kind=job["kind"],
-        kind_limit=None if reply.kind_limit < 0 else reply.kind_limit,
-        project=job["project"],
-        attempts=job["attempts"],
+        **job,
+        claimable=job["reason"] == "claimable",
+        message=JOB_REASONS[job["reason"]],
+        until=parse_time(until),
+        since=parse_time(since),
+        other_reasons=other_reasons,
+        jobs_ahead=jobs_ahead,
+        kind_limit=None if kind_limit < 0 else kind_limit,
         attempts_max=job["max_attempts"],
-        priority=job["priority"],
-        group=job["group"],
-        group_limit=job["group_limit"],
-        blocked_by=tuple(job["blocked_by"]),
-        deferred=decode_text(reply.last_event) == "job.deferred",
-        owner=job["owner"],
-        holder=job["holder"],
-        claimable_by=decode_text(reply.claimable_by),
-        partial=bool(reply.partial),
-        now=parse_time(reply.now),
+        deferred=last_event == b"job.deferred",
+        claimable_by=decode_text(claimable_by),
+        partial=bool(partial),
+        now=parse_time(now),
     )
 
 
@@ -177,7 +158,7 @@ def explain_claim(
     """
     client_id = check_name("client_id", client_id)
     holder = "" if holder is None else check_name("holder", holder)
-    arguments = client_id, holder, encode_filter("kind", kind)
+    arguments = client_id, holder, check_filters(kind=kind).get("kind", "")
     rows: list[tuple[QueueCounts, str, str]] = []
     cursor = ""
     while True:

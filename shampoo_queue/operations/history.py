@@ -6,6 +6,7 @@ each event stores the ID of that entity's previous one, so per-entity history ne
 
 from __future__ import annotations
 
+import json
 import re
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ from shampoo_queue.contract.events import INTERNAL_FIELDS
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import encode_id, is_unicode
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import Scope, clamp, encode_cursor, encode_filters, parse_time, run_query
+from shampoo_queue.operations.queries import Scope, check_filters, clamp, encode_cursor, parse_time, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
@@ -111,7 +112,7 @@ def list_events(
     oldest first, the last cursor can be used again later to get new events.
     """
     direction = "back" if newest_first else ""
-    filters = encode_filters(event=event, project=project, actor=actor)
+    filters = json.dumps(check_filters(event=event, project=project, actor=actor))
     limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
     deadline = clock.now() + queries.PAGE_SECONDS
     events: list[Event] = []
@@ -130,7 +131,7 @@ def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: 
     Raises:
         JobNotFound: The job is missing or outside the scope.
     """
-    return _follow_chain(scope, "job", encode_id(job_id), encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE))
+    return _follow_chain(scope, "job", encode_id(job_id), cursor, limit)
 
 
 def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[EventPage]:
@@ -139,21 +140,18 @@ def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit
     Raises:
         UnknownLane: The lane is missing or outside the scope.
     """
-    return _follow_chain(
-        scope, "lane", encode_id(lane_id), encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE)
-    )
+    return _follow_chain(scope, "lane", encode_id(lane_id), cursor, limit)
 
 
 def _follow_chain(
-    scope: Scope, entity_type: str, entity_id: str, cursor: str, limit: int, after: str = ""
+    scope: Scope, family: str, entity_id: str, cursor: str | None, limit: int, after: str = ""
 ) -> Operation[EventPage]:
-    """Follow an entity's events backwards. An empty ``entity_type`` matches any type, for operators only."""
+    """Follow an entity's events backwards. An empty ``family`` matches any entity, for operators only."""
+    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
     events: list[Event] = []
     while True:
         count = str(limit - len(events))
-        now, position, entries = yield from run_query(
-            scope, "event_chain", entity_type, entity_id, cursor, count, after
-        )
+        now, position, entries = yield from run_query(scope, "event_chain", family, entity_id, cursor, count, after)
         events += map(read_event, entries)
         cursor = decode_text(position)
         if not cursor or len(events) == limit:

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, NamedTuple, TypeVar, cast, get_args
+from typing import Any, Generic, TypeVar, cast, get_args
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
@@ -32,6 +32,8 @@ from shampoo_queue.storage.commands import Operation, ScriptCall
 
 T = TypeVar("T")
 Scope = Caller | Operator
+# One step of a listing: the server's time, the next cursor, and each entry under the cursor that continues after it.
+_Batch = tuple[bytes, str, dict[str, T]]
 
 STATUSES: tuple[str, ...] = get_args(JobStatus)
 """A job's status is derived from its stored state, due time, lease and attempts."""
@@ -118,10 +120,9 @@ def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[J
         JobNotFound: The job is missing or outside the scope.
     """
     size = clamp("payload_bytes", payload_bytes, contract.limit("payload"), minimum=0)
-    now, row, progress, prefix, length, errors, result = yield from run_query(
+    now, row, progress, payload, length, errors, result = yield from run_query(
         scope, "job_get", encode_id(job_id), str(size)
     )
-    payload = prefix if isinstance(prefix, bytes) else prefix.encode()
     truncated = len(payload) < int(length)
     return JobDetail(
         job=parse_row(JobRecord, row),
@@ -160,12 +161,15 @@ def list_jobs(
     their lease, and exhausted and damaged jobs by when they became so, all latest first; delayed jobs next due first.
     Those and failed jobs are listed without reading the history.
 
-    A job that changes between pages can be skipped; other jobs are not affected. ``project=""`` selects untagged jobs.
-    ``limit`` is clamped to 1..100.
+    Args:
+        status: `queued`, `delayed`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or `damaged`.
+        project: Only jobs of this project; `""` selects untagged jobs.
+        owner: Only jobs that this principal owns or finished.
+        limit: The page size, clamped to 1..100.
+        cursor: The previous page's cursor. A job that changes between pages can be skipped, but no other.
     """
-    _encode_choice("status", status, STATUSES)
-    lane_id = _encode_id_filter("lane_id", lane_id) or None
-    filters = encode_filters(status=status, kind=kind, project=project, lane_id=lane_id, owner=owner)
+    _check_choice("status", status, STATUSES)
+    filters = json.dumps(check_filters(status=status, kind=kind, project=project, lane_id=lane_id, owner=owner))
     direction = None if lane_id else _INDEX_ORDER.get(status or "")
     read = partial(_read_by_status, scope, filters, direction) if direction else partial(_read_by_event, scope, filters)
     # All projects share the index of damaged jobs, so the cursor of a short page could name a hidden job.
@@ -174,57 +178,47 @@ def list_jobs(
     return (yield from _fill_page(read, cursor, limit, seconds))
 
 
-class _Match(NamedTuple):
-    """A listed job and the cursor that continues after it."""
-
-    cursor: str
-    job: JobRecord
-
-
 def _fill_page(
-    read: Callable[[str, int], Operation[Page[_Match]]], cursor: str, limit: int, seconds: float
-) -> Operation[Page[JobRecord]]:
+    read: Callable[[str, int], Operation[_Batch[T]]], cursor: str, limit: int, seconds: float
+) -> Operation[Page[T]]:
     """Call ``read`` with a cursor and a count until the page is full, the listing ends or the time is up."""
     deadline = clock.now() + seconds
-    matches: list[_Match] = []
+    found: dict[str, T] = {}
     while True:
-        batch = yield from read(cursor, limit + 1 - len(matches))  # One extra job shows whether there is a next page.
-        matches += batch.entries
-        cursor = matches[limit - 1].cursor if len(matches) > limit else batch.cursor
-        if not cursor or len(matches) > limit or clock.now() >= deadline:
-            return Page(tuple(match.job for match in matches[:limit]), cursor, batch.now)
+        now, cursor, entries = yield from read(cursor, limit + 1 - len(found))  # One more shows if a page follows.
+        found |= entries
+        if len(found) > limit:
+            cursor = list(found)[limit - 1]
+        if not cursor or len(found) > limit or clock.now() >= deadline:
+            return Page(tuple(found.values())[:limit], cursor, parse_time(now))
 
 
-def _parse_matches(now: bytes, cursor: bytes, rows: Iterable[Any]) -> Page[_Match]:
-    matches = tuple(_Match(decode_text(position), parse_row(JobRecord, row)) for position, row in rows)
-    return Page(matches, decode_text(cursor), parse_time(now))
+def _read_by_event(scope: Scope, filters: str, cursor: str, count: int) -> Operation[_Batch[JobRecord]]:
+    now, stop, rows = yield from run_query(scope, "job_list", cursor, str(count), filters)
+    return now, decode_text(stop), {decode_text(position): parse_row(JobRecord, row) for position, row in rows}
 
 
-def _read_by_event(scope: Scope, filters: str, cursor: str, count: int) -> Operation[Page[_Match]]:
-    return _parse_matches(*(yield from run_query(scope, "job_list", cursor, str(count), filters)))
-
-
-def _read_by_status(scope: Scope, filters: str, direction: int, cursor: str, count: int) -> Operation[Page[_Match]]:
+def _read_by_status(
+    scope: Scope, filters: str, direction: int, cursor: str, count: int
+) -> Operation[_Batch[JobRecord]]:
     """Read the next jobs from each page of queues, and merge them in index order.
 
-    The result ends at the first cursor of any page, because that page may have unread jobs beyond it.
+    The result ends where the first page stopped, because that page may have unread jobs beyond it.
     """
-    pages: list[Page[_Match]] = []
-    queue_cursor = b""
-    while queue_cursor or not pages:
-        *reply, queue_cursor = yield from run_query(
-            scope, "job_list_by_status", str(direction), cursor, str(count), filters, decode_text(queue_cursor)
+    rows, stops, next_queue = {}, set(), None
+    while next_queue != b"":
+        now, stop, page, next_queue = yield from run_query(
+            scope, "job_list_by_status", str(direction), cursor, str(count), filters, decode_text(next_queue or "")
         )
-        pages.append(_parse_matches(*reply))
-    matches = {match.cursor: match for page in pages for match in page.entries}
-    stops = {page.cursor for page in pages if page.cursor}
-    merged = []
-    for position in sorted({*matches, *stops}, key=_index_position, reverse=direction == _DESCENDING):
-        if position in matches:
-            merged.append(matches[position])
+        rows.update({decode_text(position): row for position, row in page})
+        stops.add(decode_text(stop))
+    jobs = {}
+    for position in sorted({*rows, *stops} - {""}, key=_index_position, reverse=direction == _DESCENDING):
+        if position in rows:
+            jobs[position] = parse_row(JobRecord, rows[position])
         if position in stops:
-            return Page(tuple(merged), position, pages[-1].now)
-    return Page(tuple(merged), "", pages[-1].now)
+            return now, position, jobs
+    return now, "", jobs
 
 
 def _index_position(cursor: str) -> tuple[int, str]:
@@ -247,7 +241,8 @@ def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None)
     claims: dict[str, JobRecord] = {}
     more = False
     for status in ("claimed", "expired", "exhausted"):
-        read = partial(_read_by_status, scope, encode_filters(status=status, state="claimed", **filters), _ASCENDING)
+        where = json.dumps(check_filters(status=status, state="claimed", **filters))
+        read = partial(_read_by_status, scope, where, _ASCENDING)
         # Any number of exhausted jobs may have been released, so only a complete listing searches through them.
         seconds = 0 if limit and status == "exhausted" else math.inf
         page = yield from _fill_page(read, "", limit or sys.maxsize, seconds)
@@ -281,34 +276,20 @@ def list_lanes(
     limit: int = 100,
     cursor: str | None = None,
 ) -> Operation[Page[LaneSummary]]:
-    """Return one page of lanes, newest first. This is the ``lane_list`` tool with operator scope and a cursor.
+    """Return one page of lanes, newest first. Filters and paging work as for jobs."""
+    _check_choice("state", state, contract.LANE_STATES)
+    where = check_filters(quorum_id=quorum_id, project=project, state=state, assignee=assignee)
+    filters: list[str] = []
+    for name in ("quorum_id", "project", "state"):
+        filters += (name, where[name]) if name in where else ("", "")
 
-    ``project=""`` selects untagged lanes. ``limit`` is clamped to 1..100.
-    """
-    filters = (
-        "quorum_id" if quorum_id else "",
-        _encode_id_filter("quorum_id", quorum_id),
-        *_encode_project_filter(project),
-        "state" if state else "",
-        _encode_choice("state", state, contract.LANE_STATES),
-    )
-    assignee = encode_filter("assignee", assignee)
-    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
-    deadline = clock.now() + PAGE_SECONDS
-    lanes: list[LaneSummary] = []
-    while True:
+    def read(cursor: str, _count: int) -> Operation[_Batch[LaneSummary]]:
         now, rows = yield from run_query(operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), cursor)
-        for *row, position in rows:
-            lane = parse_row(LaneSummary, row)
-            if assignee in ("", lane["assignee"]):
-                if len(lanes) == limit:
-                    return Page(tuple(lanes), cursor, parse_time(now))
-                lanes.append(lane)
-            cursor = decode_text(position)
-        if len(rows) < _MAX_PAGE_SIZE:
-            cursor = ""
-        if not cursor or len(lanes) == limit or clock.now() >= deadline:
-            return Page(tuple(lanes), cursor, parse_time(now))
+        lanes = {decode_text(position): parse_row(LaneSummary, row) for *row, position in rows}
+        cursor = list(lanes)[-1] if len(rows) == _MAX_PAGE_SIZE else ""
+        return now, cursor, {position: lane for position, lane in lanes.items() if assignee in (None, lane["assignee"])}
+
+    return (yield from _fill_page(read, encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE), PAGE_SECONDS))
 
 
 # Arguments and replies
@@ -333,42 +314,21 @@ def parse_row(row_type: type[T], values: Iterable[Any]) -> T:
     return cast(T, {name: _DECODERS.get(name, str)(value) for name, value in fields})
 
 
-def encode_filter(name: str, value: object) -> str:
-    """Validate a text filter, encoding None as an empty string."""
-    if value is None:
-        return ""
-    if value == "":  # An unset shell variable must not widen a query.
-        raise InvalidArgument(f"{name} must not be empty; omit it to match everything")
+def check_filters(**filters: Any) -> dict[str, str]:
+    """Validate text filters, and return those that are not None as the scripts expect them."""
+    given = {name: value for name, value in filters.items() if value is not None}
     max_length = contract.limit("project")
-    if not isinstance(value, str) or not is_unicode(value) or len(value) > max_length:
-        raise InvalidArgument(f"{name} must be a string of at most {max_length} characters")
-    return value
+    for name, value in given.items():
+        if value == "" and name != "project":  # An unset shell variable must not widen a query.
+            raise InvalidArgument(f"{name} must not be empty; omit it to match everything")
+        if not isinstance(value, str) or not is_unicode(value) or len(value) > max_length:
+            raise InvalidArgument(f"{name} must be a string of at most {max_length} characters")
+    return given | {name: encode_id(given[name]) for name in ("lane_id", "quorum_id") if name in given}
 
 
-def encode_filters(**filters: object) -> str:
-    """Validate text filters and encode those that are not None as JSON. Only ``project`` may be empty."""
-    for name, value in filters.items():
-        if (name, value) != ("project", ""):
-            encode_filter(name, value)
-    return json.dumps({name: value for name, value in filters.items() if value is not None})
-
-
-def _encode_project_filter(project: object) -> tuple[str, str]:
-    """Encode a project filter as a flag and a value, because the empty project is a valid filter."""
-    if project is None:
-        return "", ""
-    return "project", "" if project == "" else encode_filter("project", project)
-
-
-def _encode_id_filter(name: str, value: object) -> str:
-    entity_id = encode_filter(name, value)
-    return encode_id(entity_id) if entity_id else ""
-
-
-def _encode_choice(name: str, value: str | None, choices: Sequence[str]) -> str:
+def _check_choice(name: str, value: str | None, choices: Sequence[str]) -> None:
     if value is not None and value not in choices:
         raise InvalidArgument(f"{name} must be {', '.join(choices[:-1])} or {choices[-1]}")
-    return value or ""
 
 
 def encode_cursor(cursor: object, *, with_job_id: bool = False) -> str:
