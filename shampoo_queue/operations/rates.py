@@ -6,10 +6,13 @@ is estimated from a sample until later queries have caught up.
 
 from __future__ import annotations
 
+import math
 import threading
+from collections import Counter
 from collections.abc import Hashable
 from dataclasses import dataclass
-from typing import NamedTuple, TypedDict
+from itertools import pairwise
+from typing import TypedDict
 
 from cachetools import LRUCache
 
@@ -20,6 +23,7 @@ from shampoo_queue.storage.commands import Operation
 _MINUTE_MS = 60_000
 _BATCH_SIZE = 500  # The most events that event_count reads.
 _SAMPLE_SIZE = 2 * _BATCH_SIZE
+_TOTALS = ("events", "created", "claimed", "completed", "failed", "waits", "wait_ms", "runs", "run_ms")
 
 
 class MinuteRates(TypedDict):
@@ -52,29 +56,12 @@ class Rates:
     now: str
 
 
-class _Totals(NamedTuple):
-    """Sums over a range of events, in the order ``event_count`` returns them."""
-
-    events: int = 0
-    created: int = 0
-    claimed: int = 0
-    completed: int = 0
-    failed: int = 0
-    waits: int = 0
-    wait_ms: int = 0
-    runs: int = 0
-    run_ms: int = 0
-
-    def add(self, other: _Totals) -> _Totals:
-        return _Totals(*map(sum, zip(self, other, strict=True)))
-
-
 class _ScopeNarrowed(Exception):
     """The caller lost its wildcard grant during the query."""
 
 
 # Maps a minute to the ID of its first uncounted event and the totals so far. Shared by all profiles in the process.
-_cache: LRUCache[Hashable, tuple[int, _Totals]] = LRUCache(maxsize=4_096)
+_cache: LRUCache[Hashable, tuple[int, Counter[str]]] = LRUCache(maxsize=4_096)
 _cache_lock = threading.Lock()
 
 
@@ -84,7 +71,6 @@ def read_rates(scope: Scope, *, minutes: int = 60, catch_up_calls: int = 60) -> 
     ``catch_up_calls`` limits the script calls used to count minutes with over 1,000 unread events exactly.
     """
     now, profile_key, end, starts = yield from run_query(scope, "queue_rates", str(clamp("minutes", minutes, 60)))
-    counter = _EventCounter(scope, catch_up_calls)
     rows: list[MinuteRates] = []
     try:
         # Newest first, so the catch-up budget goes to the minutes that stay in the window longest.
@@ -92,75 +78,54 @@ def read_rates(scope: Scope, *, minutes: int = 60, catch_up_calls: int = 60) -> 
             minute = int(now) // _MINUTE_MS - age
             # The first event's fingerprint separates same-named profiles on different servers.
             key = (profile_key, minute, start, fingerprint)
-            totals = yield from counter.count(key, int(start), int(end), finished=age > 0)
-            rows.append(_extrapolate(minute, int(end) - int(start), totals))
+            start, end = int(start), int(end)
+            position, totals = _get_cached(key, start, end)
+            stop = end
+            if end - position > _SAMPLE_SIZE:
+                calls = min(catch_up_calls, math.ceil((end - position) / _BATCH_SIZE))
+                catch_up_calls -= calls
+                stop = min(end, position + calls * _BATCH_SIZE)
+            totals = yield from _count(scope, key, totals, [*range(position, stop, _BATCH_SIZE), stop])
+            if stop < end:  # Not caught up yet, so sample each half of the minute.
+                position, totals = _get_cached((key, end), start, end)
+                if position < end:
+                    totals = yield from _count(scope, (key, end), totals, [start, (start + end) // 2, end])
+            rows.append(_extrapolate(minute, end - start, totals))
             end = start
     except _ScopeNarrowed:
         rows.clear()
     return Rates(tuple(reversed(rows)), bool(rows), parse_time(now))
 
 
-class _EventCounter:
-    """Counts events for one query. Calls are not pipelined, so other clients can run between them."""
+def _get_cached(key: Hashable, start: int, end: int) -> tuple[int, Counter[str]]:
+    with _cache_lock:
+        cached = _cache.get(key)
+    return cached if cached and cached[0] <= end else (start, Counter())  # A minute shrinks if the clock goes back.
 
-    def __init__(self, scope: Scope, catch_up_calls: int) -> None:
-        self._scope = scope
-        self._catch_up_calls = catch_up_calls
 
-    def count(self, key: Hashable, start: int, end: int, *, finished: bool) -> Operation[_Totals]:
-        """Return the totals of the events in ``[start, end)``, continuing from those cached under ``key``.
-
-        Falls back to a sample when the catch-up calls run out. The sample is cached only for a ``finished`` minute.
-        """
-        with _cache_lock:
-            position, totals = _cache.get(key, (start, _Totals()))
-        if position > end:  # The server's clock went backwards.
-            position, totals = start, _Totals()
-        catching_up = end - position > _SAMPLE_SIZE
-        while position < end:
-            if catching_up:
-                if not self._catch_up_calls:
-                    return (yield from self._sample((key, end), start, end, cache=finished))
-                self._catch_up_calls -= 1
-            batch_end = min(position + _BATCH_SIZE, end)
-            totals = totals.add((yield from self._read(position, batch_end)))
-            position = batch_end
-            with _cache_lock:
-                _cache[key] = position, totals
-        return totals
-
-    def _sample(self, key: Hashable, start: int, end: int, *, cache: bool) -> Operation[_Totals]:
-        """Return the totals of a sample of the events in ``[start, end)``."""
-        with _cache_lock:
-            position, totals = _cache.get(key, (start, _Totals()))
-        if position < end:
-            middle = (start + end) // 2
-            totals = yield from self._read(start, middle)
-            totals = totals.add((yield from self._read(middle, end)))
-            if cache:
-                with _cache_lock:
-                    _cache[key] = end, totals
-        return totals
-
-    def _read(self, start: int, end: int) -> Operation[_Totals]:
-        """Return the totals of ``[start, end)`` from one script call, which samples a range over `_BATCH_SIZE`."""
-        sums = yield from run_query(self._scope, "event_count", str(start), str(end))
+def _count(scope: Scope, key: Hashable, totals: Counter[str], bounds: list[int]) -> Operation[Counter[str]]:
+    """Add the events between each pair of ``bounds`` to the totals, and cache the sum. A long range is sampled."""
+    for start, end in pairwise(bounds):  # Not pipelined, so that other clients can run in between.
+        sums = yield from run_query(scope, "event_count", str(start), str(end))
         if not sums:
             raise _ScopeNarrowed
-        return _Totals(*map(int, sums))
+        totals = totals + Counter(dict(zip(_TOTALS, sums, strict=True)))
+    with _cache_lock:
+        _cache[key] = bounds[-1], totals
+    return totals
 
 
-def _extrapolate(minute: int, events: int, totals: _Totals) -> MinuteRates:
+def _extrapolate(minute: int, events: int, totals: Counter[str]) -> MinuteRates:
     """Scale sampled totals up to the minute's actual number of events."""
-    scale = events / totals.events if totals.events else 0.0
+    scale = events / totals["events"] if totals["events"] else 0.0
     return MinuteRates(
         at=format_timestamp(minute * _MINUTE_MS),
         events=events,
-        sampled=totals.events,
-        created=totals.created * scale,
-        claimed=totals.claimed * scale,
-        completed=totals.completed * scale,
-        failed=totals.failed * scale,
-        wait_ms=totals.wait_ms / totals.waits if totals.waits else None,
-        run_ms=totals.run_ms / totals.runs if totals.runs else None,
+        sampled=totals["events"],
+        created=totals["created"] * scale,
+        claimed=totals["claimed"] * scale,
+        completed=totals["completed"] * scale,
+        failed=totals["failed"] * scale,
+        wait_ms=totals["wait_ms"] / totals["waits"] if totals["waits"] else None,
+        run_ms=totals["run_ms"] / totals["runs"] if totals["runs"] else None,
     )

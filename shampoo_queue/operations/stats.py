@@ -6,9 +6,10 @@ import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, NamedTuple
 
-from shampoo_queue.contract.results import Counts, KindCounts, ProjectCounts, QueueStatusResult
+from shampoo_queue.contract.results import KindCounts, QueueStatusResult
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import DRAINABLE, Controls
 from shampoo_queue.operations.history import event_id
@@ -101,30 +102,20 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
     """
     by_kind: dict[str, list[QueueCounts]] = defaultdict(list)
     by_project: dict[str, list[QueueCounts]] = defaultdict(list)
-    limits: dict[str, int | None] = {}
-    rates: dict[str, str | None] = {}
-    paused: dict[str, bool] = {}
+    controls: dict[str, dict[str, Any]] = {}
     cursor = b""
     for _ in itertools.count() if thorough else range(MAX_QUEUE_PAGES):
         now, cursor, damaged, rows = yield from run_query(scope, "queue_status", decode_text(cursor))
-        for row, limit, is_paused, _, rate in rows:
+        for row, limit, paused, _, rate in rows:
             queue = QueueCounts.parse(row)
             by_kind[queue.kind].append(queue)
             by_project[queue.project].append(queue)
-            limits[queue.kind], paused[queue.kind] = limit or None, bool(is_paused)
-            rates[queue.kind] = decode_text(rate) or None
+            controls[queue.kind] = {"limit": limit or None, "rate": decode_text(rate) or None, "paused": bool(paused)}
         if not cursor:
             break
-    kinds = [
-        KindCounts(
-            kind=kind, **_sum_counts(queues, int(now)), limit=limits[kind], rate=rates[kind], paused=paused[kind]
-        )
-        for kind, queues in sorted(by_kind.items())
-    ]
+    kinds = [_sum_counts(queues, int(now), kind=kind, **controls[kind]) for kind, queues in sorted(by_kind.items())]
     projects = [
-        ProjectCounts(
-            project=project, **_sum_counts(queues, int(now)), jobs=queues[0].project_jobs, bytes=queues[0].project_bytes
-        )
+        _sum_counts(queues, int(now), project=project, jobs=queues[0].project_jobs, bytes=queues[0].project_bytes)
         for project, queues in sorted(by_project.items())
     ]
     return QueueStatusResult(
@@ -150,20 +141,14 @@ def has_due_jobs(scope: Scope, kinds: Iterable[str]) -> Operation[bool]:
             return False
 
 
-def _sum_counts(queues: Sequence[QueueCounts], now_ms: int) -> Counts:
+def _sum_counts(queues: Sequence[QueueCounts], now_ms: int, **fields: object) -> Any:
+    """Return the `Counts` of some queues, with extra fields."""
     oldest_ms = min((queue.ready_at_ms for queue in queues if 0 < queue.ready_at_ms <= now_ms), default=None)
-    return Counts(
-        queued=sum(queue.queued for queue in queues),
-        delayed=sum(queue.delayed for queue in queues),
-        blocked=sum(queue.blocked for queue in queues),
-        claimed=sum(queue.claimed for queue in queues),
-        expired=sum(queue.expired for queue in queues),
-        exhausted=sum(queue.exhausted for queue in queues),
-        completed=sum(queue.completed for queue in queues),
-        failed=sum(queue.failed for queue in queues),
-        oldest_since=format_timestamp(oldest_ms) if oldest_ms else "",
-        oldest_seconds=(now_ms - oldest_ms) / 1000 if oldest_ms else 0.0,
-    )
+    return fields | {
+        **{status: sum(map(attrgetter(status), queues)) for status in UNFINISHED_STATUSES + FINISHED_STATUSES},
+        "oldest_since": format_timestamp(oldest_ms) if oldest_ms else "",
+        "oldest_seconds": (now_ms - oldest_ms) / 1000 if oldest_ms else 0.0,
+    }
 
 
 def count_unfinished(counts: Mapping[str, Any]) -> int:
@@ -188,7 +173,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     controls = yield from _read_controls(Controls(operator, profile), stored)
     drained_projects = controls["drained"]["projects"]
     rates = yield from read_rates(operator)
-    info, bytes_per_job = yield from _inspect_server(operator, profile)
+    server = yield from _inspect_server(operator, profile)
     return Status(
         profile=profile,
         jobs={
@@ -204,14 +189,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         throughput=_describe_throughput(rates),
         controls=controls,
         history={**history, **{name: stored.get(name, "") for name in ("checkpoint", "pruned")}},
-        memory=_describe_memory(info, bytes_per_job),
-        engine=_describe_engine(info),
-        persistence=_describe_persistence(info),
-        replication={
-            "role": info.get("role"),
-            "replicas": _get_int(info, "connected_slaves"),
-            "link": info.get("master_link_status"),
-        },
+        **server,
         scripts=scripts_digest,
         version=__version__,
         schema=stored.get("schema", ""),
@@ -249,8 +227,8 @@ def _read_controls(controls: Controls, stored: Mapping[str, str]) -> Operation[d
     }
 
 
-def _inspect_server(operator: Operator, profile: str) -> Operation[tuple[dict[str, str], int | None]]:
-    """Return INFO merged with the relevant configuration, and the mean size of recent jobs, where permitted."""
+def _inspect_server(operator: Operator, profile: str) -> Operation[dict[str, Any]]:
+    """Return the sections of `Status` that describe the server."""
     info = yield from read_info()
     info |= decode_hash((yield Command(("CONFIG", "GET", "save", "appendfsync", "maxmemory-policy"), optional=True)))
     jobs = (yield from list_jobs(operator, limit=_MEMORY_SAMPLE_SIZE)).entries
@@ -259,7 +237,39 @@ def _inspect_server(operator: Operator, profile: str) -> Operation[tuple[dict[st
     ]
     replies = yield [Command(("MEMORY", "USAGE", key), optional=True) for key in keys]
     sizes = [reply for reply in replies if isinstance(reply, int)]
-    return info, round(sum(sizes) / len(jobs)) if sizes else None
+    numbers = {name: decode_int(value) for name, value in info.items()}
+    engine = next((name for name in ("valkey", "redis") if f"{name}_version" in info), None)
+    saved_at = numbers.get("rdb_last_save_time")
+    writes = {info[name] for name in ("aof_last_write_status", "rdb_last_bgsave_status") if name in info}
+    return {
+        "memory": {
+            "used_bytes": numbers.get("used_memory"),
+            "max_bytes": numbers.get("maxmemory"),
+            "eviction": info.get("maxmemory_policy") or info.get("maxmemory-policy"),
+            "evicted_keys": numbers.get("evicted_keys"),
+            "bytes_per_job": round(sum(sizes) / len(jobs)) if sizes else None,
+            "bytes_per_job_note": "mean MEMORY USAGE of recent jobs and their payloads, excluding indexes and history",
+        },
+        "engine": {
+            "name": engine,
+            "version": info.get(f"{engine}_version"),
+            "mode": info.get("redis_mode") or info.get("server_mode"),
+            "uptime_seconds": numbers.get("uptime_in_seconds"),
+        },
+        "persistence": {
+            "aof": info["aof_enabled"] == "1" if "aof_enabled" in info else None,
+            "appendfsync": info.get("appendfsync"),
+            "save": info.get("save"),
+            "last_save_at": format_timestamp(saved_at * 1000) if saved_at else "",
+            "changes_since_save": numbers.get("rdb_changes_since_last_save"),
+            "writes_ok": writes == {"ok"} if writes else None,
+        },
+        "replication": {
+            "role": info.get("role"),
+            "replicas": numbers.get("connected_slaves"),
+            "link": info.get("master_link_status"),
+        },
+    }
 
 
 def _describe_throughput(rates: Rates) -> dict[str, Any]:
@@ -275,41 +285,3 @@ def _describe_throughput(rates: Rates) -> dict[str, Any]:
 def _sum_minutes(minutes: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     totals = {name: round(sum(row[name] for row in minutes)) for name in _THROUGHPUT_FIELDS}
     return {**totals, "exact": all(row["sampled"] == row["events"] for row in minutes)}
-
-
-def _describe_memory(info: Mapping[str, str], bytes_per_job: int | None) -> dict[str, Any]:
-    return {
-        "used_bytes": _get_int(info, "used_memory"),
-        "max_bytes": _get_int(info, "maxmemory"),
-        "eviction": info.get("maxmemory_policy") or info.get("maxmemory-policy"),
-        "evicted_keys": _get_int(info, "evicted_keys"),
-        "bytes_per_job": bytes_per_job,
-        "bytes_per_job_note": "mean MEMORY USAGE of recent jobs and their payloads, excluding indexes and history",
-    }
-
-
-def _describe_engine(info: Mapping[str, str]) -> dict[str, Any]:
-    name = next((name for name in ("valkey", "redis") if f"{name}_version" in info), None)
-    return {
-        "name": name,
-        "version": info.get(f"{name}_version"),
-        "mode": info.get("redis_mode") or info.get("server_mode"),
-        "uptime_seconds": _get_int(info, "uptime_in_seconds"),
-    }
-
-
-def _describe_persistence(info: Mapping[str, str]) -> dict[str, Any]:
-    saved_at = _get_int(info, "rdb_last_save_time")
-    results = [info[name] for name in ("aof_last_write_status", "rdb_last_bgsave_status") if name in info]
-    return {
-        "aof": info["aof_enabled"] == "1" if "aof_enabled" in info else None,
-        "appendfsync": info.get("appendfsync"),
-        "save": info.get("save"),
-        "last_save_at": format_timestamp(saved_at * 1000) if saved_at else "",
-        "changes_since_save": _get_int(info, "rdb_changes_since_last_save"),
-        "writes_ok": all(result == "ok" for result in results) if results else None,
-    }
-
-
-def _get_int(info: Mapping[str, str], name: str) -> int | None:
-    return decode_int(info[name]) if name in info else None
