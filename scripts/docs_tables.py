@@ -80,7 +80,7 @@ def _render_settings() -> str:
         (
             _quote(name),
             setting.description,
-            settings.NONE if setting.default is None else f"{setting.default:,}",
+            "none" if setting.default is None else f"{setting.default:,}",
             f"{setting.minimum:,} to {setting.maximum:,} {setting.unit}",
             "yes" if name in settings.PROJECT_SETTINGS else "",
         )

@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from shampoo_queue import contract
-from shampoo_queue.contract.errors import (
-    CallError,
-    InvalidArgument,
-    JobNotClaimed,
-    JobNotFound,
-    LeaseExpired,
-    Unavailable,
-)
-from shampoo_queue.operations.arguments import check_fence, check_name, encode_id, is_integer, is_unicode
+from shampoo_queue.contract import errors
+from shampoo_queue.operations.arguments import check_fence, check_integer, check_name, encode_id, is_unicode
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.queries import ClaimList, list_claims
@@ -39,12 +33,20 @@ class BulkResult:
     rejected: tuple[tuple[str, str], ...]
 
 
-class Controls:
-    """One operator's controls for a profile. Methods that return a bool report whether anything changed."""
+class ProfileOperations:
+    """One operator's operations on a profile. Methods that return a bool report whether anything changed."""
 
     def __init__(self, operator: Operator, profile: str) -> None:
         self._operator = operator
         self._profile = profile
+
+    def _change(self, script: str, *arguments: str) -> Operation[bool]:
+        (effect,) = yield from self._operator.run_script(script, *arguments)
+        return decode_text(effect) != "unchanged"
+
+
+class Controls(ProfileOperations):
+    """The controls for jobs, kinds, the profile and draining."""
 
     # Jobs
 
@@ -88,18 +90,11 @@ class Controls:
         Raises:
             Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
         """
-        return _run_bulk([(job_id, self.requeue(job_id, event=event)) for job_id, event in _with_events(job_ids)])
+        return _run_bulk(self.requeue, job_ids)
 
     def cancel_many(self, job_ids: Iterable[str] | Mapping[str, int], reason: str) -> Operation[BulkResult]:
-        """Cancel up to 1,000 jobs independently. A mapping also gives each job's ``event``; see `cancel`.
-
-        Raises:
-            Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
-        """
-        check_reason(reason, min_length=1)
-        return _run_bulk(
-            [(job_id, self.cancel(job_id, reason, event=event)) for job_id, event in _with_events(job_ids)]
-        )
+        """Cancel up to 1,000 jobs independently, in the same way as `requeue_many`."""
+        return _run_bulk(partial(self.cancel, reason=check_reason(reason, min_length=1)), job_ids)
 
     def release(self, job_id: str, fence: int, reason: str = "") -> Operation[bool]:
         """Release a job on its owner's behalf, if ``fence`` still identifies the current claim."""
@@ -107,7 +102,7 @@ class Controls:
             yield from self._operator.run_script(
                 "job_force_release", encode_id(job_id), check_fence(fence), check_reason(reason)
             )
-        except (JobNotClaimed, LeaseExpired, JobNotFound):
+        except (errors.JobNotClaimed, errors.LeaseExpired, errors.JobNotFound):
             return False
         return True
 
@@ -130,9 +125,8 @@ class Controls:
         Raises:
             LimitReached: 50 kinds are already limited or paused.
         """
-        if limit is not None and (not is_integer(limit) or not 1 <= limit <= MAX_CONCURRENCY):
-            raise InvalidArgument(f"limit must be an integer from 1 to {MAX_CONCURRENCY:,}")
-        return self._set_kind(kind, "limit", str(limit or ""))
+        stored = "" if limit is None else check_integer("limit", limit, 1, MAX_CONCURRENCY)
+        return self._set_kind(kind, "limit", str(stored))
 
     def kind_limits(self) -> Operation[dict[str, int]]:
         """Return the concurrency limits of the kinds that are not paused."""
@@ -204,12 +198,9 @@ class Controls:
         filters = {"owner" if target == "principal" else target: _check_target(target, name)}
         return list_claims(self._operator, limit=None, **filters)
 
-    def _change(self, script: str, *arguments: str) -> Operation[bool]:
-        (effect,) = yield from self._operator.run_script(script, *arguments)
-        return decode_text(effect) != "unchanged"
-
     def _set_kind(self, kind: str, field: str, value: str) -> Operation[bool]:
-        effect, cursor = yield from self._operator.run_script("kind_set", _check_kind(kind), field, value, "")
+        check_name("kind", kind, max_length=contract.limit("kind"))
+        effect, cursor = yield from self._operator.run_script("kind_set", kind, field, value, "")
         while cursor:
             _, cursor = yield from self._operator.run_script("kind_set", kind, field, value, decode_text(cursor))
         return decode_text(effect) != "unchanged"
@@ -219,18 +210,21 @@ class Controls:
         return sorted(decode_hash(reply).items())
 
 
-def _with_events(job_ids: Iterable[str] | Mapping[str, int]) -> Iterable[tuple[str, int]]:
-    return job_ids.items() if isinstance(job_ids, Mapping) else ((job_id, 0) for job_id in job_ids)
+def _run_bulk(change: Callable[..., Operation[None]], jobs: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
+    job_ids, events = list(jobs), jobs if isinstance(jobs, Mapping) else {}
+    if len(job_ids) > _MAX_BULK_SIZE:
+        raise errors.InvalidArgument(f"a bulk operation takes at most {_MAX_BULK_SIZE:,} jobs")
 
+    def attempt(job_id: str) -> Operation[errors.OperatorError | None]:
+        try:
+            yield from change(job_id, event=events.get(job_id, 0))
+        except errors.OperatorError as error:  # `gather` only returns tool errors.
+            return error
+        return None
 
-def _run_bulk(calls: list[tuple[str, Operation[None]]]) -> Operation[BulkResult]:
-    """Pipeline one operation per job. An outage is raised, and changes made before it are kept."""
-    if len(calls) > _MAX_BULK_SIZE:
-        raise InvalidArgument(f"a bulk operation takes at most {_MAX_BULK_SIZE:,} jobs")
-    errors = yield from gather(_capture_error(operation) for _, operation in calls)
     succeeded, rejected = [], []
-    for (job_id, _), error in zip(calls, errors, strict=True):
-        if isinstance(error, Unavailable):
+    for job_id, error in zip(job_ids, (yield from gather(map(attempt, job_ids))), strict=True):
+        if isinstance(error, errors.Unavailable):
             raise error
         if error is None:
             succeeded.append(job_id)
@@ -239,37 +233,25 @@ def _run_bulk(calls: list[tuple[str, Operation[None]]]) -> Operation[BulkResult]
     return BulkResult(tuple(succeeded), tuple(rejected))
 
 
-def _capture_error(operation: Operation[None]) -> Operation[CallError | None]:
-    try:
-        yield from operation
-    except CallError as error:
-        return error
-    return None
-
-
 def _encode_rate(rate: object) -> str:
     match, maximum = isinstance(rate, str) and _RATE.fullmatch(rate), contract.limit("rate")
     if not match or int(match[1]) > maximum:
-        raise InvalidArgument(f"rate must be 1 to {maximum:,} claims per s, m, h or d, such as '100/m' or '5/10s'")
+        raise errors.InvalidArgument(
+            f"rate must be 1 to {maximum:,} claims per s, m, h or d, such as '100/m' or '5/10s'"
+        )
     count, units, unit = match.groups("")
     return f"{count}/{units}{unit[0]}"
-
-
-def _check_kind(kind: object) -> str:
-    if not isinstance(kind, str) or not re.fullmatch(contract.KIND, kind) or not is_unicode(kind):
-        raise InvalidArgument(f"kind must be 1 to {contract.limit('kind')} characters, with no control characters")
-    return kind
 
 
 def check_reason(reason: object, *, min_length: int = 0) -> str:
     """Return a reason for the history. Raises `InvalidArgument` if it is too short or too long."""
     max_length = contract.limit("reason")
     if not isinstance(reason, str) or not min_length <= len(reason) <= max_length or not is_unicode(reason):
-        raise InvalidArgument(f"reason must be a string of {min_length} to {max_length} characters")
+        raise errors.InvalidArgument(f"reason must be a string of {min_length} to {max_length} characters")
     return reason
 
 
 def _check_target(target: str, name: str) -> str:
     if target not in DRAINABLE:
-        raise InvalidArgument(f"target must be one of {', '.join(DRAINABLE)}")
+        raise errors.InvalidArgument(f"target must be one of {', '.join(DRAINABLE)}")
     return check_name(target, name, empty=target == "project")

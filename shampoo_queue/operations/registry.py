@@ -5,7 +5,6 @@ Each change is atomic and recorded in the history. A call that changes nothing s
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
@@ -13,17 +12,14 @@ from typing import Any
 from shampoo_queue.contract import limit, tokens
 from shampoo_queue.contract.errors import CallError, InvalidArgument, PrincipalExists, UnknownToken
 from shampoo_queue.operations.arguments import INVALID_ID, check_integer, check_name, encode_id, is_integer, new_id
-from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import run_query
+from shampoo_queue.operations.controls import ProfileOperations
+from shampoo_queue.operations.queries import encode_cursor, run_query
 from shampoo_queue.operations.request_ids import is_final
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Command, Operation, T
 
 _PAGE_SIZE = 100
-
-# Builds a record from its ID and the fields of its Redis hash.
-Decoder = Callable[[str, dict[str, str]], T]
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +76,8 @@ class IssuedToken:
     expires_at: str
 
 
-class RegistryOperations:
+class RegistryOperations(ProfileOperations):
     """The operations behind `Shampoo.registry`."""
-
-    def __init__(self, operator: Operator, profile: str) -> None:
-        self._operator = operator
-        self._profile = profile
 
     def add_principal(self, client_id: str, *, conductor: bool = False, grants: Iterable[str] = ()) -> Operation[bool]:
         """Register a principal and return whether it is new.
@@ -145,11 +137,11 @@ class RegistryOperations:
 
     def principals(self) -> Operation[list[Principal]]:
         """Return all principals, oldest first."""
-        return self._read_all("principal", _decode_principal)
+        return self._read_all(Principal)
 
     def principals_page(self, after: str | None = None) -> Operation[tuple[list[Principal], str]]:
         """Return up to 100 principals, and the cursor to pass as `after` next. It is empty on the last page."""
-        return self._read_page("principal", _decode_principal, after)
+        return self._read_page(Principal, after)
 
     def open_quorum(self, project: str, participants: Iterable[str] = ()) -> Operation[str]:
         """Open a quorum and return its ID.
@@ -184,7 +176,7 @@ class RegistryOperations:
 
     def quorums(self) -> Operation[list[Quorum]]:
         """Return all quorums, oldest first."""
-        return self._read_all("quorum", _decode_quorum)
+        return self._read_all(Quorum)
 
     def add_task(self, task_id: str | None = None) -> Operation[str]:
         """Register a task and return its ID, which defaults to a new UUID.
@@ -202,7 +194,7 @@ class RegistryOperations:
 
     def tasks(self) -> Operation[list[Task]]:
         """Return all tasks, oldest first."""
-        return self._read_all("task", _decode_task)
+        return self._read_all(Task)
 
     def issue_token(
         self, client_id: str, *, scope: str = "tools", expires_seconds: int | None = None
@@ -255,11 +247,11 @@ class RegistryOperations:
 
     def tokens(self) -> Operation[list[Token]]:
         """Return all tokens, including revoked and expired ones, oldest first."""
-        return self._read_all("token", _decode_token)
+        return self._read_all(Token)
 
     def tokens_page(self, after: str | None = None) -> Operation[tuple[list[Token], str]]:
         """Return up to 100 tokens, and the cursor to pass as `after` next. It is empty on the last page."""
-        return self._read_page("token", _decode_token, after)
+        return self._read_page(Token, after)
 
     def _change(self, script: str, *arguments: str) -> Operation[bool]:
         """Run a script and return whether it changed anything."""
@@ -286,22 +278,18 @@ class RegistryOperations:
             raise
         return IssuedToken(token, credential.token_id, client_id, scope, decode_timestamp(decode_text(expires_at_ms)))
 
-    def _read_all(self, family: str, decode: Decoder[T]) -> Operation[list[T]]:
-        records, cursor = yield from self._read_page(family, decode, None)
+    def _read_all(self, record_type: type[T]) -> Operation[list[T]]:
+        records, cursor = yield from self._read_page(record_type, None)
         while cursor:
-            page, cursor = yield from self._read_page(family, decode, cursor)
+            page, cursor = yield from self._read_page(record_type, cursor)
             records += page
         return records
 
-    def _read_page(self, family: str, decode: Decoder[T], after: str | None) -> Operation[tuple[list[T], str]]:
-        if after is not None and not (isinstance(after, str) and re.fullmatch("[0-9]{1,18}", after)):
-            raise InvalidArgument("after must be the cursor returned with the previous page")
-        rows = yield from run_query(self._operator, "registry_list", family, after or "0", str(_PAGE_SIZE))
-        records = [decode(decode_text(name), decode_hash(fields)) for _, name, fields in rows]
-        if len(rows) < _PAGE_SIZE:
-            return records, ""
-        cursor, _, _ = rows[-1]
-        return records, decode_text(cursor)
+    def _read_page(self, record_type: type[T], after: str | None) -> Operation[tuple[list[T], str]]:
+        family, start = record_type.__name__.lower(), encode_cursor(after) or "0"
+        rows = yield from run_query(self._operator, "registry_list", family, start, str(_PAGE_SIZE))
+        records = [_decode_record(record_type, decode_text(name), decode_hash(fields)) for _, name, fields in rows]
+        return records, decode_text(rows[-1][0]) if len(rows) == _PAGE_SIZE else ""
 
 
 def _check_names(label: str, values: Iterable[str], maximum: int, empty: bool = False) -> list[str]:
@@ -330,41 +318,21 @@ def _encode_ttl(seconds: Any) -> str:
     return str(check_integer("expires_seconds", seconds, 1, limit("token_ttl")) * 1000)
 
 
-def _decode_set(fields: dict[str, str], prefix: str) -> tuple[str, ...]:
-    """Return the members of a set that is stored as hash fields with a common prefix."""
-    return tuple(sorted(name.removeprefix(prefix) for name in fields if name.startswith(prefix)))
+def _decode_record(record_type: Callable[..., T], record_id: str, stored: dict[str, str]) -> T:
+    """Build a record from its ID, which is its first field, and its Redis hash."""
+    _, *names = record_type.__annotations__
+    return record_type(record_id, *(_decode_field(name, stored) for name in names))
 
 
-def _decode_principal(client_id: str, fields: dict[str, str]) -> Principal:
-    return Principal(
-        client_id=client_id,
-        live=fields.get("state") == "live",
-        conductor=fields.get("conductor") == "1",
-        grants=_decode_set(fields, "grant:"),
-        created_at=decode_timestamp(fields.get("created_at", "")),
-    )
-
-
-def _decode_quorum(quorum_id: str, fields: dict[str, str]) -> Quorum:
-    return Quorum(
-        quorum_id=quorum_id,
-        project=fields.get("project", ""),
-        open=fields.get("state") == "open",
-        participants=_decode_set(fields, "participant:"),
-        created_at=decode_timestamp(fields.get("created_at", "")),
-    )
-
-
-def _decode_task(task_id: str, fields: dict[str, str]) -> Task:
-    return Task(task_id, live=fields.get("state") == "live", created_at=decode_timestamp(fields.get("created_at", "")))
-
-
-def _decode_token(token_id: str, fields: dict[str, str]) -> Token:
-    return Token(
-        token_id=token_id,
-        client_id=fields.get("client_id", ""),
-        scope=fields.get("scope", ""),
-        live=fields.get("state") == "live",
-        created_at=decode_timestamp(fields.get("created_at", "")),
-        expires_at=decode_timestamp(fields.get("expires_at", "")),
-    )
+def _decode_field(name: str, stored: dict[str, str]) -> object:
+    match name:
+        case "live" | "open":
+            return stored.get("state") == name
+        case "conductor":
+            return stored.get(name) == "1"
+        case "created_at" | "expires_at":
+            return decode_timestamp(stored.get(name, ""))
+        case "grants" | "participants":  # Each member is a hash field, such as `grant:billing`.
+            prefix = f"{name.removesuffix('s')}:"
+            return tuple(sorted(key.removeprefix(prefix) for key in stored if key.startswith(prefix)))
+    return stored.get(name, "")

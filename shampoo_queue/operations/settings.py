@@ -8,13 +8,10 @@ from typing import Any
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.arguments import check_name, is_integer
-from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.controls import ProfileOperations
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
-
-NONE = "none"
-"""The stored form of an unlimited setting."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +41,7 @@ class Setting:
     def encode(self, value: object) -> str:
         """Return the stored form of a value, or raise `InvalidArgument` if it is out of range."""
         if value is None and not self.bounded:
-            return NONE
+            return "none"
         if not is_integer(value) or not self.minimum <= value <= self.maximum:
             message = f"{self.name} must be a whole number of {self.unit} from {self.minimum:,} to {self.maximum:,}"
             raise InvalidArgument(message if self.bounded else f"{message}, or none for no limit")
@@ -102,12 +99,8 @@ def get_setting(name: str, *, for_project: bool = False) -> Setting:
     return SETTINGS[name]
 
 
-class Settings:
-    """Reads and changes a profile's settings. Methods that return a bool report whether anything changed."""
-
-    def __init__(self, operator: Operator, profile: str) -> None:
-        self._operator = operator
-        self._profile = profile
+class Settings(ProfileOperations):
+    """Reads and changes a profile's settings."""
 
     def settings(self) -> Operation[dict[str, SettingValue]]:
         """Return every setting by name."""
@@ -116,11 +109,11 @@ class Settings:
 
     def change_setting(self, name: str, value: int | None) -> Operation[bool]:
         """Change a setting. None means unlimited."""
-        return self._set(name, get_setting(name).encode(value))
+        return self._change("setting_set", name, get_setting(name).encode(value))
 
     def reset_setting(self, name: str) -> Operation[bool]:
         """Restore a setting's default."""
-        return self._set(get_setting(name).name, "")
+        return self._change("setting_set", get_setting(name).name, "")
 
     def project_settings(self, project: str) -> Operation[dict[str, SettingValue]]:
         """Return a project's quotas, falling back to the profile's."""
@@ -141,9 +134,4 @@ class Settings:
         return self._override(project, get_setting(name, for_project=True).name, "")
 
     def _override(self, project: str, name: str, stored: str) -> Operation[bool]:
-        project = check_name("project", project, empty=True)
-        return self._set(name, stored, project)
-
-    def _set(self, *arguments: str) -> Operation[bool]:
-        (effect,) = yield from self._operator.run_script("setting_set", *arguments)
-        return decode_text(effect) != "unchanged"
+        return self._change("setting_set", name, stored, check_name("project", project, empty=True))
