@@ -2,92 +2,48 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from shampoo_queue import contract
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
-from shampoo_queue.contract.results import JobRecord, LaneRecord, LaneSummary
+from shampoo_queue.contract.results import JobRecord, LaneRecord
 from shampoo_queue.operations import queries, stats
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.controls import Controls
+from shampoo_queue.operations.controls import Controls, ProfileOperations
 from shampoo_queue.operations.explain import explain_claim, explain_job
 from shampoo_queue.operations.history import event_before
 from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.operations.settings import Settings
 from shampoo_queue.operations.workers import list_workers
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.commands import Command, Operation
+from shampoo_queue.storage.keys import build_key
 from shampoo_queue.transport import scripts
 
 Execute = TypeVar("Execute")
 
 
-@dataclass
-class _Queries:
+class _Queries(ProfileOperations):
     """The queries whose public form differs from their operation."""
-
-    operator: Operator
-    profile: str
 
     def job(self, job_id: str) -> Operation[JobRecord | None]:
         """Return a job without its payload, or `None` if it does not exist."""
-        detail = yield from queries.or_none(queries.get_job(self.operator, job_id))
+        detail = yield from queries.or_none(queries.get_job(self._operator, job_id))
         return detail.job if detail else None
 
     def payload(self, job_id: str) -> Operation[str]:
         """Return a job's payload, or an empty string if the job has none or does not exist."""
-        query = queries.get_job(self.operator, job_id, payload_bytes=contract.limit("payload"))
+        query = queries.get_job(self._operator, job_id, payload_bytes=contract.limit("payload"))
         detail = yield from queries.or_none(query)
         return detail.payload if detail else ""
 
     def lane(self, lane_id: str) -> Operation[LaneRecord | None]:
         """Return a lane, or `None` if it does not exist."""
-        detail = yield from queries.or_none(queries.get_lane(self.operator, lane_id))
+        detail = yield from queries.or_none(queries.get_lane(self._operator, lane_id))
         return detail.lane if detail else None
-
-    def jobs(
-        self,
-        *,
-        status: str | None = None,
-        kind: str | None = None,
-        project: str | None = None,
-        lane_id: str | None = None,
-        owner: str | None = None,
-        limit: int = 100,
-        cursor: str | None = None,
-    ) -> Operation[queries.Page[JobRecord]]:
-        """Return one page of jobs, most recently changed first.
-
-        Args:
-            status: `queued`, `delayed`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or
-                `damaged`.
-            kind: Only jobs of this kind.
-            project: Only jobs of this project; `""` selects untagged jobs.
-            lane_id: Only jobs of this lane, ordered by creation instead.
-            owner: Only jobs that this principal owns or finished.
-            limit: The page size, at most 100.
-            cursor: The previous page's cursor. Continue until it is empty, even after a short page.
-        """
-        filters = {"status": status, "kind": kind, "project": project, "lane_id": lane_id, "owner": owner}
-        return queries.list_jobs(self.operator, limit=limit, cursor=cursor, **filters)
-
-    def lanes(
-        self,
-        *,
-        state: str | None = None,
-        project: str | None = None,
-        quorum_id: str | None = None,
-        assignee: str | None = None,
-        limit: int = 100,
-        cursor: str | None = None,
-    ) -> Operation[queries.Page[LaneSummary]]:
-        """Return one page of lanes, newest first. Filters and paging work as in `jobs`."""
-        filters = {"state": state, "project": project, "quorum_id": quorum_id, "assignee": assignee}
-        return queries.list_lanes(self.operator, limit=limit, cursor=cursor, **filters)
 
     def profile_exists(self) -> Operation[bool]:
         """Return whether the profile has ever recorded an event."""
-        return stats.profile_exists(self.profile)
+        return bool((yield Command(("EXISTS", build_key(self._profile, "history")))))
 
     def status(self, *, thorough: bool = True) -> Operation[stats.Status]:
         """Return job counts, throughput, active controls and server health.
@@ -95,7 +51,7 @@ class _Queries:
         Args:
             thorough: Count all combinations of project and kind instead of the first 5,000.
         """
-        return stats.read_status(self.operator, self.profile, scripts.digest(), thorough=thorough)
+        return stats.read_status(self._operator, self._profile, scripts.digest(), thorough=thorough)
 
 
 class Namespace(Generic[Execute]):
@@ -136,8 +92,8 @@ class _OpsMethods(Namespace[Execute]):
     job = Method(_Queries.job, _Queries)
     payload = Method(_Queries.payload, _Queries)
     lane = Method(_Queries.lane, _Queries)
-    jobs = Method(_Queries.jobs, _Queries)
-    lanes = Method(_Queries.lanes, _Queries)
+    jobs = Method(queries.list_jobs)
+    lanes = Method(queries.list_lanes)
     workers = Method(list_workers)
     explain = Method(explain_job)
     explain_claim = Method(explain_claim)

@@ -185,7 +185,7 @@ def events_after(
 
 
 def event_before(operator: Operator, since: str) -> Operation[str]:
-    """Return the ID of the last event before a point in time, or "0" if there is none.
+    """Return the ID of the last event before a point in time, or "0", to pass to `history(after=...)`.
 
     ``since`` is a duration before the server's current time (``90s``, ``15m``, ``2h``, ``7d``), an ISO 8601 timestamp
     (UTC by default), or ``0`` for the start of the history.

@@ -159,11 +159,6 @@ def count_unfinished(counts: Mapping[str, Any]) -> int:
 # Status report
 
 
-def profile_exists(profile: str) -> Operation[bool]:
-    """Return whether the profile has ever recorded an event."""
-    return bool((yield Command(("EXISTS", build_key(profile, "history")))))
-
-
 def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorough: bool = True) -> Operation[Status]:
     """Build the status report. ``thorough`` is passed to `count_jobs`."""
     counts = yield from count_jobs(operator, thorough=thorough)
