@@ -33,10 +33,6 @@ class _ClientMethods(Generic[Execute]):
         """The project that `enqueue` and `create_many` use for a job with neither a project nor a lane."""
         return self.caller.project
 
-    @project.setter
-    def project(self, project: str | None) -> None:
-        self.caller.project = project
-
     call = Method(tools.call_tool)
     resume = Method(tools.resume)
     grants = Method(queries.list_grants)

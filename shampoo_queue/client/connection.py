@@ -91,20 +91,15 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             if level.name != "memory":
                 raise ConfigurationError("over HTTP, the server decides durability: use `shampoo serve --durability`")
             self.principal = environment.principal or ""  # until the server names it
-            self._open_remote(target)
-            return
-        self._route = resolve_route(target, profile)
-        self._url = self._route.name
-        self._has_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
-        self._local_grants: set[str] = set()
-        self._open(level)
+        else:
+            self._route = resolve_route(target, profile)
+            self._url = self._route.name
+            self._has_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
+            self._local_grants: set[str] = set()
+        self._open(target, level)
 
-    def _open(self, level: DurabilityLevel) -> None:
-        """Create the Redis transport."""
-        raise NotImplementedError
-
-    def _open_remote(self, url: str) -> None:
-        """Create the HTTP transport."""
+    def _open(self, target: Any, level: DurabilityLevel) -> None:
+        """Create the transport."""
         raise NotImplementedError
 
     def _identify(self) -> Operation[None]:
@@ -167,7 +162,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         return cls(target, environment, retry_seconds)
 
     def client(self, client_id: str | EllipsisType = ..., *, holder: str | None = None) -> ClientT:
-        """Return a client that calls the tools as one principal.
+        """Return a `Client` that calls the tools as one principal.
 
         Args:
             client_id: The principal. The server checks it on every call, not here. Defaults to `principal`. If none
@@ -185,12 +180,12 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
 
     @cached_property
     def registry(self) -> RegistryT:
-        """Management of principals, tokens, quorums and tasks."""
+        """The `Registry` of principals, tokens, quorums and tasks."""
         return self._registry_type(self.operator, self.profile, self._execute_fully)
 
     @cached_property
     def ops(self) -> OpsT:
-        """Queries and controls for operators."""
+        """`Ops`, the queries and controls for operators."""
         return self._ops_type(self.operator, self.profile, self._execute_fully)
 
     history = Method(events_after)
@@ -205,12 +200,11 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         `projects` has the project of each entry that the operation creates, not yet validated.
         """
         if self._has_local_principal:
-            names = {name for name in projects if isinstance(name, str)}
-            for grants in ({self.project, "", "*"}, *({name} for name in names)):
-                if not grants <= self._local_grants:
-                    with suppress(NotDurable, InvalidArgument):  # the operation reports these itself
-                        yield from defer_not_durable(self._add_local_grants(grants))
-                    self._local_grants |= grants
+            if not self._local_grants:
+                yield from self._grant_locally({self.project, "", "*"})
+            for name in projects:
+                if isinstance(name, str) and name not in self._local_grants:
+                    yield from self._grant_locally({name})
         try:
             result = yield from operation
         except (Unauthenticated, Denied) as error:
@@ -221,7 +215,12 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
                 self._suggest_init(item, project)
         return result
 
-    def _add_local_grants(self, grants: set[str]) -> Operation[None]:
+    def _grant_locally(self, grants: set[str]) -> Operation[None]:
+        with suppress(NotDurable, InvalidArgument):  # the operation that follows reports these itself
+            yield from defer_not_durable(self._add_missing_grants(grants))
+        self._local_grants |= grants
+
+    def _add_missing_grants(self, grants: set[str]) -> Operation[None]:
         with suppress(Unauthenticated):  # Reading first also works while the profile is paused or full.
             grants = grants - set((yield from list_grants(Caller(self.principal))))
         if grants:
@@ -272,23 +271,21 @@ class Shampoo(Connection[Client, Registry, Ops], Blocking):
     _client_type, _registry_type, _ops_type = Client, Registry, Ops
     _transport: SyncTransport | SyncHttpTransport
 
-    def _open_remote(self, url: str) -> None:
-        from shampoo_queue.transport.http import SyncHttpTransport  # optional dependency
+    def _open(self, target: Any, level: DurabilityLevel) -> None:
+        if self.remote:
+            from shampoo_queue.transport.http import SyncHttpTransport  # optional dependency
 
-        self._transport = SyncHttpTransport(url, self._environment.token, self.retry_seconds)
-        self._url = self._transport.url
+            self._transport = SyncHttpTransport(target, self._environment.token, self.retry_seconds)
+            self._url = self._transport.url
+        else:
+            self._transport = SyncTransport(self._route, self.profile, self.retry_seconds, level=level)
         try:
-            self._transport.run(self._identify())
+            if self.remote:
+                self.execute(self._identify())
+            else:
+                self.transport.start()
         except BaseException:
-            self._transport.close()
-            raise
-
-    def _open(self, level: DurabilityLevel) -> None:
-        self._transport = SyncTransport(self._route, self.profile, self.retry_seconds, level=level)
-        try:
-            self._transport.start()
-        except BaseException:
-            self._transport.close()
+            self.close()
             raise
 
     @property
@@ -317,14 +314,14 @@ class AsyncShampoo(Connection[AsyncClient, AsyncRegistry, AsyncOps], Async):
     _client_type, _registry_type, _ops_type = AsyncClient, AsyncRegistry, AsyncOps
     _transport: AsyncTransport | AsyncHttpTransport
 
-    def _open_remote(self, url: str) -> None:
-        from shampoo_queue.transport.http import AsyncHttpTransport  # optional dependency
+    def _open(self, target: Any, level: DurabilityLevel) -> None:
+        if self.remote:
+            from shampoo_queue.transport.http import AsyncHttpTransport  # optional dependency
 
-        self._transport = AsyncHttpTransport(url, self._environment.token, self.retry_seconds)
-        self._url = self._transport.url
-
-    def _open(self, level: DurabilityLevel) -> None:
-        self._transport = AsyncTransport(self._route, self.profile, self.retry_seconds, level=level)
+            self._transport = AsyncHttpTransport(target, self._environment.token, self.retry_seconds)
+            self._url = self._transport.url
+        else:
+            self._transport = AsyncTransport(self._route, self.profile, self.retry_seconds, level=level)
 
     @property
     def transport(self) -> AsyncTransport:

@@ -35,11 +35,6 @@ def new_id() -> str:
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{_UUID_VARIANT[digits[16]]}{digits[17:20]}-{digits[20:]}"
 
 
-def is_uuid(value: Any) -> bool:
-    """Return whether a value has the form of a job, lane or quorum ID."""
-    return isinstance(value, str) and _UUID.fullmatch(value) is not None
-
-
 def is_integer(value: Any) -> TypeGuard[int]:
     """Return whether a value is an `int` and not a `bool`."""
     return isinstance(value, int) and not isinstance(value, bool)
@@ -61,22 +56,14 @@ def is_unicode(text: str) -> bool:
 
 def encode_id(value: Any) -> str:
     """Return a job, lane or quorum ID unchanged, or `INVALID_ID` if it is malformed."""
-    return value if is_uuid(value) else INVALID_ID
+    return value if isinstance(value, str) and _UUID.fullmatch(value) else INVALID_ID
 
 
 def encode_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Validate `JobOptions`, and return those that are in use, as `options.lua` names them."""
     if unknown := options.keys() - JOB_OPTIONS:
         raise InvalidArgument(f"unknown option {min(unknown)!r}: choose from {', '.join(sorted(JOB_OPTIONS))}")
-    shared = dict(options)
-    unique_key = shared.pop("unique_key", None)
-    after = shared.pop("after", None)
-    encoded = encode_options(**shared)
-    if after is not None and (parents := _encode_parents(after)):
-        encoded["after"] = parents
-    if unique_key is not None:
-        encoded["unique_key"] = check_name("unique_key", unique_key, max_length=limit("unique_key"))
-    return encoded
+    return encode_options(**options)
 
 
 def _encode_parents(after: Any) -> str:
@@ -95,6 +82,8 @@ def encode_options(
     max_attempts: Any = None,
     group: Any = None,
     group_limit: Any = None,
+    unique_key: Any = None,
+    after: Any = None,
     group_delay: Any = 0,
     reason: Any = "",
 ) -> dict[str, Any]:
@@ -122,6 +111,10 @@ def encode_options(
         options["group_limit"] = check_integer("group_limit", group_limit, 1, limit("group_limit"))
     elif group_limit is not None:
         raise InvalidArgument("group_limit needs a group")
+    if after is not None and (parents := _encode_parents(after)):
+        options["after"] = parents
+    if unique_key is not None:
+        options["unique_key"] = check_name("unique_key", unique_key, max_length=limit("unique_key"))
     if check_delay("group_delay", group_delay):
         options["group_delay_ms"] = math.ceil(group_delay * 1000)
     if reason and (text := encode_reason(reason)):

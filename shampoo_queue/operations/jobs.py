@@ -221,22 +221,14 @@ def outcome_options(item: JobOutcome) -> Fields:
         raise InvalidArgument("only a deferred job can be given a group")
     if item.outcome != "completed" and item.result is not None:
         raise InvalidArgument("only a completed job can be given a result")
-    match item.outcome:
-        case "completed":
-            options = encode_options(group_delay=item.group_delay) if item.group_delay else {}
-            return options if item.result is None else options | {"result": check_result(item.result)}
-        case "failed":
-            options = encode_options(reason=item.reason, group_delay=item.group_delay)
-        case "released" | "deferred":
-            options = encode_options(
-                reason=item.reason,
-                delay_seconds=item.delay_seconds,
-                group=item.group,
-                group_limit=item.group_limit,
-                group_delay=item.group_delay,
-            )
-        case _:
-            raise InvalidArgument("outcome must be 'completed', 'failed', 'released' or 'deferred'")
+    if item.outcome == "completed":
+        options = encode_options(group_delay=item.group_delay) if item.group_delay else {}
+        return options if item.result is None else options | {"result": check_result(item.result)}
+    if item.outcome not in ("failed", "released", "deferred"):
+        raise InvalidArgument("outcome must be 'completed', 'failed', 'released' or 'deferred'")
+    options = encode_options(reason=item.reason, group_delay=item.group_delay)
+    if item.outcome != "failed":
+        options |= encode_options(delay_seconds=item.delay_seconds, group=item.group, group_limit=item.group_limit)
     if item.error is not None and item.outcome != "deferred":
         options["error"] = encode_error(item.error)
     return options

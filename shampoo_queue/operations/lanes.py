@@ -19,7 +19,7 @@ from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.remote import remote
-from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript
+from shampoo_queue.operations.tool_script import Fields, R, Reply, ToolScript
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation
 
@@ -61,36 +61,27 @@ class _List(ToolScript[LaneListResult]):
         return {"lanes": lanes, "count": len(lanes)}
 
 
-class _SetState(ToolScript[LaneSetStateResult]):
+class _Change(ToolScript[R]):
+    """Changes one of a lane's three states. The reply ends with its new value."""
+
     def encode(self, arguments: Fields) -> ScriptArgs:
-        state = arguments["state"]
-        return (encode_id(arguments["lane_id"]), state if state in LANE_STATES else INVALID_ID)
+        lane_id = encode_id(arguments["lane_id"])
+        if "state" in arguments:
+            return (lane_id, arguments["state"] if arguments["state"] in LANE_STATES else INVALID_ID)
+        if "decision" in arguments:
+            return (lane_id, arguments["decision"])
+        return (lane_id, arguments["outcome"], arguments.get("result_commit", ""))
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"lane_id": arguments["lane_id"], "state": decode_text(reply[-1])}
-
-
-class _Review(ToolScript[LaneReviewResult]):
-    def encode(self, arguments: Fields) -> ScriptArgs:
-        return (encode_id(arguments["lane_id"]), arguments["decision"])
-
-    def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"lane_id": arguments["lane_id"], "review_state": decode_text(reply[-1])}
-
-
-class _Merge(ToolScript[LaneMergeResult]):
-    def encode(self, arguments: Fields) -> ScriptArgs:
-        return (encode_id(arguments["lane_id"]), arguments["outcome"], arguments.get("result_commit", ""))
-
-    def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"lane_id": arguments["lane_id"], "merge_state": decode_text(reply[-1])}
+        field = {"lane_set_state": "state", "lane_review": "review_state", "lane_merge": "merge_state"}[self.tool.name]
+        return {"lane_id": arguments["lane_id"], field: decode_text(reply[-1])}
 
 
 CREATE = _Create("lane_create", LaneCreateResult)
 LIST = _List("lane_list", LaneListResult)
-SET_STATE = _SetState("lane_set_state", LaneSetStateResult)
-REVIEW = _Review("lane_review", LaneReviewResult)
-MERGE = _Merge("lane_merge", LaneMergeResult)
+SET_STATE = _Change("lane_set_state", LaneSetStateResult)
+REVIEW = _Change("lane_review", LaneReviewResult)
+MERGE = _Change("lane_merge", LaneMergeResult)
 SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, LIST, SET_STATE, REVIEW, MERGE)
 
 
