@@ -1,7 +1,8 @@
-"""Maintenance commands: `doctor`, `verify`, `export`, `expire` and `scripts`."""
+"""Maintenance commands: `doctor`, `verify`, `export`, `prune`, `expire` and `scripts`."""
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -13,9 +14,10 @@ import click
 from shampoo_queue import admin
 from shampoo_queue.admin import libraries
 from shampoo_queue.admin.export import PARTS, parse_cursor
+from shampoo_queue.admin.prune import Pruner
 from shampoo_queue.cli import files, render, streams
 from shampoo_queue.cli.options import Command, Group, connect
-from shampoo_queue.cli.output import emit, emit_list, is_interactive, progress
+from shampoo_queue.cli.output import ExitStatus, emit, emit_list, is_interactive, progress
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.retention import Retention
@@ -69,10 +71,15 @@ def verify(resume: str | None) -> None:
 
 
 def _scan(
-    requested: admin.ScanState, resume: str | None, *, repair: bool = False, show_fixes: bool = False
+    state: admin.ScanState, resume: str | None, *, repair: bool = False, show_fixes: bool = False
 ) -> admin.ScanState:
     """Run a scan to its end, printing findings and progress, and return its final state."""
-    state = _load_state(resume, requested) if resume else requested
+    if resume and os.path.exists(resume):
+        with files.file_errors(resume):
+            saved = admin.ScanState.from_json(Path(resume).read_bytes())
+        if saved.command != state.command:
+            raise InvalidArgument(f"{resume} was saved by another command")
+        state = saved
     save_at = time.monotonic()
     with progress() as report:
         for page in _pages_when_unlocked(connect(), state, repair):
@@ -90,16 +97,6 @@ def _scan(
         with files.file_errors(resume):
             Path(resume).unlink(missing_ok=True)
     return state
-
-
-def _load_state(path: str, requested: admin.ScanState) -> admin.ScanState:
-    with files.file_errors(path):
-        if not Path(path).exists():
-            return requested
-        saved = admin.ScanState.from_json(Path(path).read_bytes())
-    if saved.command != requested.command:
-        raise InvalidArgument(f"{path} was saved by another command")
-    return saved
 
 
 def _pages_when_unlocked(queue: Shampoo, state: admin.ScanState, repair: bool) -> Iterator[admin.ScanPage]:
@@ -162,6 +159,28 @@ def _remaining_parts(part: str, cursor: str | None) -> list[tuple[str, int]]:
     if first not in parts:
         raise InvalidArgument(f"the cursor belongs to {first}, which is not being exported")
     return [(name, position if name == first else 0) for name in parts[parts.index(first) :]]
+
+
+@click.command(cls=Command)
+@click.option("--only", type=click.Choice(["jobs", "history"]), help="Prune only finished jobs, or only events.")
+@click.option("--archive", metavar="FILE|-", help="Append the records to this JSON Lines file before deleting them.")
+@click.option("--dry-run", is_flag=True, help="Only count what would be deleted.")
+def prune(only: str | None, archive: str | None, dry_run: bool) -> ExitStatus:
+    """Delete finished jobs and events beyond the retention limits.
+
+    See 'shampoo settings' for the limits. Unfinished jobs are never deleted. Deleted events are folded into a
+    checkpoint, so 'shampoo verify' keeps working. Each batch is synced to the archive before it is deleted.
+    """
+    with nullcontext() if dry_run or archive is None else files.open_archive(archive) as append, progress() as update:
+        pruner = Pruner(connect(), archive=append, dry_run=dry_run)
+        report = asdict(pruner.run(update, jobs=only != "history", history=only != "jobs"))
+    errors = report.pop("errors")
+    streams.log(*(f"{error}; run 'shampoo verify' for details" for error in errors))
+    if archive == "-" and not dry_run:
+        streams.log(f"pruned {report['jobs']:,} jobs and {report['events']:,} events")
+    else:
+        emit({**report, "dry_run": dry_run}, committed=not dry_run, failed=bool(errors))
+    return ExitStatus.FAILED if errors else ExitStatus.OK
 
 
 @click.command(cls=Command)

@@ -29,7 +29,7 @@ SECTIONS = {
     },
     "Manage the registry": {"registry": ["principal", "token", "quorum", "task"]},
     "Control": {"controls": ["pause", "drain", "resume", "kind", "settings"]},
-    "Maintain": {"admin": ["doctor", "verify", "export", "expire", "scripts"], "prune": ["prune"]},
+    "Maintain": {"admin": ["doctor", "verify", "export", "prune", "expire", "scripts"]},
 }
 COMMANDS = {name: module for section in SECTIONS.values() for module, names in section.items() for name in names}
 
@@ -100,29 +100,26 @@ def _report(error: BaseException, invocation: Invocation, logged_errors: list[st
             return ExitStatus.FAILED if invocation.failed else ExitStatus.OK
         case BrokenPipeError() if streams.wait_for_hangup(0):
             return ExitStatus.OK
-        case streams.OutputError():
-            streams.log(f"output_failed: cannot write to stdout: {error}")
-            return ExitStatus.FAILED
         case click.ClickException():
             message = io.StringIO()
             error.show(message)
             streams.log(*message.getvalue().splitlines())
             return ExitStatus.USAGE
+        case streams.OutputError():
+            status, line = ExitStatus.FAILED, f"output_failed: cannot write to stdout: {error}"
         case InvalidArgument() if not invocation.calls_tool:
-            streams.log(f"invalid_argument: {error.message.removeprefix('invalid argument: ')}")
-            return ExitStatus.USAGE
+            status, line = ExitStatus.USAGE, f"invalid_argument: {error.message.removeprefix('invalid argument: ')}"
         case CallError():
-            streams.log(": ".join([error.code, error.message, *logged_errors]))
-            return ExitStatus.UNAVAILABLE if error.code == "unavailable" else ExitStatus.FAILED
+            status = ExitStatus.UNAVAILABLE if error.code == "unavailable" else ExitStatus.FAILED
+            line = ": ".join([error.code, error.message, *logged_errors])
         case EngineError():
-            streams.log(f"unavailable: {_join_lines(str(error))}")
-            return ExitStatus.UNAVAILABLE
+            status, line = ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(str(error))}"
         case ConfigurationError():
-            streams.log(f"configuration: {_join_lines(str(error))}")
-            return ExitStatus.USAGE
+            status, line = ExitStatus.USAGE, f"configuration: {_join_lines(str(error))}"
         case _:
-            streams.log(f"internal: internal error: {_describe_bug(error)}")
-            return ExitStatus.FAILED
+            status, line = ExitStatus.FAILED, f"internal: internal error: {_describe_bug(error)}"
+    streams.log(line)
+    return status
 
 
 def _join_lines(message: str) -> str:

@@ -8,7 +8,8 @@ import re
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
@@ -29,7 +30,7 @@ def file_errors(path: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise ConfigurationError(f"{path} cannot be written: {error.strerror}") from None
+        raise ConfigurationError(f"{path} cannot be written: {error.strerror or error}") from None
 
 
 def write_atomically(path: str, text: str) -> None:
@@ -41,8 +42,7 @@ def write_atomically(path: str, text: str) -> None:
         os.replace(temporary, path)
 
 
-def encode_lines(lines: Lines) -> bytes:
-    """Encode objects as JSON lines."""
+def _encode_lines(lines: Lines) -> bytes:
     return b"".join(orjson.dumps(line, option=orjson.OPT_APPEND_NEWLINE) for line in lines)
 
 
@@ -51,58 +51,65 @@ def print_lines(lines: Lines) -> None:
     if sys.stdout.isatty():
         for line in lines:
             streams.write_json(line)
-    elif content := encode_lines(lines):
+    elif content := _encode_lines(lines):
         streams.write_text(content.decode())
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)  # it will contain payloads
+
+
+def _append(file: IO[bytes], lines: Lines, *, sync: bool = False) -> None:
+    file.write(_encode_lines(lines))
+    file.flush()
+    if sync:
+        os.fsync(file.fileno())
 
 
 @contextmanager
 def open_export(path: str, *, resume: bool) -> Iterator[tuple[Callable[[Lines], None], str | None]]:
-    """Yield a function that appends lines, and the cursor of the file's last complete line if it has one.
-
-    A new file is readable only by its owner, because it contains payloads.
+    """Yield a function that appends lines, and the cursor of the last complete line. A partial line is removed.
 
     Raises:
         ConfigurationError: The file cannot be written, or it exists and ``resume`` is false.
         InvalidArgument: The file is not an export. It is left unchanged.
     """
-    flags = os.O_RDWR | os.O_CREAT | (0 if resume else os.O_EXCL)
-    with file_errors(path), os.fdopen(os.open(path, flags, 0o600), "r+b") as file:
-
-        def write(lines: Lines) -> None:
-            file.write(encode_lines(lines))
-            file.flush()
-
-        yield write, _resume_export(file) if resume else None
+    with file_errors(path), open(path, "a+b" if resume else "xb", opener=_open_private) as file:
+        last_line, partial_line = _read_tail(file)
+        cursor = _CURSOR.match(last_line)
+        if (last_line and not cursor) or not _starts_like_export(partial_line):
+            raise InvalidArgument("cannot resume: the file is not an export")
+        file.truncate(file.tell() - len(partial_line))
+        yield partial(_append, file), cursor[1].decode() if cursor else None
         os.fsync(file.fileno())
 
 
-def _resume_export(file: IO[bytes]) -> str | None:
-    """Remove a partial last line, and return the cursor of the line before it."""
-    last_line, partial_line = _read_tail(file)
-    match = _CURSOR.match(last_line)
-    if (last_line and not match) or not _starts_like_export(partial_line):
-        raise InvalidArgument("cannot resume: the file is not an export")
-    file.truncate(file.seek(-len(partial_line), os.SEEK_END))
-    return match[1].decode() if match else None
-
-
-def end_last_line(path: str) -> None:
-    """Prepare an archive for appending: terminate its last line, or remove it if it is partial.
+@contextmanager
+def open_archive(path: str) -> Iterator[Callable[[Lines], None]]:
+    """Yield a function that appends lines and syncs them. "-" means stdout. A partial last line is removed.
 
     Raises:
         InvalidArgument: The file is not an archive. It is left unchanged.
     """
-    if not os.path.isfile(path):
+    if path == "-":
+        yield _archive_to_stdout
         return
-    with open(path, "r+b") as file:
+    with file_errors(path), open(path, "a+b", opener=_open_private) as file:
         _, line = _read_tail(file)
         try:
-            if line and orjson.loads(line) is not None:
+            if line and orjson.loads(line) is not None:  # only the newline is missing
                 file.write(b"\n")
         except orjson.JSONDecodeError:
             if not _starts_like_export(line):
                 raise InvalidArgument(f"{path} is not an archive; it was left unchanged") from None
             file.truncate(file.tell() - len(line))
+        yield partial(_append, file, sync=True)
+
+
+def _archive_to_stdout(lines: Lines) -> None:
+    print_lines(lines)
+    with suppress(OSError):  # a pipe cannot be synced
+        os.fsync(sys.stdout.fileno())
 
 
 def _starts_like_export(partial_line: bytes) -> bool:

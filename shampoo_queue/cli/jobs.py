@@ -66,13 +66,13 @@ def job() -> None:
 
 
 @job.command("list", params=[*_FILTERS, *_PAGING])
-def job_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
+def job_list(**options: Any) -> None:
     """List jobs, most recently changed first.
 
     With --status, claimed and expired jobs are ordered by the end of their lease, and delayed jobs by due time.
     A job that changes during the listing may be skipped or appear twice.
     """
-    _print_listing("job", partial(inspect().ops.jobs, **filters), limit, cursor, stream)
+    _print_listing("job", inspect().ops.jobs, **options)
 
 
 @job.command("show", params=[_HISTORY])
@@ -199,9 +199,9 @@ def lane() -> None:
 @click.option("--state", help="Filter by state: open, in_progress, done, failed, cancelled.")
 @click.option("--quorum-id", callback=reject_empty, help="Filter by quorum.")
 @click.option("--assignee", metavar="CLIENT", callback=reject_empty, help="Filter by assignee.")
-def lane_list(limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
+def lane_list(**options: Any) -> None:
     """List lanes, newest first."""
-    _print_listing("lane", partial(inspect().ops.lanes, **filters), limit, cursor, stream)
+    _print_listing("lane", inspect().ops.lanes, **options)
 
 
 @lane.command("show", params=[_HISTORY])
@@ -216,13 +216,13 @@ def lane_show(lane_id: str, history: bool) -> None:
 
 
 def _print_listing(
-    noun: str, fetch: Callable[..., Page[Any]], limit: int | None, cursor: str | None, stream: bool
+    noun: str, fetch: Callable[..., Page[Any]], limit: int | None, cursor: str | None, stream: bool, **filters: Any
 ) -> None:
     if stream and limit:
         raise click.UsageError("--all cannot be combined with --limit.")
     entries: list[Mapping[str, Any]] = []
     while wanted := PAGE_SIZE if stream else (limit or DEFAULT_LIMIT) - len(entries):
-        page = fetch(limit=min(wanted, PAGE_SIZE), cursor=cursor)
+        page = fetch(limit=min(wanted, PAGE_SIZE), cursor=cursor, **filters)
         for entry in page.entries:
             if stream:
                 streams.write_json(entry)

@@ -172,10 +172,9 @@ def _join_new_threads(existing: set[threading.Thread]) -> bool:
 class WorkerView:
     """Shows a worker's throughput, slot usage and longest-running jobs."""
 
-    def __init__(self, stats: Callable[[], Stats], title: str, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, stats: Callable[[], Stats], title: str) -> None:
         self._stats = stats
         self._title = streams.escape(title)
-        self._clock = clock
         self._samples: deque[tuple[float, int]] = deque()
 
     def show(self, handler: LogHandler) -> Live:
@@ -203,7 +202,7 @@ class WorkerView:
 
     def throughput(self, finished: int) -> float:
         """Record the total of finished jobs, and return the recent rate in jobs per second."""
-        now = self._clock()
+        now = time.monotonic()
         self._samples.append((now, finished))
         while len(self._samples) > 2 and now - self._samples[0][0] > THROUGHPUT_WINDOW_SECONDS:
             self._samples.popleft()

@@ -182,12 +182,18 @@ def _print_result(result: ToolResult, *, committed: bool) -> None:
 
 def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str, Any]:
     """Return the tool's arguments, from either `--args` or the individual options."""
-    if (text := current().arguments) is not None:
-        if options:
-            names = ", ".join(f"--{name.replace('_', '-')}" for name in options)
-            raise click.UsageError(f"--args cannot be combined with {names}.")
-        return _parse_object(streams.read_stdin("--args", MAX_ARGS_BYTES, "utf-8-sig") if text == "-" else text)
-    return {name: _parse_value(tool, name, text) for name, text in options.items()}
+    if (text := current().arguments) is None:
+        return {name: _parse_value(tool, name, value) for name, value in options.items()}
+    if options:
+        names = ", ".join(f"--{name.replace('_', '-')}" for name in options)
+        raise click.UsageError(f"--args cannot be combined with {names}.")
+    if text == "-":
+        text = streams.read_stdin("--args", MAX_ARGS_BYTES, "utf-8-sig")
+    try:
+        return load_object(text, parse_int)
+    except InvalidJson as error:
+        problem = error if error.key is None else f"duplicate key {contract.safe_name(error.key)}"
+        raise InvalidArgument(f"invalid --args: {problem}") from None
 
 
 def _parse_value(tool: contract.Tool, name: str, text: str) -> Any:
@@ -202,12 +208,3 @@ def _parse_value(tool: contract.Tool, name: str, text: str) -> Any:
     except (ValueError, RecursionError):
         example = {"array": '["a", "b"]', "boolean": "false", "number": "0.5"}.get(str(json_type), '{"key": "value"}')
         raise InvalidArgument(f"{name} must be JSON, such as '{example}'") from None
-
-
-def _parse_object(text: str) -> dict[str, Any]:
-    """Parse the value of `--args`."""
-    try:
-        return load_object(text, parse_int)
-    except InvalidJson as error:
-        problem = error if error.key is None else f"duplicate key {contract.safe_name(error.key)}"
-        raise InvalidArgument(f"invalid --args: {problem}") from None
