@@ -19,6 +19,7 @@ from mcp_types import INVALID_REQUEST, JSONRPCNotification, JSONRPCRequest
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.connection import MAX_RETRY_SECONDS
+from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract import ALL_TOOLS, TOOLS, Tool
 from shampoo_queue.operations.caller import default_holder
 from shampoo_queue.server.auth import Identity
@@ -51,7 +52,8 @@ async def serve_local(
 
 async def serve_remote(url: str, token: str, *, extensions: bool, holder: str | None = None) -> None:
     """Forward calls to a remote ``shampoo serve``. Errors are as for `serve_local`."""
-    async with AsyncShampoo.connect(url, token=token, retry_seconds=MAX_RETRY_SECONDS) as queue:
+    # As in `serve_local`, the token determines the profile, whatever SHAMPOO_PROFILE says.
+    async with AsyncShampoo.connect(url, token=token, profile=DEFAULT_NAME, retry_seconds=MAX_RETRY_SECONDS) as queue:
         await _serve(extensions, queue.client().call, holder)
 
 
