@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
 from statistics import fmean
 from typing import Any, NamedTuple
 
@@ -30,64 +30,35 @@ class Bar(NamedTuple):
     failed_height: float
 
 
-@dataclass(frozen=True, slots=True)
 class ThroughputChart:
     """Bars for finished jobs and a polyline for created jobs. ``exact`` is false if events were sampled."""
 
-    bars: list[Bar]
-    created: str
-    axis_max: int
-    totals: dict[str, float]
-    exact: bool
-    empty: bool
+    def __init__(self, minutes: Minutes) -> None:
+        self.totals = {name: sum(minute[name] for minute in minutes) for name in (*_COUNTERS, "claimed")}
+        self.empty = not any(self.totals.values())
+        self.exact = _is_exact(minutes)
+        self.axis_max = _choose_axis_max([max(each["created"], each["completed"] + each["failed"]) for each in minutes])
+        self.created = "".join(_plot_lines(minutes, "created", self.axis_max))
+        self.bars: list[Bar] = []
+        step = WIDTH / max(1, len(minutes))
+        for index, minute in enumerate(minutes):
+            completed, failed = (minute[name] / self.axis_max * HEIGHT for name in ("completed", "failed"))
+            if completed or failed:
+                shape = (index * step + 1, step - 2, HEIGHT - completed, completed, HEIGHT - completed - failed, failed)
+                self.bars.append(Bar(*(round(value, 1) for value in shape)))
 
 
-@dataclass(frozen=True, slots=True)
 class DurationChart:
-    """Polylines of the mean duration per minute, with gaps where there is no data."""
+    """Polylines of the mean ``wait_ms`` or ``run_ms`` per minute."""
 
-    lines: list[str]
-    axis_max_ms: int
-    last_ms: float | None
-    mean_ms: float | None
-    exact: bool
-    empty: bool
-
-
-def plot_throughput(minutes: Minutes) -> ThroughputChart:
-    """Plot the jobs created, completed and failed per minute."""
-    axis_max = _choose_axis_max([max(minute["created"], minute["completed"] + minute["failed"]) for minute in minutes])
-    step = WIDTH / max(1, len(minutes))
-    bars, created = [], []
-    for index, minute in enumerate(minutes):
-        created.append(((index + 0.5) * step, minute["created"] / axis_max))
-        completed, failed = (minute[name] / axis_max * HEIGHT for name in ("completed", "failed"))
-        if completed or failed:
-            geometry = (index * step + 1, step - 2, HEIGHT - completed, completed, HEIGHT - completed - failed, failed)
-            bars.append(Bar(*(round(value, 1) for value in geometry)))
-    totals = {name: sum(minute[name] for minute in minutes) for name in (*_COUNTERS, "claimed")}
-    empty = not any(totals.values())
-    return ThroughputChart(bars, _format_points(created), axis_max, totals, _is_exact(minutes), empty)
-
-
-def plot_durations(minutes: Minutes, field: str) -> DurationChart:
-    """Plot ``wait_ms`` or ``run_ms``."""
-    values = [minute[field] for minute in minutes if minute[field] is not None]
-    axis_max = _choose_axis_max(values)
-    step = WIDTH / max(1, len(minutes))
-    segments: list[list[tuple[float, float]]] = [[]]
-    for index, minute in enumerate(minutes):
-        if minute[field] is None:
-            segments.append([])
-        else:
-            segments[-1].append(((index + 0.5) * step, minute[field] / axis_max))
-    for segment in segments:
-        if len(segment) == 1:  # a single point would be invisible, so widen it to a dash
-            x, fraction = segment.pop()
-            segment.extend([(x - step / 2, fraction), (x + step / 2, fraction)])
-    lines = [_format_points(segment) for segment in segments if segment]
-    last_ms = values[-1] if values else None
-    return DurationChart(lines, axis_max, last_ms, _average(minutes, field), _is_exact(minutes), empty=not values)
+    def __init__(self, minutes: Minutes, field: str) -> None:
+        values = [minute[field] for minute in minutes if minute[field] is not None]
+        self.empty = not values
+        self.exact = _is_exact(minutes)
+        self.axis_max_ms = _choose_axis_max(values)
+        self.last_ms = values[-1] if values else None
+        self.mean_ms = _average(minutes, field)
+        self.lines = list(_plot_lines(minutes, field, self.axis_max_ms))
 
 
 def tabulate(minutes: Minutes) -> list[dict[str, str]]:
@@ -113,8 +84,14 @@ def _average(minutes: Minutes, field: str) -> float | None:
     return fmean([minute[field] for minute in measured], weights) if measured else None
 
 
-def _format_points(points: list[tuple[float, float]]) -> str:
-    return " ".join(f"{x:.1f},{HEIGHT - fraction * HEIGHT:.1f}" for x, fraction in points)
+def _plot_lines(minutes: Minutes, field: str, axis_max: int) -> Iterator[str]:
+    """Yield the points of a polyline for each run of minutes that have data."""
+    for has_data, run in groupby(enumerate(minutes), lambda item: item[1][field] is not None):
+        if has_data:
+            points = [(index + 0.5, minute[field] / axis_max) for index, minute in run]
+            if len(points) == 1:  # a single point would be invisible, so widen it to a dash
+                points = [(x + offset, y) for x, y in points for offset in (-0.5, 0.5)]
+            yield " ".join(f"{x / len(minutes) * WIDTH:.1f},{(1 - y) * HEIGHT:.1f}" for x, y in points)
 
 
 def _choose_axis_max(values: list[float]) -> int:

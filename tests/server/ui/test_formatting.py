@@ -16,7 +16,7 @@ def minute(**overrides: Any) -> dict[str, Any]:
 
 
 def test_bars_are_stacked_on_the_baseline() -> None:
-    chart = charts.plot_throughput([minute(completed=3.0, failed=1.0), minute(), minute(created=13.0)])
+    chart = charts.ThroughputChart([minute(completed=3.0, failed=1.0), minute(), minute(created=13.0)])
     (bar,) = chart.bars
     assert bar.completed_y + bar.completed_height == charts.HEIGHT
     assert bar.failed_y + bar.failed_height == pytest.approx(bar.completed_y, abs=0.11)
@@ -28,16 +28,16 @@ def test_bars_are_stacked_on_the_baseline() -> None:
 
 def test_minutes_without_data_are_gaps() -> None:
     minutes = [minute(run_ms=50.0), minute(run_ms=100.0), minute(), minute(run_ms=10.0)]
-    chart = charts.plot_durations(minutes, "run_ms")
+    chart = charts.DurationChart(minutes, "run_ms")
     assert [line.count(",") for line in chart.lines] == [2, 2], "a lone minute is a dash"
     assert (chart.axis_max_ms, chart.last_ms) == (100.0, 10.0)
-    empty = charts.plot_durations([minute()], "run_ms")
+    empty = charts.DurationChart([minute()], "run_ms")
     assert (empty.lines, empty.mean_ms, empty.last_ms) == ([], None, None)
 
 
 def test_no_minutes_plot_nothing() -> None:
-    assert charts.plot_throughput([]).bars == []
-    assert charts.plot_durations([], "wait_ms").lines == []
+    assert charts.ThroughputChart([]).bars == []
+    assert charts.DurationChart([], "wait_ms").lines == []
     assert charts.tabulate([]) == []
 
 
@@ -45,7 +45,7 @@ def test_no_minutes_plot_nothing() -> None:
     "value, top", [(0.2, 1), (7, 7), (10, 10), (11, 12), (101, 120), (4_100, 5_000), (90_001, 100_000)]
 )
 def test_axis_maximum_is_a_round_number(value: float, top: int) -> None:
-    assert charts.plot_durations([minute(wait_ms=float(value))], "wait_ms").axis_max_ms == max(1, top)
+    assert charts.DurationChart([minute(wait_ms=float(value))], "wait_ms").axis_max_ms == max(1, top)
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_durations_use_two_units(seconds: float, text: str) -> None:
 
 def test_sampled_figures_are_marked_as_estimates() -> None:
     exact, sampled = minute(completed=1_234.0, events=9, sampled=9), minute(completed=1_000.0, events=9, sampled=3)
-    chart = charts.plot_throughput([exact, sampled])
+    chart = charts.ThroughputChart([exact, sampled])
     assert filters.format_count(chart.totals["completed"], chart.exact) == "about 2,200"
     assert [row["completed"] for row in charts.tabulate([exact, *[minute()] * 4, sampled])] == ["1,234", "about 1,000"]
     assert [row["completed"] for row in charts.tabulate([exact, sampled])] == ["about 2,200"]
@@ -66,14 +66,14 @@ def test_sampled_figures_are_marked_as_estimates() -> None:
 
 
 def test_hour_without_jobs_is_empty() -> None:
-    assert charts.plot_throughput([minute(), minute(events=3, sampled=3)]).empty
-    assert not charts.plot_throughput([minute(failed=1.0)]).empty
-    assert charts.plot_durations([minute()], "run_ms").empty
+    assert charts.ThroughputChart([minute(), minute(events=3, sampled=3)]).empty
+    assert not charts.ThroughputChart([minute(failed=1.0)]).empty
+    assert charts.DurationChart([minute()], "run_ms").empty
 
 
 def test_mean_is_weighted_by_job_count() -> None:
     busy, idle = minute(wait_ms=10.0, claimed=99.0), minute(wait_ms=1_010.0, claimed=1.0)
-    assert charts.plot_durations([busy, idle], "wait_ms").mean_ms == pytest.approx(20.0)
+    assert charts.DurationChart([busy, idle], "wait_ms").mean_ms == pytest.approx(20.0)
 
 
 # Controls, format characters, fillers, variation selectors, tags, unusual spaces and unassigned code points.
