@@ -8,7 +8,7 @@ from typing import Any
 from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import Command, ScriptCall, run_step
+from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.topology import resolve_route
@@ -23,25 +23,17 @@ class Backend:
         options: dict[str, Any] = {"durability": durability, "durability_seconds": durability_seconds}
         self._connect = partial(AsyncShampoo.connect, url, retry_seconds=retry_seconds, **options)
         level = DurabilityLevel.parse(durability, durability_seconds)
-        self._global = AsyncTransport(
+        self.transport = AsyncTransport(
             resolve_route(url, keys.GLOBAL_PROFILE), keys.GLOBAL_PROFILE, retry_seconds, level=level
         )
         # Only an operator can add a profile, by issuing a token, so callers cannot make this grow.
         self._queues: dict[str, AsyncShampoo] = {}
 
-    async def open(self) -> None:
-        """Connect. Raises `EngineError` if Redis is unreachable or misconfigured."""
-        try:
-            await self._global.start()
-        except BaseException:
-            await self.close()
-            raise
-
     async def close(self) -> None:
         """Close all connections."""
         for queue in list(self._queues.values()):
             await queue.close()
-        await self._global.close()
+        await self.transport.close()
 
     def get_queue(self, profile: str) -> AsyncShampoo:
         """Return the client for a profile. It connects on first use."""
@@ -56,8 +48,4 @@ class Backend:
 
     async def send_command(self, *command: str | bytes | int) -> Any:
         """Run a Redis command on the shared keys and return its reply."""
-        return await self._global.run(run_step(Command(command)))
-
-    async def probe(self, call: ScriptCall) -> None:
-        """Run a script outside any profile, without retries."""
-        await self._global.once(call)
+        return await self.transport.run(run_step(Command(command)))

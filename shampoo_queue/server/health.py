@@ -68,7 +68,7 @@ class Monitoring:
 async def _run_checks(backend: Backend) -> dict[str, str]:
     """Return each check's result: ``ok``, the problem, or ``unknown`` if another failure masks it."""
     try:
-        await asyncio.wait_for(backend.probe(_PROBE), PROBE_SECONDS)
+        await asyncio.wait_for(backend.transport.once(_PROBE), PROBE_SECONDS)
     except Unauthenticated:
         return _ALL_OK
     except TimeoutError:

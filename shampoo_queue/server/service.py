@@ -71,7 +71,11 @@ class ToolService:
         self._call_limit = _build_rate_limit(config.calls_per_second) if config.calls_per_second else None
 
     async def __aenter__(self) -> Self:
-        await self.backend.open()
+        try:
+            await self.backend.transport.start()
+        except BaseException:
+            await self.backend.close()
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -14,7 +14,7 @@ from shampoo_queue.contract import ALL_TOOLS, TOOLS
 from shampoo_queue.contract.errors import CallError, Unauthenticated
 from shampoo_queue.server.http import MAX_BODY_BYTES, JsonResponse, read_json_body
 from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
-from shampoo_queue.server.mcp.tools import ToolCall, create_server
+from shampoo_queue.server.mcp.tools import create_server
 from shampoo_queue.server.service import ToolService
 
 
@@ -49,13 +49,12 @@ class McpEndpoint:
         is_tool_call = isinstance(message.envelope, JSONRPCRequest) and message.envelope.method == "tools/call"
         if not is_tool_call:
             await context.verify()
-        call = ToolCall(partial(self._service.call, context, interface="mcp"), message.arguments, message.options)
-        request.state.tool_call = call
+        request.state.tool_call = partial(self._service.call, context, interface="mcp"), message
         response = await self._run_sdk(request, message.encoded)
-        if is_tool_call and not call.dispatched:  # the SDK rejected it, so no script has checked the token
+        if is_tool_call and not message.dispatched:  # the SDK rejected it, so no script has checked the token
             await context.verify()
-        if isinstance(call.error, Unauthenticated):
-            raise call.error
+        if isinstance(message.error, Unauthenticated):
+            raise message.error
         for event in response:
             await send(event)
 

@@ -13,7 +13,7 @@ from mcp_types import INVALID_REQUEST, PARSE_ERROR, JSONRPCMessage, JSONRPCNotif
 from mcp_types.jsonrpc import jsonrpc_message_adapter
 from pydantic import ValidationError
 
-from shampoo_queue.contract.errors import BadRequest
+from shampoo_queue.contract.errors import BadRequest, CallError
 from shampoo_queue.server.strict_json import parse_object
 
 _OPTIONS = ("request_id", "fence", "holder")
@@ -28,7 +28,7 @@ class MalformedMessage(Exception):
         self.response = {"jsonrpc": "2.0", "id": None, "error": {"code": code, "message": message}}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ParsedMessage:
     """The envelope for the SDK, as a model and as bytes, and the parts that were removed from it."""
 
@@ -36,6 +36,8 @@ class ParsedMessage:
     encoded: bytes
     arguments: Any
     options: dict[str, Any]
+    dispatched: bool = False  # set when a tool call reaches the queue
+    error: CallError | None = None  # set when that call fails
 
 
 def parse_message(raw: bytes) -> ParsedMessage:

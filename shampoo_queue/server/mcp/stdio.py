@@ -25,7 +25,7 @@ from shampoo_queue.operations.caller import default_holder
 from shampoo_queue.server.auth import Identity
 from shampoo_queue.server.http import MAX_BODY_BYTES
 from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
-from shampoo_queue.server.mcp.tools import CallTool, ToolCall, create_server
+from shampoo_queue.server.mcp.tools import CallTool, create_server
 from shampoo_queue.server.service import ToolService
 
 DRAIN_SECONDS = 10.0  # for calls still running at end of input
@@ -124,7 +124,7 @@ class StdioTransport:
         if not line.strip():
             return None
         message = parse_message(line)
-        call = ToolCall(self._call_tool, message.arguments, message.options)
+        call = self._call_tool, message
         # A request that the client cancels gets no response, but is no longer pending.
         metadata = ServerMessageMetadata(request_context=call, on_request_unanswered=self._finish_request)
         return SessionMessage(message.envelope, metadata)

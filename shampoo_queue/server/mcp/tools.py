@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -21,6 +20,7 @@ from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgu
 from shampoo_queue.operations.request_ids import check_request_id
 from shampoo_queue.server.http import format_error
 from shampoo_queue.server.logs import report_internal_error
+from shampoo_queue.server.mcp.jsonrpc import ParsedMessage
 from shampoo_queue.version import __version__
 
 _INTRODUCTION = f"""\
@@ -61,22 +61,8 @@ _IDEMPOTENT = ("job_complete", "quorum_close", "quorum_set_participant")
 CallTool = Callable[..., Awaitable[ToolResult]]
 
 
-@dataclass(slots=True)
-class ToolCall:
-    """State that accompanies one message through the SDK; `jsonrpc` explains why the arguments bypass it.
-
-    ``dispatched`` becomes true when the call reaches the queue, and ``error`` records its failure.
-    """
-
-    call_tool: CallTool
-    arguments: Any
-    options: Mapping[str, Any]
-    dispatched: bool = False
-    error: CallError | None = None
-
-
 def create_server(tools: Iterable[Tool]) -> Server[Any]:
-    """Build an SDK server. The transport must attach a `ToolCall` to each request."""
+    """Build an SDK server. The transport must attach a `CallTool` and the `ParsedMessage` to each request."""
     logging.getLogger("mcp").setLevel(logging.CRITICAL)  # its tracebacks would quote client input
     descriptions = [_describe(tool) for tool in tools]
     disabled = BY_NAME.keys() - {tool.name for tool in descriptions}
@@ -127,10 +113,11 @@ async def _call_tool(
     if params.name in disabled:
         hint = f"{params.name} is an extension tool; start the server with --with-extensions"
         raise MCPError(code=mcp_types.INVALID_PARAMS, message=UnknownTool(hint).message)
-    call: ToolCall = context.request.state.tool_call if isinstance(context.request, Request) else context.request
+    call: ParsedMessage
+    call_tool, call = context.request.state.tool_call if isinstance(context.request, Request) else context.request
     call.dispatched = True
     try:
-        result = await call.call_tool(params.name, {} if call.arguments is None else call.arguments, **call.options)
+        result = await call_tool(params.name, {} if call.arguments is None else call.arguments, **call.options)
     except UnknownTool as error:
         raise MCPError(code=mcp_types.INVALID_PARAMS, message=error.message) from None
     except CallError as error:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Awaitable, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from starlette.responses import Response
@@ -28,15 +27,6 @@ LANE_ACTIONS = {
     "merge": ("lane_merge", ["outcome", "result_commit"]),
 }
 _REVIEW_DECISIONS = {"": ("submit",), "changes_requested": ("submit",), "pending": ("approve", "request-changes")}
-
-
-@dataclass(frozen=True, slots=True)
-class LaneChoices:
-    """The execution states, review decisions and merge outcomes that a user can choose for a lane."""
-
-    states: tuple[str, ...] = ()
-    decisions: tuple[str, ...] = ()
-    outcomes: tuple[str, ...] = ()
 
 
 async def update_job(service: ToolService, page: Page, form: Form, job_id: str, action: str) -> Response:
@@ -130,21 +120,19 @@ def list_job_actions(user: RequestContext, role: Role, job: Mapping[str, Any]) -
     return {action for action in JOB_ACTIONS if allowed[action] and user.has_scope("ops:write")}
 
 
-def list_lane_choices(user: RequestContext, role: Role, lane: Mapping[str, Any]) -> LaneChoices:
-    """Return the lane updates that would currently succeed for this user."""
-    if not user.has_scope("ops:write"):
-        return LaneChoices()
-    decisions = _REVIEW_DECISIONS.get(lane["review_state"], ())
-    if not role.conductor:
-        can_submit = "submit" in decisions and lane["assignee"] == user.identity.client_id
-        return LaneChoices(decisions=decisions if can_submit else ())
+def list_lane_choices(user: RequestContext, role: Role, lane: Mapping[str, Any]) -> dict[str, tuple[str, ...]]:
+    """Return the ``states``, review ``decisions`` and merge ``outcomes`` that would currently succeed for this user."""
+    can_write, decisions = user.has_scope("ops:write"), _REVIEW_DECISIONS.get(lane["review_state"], ())
+    if not (can_write and role.conductor):
+        can_submit = can_write and "submit" in decisions and lane["assignee"] == user.identity.client_id
+        return {"states": (), "decisions": decisions if can_submit else (), "outcomes": ()}
     allowed = {
         "merged": lane["state"] == "done" and lane["review_state"] == "approved",
         "conflicted": lane["state"] in ("in_progress", "done"),
         "skipped": lane["state"] != "done",
     }
     outcomes = tuple(outcome for outcome in allowed if allowed[outcome] and lane["merge_state"] != "merged")
-    return LaneChoices(LANE_TRANSITIONS.get(lane["state"], ()), decisions, outcomes)
+    return {"states": LANE_TRANSITIONS.get(lane["state"], ()), "decisions": decisions, "outcomes": outcomes}
 
 
 async def can_operate(user: RequestContext) -> bool:
