@@ -11,6 +11,7 @@ import hiredis
 from redis.exceptions import ResponseError
 
 from shampoo_queue.storage.commands import Effect, effect_of
+from shampoo_queue.storage.keys import GLOBAL_PROFILE
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import TRANSIENT_ERRORS, Call, error_code, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
@@ -113,7 +114,7 @@ class Pipeline:
                 self._awaiting.remove(call)
                 self._resolve(call, call.reply)
                 continue
-            if self.cli_profile and _installs_cli(call):
+            if self.cli_profile and _installs_cli(call) and (call.as_function or self.cli_profile != GLOBAL_PROFILE):
                 loads[cli_install_command(self.cli_profile, call.as_function)] = []
             if call.load_script and call.script:
                 script = call.script
