@@ -225,6 +225,12 @@ def _requeue_and_cancel(record: Callable[..., Any], shampoo: Any, clock: Clock) 
         record(ops.cancel, exhausted.job_id, reason)
     record(ops.job, "x")
     record(ops.expire)
+    unique = record(c.enqueue, kind="unique", project="p", unique_key="u")
+    record(ops.run_now, unique.job_id)
+    record(ops.cancel, unique.job_id, "stale", event=1)
+    record(c.cancel, unique.job_id)
+    record(c.enqueue, kind="unique", project="p", unique_key="u")
+    record(c.retry, unique.job_id)
     record(shampoo.history, exhausted.job_id)
     record(shampoo.history, after=3, limit=5)
 
@@ -295,6 +301,12 @@ def _use_helpers(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None
     record(w.complete_many, [(claim, None) for claim in claims])
     record(w.claim_many, 0)
     record(ops.limit_kind, "m", None)
+    record(ops.run_now, record(c.job_create, kind="d", project="p", delay_seconds=60).job_id)
+    for rate in ("10/s", None):
+        record(ops.rate_limit_kind, "d", rate)
+    record(c.add_schedule, "nightly", "0 3 * * *", project="p")
+    record(c.schedules)
+    record(c.remove_schedule, "nightly", project="p")
 
 
 def read_keys(queue: Queue, normalizer: Normalizer) -> list[Any]:
