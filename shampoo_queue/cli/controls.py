@@ -48,6 +48,9 @@ def pause(kind: str | None, whole_profile: bool, reason: str) -> None:
         emit({"profile": queue.profile, "paused": True, "changed": queue.ops.pause_profile(reason)}, committed=True)
     else:
         emit({"kind": kind, "paused": True, "changed": queue.ops.pause_kind(kind)}, committed=True)
+        status = queue.ops.status(thorough=False)
+        if not status.partial and all(row["kind"] != kind for row in status.kinds):
+            streams.log("warning: found no jobs of this kind; check its name with 'shampoo status'")
 
 
 @click.command(cls=Command)

@@ -66,6 +66,13 @@ def test_resume_infers_the_target_from_its_name(cli: Cli) -> None:
     assert cli.done("resume", "w")["changed"] is True
 
 
+def test_pause_warns_about_a_kind_without_jobs(cli: Cli) -> None:
+    add_jobs(cli)
+    assert "no jobs of this kind" not in cli.run("pause", "k").err
+    mistyped = cli.run("pause", "kk")
+    assert mistyped.json["paused"] and "no jobs of this kind" in mistyped.err
+
+
 def test_pause_and_resume_the_whole_profile(cli: Cli) -> None:
     assert cli.done("pause", "--whole-profile", "--reason", "upgrade")["changed"]
     assert "PAUSED, all writes are rejected: upgrade" in on_terminal(cli, "status")
