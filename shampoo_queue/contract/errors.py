@@ -81,7 +81,10 @@ class Denied(ToolError, code="denied", message="outside client scope", http=403)
 
     details: ClassVar[dict[str, str]] = {
         "role": "this needs the conductor role",
-        "grant": "this needs an explicit grant for the project; '*' allows reading and claiming, but not creating",
+        "grant": (
+            "this needs an explicit grant for the project; '*' allows reading and claiming, but not creating. "
+            "A new job must name a project unless you have a grant for the default one"
+        ),
         "assignee": "only the lane's assignee or a conductor can submit it",
     }
 

@@ -101,7 +101,7 @@ class RequestContext:
         """Raise `Denied` unless the credential has a scope. An invalid credential takes precedence."""
         if not self.has_scope(scope):
             await self.verify()
-            raise errors.Denied(hint)
+            raise errors.Denied(hint or f"this needs a token with the {scope} scope, not {self.identity.scope}")
 
     async def run(self, op: Callable[Concatenate[Caller, P], Operation[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Run an operation as the caller. If it fails before a script checks the token, a bad token still wins."""

@@ -24,7 +24,7 @@ from redis.connection import URL_QUERY_ARGUMENT_PARSERS
 
 from shampoo_queue.contract.errors import ConfigurationError
 
-NEEDS_REDIS = "this operation needs Redis access: use a Redis URL instead of an HTTP one"
+NEEDS_REDIS = "this operation needs Redis access: use a Redis URL, or see `shampoo call` for what a token can do"
 SCHEMES = (
     "embedded",
     "memory",

@@ -154,6 +154,14 @@ def test_cli_calls_tools_but_operator_commands_need_redis(server: RunningServer,
         assert result.status == 2 and "needs Redis access" in result.err, command
 
 
+def test_errors_tell_a_token_holder_what_to_change(server: RunningServer, queue: Queue, conductor: str) -> None:
+    env = {"SHAMPOO_URL": server.url, "SHAMPOO_TOKEN": conductor}
+    assert "`shampoo call`" in Cli(queue).run("lane", "list", env=env).err
+    assert "name a project" in Cli(queue).run("call", "job_enqueue", "--kind", "k", env=env).err
+    env["SHAMPOO_TOKEN"] = issue_token(queue, "operator", scope="ops:write")
+    assert "a token with the tools scope, not ops:write" in Cli(queue).run("call", "job_claim", env=env).err
+
+
 def test_identity_comes_from_the_token(server: RunningServer, queue: Queue, worker: str) -> None:
     with Shampoo.connect(server.url, token=worker) as remote, pytest.raises(errors.Unauthenticated, match="belongs to"):
         remote.client("boss").job_claim()
