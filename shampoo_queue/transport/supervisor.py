@@ -1,84 +1,69 @@
-"""Run an embedded server for exactly as long as the process that started it.
+"""Run an embedded server in the current folder for exactly as long as the process that started it.
 
-Usage: ``supervisor.py PIPE LOCKS COMMAND...``. LOCKS are comma-separated file descriptors for the server to inherit.
-PIPE is the read end of a pipe whose only write end belongs to the starting process. The kernel closes that end however
-the process dies, so end-of-file reliably signals its exit.
+Usage: ``supervisor.py LOCK_FILE COMMAND...``. Standard input is a pipe whose only write end belongs to the starting
+process. The kernel closes that end however the process dies, so end-of-file reliably signals its exit.
 """
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import os
-import select
 import signal
+import subprocess
 import sys
-import time
+from select import select
 
+LOCK_POLL_SECONDS = 0.05
 SHUTDOWN_SECONDS = 10.0
 
 
-def launch(command: list[str], locks: list[int], die_with_parent: bool) -> int:
-    """Start the server, passing it the locks, and return its process ID."""
-    libc = None
-    if die_with_parent:
-        import ctypes
-
-        libc = ctypes.CDLL(None)
-    supervisor = os.getpid()
-    pid = os.fork()
-    if pid:
-        return pid
-    try:
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a Python handler would swallow it between here and exec
-        if libc is not None:
-            libc.prctl(1, signal.SIGTERM)  # PR_SET_PDEATHSIG: stop the server if the supervisor is killed
-        if os.getppid() == supervisor:  # it may have died before the line above
-            for lock in locks:
-                os.set_inheritable(lock, True)
-            os.execv(command[0], command)
-    except BaseException as error:
-        os.write(2, f"{command[0]}: {error}\n".encode(errors="replace"))
-    os._exit(127)
+def lock(path: str, flags: int) -> int:
+    """Return a locked descriptor once no other server holds the lock. Exit if the starting process exits first."""
+    descriptor = os.open(path, flags, 0o600)
+    while True:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if select([sys.stdin], [], [], LOCK_POLL_SECONDS)[0]:
+                sys.exit()
+            continue
+        except OSError as error:
+            if error.errno != errno.EBADF:  # NFS cannot lock directories
+                raise
+        return descriptor
 
 
-def has_exited(server: int) -> bool:
-    """Return whether the server has exited, reaping it if so."""
-    return os.waitpid(server, os.WNOHANG)[0] == server
-
-
-def stop(server: int, signal_reader: int) -> None:
-    """Stop the server with SIGTERM, or with SIGKILL after `SHUTDOWN_SECONDS`."""
-    os.kill(server, signal.SIGTERM)
-    deadline = time.monotonic() + SHUTDOWN_SECONDS
-    while not has_exited(server):
-        remaining = deadline - time.monotonic()
-        if remaining <= 0:
-            os.kill(server, signal.SIGKILL)
-            os.waitpid(server, 0)
-            return
-        if select.select([signal_reader], [], [], remaining)[0]:
-            os.read(signal_reader, 64)
-
-
-def main(pipe: int, locks: list[int], command: list[str]) -> None:
+def main(lock_file: str, *command: str) -> None:
     """Start the server, then wait until it or the starting process exits."""
-    signal.pthread_sigmask(signal.SIG_SETMASK, [])  # the server must not inherit a blocked SIGTERM
-    signal_reader, signal_writer = os.pipe()
-    os.set_blocking(signal_writer, False)
-    signal.set_wakeup_fd(signal_writer, warn_on_full_buffer=False)
-    for number in (signal.SIGCHLD, signal.SIGTERM):
-        signal.signal(number, lambda *_: None)  # signals are read from the wake-up descriptor
-    server = launch(command, locks, sys.platform == "linux")
-    os.ftruncate(locks[0], 0)
-    os.pwrite(locks[0], f"{server}\n".encode(), 0)
-    for lock in locks:
-        os.close(lock)  # from here on only the server holds them
-    while not has_exited(server):
-        ready = select.select([pipe, signal_reader], [], [])[0]
-        if pipe in ready or (signal_reader in ready and signal.SIGTERM in os.read(signal_reader, 64)):
-            stop(server, signal_reader)
-            return
+    os.umask(0o077)
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])  # the server must not inherit a blocked or ignored SIGTERM
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    file = lock(lock_file, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
+    folder = lock(".", os.O_RDONLY)  # still locked if the file is deleted
+    server_exited, server_end = os.pipe()
+    supervisor = os.getpid()
+
+    def prepare_server() -> None:
+        if sys.platform == "linux":
+            import ctypes
+
+            ctypes.CDLL(None).prctl(1, signal.SIGTERM)  # PR_SET_PDEATHSIG: stop if the supervisor is killed
+        if os.getppid() != supervisor:  # it may have died before the line above
+            os._exit(1)
+        os.ftruncate(file, 0)
+        os.write(file, b"%d\n" % os.getpid())
+
+    server = subprocess.Popen(command, pass_fds=(file, folder, server_end), preexec_fn=prepare_server)
+    for descriptor in (file, folder, server_end):
+        os.close(descriptor)  # from here on only the server holds them
+    signal.signal(signal.SIGTERM, lambda *_: server.terminate())
+    select([sys.stdin, server_exited], [], [])
+    server.terminate()
+    select([server_exited], [], [], SHUTDOWN_SECONDS)
+    server.kill()
+    server.wait()
 
 
 if __name__ == "__main__":
-    os.umask(0o077)
-    main(int(sys.argv[1]), [int(lock) for lock in sys.argv[2].split(",")], sys.argv[3:])
+    main(*sys.argv[1:])
