@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import logging
 import re
-from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
 
 import redis
 import redis.asyncio
@@ -70,13 +69,12 @@ def _route_from_url(url: str, profile: str) -> Route:
     if scheme.endswith("+sentinel"):
         return SentinelRoute(url)
     if scheme.endswith("+cluster"):
-        parsed = parse_multi_host(url, 6379)
-        return ClusterRoute(url, parsed.hosts, parsed.options, profile)
-    return StandaloneRoute(url)
+        return ClusterRoute(url, *parse_multi_host(url, 6379), profile)
+    return Route(url)
 
 
-class Route(ABC):
-    """The way to a profile's server. `start`, `recover`, `explain` and `close` may block.
+class Route:
+    """The way to a profile's server, by default at a fixed address. All but the pool methods may block.
 
     Attributes:
         name: The URL without secrets, for messages.
@@ -97,9 +95,9 @@ class Route(ABC):
         self.name = redacted(url)
         self.socket_timeout = self._read_socket_timeout()
 
-    @abstractmethod
     def create_pool(self, node: Node, *, asynchronous: bool) -> Any:
         """Return a redis-py connection pool for a node, without connecting."""
+        return _library(asynchronous).ConnectionPool.from_url(self._url, **_with_defaults(asynchronous))
 
     def owned_pools(self, pool: Any) -> list[Any]:
         """Return the pools to disconnect when a pool from `create_pool` is no longer needed."""
@@ -107,11 +105,9 @@ class Route(ABC):
 
     def start(self) -> None:
         """Locate or start the server."""
-        return
 
     def close(self) -> None:
         """Release whatever `start` acquired."""
-        return
 
     def recover(self, error: Exception) -> None:
         """Try to locate or restart the server after a failed attempt."""
@@ -145,13 +141,6 @@ def _with_defaults(asynchronous: bool, /, **options: Any) -> dict[str, Any]:
     return {**_DEFAULT_OPTIONS, **options, "retry": _library(asynchronous).retry.Retry(NoBackoff(), 0)}
 
 
-class StandaloneRoute(Route):
-    """A server at a fixed address."""
-
-    def create_pool(self, node: Node, *, asynchronous: bool) -> Any:
-        return _library(asynchronous).ConnectionPool.from_url(self._url, **_with_defaults(asynchronous))
-
-
 class EmbeddedRoute(Route):
     """The embedded server, started by any process that finds it not running."""
 
@@ -183,25 +172,16 @@ class MemoryRoute(Route):
     may_cache_connections = False
 
     def __init__(self, name: str) -> None:
-        self._server = _get_memory_server(name)
+        try:
+            import fakeredis
+        except ImportError:
+            raise ConfigurationError("memory:// needs fakeredis: pip install 'shampoo_queue[memory]'") from None
+        self._client_classes: dict[bool, Any] = {True: fakeredis.FakeAsyncRedis, False: fakeredis.FakeRedis}
+        self._server = memory_servers.get(name) or memory_servers.setdefault(name, fakeredis.FakeServer())
         super().__init__(f"memory://{name}")
 
     def create_pool(self, node: Node, *, asynchronous: bool) -> Any:
-        import fakeredis
-
-        client_class = fakeredis.FakeAsyncRedis if asynchronous else fakeredis.FakeRedis
-        return client_class(server=self._server, protocol=2).connection_pool
-
-
-def _get_memory_server(name: str) -> Any:
-    """Return the fakeredis server behind ``memory://name``. Raise `ConfigurationError` if fakeredis is missing."""
-    try:
-        import fakeredis
-    except ImportError:
-        raise ConfigurationError("memory:// needs fakeredis: pip install 'shampoo_queue[memory]'") from None
-    if name not in memory_servers:
-        memory_servers.setdefault(name, fakeredis.FakeServer())
-    return memory_servers[name]
+        return self._client_classes[asynchronous](server=self._server, protocol=2).connection_pool
 
 
 class ClientRoute(Route):
@@ -236,12 +216,11 @@ class SentinelRoute(Route):
     may_cache_connections = False  # the pool drops its idle connections when the primary changes
 
     def __init__(self, url: str) -> None:
-        parsed = parse_multi_host(url, 26379)
-        self._hosts = parsed.hosts
-        self._service, _, database = parsed.path.strip("/").partition("/")
+        self._hosts, options = parse_multi_host(url, 26379)
+        self._service, _, database = unquote(urlsplit(url).path).strip("/").partition("/")
         if not self._service or (database and not database.isdigit()):
             raise ConfigurationError("a Sentinel URL must end with /SERVICE or /SERVICE/DB")
-        self._options = parsed.options | {"db": int(database or 0)}
+        self._options = options | {"db": int(database or 0)}
         shared = ("username", "password", "ssl", "socket_")
         self._sentinel_options = {name: value for name, value in self._options.items() if name.startswith(shared)}
         for name in ("username", "password"):

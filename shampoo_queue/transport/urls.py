@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from dataclasses import dataclass
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -25,52 +24,13 @@ from redis.connection import URL_QUERY_ARGUMENT_PARSERS
 from shampoo_queue.contract.errors import ConfigurationError
 
 NEEDS_REDIS = "this operation needs Redis access: use a Redis URL, or see `shampoo call` for what a token can do"
-SCHEMES = (
-    "embedded",
-    "memory",
-    "redis",
-    "rediss",
-    "unix",
-    "redis+sentinel",
-    "rediss+sentinel",
-    "redis+cluster",
-    "rediss+cluster",
-)
-# Options whose values may be shown. Any other could be a password, perhaps under a misspelled name.
-PUBLIC_OPTIONS = {
-    "db",
-    "protocol",
-    "timeout",
-    "max_connections",
-    "health_check_interval",
-    "socket_keepalive",
-    "socket_timeout",
-    "socket_connect_timeout",
-    "socket_read_size",
-    "retry_on_timeout",
-    "encoding",
-    "encoding_errors",
-    "decode_responses",
-    "ssl_cert_reqs",
-    "ssl_check_hostname",
-    "ssl_ca_certs",
-    "ssl_ca_path",
-    "ssl_certfile",
-    "ssl_keyfile",
-    "ssl_min_version",
-    "min_other_sentinels",
-}
+_TCP_SCHEMES = ("redis", "rediss", "redis+sentinel", "rediss+sentinel", "redis+cluster", "rediss+cluster")
+SCHEMES = ("embedded", "memory", "unix", *_TCP_SCHEMES)
+_TLS_OPTIONS = ("ssl_cert_reqs", "ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
+# Options whose values may be shown, mostly redis-py's numbers and flags. Any other could be a misspelled password.
+PUBLIC_OPTIONS = {*URL_QUERY_ARGUMENT_PARSERS, *_TLS_OPTIONS, "encoding", "encoding_errors", "decode_responses"}
 
 Address = tuple[str, int]
-
-
-@dataclass(frozen=True, slots=True, repr=False)
-class MultiHostUrl:
-    """A parsed Sentinel or Cluster URL. ``options`` are for redis-py and include TLS and credentials."""
-
-    hosts: list[Address]
-    path: str
-    options: dict[str, Any]
 
 
 def split_scheme(url: str) -> tuple[str, str]:
@@ -87,7 +47,7 @@ def split_scheme(url: str) -> tuple[str, str]:
         raise ConfigurationError(f"the URL's scheme must be one of {', '.join(f'{name}://' for name in SCHEMES)}")
     location = rest.partition("?")[0]
     path = location.partition("/")[2]
-    if scheme.startswith("redis") and "@" in path:
+    if scheme in _TCP_SCHEMES and "@" in path:
         raise ValueError("@ after the host")
     if scheme in ("redis", "rediss") and path and not path.isdigit():
         raise ConfigurationError(f"{redacted(url)}: the path must be a database number")
@@ -96,22 +56,20 @@ def split_scheme(url: str) -> tuple[str, str]:
     return scheme, rest
 
 
-def parse_multi_host(url: str, default_port: int) -> MultiHostUrl:
-    """Parse a URL with comma-separated hosts. Raise `ConfigurationError` or `ValueError` if it is malformed."""
+def parse_multi_host(url: str, default_port: int) -> tuple[list[Address], dict[str, Any]]:
+    """Return the comma-separated hosts and the redis-py options. Raise `ConfigurationError` or `ValueError`."""
     parts = urlsplit(url)
-    credentials, _, hosts = parts.netloc.rpartition("@")
     options: dict[str, Any] = {}
     for name, text in parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query)):
         parse: Any = URL_QUERY_ARGUMENT_PARSERS.get(name, str)
         options[name] = parse(text)
     if parts.scheme.startswith("rediss"):
         options["ssl"] = True
-    username, _, password = credentials.partition(":")
-    if username:
-        options["username"] = unquote(username)
-    if password:
-        options["password"] = unquote(password)
-    return MultiHostUrl([_parse_host(host, default_port) for host in hosts.split(",")], unquote(parts.path), options)
+    if parts.username:
+        options["username"] = unquote(parts.username)
+    if parts.password:
+        options["password"] = unquote(parts.password)
+    return [_parse_host(host, default_port) for host in parts.netloc.rpartition("@")[2].split(",")], options
 
 
 def _parse_host(text: str, default_port: int) -> Address:
