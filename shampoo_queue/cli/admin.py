@@ -173,8 +173,8 @@ def prune(only: str | None, archive: str | None, dry_run: bool) -> ExitStatus:
     """
     with nullcontext() if dry_run or archive is None else files.open_archive(archive) as append, progress() as update:
         pruner = Pruner(connect(), archive=append, dry_run=dry_run)
-        report = asdict(pruner.run(update, jobs=only != "history", history=only != "jobs"))
-    errors = report.pop("errors")
+        pruner.run(update, jobs=only != "history", history=only != "jobs")
+    report, errors = pruner.totals, pruner.errors
     streams.log(*(f"{error}; run 'shampoo verify' for details" for error in errors))
     if archive == "-" and not dry_run:
         streams.log(f"pruned {report['jobs']:,} jobs and {report['events']:,} events")

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import NotDurable, ShampooError
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.retention import Batch, JobBatch, Retention
+from shampoo_queue.operations.retention import Batch, Retention, Totals
 from shampoo_queue.storage.commands import Operation, OperationCancelled, Sleep
 from shampoo_queue.transport.durability import defer_not_durable
 
@@ -41,10 +41,8 @@ class Maintenance:
         self._lock_name = uuid.uuid4().hex
         self._retention = Retention(Operator("maintenance"), profile)
         # Deletions not yet recorded in the history. After a failed pass, the next one records them.
-        self._jobs = 0
-        self._events = 0
+        self._deleted = Totals()
         self._last_problem = ""
-        self._last_batch: JobBatch | None = None  # Carries the totals through a pass.
 
     def once(self, should_stop: Callable[[], bool] = lambda: False) -> Operation[None]:
         """Run one pass, unless another process holds the lock. ``should_stop`` is checked between batches."""
@@ -67,35 +65,26 @@ class Maintenance:
         yield from self._release_lock()
 
     def _release_lock(self) -> Operation[None]:
-        yield from self._retention.release_lock(self._lock_name, self._jobs, self._events)
-        self._jobs = self._events = 0
+        yield from self._retention.release_lock(self._lock_name, self._deleted["jobs"], self._deleted["events"])
+        self._deleted.clear()
 
     def _run_batches(self, should_stop: Callable[[], bool]) -> Operation[None]:
         deadline = now() + MAX_PASS_SECONDS
-        error, self._last_batch = "", None
-        for delete_batch in (self._prune_jobs, self._trim_events):
+        error = ""
+        for select in (self._retention.jobs_to_prune, self._retention.events_to_trim):
+            previous = None
             while not should_stop() and now() < deadline:
                 started_at = now()
-                batch = yield from delete_batch()
+                batch: Batch = yield from select(previous)
+                deleted = yield from self._retention.delete(batch)
+                self._deleted += deleted
+                previous = batch if deleted else None
                 error = error or batch.error
                 # Pause as long as the batch took, leaving at least half of the server's time to other clients.
                 yield Sleep(max(MIN_PAUSE_SECONDS, now() - started_at))
                 if not batch.more:
                     break
         self._warn_once("corrupt" if error else "", error)
-
-    def _prune_jobs(self) -> Operation[Batch]:
-        batch = self._last_batch = yield from self._retention.jobs_to_prune(self._last_batch)
-        if batch.upto > batch.after:
-            pruned = yield from self._retention.prune_jobs(batch)
-            self._jobs += pruned.jobs if pruned else 0
-        return batch
-
-    def _trim_events(self) -> Operation[Batch]:
-        batch = yield from self._retention.events_to_trim()
-        if (yield from self._retention.trim_history(batch)):
-            self._events += len(batch.events)
-        return batch
 
     def _warn_once(self, problem: str, message: str) -> None:
         if problem and problem != self._last_problem:

@@ -8,6 +8,7 @@ below ``pruned`` are deleted, and events at or below ``checkpoint`` are replaced
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -15,18 +16,11 @@ from typing import Any
 from shampoo_queue.contract import FailedAttempt
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.operations import replay
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.failures import decode_errors
 from shampoo_queue.operations.queries import run_query
-from shampoo_queue.operations.replay import (
-    FINISHED_STATES,
-    Fields,
-    StoredEvent,
-    family_of,
-    fold,
-    parse_checkpoint,
-    parse_event,
-)
+from shampoo_queue.operations.replay import FINISHED_STATES, Fields, StoredEvent
 from shampoo_queue.operations.settings import SETTINGS
 from shampoo_queue.operations.stats import measure_history
 from shampoo_queue.storage.codec import decode_int, decode_text
@@ -34,6 +28,8 @@ from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key, unescape
 
 BATCH_SIZE = 200  # Small enough to process on an event loop without stalling it.
+
+Totals = Counter[str]  # of jobs, job_bytes, events and event_bytes
 
 _ROW_FIELDS = tuple("last_event" if name == "event" else name for name in JobRecord.__annotations__)
 
@@ -76,11 +72,7 @@ class Usage:
 
 @dataclass(frozen=True, slots=True)
 class ScannedJob:
-    """A job found by `scan_jobs`. ``fields``, ``payload`` and ``errors`` are filled in only by a full scan.
-
-    Attributes:
-        event: The ID of the job's last event.
-    """
+    """A job and the ID of its last ``event``. Only a full scan fills in the attributes from ``fields`` on."""
 
     job_id: str
     event: int
@@ -102,50 +94,32 @@ class JobScan:
     now_ms: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Batch:
-    """Entries selected for deletion, covering the event IDs in ``(after, upto]``.
+    """Finished jobs or raw events selected for deletion, covering the event IDs in ``(after, upto]``.
 
     Attributes:
         more: Another batch may follow.
         error: Why nothing can be deleted safely, if that is the case.
+        remaining: The number of jobs or events that remain afterwards. ``remaining_bytes`` is the size of those jobs.
+        snapshots: The state of each affected entity after the events, keyed by ``type:id``.
     """
 
     after: int
     upto: int
     more: bool = False
     error: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class JobBatch(Batch):
-    """Finished jobs selected for pruning, and the number and size of those that remain afterwards."""
-
-    jobs: tuple[ScannedJob, ...] = ()
+    jobs: Sequence[ScannedJob] = ()
+    events: Sequence[Any] = ()
     remaining: int = 0
     remaining_bytes: int = 0
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EventBatch(Batch):
-    """Events selected for trimming.
-
-    Attributes:
-        events: The raw stream entries.
-        snapshots: The state of each affected entity after these events, keyed by ``type:id``.
-    """
-
-    events: tuple[Any, ...] = ()
-    bytes: int = 0
     snapshots: Mapping[str, Fields] = field(default_factory=dict)
 
-
-@dataclass(frozen=True, slots=True)
-class Pruned:
-    """How many jobs were deleted, and the size of their payloads and errors."""
-
-    jobs: int
-    bytes: int
+    def totals(self) -> Totals:
+        """Return what deleting the whole batch would free. The stream stores field names only once."""
+        job_bytes = sum(job.bytes for job in self.jobs)
+        event_bytes = sum(len(value) for _, fields in self.events for value in fields[1::2])
+        return Totals(jobs=len(self.jobs), job_bytes=job_bytes, events=len(self.events), event_bytes=event_bytes)
 
 
 class Retention:
@@ -198,7 +172,7 @@ class Retention:
             start = f"[{projects[-1]};"  # ";" follows ":", so this skips the project's other queues
         return count, size
 
-    def jobs_to_prune(self, previous: JobBatch | None = None, *, full: bool = False) -> Operation[JobBatch]:
+    def jobs_to_prune(self, previous: Batch | None = None, *, full: bool = False) -> Operation[Batch]:
         """Select the next batch of finished jobs that exceed the policy.
 
         Args:
@@ -207,7 +181,7 @@ class Retention:
         """
         usage = yield from self.usage()
         if usage.error:
-            return JobBatch(after=usage.pruned, upto=usage.pruned, error=usage.error)
+            return Batch(after=usage.pruned, upto=usage.pruned, error=usage.error)
         if previous and previous.upto >= usage.pruned:
             after, count, size = previous.upto, previous.remaining, previous.remaining_bytes
         else:
@@ -221,30 +195,32 @@ class Retention:
                 break
             jobs.append(job)
             count, size = max(0, count - 1), max(0, size - job.bytes)
-        return JobBatch(jobs=tuple(jobs), after=after, upto=upto, remaining=count, remaining_bytes=size, more=more)
+        return Batch(jobs=tuple(jobs), after=after, upto=upto, remaining=count, remaining_bytes=size, more=more)
 
-    def prune_jobs(self, batch: JobBatch) -> Operation[Pruned | None]:
-        """Delete a batch's jobs, except those that changed since. Return None if another process pruned first."""
+    def delete(self, batch: Batch) -> Operation[Totals]:
+        """Delete a batch of either kind. The totals are empty if nothing was done."""
+        if batch.events:
+            return batch.totals() if (yield from self.trim_history(batch)) else Totals()
+        return (yield from self.prune_jobs(batch)) if batch.upto > batch.after else Totals()
+
+    def prune_jobs(self, batch: Batch) -> Operation[Totals]:
+        """Delete a batch's jobs, except those that changed since. The totals are empty if another process was first."""
         job_ids = (job.job_id for job in batch.jobs)
         _, result = yield from self._operator.run_script("job_prune", str(batch.after), str(batch.upto), *job_ids)
-        return Pruned(*map(int, result.split())) if result else None
+        return Totals(dict(zip(("jobs", "job_bytes"), map(int, (result or b"").split()), strict=False)))
 
-    def events_to_trim(self, previous: EventBatch | None = None) -> Operation[EventBatch]:
-        """Select the next batch of events that exceed the policy. The newest event is always kept.
-
-        Args:
-            previous: For a dry run, a batch to treat as already trimmed.
-        """
+    def events_to_trim(self, previous: Batch | None = None) -> Operation[Batch]:
+        """Select the next events that exceed the policy, as if ``previous`` were trimmed. The newest one is kept."""
         usage = yield from self.usage()
         after = max(usage.checkpoint, previous.upto if previous else 0)
-        empty = EventBatch(after=after, upto=after, error=usage.error)
+        empty = Batch(after=after, upto=after, error=usage.error)
         if usage.error:
             return empty
         now_ms = (yield from scan_jobs(self._operator, usage.seq, limit=1)).now_ms
         key = build_key(self._profile, "history")
         entries = yield Command(("XRANGE", key, f"0-{after + 1}", "+", "COUNT", BATCH_SIZE + 1))
         events = []
-        for number, event in enumerate(map(parse_event, entries), after + 1):
+        for number, event in enumerate(map(replay.parse_event, entries), after + 1):
             if event and event["number"] == str(number):
                 events.append(event)
             elif (yield from self.usage()).checkpoint != usage.checkpoint:
@@ -255,12 +231,10 @@ class Retention:
         snapshots = yield from self._build_snapshots(events[:count])
         if snapshots is None:
             return replace(empty, error="the checkpoint contains an unreadable entry")
-        selected, more = tuple(entries[:count]), count == BATCH_SIZE
-        return replace(
-            empty, upto=after + count, events=selected, bytes=_size_of(selected), snapshots=snapshots, more=more
-        )
+        upto, more = after + count, count == BATCH_SIZE
+        return Batch(after, upto, more, events=tuple(entries[:count]), remaining=usage.seq - upto, snapshots=snapshots)
 
-    def trim_history(self, batch: EventBatch) -> Operation[bool]:
+    def trim_history(self, batch: Batch) -> Operation[bool]:
         """Replace a batch's events with its snapshots. Return False if it is empty or another process trimmed first."""
         if not batch.events or batch.error:
             return False
@@ -279,17 +253,17 @@ class Retention:
         """Apply events to their entities' stored snapshots. Return None if one of those is corrupt."""
         if not events:
             return {}
-        entities = [f"{family_of(event)}:{event['entity_id']}" for event in events]
+        entities = [f"{replay.family_of(event)}:{event['entity_id']}" for event in events]
         unique = list(dict.fromkeys(entities))
         reply = yield Command(("HMGET", build_key(self._profile, "checkpoint"), *unique))
-        snapshots = {
-            entity: parse_checkpoint(raw) for entity, raw in zip(unique, reply, strict=True) if raw is not None
-        }
-        if None in snapshots.values():
-            return None
+        stored = dict(zip(unique, reply, strict=True))
+        snapshots: dict[str, Fields] = {}
         for entity, event in zip(entities, events, strict=True):
-            snapshots[entity] = fold(snapshots.get(entity), event)
-        return {entity: snapshot for entity, snapshot in snapshots.items() if snapshot}
+            before = snapshots.get(entity) or replay.parse_checkpoint(stored[entity])
+            if before is None and stored[entity] is not None:
+                return None
+            snapshots[entity] = replay.fold(before, event)
+        return snapshots
 
 
 def bound_error(name: str, stored: bytes | str | None, maximum: int) -> str:
@@ -324,11 +298,6 @@ def _parse_job(job_id: bytes, event: bytes, changed_at: bytes, size: bytes, *det
         errors=decode_errors(errors),
         result=decode_text(result),
     )
-
-
-def _size_of(entries: Sequence[Any]) -> int:
-    """Return the size of the entries' values. The stream stores their field names only once."""
-    return sum(len(value) for _, fields in entries for value in fields[1::2])
 
 
 def _count_excess_events(oldest: Sequence[StoredEvent], total: int, usage: Usage, now_ms: int) -> int:

@@ -12,7 +12,7 @@ from shampoo_queue.client.maintenance import Maintenance
 from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.rates import read_rates
-from shampoo_queue.operations.retention import EventBatch, Pruned, Retention
+from shampoo_queue.operations.retention import Batch, Retention, Totals
 from shampoo_queue.operations.stats import measure_history
 from tests.operations.helpers import after_each_step, all_jobs
 from tests.support.queue import Clock, Queue
@@ -100,7 +100,7 @@ def test_job_changed_after_selection_is_kept(queue: Queue, new_state: str) -> No
     queue.shampoo.ops.requeue(changed)
     if new_state == "failed":
         jobs.worker.fail(jobs.worker.job_claim())
-    assert pruner.prune_jobs(batch) == Pruned(jobs=1, bytes=0)
+    assert pruner.prune_jobs(batch) == Totals(jobs=1, job_bytes=0)
     assert stored_job_ids(queue) == {changed}
 
 
@@ -111,8 +111,8 @@ def test_stale_batches_are_rejected(queue: Queue) -> None:
     jobs, events = pruner.jobs_to_prune(), pruner.events_to_trim()
     assert pruner.trim_history(events)
     assert not pruner.trim_history(events)
-    assert pruner.prune_jobs(jobs) == Pruned(jobs=2, bytes=0)
-    assert pruner.prune_jobs(jobs) is None
+    assert pruner.prune_jobs(jobs) == Totals(jobs=2, job_bytes=0)
+    assert not pruner.prune_jobs(jobs)
 
 
 def test_pruned_job_is_not_found_and_leaves_its_lane(queue: Queue) -> None:
@@ -256,7 +256,7 @@ def test_concurrent_trim_is_not_reported_as_corruption(
         if next(steps) == step:
             assert pruner.trim_history(pruner.events_to_trim())
 
-    batch: EventBatch | None = None
+    batch: Batch | None = None
     while batch is None or batch.more:
         operation = Retention(queue.shampoo.operator, queue.profile).events_to_trim(batch)
         batch = queue.shampoo.execute(after_each_step(operation, trim_once))
@@ -338,7 +338,7 @@ def test_prune_script_checks_the_history_itself(unaudited: Queue) -> None:
     set_retention(unaudited, keep_jobs=0)
     batch = pruner.jobs_to_prune()
     forged = replace(batch.jobs[0], job_id=live, event=int(stored_jobs(unaudited)[live]["last_event"]))
-    assert pruner.prune_jobs(replace(batch, jobs=(forged,))) == Pruned(jobs=0, bytes=0)
+    assert pruner.prune_jobs(replace(batch, jobs=(forged,))) == Totals(jobs=0, job_bytes=0)
     assert live in stored_job_ids(unaudited)
 
 
@@ -357,7 +357,7 @@ def test_job_is_kept_unless_its_snapshot_confirms_it_finished(
     else:
         snapshot = edit if isinstance(edit, str) else json.dumps(checkpoint(unaudited)[entity] | edit)
         unaudited.command("HSET", key, entity, snapshot)
-    assert pruner.prune_jobs(selected_earlier) == Pruned(jobs=1, bytes=0)
+    assert pruner.prune_jobs(selected_earlier) == Totals(jobs=1, job_bytes=0)
     assert stored_job_ids(unaudited) == {job_id}
 
 

@@ -62,7 +62,7 @@ def prune_jobs(queue: Queue) -> int:
         batch = pruner.jobs_to_prune()
         pruned = pruner.prune_jobs(batch)
         assert pruned
-        count, more = count + pruned.jobs, batch.more
+        count, more = count + pruned["jobs"], batch.more
     return count
 
 
