@@ -36,7 +36,6 @@ def read_counters(scanner: Scanner) -> bool:
 def _read_project(count: JobCount, name: str) -> Check:
     newest, counters = yield [NEWEST_EVENT, ("HGETALL", name)]
     count.as_of[name], count.stored[name] = first_number(newest), decode_hash(counters)
-    return []
 
 
 def recount(scanner: Scanner) -> bool:
@@ -77,7 +76,6 @@ def _count_job(count: JobCount, name: str) -> Check:
         count.add(counters, {"jobs": 1, "bytes": size, f"completed:{kind}": state == "completed"})
         if state in FINISHED_STATES:
             count.add(counters, {"finished": 1, "finished_bytes": size})
-    return []
 
 
 def _count_group(count: JobCount, name: str) -> Check:
@@ -87,7 +85,6 @@ def _count_group(count: JobCount, name: str) -> Check:
     if name not in count.seen_groups:
         count.seen_groups.add(name)
         count.add(key("counts", project), {f"grouped:{kind}": size, f"markers:{kind}": marker is not None})
-    return []
 
 
 def _differences(scanner: Scanner, *, idle: bool) -> Iterator[tuple[str, str, str]]:

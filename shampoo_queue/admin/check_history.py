@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any
 
-from shampoo_queue.admin.check_records import RecordChecker
-from shampoo_queue.admin.findings import RESTORE, Finding
+from shampoo_queue.admin.check_records import check_absent, check_events, check_trimmed
 from shampoo_queue.admin.reads import NEWEST_EVENT, Entity, decode, first_number, to_int
 from shampoo_queue.admin.scan import IndexCheck, Scanner
 from shampoo_queue.operations.history import event_id
@@ -14,6 +13,7 @@ from shampoo_queue.operations.replay import FAMILIES, StoredEvent, parse_event
 from shampoo_queue.operations.retention import bound_error
 
 EVENTS_PER_PAGE = 1_000
+CACHED_PER_FAMILY = 2_000
 _MAX_GAPS = 1_000
 _OLDEST_EVENT = ("XRANGE", "history", "-", "+", "COUNT", "1")
 
@@ -30,18 +30,19 @@ def find_bounds(scanner: Scanner) -> bool:
     )
     if not oldest:
         if any(in_use):
-            _report(scanner, "events_missing", "all events are missing")
+            scanner.report_damage("events_missing", "history", "all events are missing")
         return False
     before_oldest, history.end = first_number(oldest) - 1, first_number(newest)
     if problem := bound_error("pruned", pruned, history.end):
         history.pruned_is_valid = False
         advice = "set it to `to` of the latest profile.pruned event that deleted jobs, or to 0"
-        scanner.report(Finding("profile_mismatch", "profile", problem, advice=advice))
+        scanner.report_damage("profile_mismatch", "profile", problem, advice=advice)
     if problem := bound_error("checkpoint", checkpoint, before_oldest):
-        scanner.report(Finding("profile_mismatch", "profile", problem, advice=f"set it to {before_oldest}"))
+        scanner.report_damage("profile_mismatch", "profile", problem, advice=f"set it to {before_oldest}")
     history.start = history.position = history.trimmed_to = before_oldest if problem else to_int(checkpoint)
     if not (newest_id := decode(newest[0][0])).startswith("0-"):
-        _report(scanner, "event_malformed", f"entry {newest_id} does not have an event ID, so every write fails")
+        message = f"entry {newest_id} does not have an event ID, so every write fails"
+        scanner.report_damage("event_malformed", "history", message)
         scanner.repair = False
     return False
 
@@ -66,8 +67,10 @@ def scan_events(scanner: Scanner) -> bool:
             by_entity[Entity.of(event)].append(event)
             history.without_record.discard(to_int(event["prev"]))
     scanner.state.scanned += len(entries)
-    records = RecordChecker(scanner)
-    records.run(records.check_events(entity, events) for entity, events in by_entity.items())
+    scanner.run(check_events(scanner, entity, events) for entity, events in by_entity.items())
+    for cache in scanner.replayed.values():
+        for entity_id in list(cache)[:-CACHED_PER_FAMILY]:
+            del cache[entity_id]
     return bool(entries)
 
 
@@ -77,9 +80,9 @@ def _check_entry(scanner: Scanner, entry: Any) -> StoredEvent | None:
     expected, number, event = history.position + 1, event_id(entry), parse_event(entry)
     if number > expected:
         subject = f"event {expected} is" if number == expected + 1 else f"events {expected} to {number - 1} are"
-        _report(scanner, "events_missing", f"{subject} missing")
+        scanner.report_damage("events_missing", "history", f"{subject} missing")
     if event is None:
-        _report(scanner, "event_malformed", f"event {number} has an unknown name or no actor")
+        scanner.report_damage("event_malformed", "history", f"event {number} has an unknown name or no actor")
     last_missing = number - 1 if event else number
     if last_missing >= expected and len(history.gaps) < _MAX_GAPS:
         history.gaps.append((expected, last_missing))
@@ -91,7 +94,7 @@ def scan_absent_records(scanner: Scanner) -> bool:
     """Recheck a page of the entities whose record was missing during `scan_events`, and report the lost ones."""
     pending = scanner.state.history.without_record
     numbers = [pending.pop() for _ in range(min(len(pending), EVENTS_PER_PAGE))]
-    scanner.run(map(RecordChecker(scanner).check_absent, numbers))
+    scanner.run(check_absent(scanner, number) for number in numbers)
     return bool(pending)
 
 
@@ -99,12 +102,8 @@ def scan_checkpoint(scanner: Scanner) -> bool:
     """Check a page of the checkpoint, which summarizes the trimmed events of each entity."""
     state = scanner.state
     state.member_cursors = state.member_cursors or {"checkpoint": "0", "carried": "0"}
-    members, records = scanner.next_members(), RecordChecker(scanner)
+    members = scanner.next_members()
     scanner.check_indexes(IndexCheck(("snapshot", member)) for _, member in members)
     entities = (Entity(*member.partition(":")[::2]) for name, member in members if name == "checkpoint")
-    records.run(records.check_trimmed(entity) for entity in entities if entity.family in FAMILIES)
+    scanner.run(check_trimmed(scanner, entity) for entity in entities if entity.family in FAMILIES)
     return bool(state.member_cursors)
-
-
-def _report(scanner: Scanner, code: str, message: str) -> None:
-    scanner.report(Finding(code, "history", message, advice=RESTORE))

@@ -5,15 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shampoo_queue.admin.check_records import check_has_history
-from shampoo_queue.admin.findings import Finding
 from shampoo_queue.admin.reads import Entity, key, split_key
 from shampoo_queue.admin.scan import IndexCheck, Scanner, expected_type
 from shampoo_queue.operations.replay import FAMILIES
 
 # Losing one of these changes no job or lane, so their contents are not checked.
-_TEMPORARY_FAMILIES = (
-    *("replay", "waiting", "waiter", "wake", "sleepers", "maintenance", "heartbeats", "workers", "metrics"),
-)
+_TEMPORARY = ("replay", "waiting", "waiter", "wake", "sleepers", "maintenance", "heartbeats", "workers", "metrics")
 _JOB_INDEXES = ("blocked", "ready", "delayed", "leases", "last_leases", "expired", "exhausted", "failed")
 # The family of the records that each index lists.
 _MEMBER_FAMILIES = {
@@ -24,17 +21,8 @@ _MEMBER_FAMILIES = {
     "limits": "kind",
     "rate_limits": "kind",
 }
-_INDEXES = (
-    *_MEMBER_FAMILIES,
-    "queues",
-    "kinds",
-    "rotation",
-    "running",
-    "group_blocked",
-    "drained",
-    "schedules",
-    "unique",
-)
+_OTHER_INDEXES = ("queues", "kinds", "rotation", "running", "group_blocked", "drained", "schedules", "unique")
+_INDEXES = (*_MEMBER_FAMILIES, *_OTHER_INDEXES)
 
 
 def scan_keys(scanner: Scanner) -> bool:
@@ -43,11 +31,11 @@ def scan_keys(scanner: Scanner) -> bool:
     for name in scanner.next_keys():
         family, _ = split_key(name)
         if family:
-            lifetime = "temporary" if family in _TEMPORARY_FAMILIES else "permanent"
+            lifetime = "temporary" if family in _TEMPORARY else "permanent"
             checks.append(IndexCheck(("key", name, expected_type(name), lifetime)))
         else:
             advice = "rename it out of the profile's prefix, or UNLINK it"
-            scanner.report(Finding("unknown_key", name, "is not part of the storage layout", advice=advice))
+            scanner.report_damage("unknown_key", name, "is not part of the storage layout", advice=advice)
     scanner.check_indexes(checks)
     return scanner.has_more_keys
 
@@ -60,7 +48,7 @@ def scan_indexes(scanner: Scanner) -> bool:
     elif scanner.has_more_keys:
         keys = {name: split_key(name) for name in scanner.next_keys()}
         records = (Entity(family, *parts) for family, parts in keys.values() if parts and family in FAMILIES)
-        scanner.run(check_has_history(entity, state) for entity in records)
+        scanner.run(check_has_history(scanner, entity) for entity in records)
         scanner.check_indexes(check for family, parts in keys.values() for check in _key_checks(family, *parts))
         state.member_cursors = {name: "0" for name, (family, _) in keys.items() if family in _INDEXES}
     else:

@@ -69,20 +69,15 @@ def _event_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
     history = keys.build_key(queue.profile, "history")
     more = True
     while more:
-        entries = queue.execute(
-            run_step(Command(("XRANGE", history, f"0-{position + 1}", "+", "COUNT", _EVENTS_PER_PAGE)))
-        )
+        read_page = Command(("XRANGE", history, f"0-{position + 1}", "+", "COUNT", _EVENTS_PER_PAGE))
+        entries = queue.execute(run_step(read_page))
         position = event_id(entries[-1]) if entries else position
         more = len(entries) == _EVENTS_PER_PAGE
         yield ExportPage([event_line(entry) for entry in entries], position)
 
 
 def parse_cursor(cursor: Any) -> tuple[str, int]:
-    """Split a cursor into its part and event number.
-
-    Raises:
-        InvalidArgument: The cursor is invalid.
-    """
+    """Split a cursor into its part and event number. Raise `InvalidArgument` if it is invalid."""
     match = _CURSOR.fullmatch(cursor) if isinstance(cursor, str) else None
     if not match:
         raise InvalidArgument(f"invalid cursor {safe_name(cursor)}: pass the cursor of an exported line")

@@ -7,7 +7,7 @@ from typing import Any
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
-from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.codec import decode_hash, decode_text
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import PERSISTENT_ERRORS
@@ -15,10 +15,7 @@ from shampoo_queue.transport.retry import PERSISTENT_ERRORS
 
 def list_libraries(queue: Shampoo) -> dict[str, bool]:
     """Return the names of this package's libraries on the server, and for each whether this version uses it."""
-    names = []
-    for row in _run(queue, "LIST"):
-        fields = row if isinstance(row, dict) else dict(zip(row[::2], row[1::2], strict=True))
-        names.append(decode_text(fields[b"library_name"]))
+    names = (decode_hash(row)["library_name"] for row in _run(queue, "LIST"))
     return {name: name == scripts.library().name for name in sorted(names) if scripts.LIBRARY_NAME.fullmatch(name)}
 
 

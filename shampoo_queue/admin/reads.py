@@ -1,26 +1,24 @@
 """How checks read Redis, and how they parse data that may be corrupt.
 
-A check is a generator. It yields a list of reads, receives their values, and returns findings. The reads
+A check is a generator. It yields a list of reads, receives their values, and reports findings. The reads
 of one yield run in one script, so they are a consistent snapshot even on a live queue.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
-from shampoo_queue.admin.findings import Finding
 from shampoo_queue.operations.history import event_id
 from shampoo_queue.operations.replay import StoredEvent, family_of, parse_event
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_int
-
-T = TypeVar("T")
+from shampoo_queue.storage.commands import T
 
 # A command from lua/admin/inspect.lua, a key without the profile's prefix, and the command's arguments.
 Read = tuple[str, ...]
 Reading = Generator[list[Read], list[Any], T]
-Check = Reading[list[Finding]]
+Check = Reading[None]
 
 WRONG_TYPE = -1  # returned in place of a value
 NEWEST_EVENT: Read = ("XREVRANGE", "history", "+", "-", "COUNT", "1")

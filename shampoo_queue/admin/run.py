@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from shampoo_queue.admin import check_counters, check_history, check_indexes
 from shampoo_queue.admin.findings import Finding
-from shampoo_queue.admin.lock import release_lock, renew_lock
 from shampoo_queue.admin.scan import Scanner
 from shampoo_queue.admin.state import ScanState
 from shampoo_queue.client import Shampoo
@@ -107,7 +106,7 @@ def _run_pass(scanner: Scanner) -> Iterator[ScanPage]:
     try:
         while state.stage != _DONE:
             if uses_lock:
-                renew_lock(scanner)
+                scanner.renew_lock()
             if not _STAGES[state.stage](scanner):
                 state.stage = order[order.index(state.stage) + 1]
                 state.key_cursor = None
@@ -117,4 +116,4 @@ def _run_pass(scanner: Scanner) -> Iterator[ScanPage]:
         raise
     finally:
         if uses_lock:
-            release_lock(scanner)
+            scanner.release_lock()

@@ -5,21 +5,25 @@ from __future__ import annotations
 import json
 from collections import defaultdict, deque
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 from typing import Any, NamedTuple
 
-from shampoo_queue.admin.findings import RESTORE, Finding
+from shampoo_queue.admin.findings import RESTORE, Finding, quote
 from shampoo_queue.admin.reads import WRONG_TYPE, Check, Read, decode
 from shampoo_queue.admin.state import ScanState
 from shampoo_queue.client import Shampoo
+from shampoo_queue.contract.errors import CallError, ShampooError, Unavailable
 from shampoo_queue.operations.arguments import is_unicode
 from shampoo_queue.operations.caller import CallHeader
 from shampoo_queue.operations.replay import Fields
+from shampoo_queue.operations.retention import Retention
 from shampoo_queue.operations.stats import read_info
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, ScriptCall, run_step
 
+LOCK_SECONDS = 25.0
 SCAN_COUNT = 300
 CHECKS_PER_CALL = 100
 
@@ -27,6 +31,10 @@ _LARGE_CHECKS_PER_CALL = 10
 _COLLECTIONS_PER_PAGE = 20
 _MAX_REASON_LENGTH = 512
 _SCAN_COMMANDS = {"zset": "ZSCAN", "hash": "HSCAN", "set": "SSCAN"}
+
+
+class LockHeld(Unavailable):
+    """Another process is pruning or repairing the profile."""
 
 
 class IndexCheck(NamedTuple):
@@ -46,7 +54,8 @@ class Scanner:
         self.queue = queue
         self.state = state
         self.repair = repair
-        self.lock_forbidden = False  # set once the Redis user turns out to be read-only
+        self._retention = Retention(queue.operator, queue.profile)
+        self._lock_forbidden = False  # set once the Redis user turns out to be read-only
         # Recently replayed entities, by family and ID. This is only a cache, so it is not part of the state.
         self.replayed: dict[str, dict[str, Fields]] = defaultdict(dict)
         self._prefix = keys.prefix(queue.profile)
@@ -62,11 +71,36 @@ class Scanner:
         call = ScriptCall("inspect", (*CallHeader(self.queue.operator.operator), "operator", *requests))
         return [decode(value) for value in self.queue.execute(run_step(call))]
 
+    def renew_lock(self) -> None:
+        """Acquire or extend the maintenance lock, so that pruning and other repairs do not invalidate the counts.
+
+        A read-only scan continues without it if necessary. A repair raises `LockHeld`, or `Unavailable` while paused.
+        """
+        paused, holder = self.read(("HGET", "profile", "paused"), ("GET", "maintenance"))
+        if holder == WRONG_TYPE:
+            return  # no process can take the lock until that key is repaired
+        if not self.repair and (paused is not None or self._lock_forbidden):
+            return
+        try:
+            if not self.queue.execute(self._retention.acquire_lock(self.state.lock_name, LOCK_SECONDS)) and self.repair:
+                holder = quote(holder or "another process")
+                raise LockHeld(f"the maintenance lock is held by {holder}: try again in a minute")
+        except CallError as error:
+            if self.repair or error.retryable:
+                raise
+            self._lock_forbidden = True
+
+    def release_lock(self) -> None:
+        """Release the lock if this scan holds it. Errors are ignored, because the lock expires anyway."""
+        with suppress(ShampooError):
+            if self.read(("HGET", "profile", "paused"), ("GET", "maintenance")) == [None, self.state.lock_name]:
+                self.queue.execute(self._retention.release_lock(self.state.lock_name))
+
     def check_type(self, name: str) -> bool:
         """Report a key of the wrong type. Return whether the key is usable."""
         usable = decode(self.command("TYPE", name)) in ("none", expected_type(name))
         if not usable:
-            self.report(Finding("wrong_type", name, f"is not a {expected_type(name)}", advice=RESTORE))
+            self.report_damage("wrong_type", name, f"is not a {expected_type(name)}")
         return usable
 
     def server_id(self) -> str:
@@ -102,11 +136,11 @@ class Scanner:
         return members
 
     def run(self, checks: Iterable[Check]) -> None:
-        """Run checks to completion, sharing script calls between them, and report their findings.
+        """Run checks to completion, sharing script calls between them.
 
         A check that reads a key of the wrong type is abandoned, and that key is reported instead.
         """
-        waiting = deque((check, reads) for check in checks if (reads := self._advance(check, None)))
+        waiting = deque((check, reads) for check in checks if (reads := next(check, None)))
         while waiting:
             batch = [waiting.popleft() for _ in range(min(len(waiting), CHECKS_PER_CALL))]
             replies = iter(self.read(*(read for _, reads in batch for read in reads)))
@@ -115,17 +149,9 @@ class Scanner:
                 if WRONG_TYPE in values:
                     _, name, *_ = reads[values.index(WRONG_TYPE)]
                     self.check_type(name)
-                elif next_reads := self._advance(check, values):
-                    waiting.append((check, next_reads))
-
-    def _advance(self, check: Check, values: Any) -> list[Read]:
-        """Resume a check with the values that it asked for. Return its next reads, or report its findings."""
-        try:
-            return check.send(values)
-        except StopIteration as stop:
-            for finding in stop.value:
-                self.report(finding)
-            return []
+                else:
+                    with suppress(StopIteration):
+                        waiting.append((check, check.send(values)))
 
     def check_indexes(self, checks: Iterable[IndexCheck]) -> None:
         """Run checks on the server and report their findings. A repair also applies their fixes."""
@@ -186,6 +212,10 @@ class Scanner:
         state.repaired += finding.repaired
         state.unrepairable += not finding.fix
         self._findings[finding] = None
+
+    def report_damage(self, code: str, key: str, message: str, advice: str = RESTORE) -> None:
+        """Report a finding that has no automatic repair."""
+        self.report(Finding(code, key, message, advice=advice))
 
     def take_findings(self) -> list[Finding]:
         """Return the findings reported since the last call."""

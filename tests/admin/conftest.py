@@ -9,4 +9,4 @@ __all__ = ["sample", "sample_cache"]
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make a short history span many pages and overflow the replay cache."""
     monkeypatch.setattr("shampoo_queue.admin.check_history.EVENTS_PER_PAGE", 7)
-    monkeypatch.setattr("shampoo_queue.admin.check_records.CACHED_PER_FAMILY", 1)
+    monkeypatch.setattr("shampoo_queue.admin.check_history.CACHED_PER_FAMILY", 1)
