@@ -38,6 +38,7 @@ _REPLAYED_FIELDS = {
     "holder": ("drained",),
     "profile": ("paused", *SETTINGS),
 }
+_SUMMARIES = {"job": ("state", "owner", "attempts", "fence"), "lane": ("state", "review_state", "merge_state")}
 _CREATIONS = ("created", "added", "opened", "issued")
 # The field that an event changes from its `from` to its `to`, where that is not the state.
 _CHANGED_FIELD = {
@@ -123,20 +124,18 @@ def _job_changes(action: str, event: StoredEvent) -> Fields:
 def _other_changes(family: str, action: str, event: StoredEvent) -> Fields:
     match family, action:
         case "lane", "created":
-            changes = {"seq": event["number"]}
+            return {"seq": event["number"]}
         case "token", "issued":
-            changes = {"client_id": event["reason"]}
+            return {"client_id": event["reason"]}
         case "principal", "added":
-            changes = {"state": "live", "conductor": "1" if event["to"] == "conductor" else "0"}
+            return {"state": "live", "conductor": "1" if event["to"] == "conductor" else "0"}
         case "principal", "granted" | "revoked":
-            changes = {f"grant:{event['project']}": "1" if action == "granted" else ""}
+            return {f"grant:{event['project']}": "1" if action == "granted" else ""}
         case "quorum", "participant_added" | "participant_removed":
-            changes = {f"participant:{event['reason']}": "1" if action == "participant_added" else ""}
+            return {f"participant:{event['reason']}": "1" if action == "participant_added" else ""}
         case _, "paused" | "drained":
-            changes = {action: event["reason"] or "1"}
-        case _:
-            changes = {"paused": "", "drained": ""} if action == "resumed" else {}
-    return changes
+            return {action: event["reason"] or "1"}
+    return {"paused": "", "drained": ""} if action == "resumed" else {}
 
 
 def contradictions(fields: Fields | None, event: StoredEvent) -> list[str]:
@@ -197,20 +196,10 @@ def replay(
     known = {} if entities is None else entities
     for event in events:
         family, entity_id = event["event"].partition(".")[0], event["entity_id"]
-        before = known.setdefault(entity_id, {})
-        if family not in ("job", "lane"):
-            continue
-        stored = dict.fromkeys(EVENT_FIELDS, "")
-        stored |= {name: str(value) for name, value in event.items()} | {"number": str(event["id"])}
-        fields = fold({name: str(value) for name, value in before.items()}, stored)
-        before |= _summarize_job(fields) if family == "job" else _summarize_lane(fields)
+        summary = known.setdefault(entity_id, {})
+        if family in _SUMMARIES:
+            stored = dict.fromkeys(EVENT_FIELDS, "") | {name: str(value) for name, value in event.items()}
+            fields = fold({name: str(value) for name, value in summary.items()}, stored | {"number": stored["id"]})
+            for name in _SUMMARIES[family]:
+                summary[name] = int(fields.get(name, 0)) if name in ("attempts", "fence") else fields.get(name, "")
     return {name: fields for name, fields in known.items() if fields} if entities is None else known
-
-
-def _summarize_job(fields: Fields) -> dict[str, Any]:
-    numbers = {name: int(fields.get(name) or 0) for name in ("attempts", "fence")}
-    return {"state": fields.get("state", ""), "owner": fields.get("owner", ""), **numbers}
-
-
-def _summarize_lane(fields: Fields) -> dict[str, Any]:
-    return {name: fields.get(name, "") for name in ("state", "review_state", "merge_state")}

@@ -42,11 +42,6 @@ def decode_hash(reply: Any) -> dict[str, str]:
     return {decode_text(name): decode_text(value) for name, value in zip(flat[::2], flat[1::2], strict=True)}
 
 
-def decode_counter(reply: Any) -> int:
-    """Decode the reply to an HMGET of one counter. Return 0 for an error, or a missing or corrupt value."""
-    return decode_int(decode_text(reply[0])) if isinstance(reply, list) else 0
-
-
 def decode_info(reply: Any) -> dict[str, str]:
     """Decode the reply to INFO into its fields. An error or None has no fields."""
     lines = decode_text(reply).splitlines() if isinstance(reply, bytes | str) else []

@@ -17,16 +17,11 @@ MAX_BATCH_BYTES = 2**20
 
 
 class Effect(Enum):
-    """What a successful script call did, which decides whether its reply waits for a durability check."""
+    """The first item of a writing script's reply. It decides whether the reply waits for a durability check."""
 
     WRITTEN = b"written"
     REPLAYED = b"replayed"  # some or all of the result was written by an earlier call
     UNCHANGED = b"unchanged"
-
-
-def effect_of(reply: Any) -> Effect:
-    """Return the effect that the reply of a writing script starts with."""
-    return Effect(reply[0])
 
 
 @dataclass(slots=True)

@@ -14,7 +14,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable
 from shampoo_queue.contract.script_errors import log_internal_error
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_counter, decode_hash
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import (
     BlockingPop,
     Command,
@@ -35,7 +35,7 @@ from shampoo_queue.transport.durability import MEMORY, DurabilityCheck, Durabili
 from shampoo_queue.transport.handshake import DESCRIBE_SERVER, check_schema, check_server, decode_server, warn_once
 from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command, pack_command
 from shampoo_queue.transport.retry import Call, is_rejection
-from shampoo_queue.transport.rollback import Rollback, RollbackDetector
+from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.scripting import Scripting
 from shampoo_queue.transport.topology import Node, Route
 
@@ -56,6 +56,7 @@ class Executor:
 
     Attributes:
         warnings: Unsafe server settings found by the latest handshake.
+        rollbacks: The rollbacks detected so far.
         schema: The schema number that the latest handshake read, even if it was rejected; 0 for a new profile.
     """
 
@@ -70,17 +71,13 @@ class Executor:
         self._max_block_seconds = 0.8 * (route.socket_timeout or float("inf"))
         self._durability = None if level.name == "memory" else DurabilityCheck(level, profile, self._max_block_seconds)
         self._detector = RollbackDetector(profile, enabled=not route.in_memory)
+        self.rollbacks = self._detector.rollbacks
         script_keys = [keys.build_key(profile, "profile")]
         if route.in_cluster:
             # While a slot migrates key by key, its node rejects scripts that declare a missing key. Declaring one that
             # never exists keeps every script from seeing half a profile.
             script_keys.append(keys.build_key(profile, "job", "-"))
         self._script_keys = (str(len(script_keys)), *script_keys)
-
-    @property
-    def rollbacks(self) -> list[Rollback]:
-        """The rollbacks detected so far."""
-        return list(self._detector.rollbacks)
 
     def plan(self, operation: Operation[T], retry_seconds: float) -> Plan[T]:
         """Yield the actions that run an operation, and return its result."""
@@ -139,7 +136,7 @@ class Executor:
                 raise reply
         info = decode_server(info, hello)
         warnings = check_server(name, info, decode_hash(config))
-        self.schema = decode_counter(schema)
+        self.schema = decode_int(decode_text(schema[0])) if isinstance(schema, list) else 0
         check_schema(name, self.profile, self.schema)
         if self._durability:
             warnings += self._durability.check_server(name, info, replies[-1])

@@ -10,7 +10,7 @@ from typing import Any
 import hiredis
 from redis.exceptions import ResponseError
 
-from shampoo_queue.storage.commands import Effect, effect_of
+from shampoo_queue.storage.commands import Effect
 from shampoo_queue.storage.keys import GLOBAL_PROFILE
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import TRANSIENT_ERRORS, Call, error_code, is_rejection
@@ -132,7 +132,7 @@ class Pipeline:
     def _accept(self, call: Call, reply: Any) -> None:
         """Resolve a call, unless its reply reports a write that must be confirmed first."""
         if self._durability and call.writes and not isinstance(reply, Exception):
-            effect = effect_of(reply)
+            effect = Effect(reply[0])
             if effect is not Effect.UNCHANGED:
                 self._replayed |= effect is Effect.REPLAYED or call.outcome_unknown
                 call.reply = reply

@@ -123,19 +123,9 @@ class RollbackDetector:
 
     def _report(self, before: Position, after: Position) -> None:
         lost = before.sequence - after.sequence if after.sequence < before.sequence else None
-        self.rollbacks.append(
-            Rollback(self._profile, before.sequence, after.sequence, lost, before.epoch, after.epoch, time.time())
-        )
-        log.warning(
-            "rollback detected: profile=%s seen=%d found=%d lost=%s epoch=%s before=%s "
-            "(a failover or restore lost acknowledged writes)",
-            self._profile,
-            before.sequence,
-            after.sequence,
-            lost or "unknown",
-            after.epoch or "unknown",
-            before.epoch or "unknown",
-        )
+        loss = Rollback(self._profile, before.sequence, after.sequence, lost, before.epoch, after.epoch, time.time())
+        self.rollbacks.append(loss)
+        log.warning("rollback detected, a failover or restore lost acknowledged writes: %s", loss)
 
 
 def _decode_entry(reply: Any) -> tuple[int, list[bytes] | None]:

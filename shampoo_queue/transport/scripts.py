@@ -199,19 +199,15 @@ def folder() -> Path:
     return packaged if packaged.is_dir() else Path(__file__).parents[2] / "lua"
 
 
+@cache
 def library(source: Path | None = None) -> Library:
     """Return the library of the files in ``source``, by default `folder`. It is linked only once."""
-    return _cached_library(source)
+    return Library(source) if source else library(folder())
 
 
 def script(name: str, source: Path | None = None) -> Script:
     """Return a script of `library`."""
-    return _cached_library(source).scripts[name]
-
-
-def names() -> list[str]:
-    """Return the names of all scripts, sorted."""
-    return sorted(library().scripts)
+    return library(source).scripts[name]
 
 
 def digest() -> str:
@@ -224,11 +220,6 @@ def cli_install_command(profile: str, as_function: bool) -> tuple[str, ...]:
     if as_function:
         return "FUNCTION", "LOAD", "REPLACE", library().cli_library
     return "SET", keys.build_key(profile, "cli"), library().cli_script
-
-
-@cache
-def _cached_library(source: Path | None) -> Library:
-    return Library(source or folder())
 
 
 def _link(shebang: str, modules: Iterable[Module], footer: list[str]) -> str:

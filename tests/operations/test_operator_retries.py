@@ -7,7 +7,7 @@ from typing import Any
 from shampoo_queue.operations.caller import CallHeader, Operator
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.registry import RegistryOperations
-from shampoo_queue.storage.commands import Effect, Operation, ScriptCall, effect_of, run_step
+from shampoo_queue.storage.commands import Effect, Operation, ScriptCall, run_step
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import PROJECT, rejected
 from tests.support.queue import Clock, Queue
@@ -23,7 +23,7 @@ def assert_applied_once(queue: Queue, operation: Operation[Any], undo: Callable[
     if undo:
         undo()
     before = queue.contents()
-    assert effect_of(queue.shampoo.execute(run_step(call))) is Effect.REPLAYED
+    assert Effect(queue.shampoo.execute(run_step(call))[0]) is Effect.REPLAYED
     assert queue.contents() == before
 
     arguments = list(call.arguments)
@@ -53,7 +53,7 @@ def test_registry_changes(queue: Queue, clock: Clock) -> None:
     tested = {assert_applied_once(queue, change, undo).script for change, undo in changes}
     assert tested == {
         name
-        for name in scripts.names()
+        for name in scripts.library().scripts
         if name.startswith(("principal_", "quorum_", "task_", "grant_add", "grant_remove", "registry_set"))
     }
 

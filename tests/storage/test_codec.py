@@ -18,11 +18,6 @@ def test_corrupt_numbers_decode_to_defaults(stored: str) -> None:
     assert (codec.decode_int(stored), codec.decode_timestamp(stored)) == (0, "")
 
 
-@pytest.mark.parametrize(("reply", "expected"), [([b"12"], 12), ([None], 0), (OSError(), 0)])
-def test_counter(reply: Any, expected: int) -> None:
-    assert codec.decode_counter(reply) == expected
-
-
 @pytest.mark.parametrize("reply", [[b"a", b"\xff"], {b"a": b"\xff"}], ids=["resp2", "resp3"])
 def test_hash_with_invalid_utf8(reply: Any) -> None:
     assert codec.decode_hash(reply) == {"a": "\ufffd"}

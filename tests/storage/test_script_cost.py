@@ -101,7 +101,7 @@ def metered(queue: Queue, folder: Path, claim_prefix: str = "") -> Iterator[Coun
     """Collect each script's highest cost per call, under keys such as "finish_and_claim commands"."""
     key, costs = queue.key("test-cost"), Counter[str]()
     (folder / "metered").mkdir(parents=True)
-    for name in scripts.names():
+    for name in scripts.library().scripts:
         # The script is already linked. Renaming its `require` keeps the linker from looking for the modules again.
         _shebang, *lines = scripts.script(name).text.replace("require(", "linked(").splitlines()
         if name == "finish_and_claim":

@@ -83,7 +83,7 @@ def test_writing_scripts_are_rejected_before_they_start(server: Server) -> None:
     """Without a ``#!lua`` line, a script would start and could fail halfway through."""
     server.call("FUNCTION", "LOAD", scripts.library().text)
     server.call("CONFIG", "SET", "min-replicas-to-write", 1)
-    for script in map(scripts.script, scripts.names()):
+    for script in scripts.library().scripts.values():
         sha = server.call("SCRIPT", "LOAD", script.text)
         if script.writes:
             with pytest.raises(ResponseError, match=r"^NOREPLICAS"):

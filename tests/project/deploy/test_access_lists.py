@@ -250,7 +250,7 @@ def open_quorum(scenario: Scenario) -> None:
 
 
 BY_PRIVILEGE = ("read", "client", "server", "operator")
-WRITE_SCRIPTS = [name for name in scripts.names() if scripts.script(name).writes]
+WRITE_SCRIPTS = [name for name in scripts.library().scripts if scripts.script(name).writes]
 SCRIPT_CASES = {
     "call_close": ScriptCase("client", ""),
     "finish_and_claim": ScriptCase("client", "1|k|60000|||{job}|released|{claim.fence}||", Scenario.claim_job),

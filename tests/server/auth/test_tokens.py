@@ -61,7 +61,7 @@ def assert_unauthenticated(queue: Queue, client: Client, caller: str = "") -> No
         with pytest.raises(Unauthenticated) as error:
             call()
         assert (error.value.code, error.value.message) == ("unauthenticated", Unauthenticated.base_message)
-    for script in scripts.names() if caller else ():
+    for script in scripts.library().scripts if caller else ():
         with pytest.raises(Unauthenticated):
             run_as(queue, script, caller)
     assert queue.contents() == before
@@ -103,7 +103,7 @@ def test_client_id_cannot_impersonate_a_credential(queue: Queue, clock: Clock) -
             with pytest.raises(Unauthenticated):
                 call()
     for caller in ("\0", "\0 ", "\0w", "\0\n", "\0" * 9, f"\0{token.token_id}", f"{parse_token(token)} "):
-        for script in scripts.names():
+        for script in scripts.library().scripts:
             with pytest.raises(Unauthenticated):
                 run_as(queue, script, caller)
 
