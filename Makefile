@@ -1,16 +1,20 @@
-# Every target runs in .venv, which is created on first use. `make help` lists the targets.
+# Targets run in .venv, which is created on first use. `make help` lists the targets.
 PYTHON ?= $(shell for p in python3 python3.14 python3.13 python3.12 python3.11; do \
   $$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
 VENV ?= .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip -q --disable-pip-version-check
 PYTEST = $(BIN)/python $(if $(COVERAGE),-m coverage run) -m pytest -n auto --dist worksteal
+NEWEST_PYTHON ?= python3.14
+NEWEST_VENV ?= build/venv-newest
+LOWEST_PYTHON ?= python3.11
+LOWEST_VENV ?= build/venv-lowest
 TESTS ?= tests
 MINUTES ?= 10
 FUZZ_SECONDS ?= 60
 
-.PHONY: help demo test test-integration test-all prerequisites interop coverage mutants soak fuzz check generate docs \
-  bench wheel clean
+.PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
+  fuzz check generate docs bench wheel clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-18s%s\n", $$1, $$2 }' Makefile
@@ -20,6 +24,14 @@ demo: $(VENV)/.runtime ## run a small fleet on the embedded server
 
 test: $(VENV)/.test ## run the tests that need only Python; TESTS=path selects some, COVERAGE=1 records coverage
 	$(PYTEST) -m "not integration and not slow" $(TESTS)
+
+test-newest: ## run `make test` on Python 3.14; NEWEST_PYTHON=path selects the interpreter
+	$(MAKE) PYTHON=$(NEWEST_PYTHON) VENV=$(NEWEST_VENV) test
+
+test-lowest: ## run `make test` on Python 3.11 with the lowest declared version of each dependency
+	$(MAKE) PYTHON=$(LOWEST_PYTHON) VENV=$(LOWEST_VENV) $(LOWEST_VENV)/.lowest
+	$(LOWEST_VENV)/bin/python -m scripts.lowest_versions --check
+	$(MAKE) VENV=$(LOWEST_VENV) test
 
 test-integration: interop $(VENV)/.dev $(VENV)/.docs ## run the integration tests: Redis, Cluster, Sentinel, faults, browser
 	$(PYTEST) -m "integration and not slow" $(TESTS)
@@ -83,4 +95,11 @@ $(VENV)/.runtime: pyproject.toml | $(BIN)/python
 
 $(VENV)/.test $(VENV)/.dev $(VENV)/.docs: $(VENV)/.%: pyproject.toml | $(BIN)/python
 	$(PIP) install -e '.[$*]'
+	@echo > $@
+
+# This also stamps the test extra, so that `make test` installs nothing over the pinned versions.
+$(VENV)/.lowest: pyproject.toml | $(BIN)/python
+	$(BIN)/python -m scripts.lowest_versions > $(VENV)/constraints.txt
+	$(PIP) install -c $(VENV)/constraints.txt -e '.[test]'
+	@echo > $(VENV)/.test
 	@echo > $@
