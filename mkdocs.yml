@@ -115,6 +115,7 @@ nav:
       - reference/diagnostics.md
       - reference/metrics.md
       - reference/keys.md
+      - reference/versions.md
   - Concepts:
       - explanation/architecture.md
       - explanation/guarantees.md
