@@ -22,6 +22,7 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
     owner = sample.queue.principal("scheduler", "", conductor=True)
     owner.add_schedule("s", "* * * * *")
     owner.remove_schedule("s")
+    sample.shampoo.ops.run_now(sample.boss.enqueue(kind="build", project="p", delay_seconds=60).job_id)
     events = read_events(sample)
     assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.pruned", "profile.repaired"}
     entities: dict[tuple[str, str], Fields] = {}
