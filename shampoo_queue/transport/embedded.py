@@ -78,6 +78,8 @@ class EmbeddedServer:
             if self.path not in _supervisors or any(other.path == self.path for other in _open_handles):
                 return
             supervisor = _supervisors.pop(self.path)
+            with suppress(BrokenPipeError):  # under gevent, end-of-file can arrive late
+                os.write(supervisor.pipe, b"stop")
             os.close(supervisor.pipe)
         with suppress(subprocess.TimeoutExpired):
             supervisor.process.wait(15)  # longer than the supervisor's own shutdown timeout
