@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Any
 
+from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import ResponseError
 
 from shampoo_queue.clock import now
@@ -111,7 +112,7 @@ class Executor:
                 resume, reply = operation.throw, error
 
     def plan_handshake(self) -> Plan[None]:
-        """Yield the actions that check the server, without retries.
+        """Yield the actions that check the server.
 
         Raises:
             EngineError: The server or the profile's schema is unsuitable.
@@ -125,9 +126,13 @@ class Executor:
         commands = [*DESCRIBE_SERVER, ("HMGET", keys.build_key(self.profile, "profile"), "schema")]
         if self._durability:
             commands.append(self._durability.probe)
-        pipeline = self.create_pipeline([self._prepare(Command(command), 0) for command in commands])
-        pipeline.handshake = True
-        yield pipeline
+        for retries_left in range(self.route.connect_retries, -1, -1):
+            pipeline = self.create_pipeline([self._prepare(Command(command), 0) for command in commands])
+            pipeline.handshake = True
+            yield pipeline
+            if not retries_left or not isinstance(error := pipeline.calls[-1].reply, RedisConnectionError):
+                break
+            yield Recover(error)
         info, hello, config, schema, *_ = replies = [call.reply for call in pipeline.calls]
         for reply in replies:
             # Any command may be denied. INFO has no key, so another error from it concerns the whole server.

@@ -84,6 +84,7 @@ class Route:
         socket_timeout: The connections' read timeout in seconds, if any.
     """
 
+    connect_retries = 0
     in_cluster = False
     in_memory = False
     may_cache_connections = True
@@ -143,6 +144,8 @@ def _with_defaults(asynchronous: bool, /, **options: Any) -> dict[str, Any]:
 
 class EmbeddedRoute(Route):
     """The embedded server, started by any process that finds it not running."""
+
+    connect_retries = 5  # the process that started the server may exit just as this one connects
 
     def __init__(self, path: str) -> None:
         self._server = EmbeddedServer(path or default_path())

@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 import redis
 
+from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import EngineError
 from shampoo_queue.transport import embedded
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
@@ -212,6 +213,18 @@ def test_attached_process_restarts_the_server_after_the_starter_is_killed(
     with client(server) as connection:
         assert connection.get("kept") == "yes"
     assert len(started_pids(folder)) == 2
+
+
+def test_connect_survives_a_server_exit_before_the_handshake(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def ensure_and_kill(server: EmbeddedServer) -> None:
+        patch.undo()
+        server.ensure()
+        os.kill(pid_of(server), signal.SIGKILL)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(EmbeddedServer, "ensure", ensure_and_kill)
+        with Shampoo.connect(f"embedded://{folder}"):
+            assert len(started_pids(folder)) == 2
 
 
 def test_acknowledged_writes_survive_sigkill(folder: Path, server: EmbeddedServer) -> None:
