@@ -136,13 +136,19 @@ class Sender:
         clock = asyncio.get_running_loop().time
         started = clock()
         deadline = started + self._timeout_seconds
-        headers = [*delivery.headers, *headers]
+        origin, length = canonical_origin(delivery.origin), str(len(delivery.body))
+        url = URL(f"{origin}{delivery.target}", encoded=True)
+        headers = [("Host", delivery.origin.authority), *delivery.headers, *headers, ("Content-Length", length)]
         # A receiver may close an idle connection just as it is reused. The request then gets one new connection.
         for session in (self._pooled, self._unpooled):
             exchange = Exchange(delivery.body, may_send)
             try:
                 async with asyncio.timeout_at(deadline):
-                    response = await self._request(session, delivery, headers, exchange)
+                    if self._proxy:
+                        await self._filter.check_for_proxy(origin)
+                    response = await session.request(
+                        delivery.method, url, headers=headers, data=exchange, allow_redirects=False
+                    )
                 async with response:
                     body = await _read_body(response, min(deadline, clock() + BODY_SECONDS))
                 result = self._classify_response(response, body)
@@ -156,20 +162,6 @@ class Sender:
                 break
         result.duration_ms = round((clock() - started) * 1000)
         return result
-
-    async def _request(
-        self, session: aiohttp.ClientSession, delivery: Delivery, headers: list[tuple[str, str]], exchange: Exchange
-    ) -> aiohttp.ClientResponse:
-        origin = canonical_origin(delivery.origin)
-        if self._proxy:
-            await self._filter.check_for_proxy(origin)
-        return await session.request(
-            delivery.method,
-            URL(f"{origin}{delivery.target}", encoded=True),
-            headers=[("Host", delivery.origin.authority), *headers, ("Content-Length", str(len(delivery.body)))],
-            data=exchange,
-            allow_redirects=False,
-        )
 
     def _classify_response(self, response: aiohttp.ClientResponse, body: bytes) -> DeliveryResult:
         status = response.status

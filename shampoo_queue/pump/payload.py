@@ -67,7 +67,9 @@ class Delivery(NamedTuple):
 def parse(payload: str) -> Delivery:
     """Return the request that a payload describes, or raise `BadPayload`."""
     fields = parse_json_object(payload)
-    origin, target = _parse_uri(fields.get("uri"))
+    if not isinstance(uri := fields.get("uri"), str):
+        raise BadPayload("uri is missing" if uri is None else "uri must be a string")
+    origin, target = _parse_uri(uri)
     method = fields.get("method", "POST")
     if method not in METHODS:
         raise BadPayload(f"method must be one of {', '.join(METHODS)}")
@@ -75,7 +77,11 @@ def parse(payload: str) -> Delivery:
     if not isinstance(body, str):
         raise BadPayload("body must be a string")
     content_type = "application/json" if "body" not in fields else "text/plain; charset=utf-8" if body else ""
-    return Delivery(origin, target, method, _parse_headers(fields.get("headers", {}), content_type), _encode_body(body))
+    headers = _parse_headers(fields.get("headers", {}), content_type)
+    try:
+        return Delivery(origin, target, method, headers, body.encode())
+    except UnicodeEncodeError:
+        raise BadPayload("body contains a lone surrogate and cannot be encoded as UTF-8") from None
 
 
 def parse_json_object(text: str) -> dict[str, Any]:
@@ -87,16 +93,8 @@ def parse_json_object(text: str) -> dict[str, Any]:
         raise BadPayload(str(error)) from None
 
 
-def _encode_body(body: str) -> bytes:
-    try:
-        return body.encode()
-    except UnicodeEncodeError:
-        raise BadPayload("body contains a lone surrogate and cannot be encoded as UTF-8") from None
-
-
-def _parse_uri(uri: Any) -> tuple[Origin, str]:
-    if not isinstance(uri, str):
-        raise BadPayload("uri is missing" if uri is None else "uri must be a string")
+@lru_cache(maxsize=32)  # few, because a URI can be as long as a payload
+def _parse_uri(uri: str) -> tuple[Origin, str]:
     if not (uri.isascii() and uri.isprintable()) or " " in uri or "\\" in uri:
         raise BadPayload("uri must be visible ASCII without backslashes: use punycode and percent-encoding")
     parts = _URI.fullmatch(uri)
@@ -138,13 +136,15 @@ def _parse_headers(headers: Any, content_type: str) -> tuple[tuple[str, str], ..
         raise BadPayload("headers must be an object of strings")
     if len(headers) > MAX_HEADERS:
         raise BadPayload(f"too many headers: the limit is {MAX_HEADERS}")
+    fields = {}
     for name, value in headers.items():
         _check_header(name, value)
-    names = {name.lower() for name in headers}
-    if len(names) < len(headers):
+        fields[name.lower()] = (name, value)
+    if len(fields) < len(headers):
         raise BadPayload("duplicate header name")
-    defaults = {"Content-Type": content_type} if content_type and "content-type" not in names else {}
-    return (*headers.items(), *defaults.items())
+    if content_type:
+        fields.setdefault("content-type", ("Content-Type", content_type))
+    return tuple(fields.values())
 
 
 def _check_header(name: str, value: Any) -> None:

@@ -17,7 +17,7 @@ from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.deliver import DeliveryResult, Sender
 from shampoo_queue.pump.network import canonical_origin
-from shampoo_queue.pump.payload import BadPayload, Delivery, parse
+from shampoo_queue.pump.payload import BadPayload, parse
 from shampoo_queue.pump.signing import MissingSecret, Signer
 from shampoo_queue.worker import Defer, Fail, Job, Release, Stats, Worker
 
@@ -95,7 +95,16 @@ class Pump:
         # The job's creator can choose any group and limit, so every claim is checked.
         if job.group != group or not self._accept_limit(job):
             raise Defer(group=group, group_limit=self._per_host)
-        result = await self._send(job, delivery)
+        try:
+            signature = self._signer.headers(job.project, job.job_id, delivery.body)
+        except MissingSecret:
+            raise Fail("signing: no secret is configured for the project of this job") from None
+        headers = [*signature, ("Shampoo-Fence", str(job.fence)), ("Shampoo-Attempt", str(job.attempts))]
+        self._in_flight += 1
+        try:
+            result = await self._sender.send(delivery, headers, lambda: not job.lost)
+        finally:
+            self._in_flight -= 1
         if result.outcome != "completed":
             raise self._retry_or_fail(job, result)
         return result.text
@@ -113,18 +122,6 @@ class Pump:
             self._raised.pop()
         self._raised.add(job.job_id)
         return False
-
-    async def _send(self, job: Job, delivery: Delivery) -> DeliveryResult:
-        try:
-            signature = self._signer.headers(job.project, job.job_id, delivery.body)
-        except MissingSecret:
-            raise Fail("signing: no secret is configured for the project of this job") from None
-        headers = [*signature, ("Shampoo-Fence", str(job.fence)), ("Shampoo-Attempt", str(job.attempts))]
-        self._in_flight += 1
-        try:
-            return await self._sender.send(delivery, headers, lambda: not job.lost)
-        finally:
-            self._in_flight -= 1
 
     def _retry_or_fail(self, job: Job, result: DeliveryResult) -> Release | Fail:
         error = AttemptError("DeliveryError", result.text, result.body, result.status, result.duration_ms)

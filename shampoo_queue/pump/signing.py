@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import logging
 import os
 import stat
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Literal
+from typing import Any
 
 from standardwebhooks import Webhook
 
@@ -25,8 +25,6 @@ MIN_KEY_BYTES = 24
 RELOAD_SECONDS = 1.0  # minimum interval between checks of the secrets file
 
 log = logging.getLogger(__name__)
-
-_Fingerprint = tuple[int, int, int, int, int]
 
 
 class MissingSecret(Exception):
@@ -47,7 +45,10 @@ class Signer:
 
     def __init__(self, secrets: Mapping[str, Any]) -> None:
         self._webhooks = _parse_secrets(secrets)
-        self._file: _SecretsFile | None = None
+        self._path: str | None = None
+        self._checked_at = -RELOAD_SECONDS
+        self._version: tuple[int, ...] = ()  # of the file, at the last check
+        self._retry_read = False
 
     @classmethod
     def none(cls) -> Signer:
@@ -63,9 +64,10 @@ class Signer:
         Raises:
             ConfigurationError: The file is unreadable or invalid.
         """
-        file = _SecretsFile(path)
-        signer = cls(file.read())
-        signer._file = file if file.fingerprint() else None
+        version = _file_version(path)  # before the read, so that a concurrent write triggers a reload
+        signer = cls(_read_file(path))
+        if version:
+            signer._path, signer._version = path, version
         return signer
 
     @property
@@ -75,89 +77,59 @@ class Signer:
 
     def headers(self, project: str, delivery_id: str, body: bytes) -> list[tuple[str, str]]:
         """Return the ``Webhook-*`` headers for one attempt, or raise `MissingSecret`."""
-        self._refresh()
+        if self._path and time.monotonic() >= self._checked_at + RELOAD_SECONDS:
+            self._reload(self._path)
         webhooks = self._webhooks.get(project, self._webhooks.get(WILDCARD))
         if webhooks is None:
             raise MissingSecret
         now = datetime.now(UTC)
         headers = [("Webhook-Id", delivery_id), ("Webhook-Timestamp", str(int(now.timestamp())))]
         if webhooks:
-            text = body.decode()
-            headers.append(
-                ("Webhook-Signature", " ".join(webhook.sign(delivery_id, now, text) for webhook in webhooks))
-            )
+            signatures = [webhook.sign(delivery_id, now, body.decode()) for webhook in webhooks]
+            headers.append(("Webhook-Signature", " ".join(signatures)))
         return headers
 
-    def _refresh(self) -> None:
+    def _reload(self, path: str) -> None:
+        self._checked_at = time.monotonic()
+        previous, self._version = self._version, _file_version(path)
+        if previous and not self._version:
+            log.warning("the secrets file is missing; keeping the previous secrets")
+        if not self._version or (self._version == previous and not self._retry_read):
+            return
         try:
-            if self._file and self._file.changed():
-                self._webhooks = _parse_secrets(self._file.read())
-                lifecycle_log.info("reloaded the secrets file")
+            self._webhooks = _parse_secrets(_read_file(path))
         except ConfigurationError as error:
-            if self._file and self._file.should_warn():
+            self._retry_read = isinstance(error.__context__, OSError)
+            if self._version != previous:
                 log.warning("%s; keeping the previous secrets", error)
+        else:
+            self._retry_read = False
+            lifecycle_log.info("reloaded the secrets file")
 
 
-class _SecretsFile:
-    """Reads the secrets file and detects changes to it."""
-
-    def __init__(self, path: str) -> None:
-        self._path = path
-        self._checked_at = -RELOAD_SECONDS
-        self._current: _Fingerprint | None = None
-        self._loaded: _Fingerprint | None = None
-        self._warned_about: _Fingerprint | Literal["nothing"] | None = "nothing"
-
-    def fingerprint(self) -> _Fingerprint | None:
-        """Return a value that changes with the file; None if it is not a regular file, since a pipe could block."""
-        try:
-            status = os.stat(self._path)
-        except OSError:
-            return None
-        return _fingerprint(status) if stat.S_ISREG(status.st_mode) else None
-
-    def changed(self) -> bool:
-        """Return whether a reload is due. Raises `ConfigurationError` if the file is missing."""
-        now = time.monotonic()
-        if now - self._checked_at < RELOAD_SECONDS:
-            return False
-        self._checked_at = now
-        self._current = self.fingerprint()
-        if self._current is None:
-            raise ConfigurationError("the secrets file is missing")
-        if self._current == self._loaded:
-            self._warned_about = "nothing"
-            return False
-        return True
-
-    def should_warn(self) -> bool:
-        """Return True once per version of the file."""
-        before, self._warned_about = self._warned_about, self._current
-        return before != self._warned_about
-
-    def read(self) -> dict[str, Any]:
-        """Return the file's JSON object without validating the secrets. Raises `ConfigurationError`."""
-        try:
-            with open(self._path, "rb") as file:
-                status = os.fstat(file.fileno())
-                content = file.read()
-        except OSError as error:
-            raise ConfigurationError(f"the secrets file cannot be read: {error.strerror}") from None
-        # The fingerprint predates the read, so a concurrent write triggers another reload.
-        self._loaded, self._warned_about = _fingerprint(status), "nothing"
-        try:
-            secrets = parse_json_object(content.decode())
-        except UnicodeDecodeError:
-            raise ConfigurationError("invalid secrets file: not UTF-8") from None
-        except BadPayload as bad:
-            raise ConfigurationError(f"invalid secrets file: {bad}") from None
-        if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-            log.warning("the secrets file is accessible to other users: chmod 600 it")
-        return secrets
+def _file_version(path: str) -> tuple[int, ...]:
+    """Return a value that changes with the file; empty if it is not a regular file, since a pipe could block."""
+    with suppress(OSError):
+        status = os.stat(path)
+        if stat.S_ISREG(status.st_mode):
+            return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    return ()
 
 
-def _fingerprint(status: os.stat_result) -> _Fingerprint:
-    return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+def _read_file(path: str) -> dict[str, Any]:
+    """Return the file's JSON object without validating the secrets. Raises `ConfigurationError`."""
+    try:
+        with open(path, "rb") as file:
+            secrets = parse_json_object(file.read().decode())
+            if os.fstat(file.fileno()).st_mode & (stat.S_IRWXG | stat.S_IRWXO):
+                log.warning("the secrets file is accessible to other users: chmod 600 it")
+    except OSError as error:
+        raise ConfigurationError(f"the secrets file cannot be read: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise ConfigurationError("invalid secrets file: not UTF-8") from None
+    except BadPayload as error:
+        raise ConfigurationError(f"invalid secrets file: {error}") from None
+    return secrets
 
 
 def _parse_secrets(secrets: Mapping[str, Any]) -> dict[str, tuple[Webhook, ...]]:
@@ -176,7 +148,7 @@ def _decode_key(project: str, secret: Any) -> bytes:
     try:
         # The signing library would silently skip invalid characters.
         key = base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         key = b""
     if not key:
         raise ConfigurationError(
