@@ -25,8 +25,8 @@ from shampoo_queue import AttemptError, Client, ConfigurationError, Shampoo, Sha
 from shampoo_queue.clock import now
 from shampoo_queue.contract import limit
 from shampoo_queue.worker import Defer, Job, Release, Result, Worker
+from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.pools.processes import describe_exit
-from shampoo_queue.worker.retries import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.telemetry import log
 
 SHELL = "/bin/sh"

@@ -10,10 +10,9 @@ Start it with ``shampoo work MODULE:worker --as CLIENT`` or ``worker.run(shampoo
 ``shampoo_queue.worker``. For the internals, start with `shampoo_queue.worker.dispatcher`.
 """
 
-from shampoo_queue.worker.hooks import JobResult
+from shampoo_queue.worker.hooks import JobResult, WorkerFailed
 from shampoo_queue.worker.invoke import current_job
 from shampoo_queue.worker.job import Defer, Fail, Job, Lost, Release, Result
-from shampoo_queue.worker.shutdown import WorkerFailed
 from shampoo_queue.worker.telemetry import RunningJob, Stats
 from shampoo_queue.worker.worker import Worker
 

@@ -4,7 +4,7 @@ The dispatcher thread owns the slot counts and the pending results. Other thread
 
 - pools, when a handler finishes;
 - the fetcher, when jobs may be available;
-- the lease renewer, the progress reporter and the deadline monitor, when a job is lost or times out.
+- the lease keeper, when a job is lost or times out.
 
 Each batch is whatever accumulated during the previous round trip. Nothing waits for a batch to fill.
 """
@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -21,36 +22,29 @@ from dataclasses import dataclass
 from functools import partial
 from math import inf
 from queue import Empty, SimpleQueue
-from typing import Any, NamedTuple
+from secrets import token_hex
+from typing import Any
 
 from shampoo_queue import systemd, trace
 from shampoo_queue.client import Shampoo
 from shampoo_queue.client.scheduler import Scheduler
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
-from shampoo_queue.contract.errors import Internal, ToolError, Unavailable
+from shampoo_queue.contract.errors import ConfigurationError, Internal, ShampooError, ToolError, Unavailable
 from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.operations.stats import has_due_jobs
+from shampoo_queue.operations.workers import remove_worker, send_heartbeat
 from shampoo_queue.worker.fetcher import Fetcher, Kinds
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.hooks import HookRunner, Hooks
+from shampoo_queue.worker.hooks import HookRunner, Hooks, WorkerFailed
 from shampoo_queue.worker.job import Job
-from shampoo_queue.worker.leases import (
-    DeadlineMonitor,
-    Heartbeat,
-    Lease,
-    LeaseLink,
-    LeaseRenewer,
-    LeaseSet,
-    ProgressReporter,
-)
+from shampoo_queue.worker.leases import Lease, LeaseKeeper, Timer
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.pools import Pool
 from shampoo_queue.worker.pools.processes import ProcessPool
 from shampoo_queue.worker.pools.tasks import TaskPool
 from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.results import DRAINED, HandlerResult, ResultSender, require_claims
-from shampoo_queue.worker.shutdown import Phase, Shutdown, WorkerFailed
 from shampoo_queue.worker.slots import KindState, Slots
 from shampoo_queue.worker.stuck import StuckMonitor, format_stack
 from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log_start, start_span
@@ -60,6 +54,10 @@ log = logging.getLogger("shampoo_queue.worker")
 TICK_SECONDS = 1.0
 JOIN_SECONDS = 1.0
 HOOK_BACKLOG_SECONDS = 0.01
+HEARTBEAT_SECONDS = 10.0
+HEAD_START_SECONDS = 0.0002
+INTERRUPT_SECONDS = 2.0  # for interrupted handlers to return before they are abandoned
+FLUSH_SECONDS = 5.0  # for sending the last results during an outage
 HUNG_SECONDS = 60.0  # longer than the 45 seconds for which a single call may be retried
 
 
@@ -67,17 +65,18 @@ HUNG_SECONDS = 60.0  # longer than the 45 seconds for which a single call may be
 class RunOptions:
     """The settings of one run; see `Worker.run`."""
 
-    client_id: str | None
-    holder: str | None
     concurrency: int | None
-    burst: bool
     grace_seconds: float
-    schedules: Sequence[dict[str, Any]]
+    schedules: Iterable[dict[str, Any]]
+    client_id: str | None = None
+    holder: str | None = None
+    burst: bool = False
 
-
-class _UnconfirmedClaim(NamedTuple):
-    error: Unavailable
-    sent_at: float
+    def __post_init__(self) -> None:
+        if self.concurrency is not None and self.concurrency < 1:
+            raise ConfigurationError("concurrency must be at least 1")
+        if not self.grace_seconds >= 0:  # also rejects NaN
+            raise ConfigurationError("grace_seconds must be at least 0")
 
 
 class Dispatcher:
@@ -93,140 +92,150 @@ class Dispatcher:
         on_exit: Callable[[], None],
     ) -> None:
         self.error: BaseException | None = None
-        self._burst = options.burst
+        self._shampoo = shampoo
+        self._options = options
         self._logged_blocked = False
         self._on_exit = on_exit
         self._client = shampoo.client(... if options.client_id is None else options.client_id, holder=options.holder)
-        self._log_start = partial(log_start, shampoo, self._client, concurrency=options.concurrency)
 
-        self._inbox: SimpleQueue[Callable[[], None]] = SimpleQueue()
-        self._finished: deque[tuple[Lease, HandlerResult]] = deque()
-        self._collect_posted = False
-        self._prefetched: deque[tuple[Lease, KindState]] = deque()  # started by the fetcher, not yet in `_slots`
-        self._unconfirmed: deque[_UnconfirmedClaim] = deque()
+        self._inbox: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
+        self._wakeups: SimpleQueue[None] = SimpleQueue()
+        self._wakeup_pending = False
+        self._unconfirmed: deque[tuple[Unavailable, float]] = deque()  # claims without a reply, and when sent
         # A resent claim, including its retries, must arrive while Redis still has the request ID.
         self._recovery_seconds = limit("replay_library") / 1000 - shampoo.retry_seconds - 1
         self._next_claim_at = -inf
         self._iterated_at = now()
-        self._watchdog_seconds = systemd.watchdog_seconds()
         self._ready = self._warmed_up = False
+        self._stopping = self._forced = False
+        self._interrupt_at = self._abandon_at = self._give_up_at = inf  # the deadlines of a shutdown
 
         declared = [{"project": shampoo.project} | schedule for schedule in options.schedules]
         self._scheduler = Scheduler(self._client.caller, shampoo.profile, declared)
         self._execute_schedules = partial(self._client.execute, projects=[each["project"] for each in declared])
         self._hooks = HookRunner(hooks)
-        self._shutdown = Shutdown(options.grace_seconds)
-        self._outage = OutageBackoff(on_recovery=lambda: self._inbox.put(self._clear_backoff))
+        self._outage = OutageBackoff(on_recovery=lambda: self._post(self._clear_backoff))
         self._results = ResultSender(self._client, self._outage, self._hooks)
         self._fetcher = Fetcher(self._client, self._on_wakeup, self._on_unconfirmed, self._outage)
-        self._leases = LeaseSet()
-        self._renewer = LeaseRenewer(self._leases, self._client, self._on_lost, self._outage)
-        self._progress = ProgressReporter(self._leases, self._client, self._on_lost)
-        self._deadlines = DeadlineMonitor(self._leases, self._on_lost, self._on_timeout, self._ping_watchdog)
+        self._leases = LeaseKeeper(self._client, self._outage, self._on_lost, self._on_timeout)
         kinds = [KindState(handler, self._create_pool(handler, hooks, loop)) for handler in handlers]
         self._slots = Slots(kinds, options.concurrency)
         self._stuck = StuckMonitor(self._slots, loop, self._fail)
-        self._heartbeat = Heartbeat(self._leases, self._client, self.stats().slots, options.concurrency)
+        self._id = token_hex(8)
+        self._timers = [*self._leases.timers, Timer("heartbeat", self._send_heartbeat, on_close=self._unregister)]
+        if seconds := systemd.watchdog_seconds():
+            self._timers.append(Timer("watchdog", partial(self._ping_watchdog, seconds)))
 
     def _create_pool(self, handler: Handler, hooks: Hooks, loop: asyncio.AbstractEventLoop | None) -> Pool:
+        on_finished = partial(self._post, self._finish)
         if handler.runs_in == "async":
             assert loop is not None
-            return TaskPool(handler, hooks, self._on_finished, loop)
+            return TaskPool(handler, hooks, on_finished, loop)
         pool_class = ProcessPool if handler.runs_in == "process" else ThreadPool
-        return pool_class(handler, hooks, self._on_finished)
+        return pool_class(handler, hooks, on_finished)
 
     # Called from any thread
 
     def start(self) -> None:
         """Start the dispatcher thread and its helpers."""
         trace.find_api(refresh=True)  # tracing may have been configured just now
-        for thread in (self._hooks, self._fetcher, self._renewer, self._progress, self._deadlines, self._heartbeat):
+        for thread in (self._hooks, self._fetcher, *self._timers):
             thread.start()
-        if not self._burst:
+        if not self._options.burst:
             self._scheduler.start(self._execute_schedules)
         threading.Thread(target=self._run, name="shampoo-dispatcher", daemon=True).start()
 
     def stop(self, force: bool = False) -> None:
         """Request a shutdown; ``force`` skips the grace period. Safe to call from a signal handler."""
-        self._shutdown.request(force)
-        self._inbox.put(lambda: None)
+        self._forced = self._forced or force
+        self._stopping = True
+        self._post(lambda: None)
 
     def stats(self) -> Stats:
         """Return a snapshot of this run."""
-        state = "stopping" if self._shutdown.requested else "reconnecting" if self._outage.active else "working"
+        state = "stopping" if self._stopping else "reconnecting" if self._outage.active else "working"
         slots = {name: kind.handler.concurrency for name, kind in self._slots.kinds.items()}
         running = tuple(map(describe_lease, list(self._slots.running)))
         responsive = self._outage.active or now() - self._iterated_at < HUNG_SECONDS
         return Stats(
-            state, slots, running, responsive=responsive, abandoned=len(self._stuck.abandoned), **self._results.counts
+            state,
+            slots,
+            running,
+            responsive=responsive,
+            abandoned=len(self._stuck.abandoned),
+            **self._results.counts.copy(),
         )
 
-    def _on_finished(self, lease: Lease, result: HandlerResult) -> None:
-        self._finished.append((lease, result))
-        if not self._collect_posted:
-            self._collect_posted = True
-            self._inbox.put(self._collect_finished)
+    def _post(self, callback: Callable[..., object], *arguments: object) -> None:
+        """Have the dispatcher thread make a call. Takes no lock."""
+        self._inbox.append((callback, arguments))
+        if not self._wakeup_pending:
+            self._wakeup_pending = True
+            self._wakeups.put(None)
 
     def _on_lost(self, lease: Lease, reason: str) -> None:
         if self._leases.settle(lease):
             self._interrupt(lease, reason)
-            self._inbox.put(partial(self._results.report_lost, lease, reason))
+            self._post(self._results.report_lost, lease, reason)
 
     def _on_timeout(self, lease: Lease) -> None:
         if self._leases.settle(lease):
             reason = f"time limit of {lease.handler.time_limit:g} s exceeded"
             result = HandlerResult.failure("retry", "TimeLimitExceeded", reason, format_stack(lease))
             self._interrupt(lease, reason)
-            self._inbox.put(partial(self._results.add, lease, result))
+            self._post(self._results.add, lease, result)
 
     def _on_wakeup(self, kinds: Kinds, claim: JobClaimResult | None, sent_at: float) -> None:
         if claim is None:
-            self._inbox.put(partial(self._slots.record_wakeup, kinds))
+            self._post(self._slots.record_wakeup, kinds)
         else:
             try:
                 self._start_prefetched(claim, sent_at)
             except Exception as error:  # otherwise the fetcher would die while the worker keeps running
-                self._inbox.put(partial(self._abort, error))
-        self._inbox.put(self._fetcher.acknowledge)
+                self._post(self._abort, error)
+        self._post(self._fetcher.acknowledge)
 
     def _on_unconfirmed(self, error: Unavailable) -> None:
-        self._inbox.put(partial(self._unconfirmed.append, _UnconfirmedClaim(error, now())))
+        self._post(self._unconfirmed.append, (error, now()))
 
     def _start_prefetched(self, claim: JobClaimResult, sent_at: float) -> None:
         """Start a job directly from the fetcher's thread where possible, saving a thread switch."""
         kind = self._slots.kinds[claim.kind]
-        lease = Lease(claim, kind.handler, sent_at, self._deadlines.schedule)
-        if not self._warmed_up or claim.attempts > kind.handler.attempts or not self._can_start(lease, kind):
-            self._inbox.put(partial(self._accept_claims, kind, [claim], sent_at))
+        lease = Lease(claim, kind.handler, sent_at, self._leases)
+        usable = claim.attempts <= kind.handler.attempts and lease.expires_at > now()
+        if not (usable and self._warmed_up and self._free_slots(kind) > 0):
+            self._post(self._accept_claims, kind, [claim], sent_at)
             return
-        self._create_job(lease, kind)
-        self._prefetched.append((lease, kind))  # before the handler can finish
+        self._inbox.append((self._adopt_prefetched, (lease, kind)))  # ahead of the handler's result
         self._launch(kind, [lease])
-        self._inbox.put(self._adopt_prefetched)
+        if not claim.meta.more:
+            time.sleep(HEAD_START_SECONDS)  # the handler gets the GIL before this thread wakes the dispatcher
 
-    def _can_start(self, lease: Lease, kind: KindState) -> bool:
-        return not self._shutdown.requested and lease.expires_at > now() and self._slots.available(kind) > 0
+    def _free_slots(self, kind: KindState) -> int:
+        return 0 if self._stopping else self._slots.available(kind)
 
-    def _create_job(self, lease: Lease, kind: KindState) -> None:
-        lease.job = Job.from_claim(lease.claim, LeaseLink(lease, self._client, self._renewer))
-        start_span(lease)
-        self._hooks.notify_claimed(lease.job)
+    def _create_jobs(self, leases: Sequence[Lease]) -> None:
+        tracing = trace.find_api()
+        for lease in leases:
+            lease.job = Job.from_claim(lease.claim, lease)
+            if tracing:
+                lease.span = start_span(tracing, lease.claim)
+            for hook in self._hooks.registered.on_claim:
+                self._hooks.submit(hook, lease.job)
 
     def _launch(self, kind: KindState, batch: Sequence[Lease]) -> None:
-        # Timers come first, because starting many threads can outlast a short lease. A batch shares its deadlines.
-        self._leases.update(batch)
-        self._renewer.watch(batch[0])
-        self._deadlines.schedule(batch[0].expires_at)
+        self._leases.add(batch)  # first, because starting many threads can outlast a short lease
+        self._create_jobs(batch)
         try:
             kind.pool.start(batch)
         except RuntimeError as error:  # out of threads, or the event loop is closed
             self._fail(WorkerFailed(f"cannot start handlers of kind {kind.handler.kind!r}: {error}"))
             for lease in batch:
-                self._on_finished(lease, HandlerResult.from_error(error))
+                self._post(self._finish, lease, HandlerResult.from_error(error))
 
     def _fail(self, error: Exception) -> None:
         """Shut down gracefully, and end the run with an error."""
-        if not self._shutdown.requested:
+        if not self._stopping:
             log.error("stopping the worker: %s", error)
             self.error = error
             self.stop()
@@ -235,29 +244,38 @@ class Dispatcher:
         lease.stop_reason = lease.stop_reason or reason
         self._slots.kinds[lease.handler.kind].pool.interrupt(lease)
 
-    def _ping_watchdog(self) -> float:
-        """Notify systemd's watchdog unless the main loop is hung. Returns when the next ping is due."""
-        if self._watchdog_seconds is None:
-            return inf
+    def _ping_watchdog(self, interval_seconds: float) -> float:
         if now() - self._iterated_at < HUNG_SECONDS:
             systemd.notify("WATCHDOG=1")
-        return now() + self._watchdog_seconds
+        return now() + interval_seconds
+
+    def _send_heartbeat(self) -> float:
+        """Stay in the list of live workers. Errors are left to claims and renewals to report."""
+        kinds, running = list(self._slots.kinds), len(self._slots.running)
+        with suppress(ShampooError):
+            self._client.execute(send_heartbeat(self._client.caller, self._id, kinds, self._slots.total, running))
+        return now() + HEARTBEAT_SECONDS
+
+    def _unregister(self) -> None:
+        with suppress(ShampooError):
+            self._client.execute(remove_worker(self._client.caller, self._id))
 
     # The main loop. Everything below runs on the dispatcher thread.
 
     def _run(self) -> None:
         try:
-            self._log_start(self.stats().slots)
+            log_start(self._shampoo, self._client, list(self._slots.kinds), self._slots.total)
             while True:
                 self._iterated_at = now()
                 self._stuck.check()
                 self._recover_claims()
-                if self._burst and not self._scheduler.caught_up and self._may_claim():
+                if self._options.burst and not self._scheduler.caught_up and self._may_claim():
                     self._scheduler.poll(self._execute_schedules)  # only once, so that the run ends
                 self._fill_slots()
                 self._results.flush()
                 self._update_fetcher()
-                self._advance_shutdown()
+                if self._stopping:
+                    self._advance_shutdown()
                 if self._should_exit():
                     return
                 self._process_inbox(self._idle_seconds())
@@ -269,43 +287,40 @@ class Dispatcher:
     def _process_inbox(self, timeout: float = 0.0) -> None:
         """Run all posted callbacks, waiting up to ``timeout`` seconds for the first."""
         with suppress(Empty):
-            self._inbox.get(timeout=timeout)()
-            while not self._inbox.empty():
-                self._inbox.get_nowait()()
+            self._wakeups.get(timeout=timeout)
+        self._wakeup_pending = False  # cleared first, so a callback that this pass misses wakes the thread again
+        while self._inbox:
+            callback, arguments = self._inbox.popleft()
+            callback(*arguments)
 
     def _idle_seconds(self) -> float:
         """Return how long the loop may sleep if nothing is posted."""
-        wake_at = min(now() + TICK_SECONDS, self._shutdown.next_phase_at)
+        wake_at = min(now() + TICK_SECONDS, self._interrupt_at if self._abandon_at == inf else self._abandon_at)
         if self._results:
             wake_at = min(wake_at, self._results.retry_at)
-        if not self._shutdown.requested and self._slots.can_claim_any():
+        if not self._stopping and self._slots.can_claim_any():
             wake_at = min(wake_at, self._next_claim_at)
         return max(0.0, wake_at - now())
 
     def _clear_backoff(self) -> None:
         self._next_claim_at = self._results.retry_at = -inf
 
-    def _collect_finished(self) -> None:
-        """Free the slots of finished handlers, and queue their results unless the job was lost or timed out."""
-        self._collect_posted = False  # cleared first, so a handler that this pass misses posts again
-        while self._finished:
-            lease, result = self._finished.popleft()
-            if lease.claim.meta.group or result.group:  # the outcome itself can make a job claimable
-                self._slots.kinds[lease.handler.kind].empty = False
-            if self._prefetched:  # the fetcher may have started this very job during the loop
-                self._adopt_prefetched()
-            if not self._slots.release(lease):
-                self._stuck.abandoned.discard(lease)
-            elif self._leases.settle(lease):
-                self._record_result(lease, result)
-
-    def _record_result(self, lease: Lease, result: HandlerResult) -> None:
-        """Queue a result. If the handler could not be started, the worker is at fault rather than the job."""
+    def _finish(self, lease: Lease, result: HandlerResult) -> None:
+        """Free a handler's slot, and queue its result unless the job was lost or timed out."""
         kind = self._slots.kinds[lease.handler.kind]
-        if lease.started or lease.draining:
-            kind.failed_starts = 0
-            self._results.add(lease, result)
-            return
+        if result.group or lease.claim.meta.group:  # the outcome itself can make a job claimable
+            kind.empty = False
+        if not self._slots.release(lease):
+            self._stuck.abandoned.discard(lease)
+        elif self._leases.settle(lease):
+            if lease.started or lease.draining:
+                kind.failed_starts = 0
+                self._results.add(lease, result)
+            else:
+                self._record_failed_start(lease, kind, result)
+
+    def _record_failed_start(self, lease: Lease, kind: KindState, result: HandlerResult) -> None:
+        """Defer the job, because the worker is at fault."""
         log.error("could not start job %s: %s", lease.claim.job_id, result.traceback_text or result.reason)
         self._results.defer(lease, "not started")
         kind.failed_starts += 1
@@ -315,7 +330,7 @@ class Dispatcher:
     # Claiming
 
     def _may_claim(self) -> bool:
-        return not self._shutdown.requested and now() >= self._next_claim_at
+        return not self._stopping and now() >= self._next_claim_at
 
     def _fill_slots(self) -> None:
         if self._hooks.is_backlogged():
@@ -328,7 +343,7 @@ class Dispatcher:
     def _update_fetcher(self) -> None:
         if self._may_claim():
             kinds = self._slots.idle_kinds()
-            lease_seconds = None if self._burst else self._slots.prefetch_lease_seconds(kinds)
+            lease_seconds = None if self._options.burst else self._slots.prefetch_lease_seconds(kinds)
             self._fetcher.watch(kinds, self._slots.empty_wakeups, lease_seconds)
 
     def _claim(self, kind: KindState, count: int) -> None:
@@ -338,7 +353,7 @@ class Dispatcher:
             claims = self._results.flush_and_claim(count, kind.handler)
         except (Unavailable, Internal) as error:
             if isinstance(error, Unavailable) and error.outcome_unknown:
-                self._unconfirmed.append(_UnconfirmedClaim(error, sent_at))
+                self._unconfirmed.append((error, sent_at))
             self._next_claim_at = now() + self._outage.record_failure(error)
             return
         self._outage.record_success()
@@ -382,38 +397,41 @@ class Dispatcher:
     def _start_jobs(self, claims: Sequence[JobClaimResult], sent_at: float) -> None:
         """Pass claims of one kind to its pool. Fail those without attempts left, and defer those that cannot start."""
         kind = self._slots.kinds[claims[0].kind]
-        batch = []
+        free_slots, checked_at = self._free_slots(kind), now()
+        batch: list[Lease] = []
         for claim in claims:
-            lease = Lease(claim, kind.handler, sent_at, self._deadlines.schedule)
+            lease = Lease(claim, kind.handler, sent_at, self._leases)
             if claim.attempts > kind.handler.attempts:
-                self._create_job(lease, kind)
+                self._create_jobs([lease])
                 reason = f"no attempts left: the handler allows {kind.handler.attempts}, and the last did not finish"
                 self._results.add(lease, HandlerResult.failure("fail", "NoAttemptsLeft", reason))
-            elif self._can_start(lease, kind):
-                self._create_job(lease, kind)
-                self._slots.acquire(lease, kind)
+            elif len(batch) < free_slots and lease.expires_at > checked_at:
                 batch.append(lease)
             else:
                 self._results.defer(lease, "not started")
         if batch:
+            self._slots.acquire(kind, batch)
             self._launch(kind, batch)
 
-    def _adopt_prefetched(self) -> None:
-        """Assign slots to the jobs that the fetcher has started."""
-        while self._prefetched:
-            lease, kind = self._prefetched.popleft()
-            self._slots.acquire(lease, kind)
-            self._slots.record_claim(kind, lease.claim)
+    def _adopt_prefetched(self, lease: Lease, kind: KindState) -> None:
+        self._slots.acquire(kind, [lease])
+        self._slots.record_claim(kind, lease.claim)
 
     # Shutting down
 
     def _should_exit(self) -> bool:
         if self._slots.running:
             return False
-        if not self._shutdown.requested:
-            return self._burst and not self._results and self._slots.confirm_drained() and not self._has_blocked_jobs()
+        if not self._stopping:
+            return (
+                self._options.burst
+                and not self._results
+                and self._slots.confirm_drained()
+                and not self._has_blocked_jobs()
+            )
         if self._results or self._unconfirmed:
-            return self._shutdown.flush_timed_out() and self._outage.active
+            self._give_up_at = min(self._give_up_at, now() + FLUSH_SECONDS)
+            return self._outage.active and (self._forced or now() >= self._give_up_at)
         return True
 
     def _has_blocked_jobs(self) -> bool:
@@ -431,24 +449,26 @@ class Dispatcher:
         return blocked
 
     def _advance_shutdown(self) -> None:
-        match self._shutdown.advance():
-            case Phase.DRAIN:
-                lifecycle_log.info("stopping: waiting for %d running jobs", len(self._slots.running))
-                systemd.notify("STOPPING=1")
-                self._scheduler.stop()
-                self._fetcher.close()
-                self._fetcher.join(JOIN_SECONDS)
-                self._process_inbox()  # the fetcher may have claimed one last job
-                if self.error:  # a failed worker may never get to the jobs that wait in its pools
-                    self._drain([lease for lease in self._slots.running if not lease.started])
-            case Phase.INTERRUPT:
-                self._drain(list(self._slots.running))
-            case Phase.ABANDON:
-                for lease in list(self._slots.running):
-                    self._stuck.abandon(lease)
-                    if self._leases.settle(lease):
-                        self._results.add(lease, HandlerResult("retry"))
-                self._results.flush()
+        """Let handlers finish, then interrupt them, and at last release their jobs even if they still run."""
+        if self._interrupt_at == inf:
+            self._interrupt_at = now() + self._options.grace_seconds
+            lifecycle_log.info("stopping: waiting for %d running jobs", len(self._slots.running))
+            systemd.notify("STOPPING=1")
+            self._scheduler.stop()
+            self._fetcher.close()
+            self._fetcher.join(JOIN_SECONDS)
+            self._process_inbox()  # the fetcher may have claimed one last job
+            if self.error:  # a failed worker may never get to the jobs that wait in its pools
+                self._drain([lease for lease in self._slots.running if not lease.started])
+        if self._abandon_at == inf and (self._forced or now() >= self._interrupt_at):
+            self._abandon_at = now() + INTERRUPT_SECONDS
+            self._drain(list(self._slots.running))
+        elif now() >= self._abandon_at:
+            for lease in list(self._slots.running):
+                self._stuck.abandon(lease)
+                if self._leases.settle(lease):
+                    self._results.add(lease, HandlerResult("retry"))
+            self._results.flush()
 
     def _drain(self, leases: Iterable[Lease]) -> None:
         """Interrupt handlers, and defer at once the jobs that have not started."""
@@ -464,7 +484,7 @@ class Dispatcher:
         self.error = error
         if not isinstance(error, ToolError):
             log.error("the dispatcher failed", exc_info=error)
-        self._shutdown.request(force=True)
+        self.stop(force=True)
         for lease in self._slots.running:
             self._interrupt(lease, "the worker failed")
 
@@ -476,7 +496,7 @@ class Dispatcher:
         self._fetcher.close()
         for kind in self._slots.kinds.values():
             kind.pool.close()
-        for thread in (self._renewer, self._progress, self._deadlines, self._heartbeat):
+        for thread in self._timers:
             thread.close()
             thread.join(JOIN_SECONDS)
         self._fetcher.join(JOIN_SECONDS)

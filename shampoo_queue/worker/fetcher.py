@@ -58,6 +58,8 @@ class Fetcher(threading.Thread):
             empty_wakeups: Consecutive wake-ups that yielded no job. Each doubles the delay before the next poll.
             lease_seconds: If set, prefetch one job with this lease. The caller must keep a slot free for it.
         """
+        if not (kinds or self._kinds):  # a busy worker
+            return
         with self._condition:
             self._delay_seconds = 0.0
             if empty_wakeups:

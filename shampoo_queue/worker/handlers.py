@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from random import uniform
 from typing import Any, Literal
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
-from shampoo_queue.worker.retries import MAX_BACKOFF_SECONDS
+from shampoo_queue.operations.arguments import check_integer, is_number
 
 RunsIn = Literal["async", "thread", "process"]
 
 MAX_CONCURRENCY = 10_000
 MAX_RECYCLE_LIMIT = 10_000_000
+LEASE_MARGIN_SECONDS = 0.5  # allows for clock drift and for stopping the handler
+DEFAULT_BACKOFF = (1.0, 2.0, 4.0, 8.0)
+JITTER = 0.2
+MAX_BACKOFF_SECONDS = round(contract.limit("delay") / (1 + JITTER))
 
 
 @dataclass(slots=True, eq=False)
@@ -31,6 +36,7 @@ class Handler:
     backoff: Sequence[float]
     max_jobs_per_child: int | None = None
     max_memory_mb: int | None = None
+    usable_lease_seconds: float = field(init=False)
 
     def __post_init__(self) -> None:
         try:
@@ -39,19 +45,20 @@ class Handler:
         except InvalidArgument as error:
             raise ConfigurationError(f"handler for {contract.safe_name(self.kind)}: {error.message}") from None
         self.backoff = tuple(self.backoff)
+        self.usable_lease_seconds = self.lease_seconds - min(LEASE_MARGIN_SECONDS, self.lease_seconds / 10)
 
     def _check_options(self) -> None:
         if not (isinstance(self.kind, str) and self.kind):
             raise InvalidArgument("kind must be a non-empty string")
         arguments = {"kind": self.kind, "lease_seconds": self.lease_seconds}
         contract.validate_arguments(contract.BY_NAME["job_claim"], arguments)
-        _check_count("concurrency", self.concurrency, MAX_CONCURRENCY)
-        _check_count("attempts", self.attempts, contract.limit("attempts"))
+        check_integer("concurrency", self.concurrency, 1, MAX_CONCURRENCY)
+        check_integer("attempts", self.attempts, 1, contract.limit("attempts"))
         if self.time_limit is not None and not (_is_duration(self.time_limit) and self.time_limit > 0):
             raise InvalidArgument("time_limit must be a positive number of seconds")
         for name in ("max_jobs_per_child", "max_memory_mb"):
             if (value := getattr(self, name)) is not None:
-                _check_count(name, value, MAX_RECYCLE_LIMIT)
+                check_integer(name, value, 1, MAX_RECYCLE_LIMIT)
                 if self.runs_in != "process":
                     raise InvalidArgument(f"{name} needs runs_in='process'")
         backoff: object = self.backoff
@@ -70,13 +77,15 @@ class Handler:
             raise InvalidArgument("runs_in='process' needs a function at the top level of a module")
 
 
-def _check_count(name: str, value: object, maximum: int) -> None:
-    if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= maximum:
-        raise InvalidArgument(f"{name} must be an integer from 1 to {maximum}")
+def backoff_seconds(backoff: Sequence[float], attempt: int) -> float:
+    """Return the jittered delay after a failed attempt, counted from 1. The last value of ``backoff`` repeats."""
+    if not backoff:
+        return 0.0
+    return backoff[min(attempt, len(backoff)) - 1] * uniform(1 - JITTER, 1 + JITTER)
 
 
 def _is_duration(value: object) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value <= MAX_BACKOFF_SECONDS
+    return is_number(value) and 0 <= value <= MAX_BACKOFF_SECONDS
 
 
 def is_importable(function: object) -> bool:

@@ -14,9 +14,8 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from shampoo_queue.operations.jobs import JobOutcome
+from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.worker.job import Job
-from shampoo_queue.worker.shutdown import WorkerFailed
 
 log = logging.getLogger("shampoo_queue.worker")
 
@@ -24,6 +23,10 @@ FLUSH_SECONDS = 5.0
 MAX_PENDING_CALLS = 1000
 
 Middleware = Callable[[Job], Iterator[None]]
+
+
+class WorkerFailed(ShampooError):
+    """The worker stopped itself: a startup hook failed, or handlers hang or cannot be started. Restart the process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,10 +56,6 @@ class Hooks:
     on_startup: list[Callable[[], Any]] = field(default_factory=list)
     on_shutdown: list[Callable[[], Any]] = field(default_factory=list)
     middleware: list[Middleware] = field(default_factory=list)
-
-    def for_child(self) -> Hooks:
-        """Return the callbacks that also run in handler processes."""
-        return Hooks(on_startup=self.on_startup, on_shutdown=self.on_shutdown, middleware=self.middleware)
 
     @contextmanager
     def lifespan(self, loop: asyncio.AbstractEventLoop | None = None, *, in_child: bool = False) -> Iterator[None]:
@@ -111,7 +110,7 @@ class HookRunner(threading.Thread):
 
     def __init__(self, hooks: Hooks) -> None:
         super().__init__(name="shampoo-hooks", daemon=True)
-        self._hooks = hooks
+        self.registered = hooks
         self._calls: SimpleQueue[partial[Any] | None] = SimpleQueue()
         self._warned = False
 
@@ -123,17 +122,8 @@ class HookRunner(threading.Thread):
             log.warning("job hooks are %d calls behind; claims wait for them to catch up", MAX_PENDING_CALLS)
         return backlogged
 
-    def notify_claimed(self, job: Job) -> None:
-        for hook in self._hooks.on_claim:
-            self._calls.put(partial(hook, job))
-
-    def notify_done(self, job: Job, outcome: JobOutcome, seconds: float) -> None:
-        for hook in self._hooks.on_done:
-            self._calls.put(partial(hook, job, JobResult(outcome.outcome, seconds, outcome.result_ref, outcome.reason)))
-
-    def notify_lost(self, job: Job) -> None:
-        for hook in self._hooks.on_lost:
-            self._calls.put(partial(hook, job))
+    def submit(self, hook: Callable[..., Any], *arguments: object) -> None:
+        self._calls.put(partial(hook, *arguments))
 
     def run(self) -> None:
         while call := self._calls.get():

@@ -19,7 +19,7 @@ from shampoo_queue.transport import scripts
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.invoke import invoke, invoke_async
-from shampoo_queue.worker.job import DetachedLink, Job
+from shampoo_queue.worker.job import Job, WorkerLink
 from shampoo_queue.worker.results import HandlerResult
 
 MAX_SKIPS = 1000
@@ -105,7 +105,7 @@ class InlineWorker:
             on_done(job, JobResult(outcome.outcome, time.monotonic() - started_at, outcome.result_ref, outcome.reason))
 
 
-class _InlineLink(DetachedLink):
+class _InlineLink(WorkerLink):
     def __init__(self, client: Client, claim: JobClaimResult) -> None:
         self._claim = claim
         self._client = client

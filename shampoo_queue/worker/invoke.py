@@ -27,14 +27,14 @@ def current_job() -> Job:
 @contextmanager
 def ensure_current_job(kind: str) -> Iterator[None]:
     """Outside a handler, make `current_job` return a job that belongs to no queue."""
-    token = _current_job.set(_current_job.get(None) or Job(kind=kind))
+    token = _current_job.set(_current_job.get(Job(kind=kind)))
     try:
         yield
     finally:
         _current_job.reset(token)
 
 
-def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, *, inline: bool = False) -> Any:
+def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, inline: bool = False) -> Any:
     """Return the handler's value, or None if middleware suppressed its exception.
 
     An ``inline`` call leaves Django's connections open, because they hold the transaction of the calling test.
@@ -53,7 +53,7 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
 
 
 async def invoke_async(
-    function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, *, inline: bool = False
+    function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, inline: bool = False
 ) -> Any:
     """Like `invoke`, for async handlers."""
     _current_job.set(job)

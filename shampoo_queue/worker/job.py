@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import json
-from dataclasses import KW_ONLY, InitVar, dataclass, field
-from typing import Any, ClassVar, Literal, Protocol
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, Literal
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.arguments import check_progress, encode_options
 
-
-def _check_delay(name: str, seconds: float) -> float:
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= limit("delay"):
-        raise ValueError(f"{name} must be a number of seconds from 0 to {limit('delay'):,}")
-    return seconds
+MAX_DELAY = limit("delay")  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,15 +22,27 @@ class Result:
 
 
 class Decision(Exception):
-    """An exception with which a handler chooses its job's outcome. Subclasses set the attributes that they use."""
+    """An exception with which a handler chooses its job's outcome."""
 
     action: ClassVar[Literal["fail", "release", "defer"]]
+    # Defaults for subclasses that skip the constructor.
     reason = ""
-    delay = 0.0
+    delay = group_delay = 0.0
     error: AttemptError | None = None
     group: str | None = None
     group_limit: int | None = None
-    group_delay = 0.0
+
+    def __init__(
+        self, delay: float = 0.0, reason: str = "", *, error: AttemptError | None = None, group_delay: float = 0.0
+    ) -> None:
+        for name, seconds in (("delay", delay), ("group_delay", group_delay)):
+            if isinstance(seconds, bool) or not (isinstance(seconds, (int, float)) and 0 <= seconds <= MAX_DELAY):
+                raise ValueError(f"{name} must be a number of seconds from 0 to {MAX_DELAY:,}")
+        super().__init__(reason)
+        self.delay = delay
+        self.reason = reason
+        self.error = error
+        self.group_delay = group_delay
 
 
 class Fail(Decision):
@@ -49,10 +57,7 @@ class Fail(Decision):
     action = "fail"
 
     def __init__(self, reason: str = "", *, error: AttemptError | None = None, group_delay: float = 0.0) -> None:
-        super().__init__(reason)
-        self.reason = reason
-        self.error = error
-        self.group_delay = _check_delay("group_delay", group_delay)
+        super().__init__(reason=reason, error=error, group_delay=group_delay)
 
 
 class Release(Decision):
@@ -69,15 +74,6 @@ class Release(Decision):
     """
 
     action = "release"
-
-    def __init__(
-        self, delay: float = 0.0, reason: str = "", *, error: AttemptError | None = None, group_delay: float = 0.0
-    ) -> None:
-        super().__init__(reason)
-        self.delay = _check_delay("delay", delay)
-        self.reason = reason
-        self.error = error
-        self.group_delay = _check_delay("group_delay", group_delay)
 
 
 class Defer(Decision):
@@ -111,12 +107,9 @@ class Defer(Decision):
             encode_options(group=group, group_limit=group_limit)
         except InvalidArgument as error:
             raise ValueError(error.message) from None
-        super().__init__(reason)
-        self.delay = _check_delay("delay", delay)
-        self.reason = reason
+        super().__init__(delay, reason, group_delay=group_delay)
         self.group = group
         self.group_limit = group_limit
-        self.group_delay = _check_delay("group_delay", group_delay)
 
 
 class Lost(Exception):
@@ -126,26 +119,11 @@ class Lost(Exception):
     """
 
 
-class WorkerLink(Protocol):
-    """Connects a job to the worker that holds its lease. The members back those of `Job`."""
+class WorkerLink:
+    """Connects a `Job` to the worker that holds its lease. This base class serves jobs that are built by hand."""
 
-    @property
-    def lost(self) -> bool: ...
-
-    @property
-    def client(self) -> Client: ...
-
-    def report(self, progress: Progress) -> None: ...
-
-    def check(self) -> None: ...
-
-    async def acheck(self) -> None: ...
-
-
-class DetachedLink:
-    """The link of a job built by hand: it has no client and is never lost."""
-
-    lost = False
+    def is_lost(self) -> bool:
+        return False
 
     @property
     def client(self) -> Client:
@@ -179,7 +157,6 @@ class Job:
     """
 
     job_id: str = ""
-    _: KW_ONLY
     kind: str = ""
     project: str = ""
     payload: str = ""
@@ -188,26 +165,23 @@ class Job:
     fence: int | None = None
     group: str | None = None
     group_limit: int | None = None
-    link: InitVar[WorkerLink | None] = None
-    _link: WorkerLink = field(init=False)
-
-    def __post_init__(self, link: WorkerLink | None) -> None:
-        self._link = link or DetachedLink()
+    _link: WorkerLink = field(default_factory=WorkerLink)
 
     @classmethod
     def from_claim(cls, claim: JobClaimResult, link: WorkerLink | None = None) -> Job:
         """Build the job that a claim describes."""
+        meta = claim.meta
         return cls(
             claim.job_id,
-            kind=claim.kind,
-            project=claim.meta.project,
-            payload=claim.payload,
-            attempts=claim.attempts,
-            max_attempts=claim.meta.max_attempts,
-            fence=claim.meta.fence,
-            group=claim.meta.group,
-            group_limit=claim.meta.group_limit,
-            link=link,
+            claim.kind,
+            meta.project,
+            claim.payload,
+            claim.attempts,
+            meta.max_attempts,
+            meta.fence,
+            meta.group,
+            meta.group_limit,
+            link or WorkerLink(),
         )
 
     def __repr__(self) -> str:
@@ -228,7 +202,7 @@ class Job:
     @property
     def lost(self) -> bool:
         """Whether the handler should stop. This does not call Redis, so it is cheap to poll."""
-        return self._link.lost
+        return self._link.is_lost()
 
     def progress(self, fraction: float, message: str = "") -> None:
         """Report how much is done, from 0 to 1, with a message that is truncated to 512 characters.

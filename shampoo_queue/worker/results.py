@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import traceback
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
@@ -29,12 +29,11 @@ from shampoo_queue.contract.errors import (
 )
 from shampoo_queue.operations.arguments import encode_json
 from shampoo_queue.operations.jobs import JobOutcome, check_result
-from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.hooks import HookRunner
+from shampoo_queue.worker.handlers import Handler, backoff_seconds
+from shampoo_queue.worker.hooks import HookRunner, JobResult
 from shampoo_queue.worker.job import Decision, Result
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.outage import OutageBackoff
-from shampoo_queue.worker.retries import release_or_fail, retry_or_fail
 from shampoo_queue.worker.telemetry import enable_loggers, quote, record_job_end
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -51,7 +50,8 @@ PendingResult = tuple[Lease, JobOutcome]
 class HandlerResult(NamedTuple):
     """How a handler call ended, before the retry policy is applied.
 
-    ``error`` is kept for logging. A child process sends only ``traceback_text``.
+    ``error`` is kept for logging, but does not leave a child process. A retry is a release with a delay, so the job
+    waits in Redis and any worker may claim it next.
     """
 
     action: Literal["complete", "retry", "fail", "release", "defer"]
@@ -64,7 +64,7 @@ class HandlerResult(NamedTuple):
     group: str | None = None
     group_limit: int | None = None
     group_delay: float = 0.0
-    attempt_error: AttemptError | None = None
+    cause: AttemptError | None = None
 
     @classmethod
     def from_value(cls, value: object) -> HandlerResult:
@@ -87,7 +87,7 @@ class HandlerResult(NamedTuple):
     @classmethod
     def failure(cls, action: Literal["retry", "fail"], error_type: str, reason: str, stack: str = "") -> HandlerResult:
         """Describe a failure that is not an exception in the handler."""
-        return cls(action, reason=reason, attempt_error=AttemptError(error_type, reason, stack))
+        return cls(action, reason=reason, cause=AttemptError(error_type, reason, stack))
 
     @classmethod
     def from_error(cls, error: BaseException) -> HandlerResult:
@@ -100,32 +100,26 @@ class HandlerResult(NamedTuple):
                 group=error.group,
                 group_limit=error.group_limit,
                 group_delay=error.group_delay,
-                attempt_error=error.error or (None if error.action == "defer" else _describe(error)),
+                cause=error.error or (None if error.action == "defer" else _describe(error)),
             )
         cause = _describe(error)
         reason = _safe_str(f"{cause.type}: {cause.message}" if cause.message else cause.type)
-        return cls("retry", reason=reason, error=error, traceback_text=cause.detail, attempt_error=cause)
-
-    def to_picklable(self) -> HandlerResult:
-        """Return a copy without the exception."""
-        return self._replace(error=None)
+        return cls("retry", reason=reason, error=error, traceback_text=cause.detail, cause=cause)
 
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
-        """Return the outcome to record for the job."""
-        match self.action:
-            case "complete":
-                return JobOutcome(claim, "completed", self.result_ref, result=self.result)
-            case "retry":
-                outcome = retry_or_fail(claim, self.reason, handler.attempts, handler.backoff)
-            case "release":
-                outcome = release_or_fail(claim, self.reason, handler.attempts, self.delay_seconds)
-            case "defer":
-                outcome = JobOutcome(
-                    claim, "deferred", None, self.reason, self.delay_seconds, self.group, self.group_limit
-                )
-            case "fail":
-                outcome = JobOutcome(claim, "failed", reason=self.reason)
-        return outcome._replace(error=self.attempt_error, group_delay=self.group_delay)
+        """Return the outcome to record. Both the handler's ``attempts`` and the job's own limit apply."""
+        if self.action == "complete":
+            return JobOutcome(claim, "completed", self.result_ref, result=self.result)
+        reason, delay = self.reason, self.delay_seconds
+        if self.action == "defer":
+            return JobOutcome(claim, "deferred", None, reason, delay, self.group, self.group_limit, self.group_delay)
+        if self.action != "fail" and claim.attempts < min(handler.attempts, claim.meta.max_attempts):
+            if self.action == "retry":
+                delay = backoff_seconds(handler.backoff, claim.attempts)
+            return JobOutcome(claim, "released", None, reason, delay, group_delay=self.group_delay, error=self.cause)
+        if self.action == "release":
+            reason = f"no attempts left: {reason}" if reason else "no attempts left"
+        return JobOutcome(claim, "failed", reason=reason, group_delay=self.group_delay, error=self.cause)
 
 
 _COMPLETE = HandlerResult("complete")
@@ -165,8 +159,8 @@ def _log_failure(claim: JobClaimResult, result: HandlerResult, level: int) -> No
     if log.disabled:  # a handler configured logging after the start
         enable_loggers()
     extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.attempts, "group": claim.meta.group}
-    if result.attempt_error:
-        extra["http_status"] = result.attempt_error.status
+    if result.cause:
+        extra["http_status"] = result.cause.status
     job = f"{claim.job_id} in group {quote(claim.meta.group)}" if claim.meta.group else claim.job_id
     log.log(level, "job %s, attempt %d: %s", job, claim.attempts, quote(result.reason), exc_info=error, extra=extra)
 
@@ -192,9 +186,7 @@ class ResultSender:
         self._outage = outage
         self._hooks = hooks
         self._pending: deque[PendingResult] = deque()
-        self.counts: dict[str, Any] = dict.fromkeys(
-            ("completed", "failed", "released", "deferred", "lost", "unsent"), 0
-        )
+        self.counts: dict[str, Any] = defaultdict(int)
         self.retry_at = -inf
 
     def __len__(self) -> int:
@@ -213,7 +205,7 @@ class ResultSender:
                 "fail", "Shutdown", "interrupted by a worker shutdown during its only attempt"
             )
         outcome = result.to_outcome(lease.claim, lease.handler)
-        if outcome.outcome == "failed" or result.action == "retry" or result.attempt_error:
+        if outcome.outcome == "failed" or result.action == "retry" or result.cause:
             _log_failure(lease.claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
         self._pending.append((lease, outcome))
 
@@ -253,7 +245,8 @@ class ResultSender:
                 record_job_end(lease, "cancelled")
             else:
                 record_job_end(lease, "lost", logging.WARNING, reason)
-            self._hooks.notify_lost(lease.job)
+            for hook in self._hooks.registered.on_lost:
+                self._hooks.submit(hook, lease.job)
             lease.job = None
 
     def close(self) -> None:
@@ -281,8 +274,9 @@ class ResultSender:
             if isinstance(reply, ToolError):
                 self._handle_error(lease, outcome, reply)
             else:
-                self._outage.record_success()
                 self._report_done(lease, outcome)
+        if replies and not isinstance(replies[-1], ToolError):
+            self._outage.record_success()
 
     def _handle_error(self, lease: Lease, outcome: JobOutcome, error: ToolError) -> None:
         returned_to_queue = outcome.outcome in ("released", "deferred")
@@ -309,5 +303,7 @@ class ResultSender:
         if lease.job is not None:
             self.counts[outcome.outcome] += 1
             record_job_end(lease, outcome.outcome, logging.DEBUG if outcome.outcome == "deferred" else logging.INFO)
-            self._hooks.notify_done(lease.job, outcome, lease.elapsed_seconds)
+            for hook in self._hooks.registered.on_done:
+                result = JobResult(outcome.outcome, lease.elapsed_seconds, outcome.result_ref, outcome.reason)
+                self._hooks.submit(hook, lease.job, result)
             lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import sys
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from math import ceil
 
@@ -39,19 +40,19 @@ class Slots:
         self.kinds = {kind.handler.kind: kind for kind in kinds}
         self.running: dict[Lease, KindState] = {}
         self.empty_wakeups = 0  # since the last successful claim
-        self._max_running = max_running
+        self._max_running = max_running or sys.maxsize
+        self.total = min(self._max_running, sum(kind.handler.concurrency for kind in self.kinds.values()))
         self._round_robin = list(self.kinds.values())
         self._needs_recheck = True
 
     def available(self, kind: KindState) -> int:
         """Return how many more jobs of a kind may start."""
-        free = kind.handler.concurrency - kind.busy
-        return free if self._max_running is None else min(free, self._max_running - len(self.running))
+        return min(kind.handler.concurrency - kind.busy, self._max_running - len(self.running))
 
-    def acquire(self, lease: Lease, kind: KindState) -> None:
-        """Count a job as running."""
-        self.running[lease] = kind
-        kind.busy += 1
+    def acquire(self, kind: KindState, leases: Sequence[Lease]) -> None:
+        """Count jobs as running."""
+        self.running.update(dict.fromkeys(leases, kind))
+        kind.busy += len(leases)
 
     def release(self, lease: Lease) -> bool:
         """Free a job's slot. Returns False if it was already freed because the handler was abandoned."""
@@ -74,10 +75,8 @@ class Slots:
             kind = waiting[0]
             self._round_robin.remove(kind)
             self._round_robin.append(kind)
-            count = self.available(kind)
-            if self._max_running is not None:
-                count = min(count, ceil((self._max_running - len(self.running)) / len(waiting)))
-            yield kind, count
+            share = ceil((self._max_running - len(self.running)) / len(waiting))
+            yield kind, min(self.available(kind), share)
 
     def can_claim_any(self) -> bool:
         """Return whether any kind has a free slot and may have jobs."""
@@ -92,11 +91,10 @@ class Slots:
 
         The kinds must share one lease duration, and the dispatcher must not be about to fill the slot itself.
         """
-        durations = {self.kinds[name].handler.lease_seconds for name in kinds}
-        if len(durations) != 1 or self.can_claim_any():
+        if not kinds or self.can_claim_any():
             return None
-        (seconds,) = durations
-        return seconds if seconds >= MIN_PREFETCH_LEASE_SECONDS else None
+        seconds, *others = {self.kinds[name].handler.lease_seconds for name in kinds}
+        return seconds if seconds >= MIN_PREFETCH_LEASE_SECONDS and not others else None
 
     def record_claim(self, kind: KindState, claim: JobClaimResult) -> None:
         """Record a successful claim, which also reports whether more jobs are waiting."""

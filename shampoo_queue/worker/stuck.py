@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Any
 
 from shampoo_queue.clock import now
+from shampoo_queue.worker.hooks import WorkerFailed
 from shampoo_queue.worker.leases import Lease
-from shampoo_queue.worker.shutdown import WorkerFailed
 from shampoo_queue.worker.slots import Slots
 
 log = logging.getLogger("shampoo_queue.worker")

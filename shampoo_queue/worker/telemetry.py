@@ -6,13 +6,13 @@ import json
 import logging
 import re
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
-from math import inf
 from typing import Any
 
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.trace import attach_context, find_api
 from shampoo_queue.worker.leases import Lease
@@ -78,15 +78,15 @@ def enable_loggers() -> None:
             logger.disabled = False
 
 
-def log_start(shampoo: Shampoo, client: Client, slots: dict[str, int], concurrency: int | None) -> None:
+def log_start(shampoo: Shampoo, client: Client, kinds: list[str], concurrency: int) -> None:
     """Log what a worker is about to do, and warn if it can never get a job."""
     enable_loggers()
     fields = {
         "server": shampoo.url,
         "profile": shampoo.profile,
         "principal": client.client_id,
-        "kinds": ",".join(slots),
-        "concurrency": min(concurrency or inf, sum(slots.values())),
+        "kinds": ",".join(kinds),
+        "concurrency": concurrency,
     }
     lifecycle_log.info("started %s", " ".join(f"{name}={quote(value)}" for name, value in fields.items()), extra=fields)
     with suppress(ToolError):  # the first claim reports it
@@ -128,24 +128,15 @@ def quote(value: object) -> str:
     return text if _PLAIN_WORD.fullmatch(text) else json.dumps(text)
 
 
-def start_span(lease: Lease) -> None:
-    """Start the span of one attempt, if the application has configured OpenTelemetry."""
-    if api := find_api():
-        claim = lease.claim
-        attributes = {"shampoo.job.id": claim.job_id, "shampoo.job.attempt": claim.attempts}
-        with attach_context(claim.meta.trace):
-            lease.span = api.get_tracer("shampoo_queue").start_span(f"shampoo.job {claim.kind}", attributes=attributes)
+def start_span(api: Any, claim: JobClaimResult) -> Any:
+    """Start the span of one attempt with the OpenTelemetry API."""
+    attributes = {"shampoo.job.id": claim.job_id, "shampoo.job.attempt": claim.attempts}
+    with attach_context(claim.meta.trace):
+        return api.get_tracer("shampoo_queue").start_span(f"shampoo.job {claim.kind}", attributes=attributes)
 
 
-def use_span(lease: Lease) -> AbstractContextManager[Any]:
-    """Restore the context in which the job was created, and make the job's span the parent of the handler's spans."""
-    return attach_context(lease.claim.meta.trace) if lease.span is None else _use_span(lease)
-
-
-@contextmanager
-def _use_span(lease: Lease) -> Iterator[None]:
-    with (
-        attach_context(lease.claim.meta.trace),
-        find_api().use_span(lease.span, end_on_exit=False, record_exception=False, set_status_on_exception=False),
-    ):
+def use_span(lease: Lease) -> Iterator[None]:
+    """Middleware that restores the context in which the job was created, and makes the job's span the current one."""
+    span = lease.span and find_api().use_span(lease.span, record_exception=False, set_status_on_exception=False)
+    with attach_context(lease.claim.meta.trace), span or nullcontext():
         yield

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -17,14 +18,12 @@ from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations import schedules
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
-from shampoo_queue.worker.handlers import Handler, RunsIn, is_importable
+from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RunsIn, is_importable
 from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
 from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.job import Job
-from shampoo_queue.worker.leases import short_switch_interval
 from shampoo_queue.worker.pools import require_native_threads
 from shampoo_queue.worker.pools.tasks import event_loop
-from shampoo_queue.worker.retries import DEFAULT_BACKOFF
 from shampoo_queue.worker.telemetry import Stats
 
 HandlerFunction = TypeVar("HandlerFunction", bound=Callable[..., Any])
@@ -33,6 +32,10 @@ JobHook = TypeVar("JobHook", bound=Callable[[Job], Any])
 ResultHook = TypeVar("ResultHook", bound=Callable[[Job, JobResult], Any])
 
 CLOSE_SECONDS = 2.0
+SWITCH_INTERVAL_SECONDS = 0.0005
+
+_saved_intervals: list[float] = []  # one per running worker; the last to stop restores the first
+_intervals_lock = threading.Lock()
 
 
 class Worker:
@@ -47,11 +50,9 @@ class Worker:
     """
 
     def __init__(self, *, concurrency: int | None = None, grace_seconds: float = 30.0) -> None:
-        _check_limits(concurrency, grace_seconds)
-        self._concurrency = concurrency
-        self._grace_seconds = grace_seconds
         self._handlers: dict[str, Handler] = {}
         self._schedules: dict[str, dict[str, Any]] = {}
+        self._defaults = RunOptions(concurrency, grace_seconds, self._schedules.values())
         self._hooks = Hooks()
         self._dispatcher: Dispatcher | None = None
         self._last_stats = Stats()
@@ -73,8 +74,8 @@ class Worker:
     ) -> Callable[[HandlerFunction], HandlerFunction]:
         """Return a decorator that registers a function, unchanged, as the handler for a job kind.
 
-        The handler receives a `Job`. Returning None or a string (the ``result_ref``, at most 2,048 UTF-8 bytes)
-        completes the job. `Fail` fails it, `Release` requeues it, and any other exception schedules a retry.
+        The handler receives a `Job`. Returning None, a string (the ``result_ref``, at most 2,048 UTF-8 bytes) or
+        JSON data completes the job. `Fail` fails it, `Release` requeues it, and any other exception schedules a retry.
 
         Args:
             kind: The job kind.
@@ -237,7 +238,9 @@ class Worker:
             ToolError: The queue rejects the principal.
             WorkerFailed: Too many handlers are stuck, or they cannot be started. The worker has drained.
         """
-        options = self._build_options(client_id, holder, concurrency, burst, grace_seconds)
+        options = self._build_options(
+            client_id=client_id, holder=holder, concurrency=concurrency, burst=burst, grace_seconds=grace_seconds
+        )
         functions = [*self._hooks.on_startup, *(handler.function for handler in self._handlers.values())]
         if any(map(inspect.iscoroutinefunction, functions)):
             with event_loop() as loop, self._hooks.lifespan(loop):
@@ -264,7 +267,9 @@ class Worker:
         signals: bool = False,
     ) -> Stats:
         """Like `run`, with async handlers on the current event loop. Cancellation stops without a grace period."""
-        options = self._build_options(client_id, holder, concurrency, burst, grace_seconds)
+        options = self._build_options(
+            client_id=client_id, holder=holder, concurrency=concurrency, burst=burst, grace_seconds=grace_seconds
+        )
         async with self._hooks.async_lifespan():
             return await self._run_on_loop(shampoo, options, signals, None)
 
@@ -312,17 +317,9 @@ class Worker:
                 raise
         return self._last_stats
 
-    def _build_options(
-        self,
-        client_id: str | None,
-        holder: str | None,
-        concurrency: int | None,
-        burst: bool,
-        grace_seconds: float | None,
-    ) -> RunOptions:
-        concurrency = self._concurrency if concurrency is None else concurrency
-        grace_seconds = self._grace_seconds if grace_seconds is None else grace_seconds
-        _check_limits(concurrency, grace_seconds)
+    def _build_options(self, **arguments: Any) -> RunOptions:
+        """Check that the worker can start, and return its defaults with the arguments that were given."""
+        options = replace(self._defaults, **{name: value for name, value in arguments.items() if value is not None})
         if not self._handlers:
             raise ConfigurationError("this worker has no handlers: decorate a function with @worker.handles(kind)")
         if any(handler.runs_in == "process" for handler in self._handlers.values()):
@@ -331,7 +328,7 @@ class Worker:
                     name = getattr(hook, "__qualname__", type(hook).__name__)
                     raise ConfigurationError(f"{name} also runs in child processes: make it a top-level function")
         self._check_can_start()
-        return RunOptions(client_id, holder, concurrency, burst, grace_seconds, list(self._schedules.values()))
+        return options
 
     def _check_can_start(self) -> None:
         require_native_threads()
@@ -355,7 +352,7 @@ class Worker:
             if self._stop_pending:
                 self._stop_pending = False
                 dispatcher.stop()
-        with stop_on_signals(dispatcher.stop, enabled=signals), short_switch_interval:
+        with stop_on_signals(dispatcher.stop, enabled=signals), _short_switch_interval():
             dispatcher.start()
             try:
                 yield dispatcher
@@ -366,11 +363,20 @@ class Worker:
             raise dispatcher.error
 
 
-def _check_limits(concurrency: int | None, grace_seconds: float) -> None:
-    if concurrency is not None and concurrency < 1:
-        raise ConfigurationError("concurrency must be at least 1")
-    if not grace_seconds >= 0:  # also rejects NaN
-        raise ConfigurationError("grace_seconds must be at least 0")
+@contextmanager
+def _short_switch_interval() -> Iterator[None]:
+    """Lower the GIL switch interval while any worker runs in this process.
+
+    After each I/O call a renewal queues behind every CPU-bound thread. At the default 5 ms that can outlast a lease.
+    """
+    with _intervals_lock:
+        _saved_intervals.append(sys.getswitchinterval())
+        sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL_SECONDS))
+    try:
+        yield
+    finally:
+        with _intervals_lock:
+            sys.setswitchinterval(_saved_intervals.pop())
 
 
 def _require_sync(hook: Callable[..., Any]) -> Callable[..., Any]:

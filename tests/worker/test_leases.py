@@ -6,6 +6,7 @@ import signal
 from contextlib import nullcontext
 from queue import SimpleQueue
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -139,7 +140,7 @@ def test_result_of_a_cancelled_job_counts_as_lost(harness: Harness, gate: Gate) 
 @pytest.mark.parametrize("seconds, expires_at, renew_at", [(3, 1002.7, 1001), (300, 1299.5, 1100)])
 def test_local_expiry_counts_from_the_request_with_a_margin(seconds: int, expires_at: float, renew_at: float) -> None:
     handler = Handler("k", handlers.handle, "thread", 1, seconds, None, 5, ())
-    lease = Lease(JobClaimResult(claimed=True), handler, 1000.0, lambda _: None)
+    lease = Lease(JobClaimResult(claimed=True), handler, 1000.0, Mock())
     assert (lease.expires_at, lease.renew_at) == pytest.approx((expires_at, renew_at))
     lease.extend(1010.0)
     assert lease.expires_at == pytest.approx(expires_at + 10)

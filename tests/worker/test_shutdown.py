@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from shampoo_queue.worker import Job, Worker, shutdown
+from shampoo_queue.worker import Job, Worker
 from tests.support.cli import signal_until_exit
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate
@@ -72,7 +72,7 @@ def test_handler_that_returns_after_the_interrupt_completes_its_job(harness: Har
 def test_stuck_thread_is_abandoned_and_its_job_deferred(
     harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shutdown, "INTERRUPT_SECONDS", 0.05)
+    monkeypatch.setattr("shampoo_queue.worker.dispatcher.INTERRUPT_SECONDS", 0.05)
     job_id = harness.create("block", gate.path)
     with harness.run(make_worker()) as run:
         gate.await_arrival()

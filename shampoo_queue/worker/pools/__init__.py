@@ -5,26 +5,40 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import Protocol
 
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.hooks import Hooks, Middleware
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.telemetry import use_span
 
 OnFinished = Callable[[Lease, HandlerResult], None]
 
 
-class Pool(Protocol):
-    """Runs jobs and calls its `OnFinished` callback exactly once for each. The dispatcher limits concurrency."""
+class Pool:
+    """Runs jobs and calls ``on_finished`` exactly once for each. The dispatcher limits concurrency."""
+
+    def __init__(self, handler: Handler, hooks: Hooks, on_finished: OnFinished) -> None:
+        self._handler = handler
+        self._hooks = hooks
+        self._on_finished = on_finished
+        self._pid = os.getpid()
 
     def start(self, leases: Sequence[Lease]) -> None:
         """Start the handler for each job, without waiting for it."""
+        raise NotImplementedError
 
     def interrupt(self, lease: Lease) -> None:
-        """Cancel or kill a job's handler, if this type of pool can."""
+        """Cancel or kill a job's handler, if this type of pool can. A thread has to poll `Job.lost`."""
 
     def close(self) -> None:
         """Shut down idle threads and processes."""
+
+    def _middleware_for(self, lease: Lease) -> Sequence[Middleware]:
+        if lease.span is None and not lease.claim.meta.trace:
+            return self._hooks.middleware
+        return [lambda _job: use_span(lease), *self._hooks.middleware]
 
 
 def require_native_threads() -> None:

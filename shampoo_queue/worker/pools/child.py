@@ -3,7 +3,7 @@
 The protocol on the pipe to the parent:
 
 1. The parent sends the `Hooks`. The child replies ``"ready"``, or a `HandlerResult` if an import or a hook fails.
-2. For each job the parent sends the `Job` fields and the trace context, and the child replies with a `HandlerResult`.
+2. For each job the parent sends the `Job` and the trace context, and the child replies with a `HandlerResult`.
 3. During a job the child may send ``"check"``. The parent replies with None or with an exception to raise.
 4. During a job the child may send a `Progress`, which gets no reply.
 """
@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from contextvars import Context
 from ctypes import c_double
+from dataclasses import replace
 from multiprocessing.connection import Connection, wait
 from pkgutil import resolve_name
 from typing import Any
@@ -30,7 +31,7 @@ from shampoo_queue.signals import install_signal_handlers
 from shampoo_queue.trace import attach_context
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke
-from shampoo_queue.worker.job import DetachedLink, Job, Lost
+from shampoo_queue.worker.job import Job, Lost, WorkerLink
 from shampoo_queue.worker.pools import exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
 
@@ -38,18 +39,22 @@ POLL_SECONDS = 0.2
 PROGRESS_SECONDS = 0.1
 
 
-class _ParentLink(DetachedLink):
+class _ParentLink(WorkerLink):
     """Forwards `Job.check` and `Job.progress` to the parent process."""
 
     def __init__(self, pipe: Connection[Any, Any]) -> None:
         self._pipe = pipe
         self._lock = threading.Lock()
         self._unsent: Progress | None = None
+        self._lost = False
+
+    def is_lost(self) -> bool:
+        return self._lost
 
     def close(self) -> None:
         """Keep threads that the handler left behind off the pipe, where they would receive the next job."""
         with self._lock:
-            self.lost = True
+            self._lost = True
 
     def report(self, progress: Progress) -> None:
         with self._lock:
@@ -59,18 +64,18 @@ class _ParentLink(DetachedLink):
 
     def _send_progress(self) -> None:
         with self._lock:
-            if not self.lost:
+            if not self._lost:
                 self._pipe.send(self._unsent)
             self._unsent = None
 
     def check(self) -> None:
         with self._lock:
-            if self.lost:
+            if self._lost:
                 raise Lost("the job has ended")
             self._pipe.send("check")
             error: BaseException | None = self._pipe.recv()
         if error is not None:
-            self.lost = self.lost or isinstance(error, Lost)
+            self._lost = self._lost or isinstance(error, Lost)
             raise error
 
 
@@ -86,7 +91,7 @@ def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_doubl
             function = resolve_name(handler_name)
             stack.enter_context(hooks.lifespan(in_child=True))
         except BaseException as error:
-            pipe.send(HandlerResult.from_error(error).to_picklable())
+            pipe.send(HandlerResult.from_error(error)._replace(error=None))
             return
         with suppress(EOFError, OSError):  # the parent has closed the pipe
             pipe.send("ready")
@@ -96,13 +101,13 @@ def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_doubl
 
 def _run_next_job(pipe: Connection[Any, Any], function: Callable[[Job], Any], hooks: Hooks) -> HandlerResult:
     pid = os.getpid()
-    fields, trace = pipe.recv()
+    job, trace = pipe.recv()
     with closing(_ParentLink(pipe)) as link, attach_context(trace):
-        job = Job(link=link, **fields)
+        job = replace(job, _link=link)
         try:
             return HandlerResult.from_value(invoke(function, hooks.middleware, job))
         except BaseException as error:
-            return HandlerResult.from_error(error).to_picklable()
+            return HandlerResult.from_error(error)._replace(error=None)
         finally:
             exit_if_forked(pid)
 

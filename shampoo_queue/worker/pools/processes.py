@@ -8,10 +8,9 @@ import multiprocessing
 import os
 import signal
 import threading
-from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from ctypes import c_double
-from dataclasses import fields
+from dataclasses import replace
 from math import inf
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
@@ -26,11 +25,11 @@ from shampoo_queue.signals import STOP_SIGNALS
 from shampoo_queue.trace import export_context
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
-from shampoo_queue.worker.job import Lost
+from shampoo_queue.worker.job import Job, Lost
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.pools import OnFinished
 from shampoo_queue.worker.pools.child import kill_tree, run_child
-from shampoo_queue.worker.pools.threads import Runner, ThreadPool
+from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.telemetry import use_span
 
@@ -57,12 +56,11 @@ class ProcessPool(ThreadPool):
         for supervisor in self._supervisors:
             supervisor.kill(lease)
 
-    @contextmanager
-    def _open_runner(self) -> Iterator[Runner]:
+    def _serve(self) -> None:
         supervisor = _Supervisor(self._handler, self._hooks)
         self._supervisors.append(supervisor)
         try:
-            yield supervisor.run
+            self._run_jobs(supervisor.run)
         finally:
             supervisor.reap()
 
@@ -135,18 +133,18 @@ class _Supervisor:
             if isinstance(import_failure := self._receive(child, lease), HandlerResult):
                 self.reap()
                 return import_failure
-        if (job := lease.job) is None or not lease.begin():  # interrupted before there was a process to kill
+        if not lease.begin():  # interrupted before there was a process to kill
             return HandlerResult("retry", reason=lease.stop_reason)
         self._expires_at.value = lease.expires_at
-        with use_span(lease):
+        with contextmanager(use_span)(lease):
             trace = export_context() or lease.claim.meta.trace
-        child.pipe.send(({field.name: getattr(job, field.name) for field in fields(job) if field.init}, trace))
+        child.pipe.send((Job.from_claim(lease.claim), trace))
         while not isinstance(result := self._receive(child, lease), HandlerResult):
             if isinstance(result, Progress):
                 lease.progress = result
                 continue
             try:
-                job.check()
+                lease.check()
             except (Lost, ToolError) as error:
                 child.pipe.send(error)
             else:
@@ -169,7 +167,8 @@ class _Supervisor:
     def _start_child(self) -> _Child:
         parent_end, child_end = _spawn.Pipe()
         function = self._handler.function
-        parent_end.send(self._hooks.for_child())  # not an argument, so that the child can report an import error
+        hooks = replace(self._hooks, on_claim=[], on_done=[], on_lost=[])  # job hooks run in the parent
+        parent_end.send(hooks)  # not an argument, so that the child can report an import error
         args = (child_end, f"{function.__module__}:{function.__qualname__}", self._expires_at)
         process = _spawn.Process(target=run_child, args=args, name=self._handler.kind)
         with child_end, _spawn_lock:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -16,23 +15,20 @@ from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke_async
 from shampoo_queue.worker.leases import Lease
-from shampoo_queue.worker.pools import OnFinished, exit_if_forked
+from shampoo_queue.worker.pools import OnFinished, Pool, exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
-from shampoo_queue.worker.telemetry import use_span
 
 CANCEL_SECONDS = 2.0
 CATCH_UP_SECONDS = 0.1
 
 
-class TaskPool:
+class TaskPool(Pool):
     """Runs one task per job on an event loop that belongs to another thread."""
 
     def __init__(
         self, handler: Handler, hooks: Hooks, on_finished: OnFinished, loop: asyncio.AbstractEventLoop
     ) -> None:
-        self._handler = handler
-        self._hooks = hooks
-        self._on_finished = on_finished
+        super().__init__(handler, hooks, on_finished)
         self._loop = loop
 
     def start(self, leases: Sequence[Lease]) -> None:
@@ -47,13 +43,19 @@ class TaskPool:
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._cancel, lease)
 
-    def close(self) -> None:
-        """Do nothing: the loop's owner closes it."""
-
     def _create_tasks(self, leases: Sequence[Lease]) -> None:
         for lease in leases:
-            task = lease.task = self._loop.create_task(self._run(lease), context=Context())
-            task.add_done_callback(partial(self._on_task_done, lease))
+            lease.task = self._loop.create_task(self._run(lease), context=Context())
+        self._loop.call_soon(self._collect, leases)
+
+    def _collect(self, leases: Sequence[Lease]) -> None:
+        """Report the tasks that ended in their first step, which saves them a callback each."""
+        for lease in leases:
+            assert lease.task is not None
+            if lease.task.done():
+                self._on_task_done(lease, lease.task)
+            else:
+                lease.task.add_done_callback(partial(self._on_task_done, lease))
 
     def _cancel(self, lease: Lease) -> None:
         if task := lease.task:
@@ -62,14 +64,13 @@ class TaskPool:
     async def _run(self, lease: Lease) -> HandlerResult:
         if (job := lease.job) is None or not lease.begin():
             return HandlerResult("retry", reason=lease.stop_reason)
-        pid = os.getpid()
         try:
-            with use_span(lease):
-                return HandlerResult.from_value(await invoke_async(self._handler.function, self._hooks.middleware, job))
+            value = await invoke_async(self._handler.function, self._middleware_for(lease), job)
+            return HandlerResult.from_value(value)
         except BaseException as error:
             return HandlerResult.from_error(error)
         finally:
-            exit_if_forked(pid)
+            exit_if_forked(self._pid)
 
     def _on_task_done(self, lease: Lease, task: asyncio.Task[HandlerResult]) -> None:
         lease.task = None
