@@ -196,6 +196,12 @@ class Group(Command, click.Group):
 
     command_class = Command
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not args and not ctx.resilient_parsing:  # click 8.1 reports a missing command as success
+            streams.log(*ctx.get_help().splitlines())
+            ctx.exit(click.UsageError.exit_code)
+        return super().parse_args(ctx, args)
+
     def help_sections(self, context: click.Context, /) -> dict[str, list[str]]:
         """Return the command names to list under each heading."""
         return {"Commands": self.list_commands(context)}
