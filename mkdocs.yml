@@ -82,33 +82,36 @@ validation:
 
 nav:
   - Overview: index.md
-  - Tutorial: tutorial.md
-  - Guides:
-      - how-to/app.md
+  - Get started:
+      - Applications: how-to/app.md
+      - Agent fleets: how-to/agents.md
+      - Webhooks: how-to/webhooks.md
+      - On call: how-to/on-call.md
+      - From Celery or RQ: how-to/celery-and-rq.md
+  - Build:
+      - Jobs and lanes by hand: tutorial.md
       - how-to/connect.md
       - how-to/workers.md
-      - how-to/run-workers.md
-      - how-to/remote-workers.md
       - how-to/job-options.md
       - how-to/schedules.md
-      - how-to/dependencies.md
-      - how-to/webhooks.md
-      - how-to/http-and-mcp.md
-      - how-to/agents.md
       - how-to/testing.md
+      - how-to/http-and-mcp.md
+  - Operate:
+      - how-to/deploy.md
+      - how-to/run-workers.md
+      - how-to/remote-workers.md
       - how-to/monitoring.md
       - how-to/pause-and-drain.md
       - how-to/retention-and-quotas.md
-      - how-to/on-call.md
-      - how-to/repair.md
       - how-to/durability.md
-      - how-to/deploy.md
+      - how-to/repair.md
       - redis-cli.md
   - Reference:
       - reference/tools.md
       - reference/python-api.md
       - reference/cli.md
       - reference/http.md
+      - reference/pump.md
       - reference/errors.md
       - reference/configuration.md
       - reference/events.md
@@ -120,7 +123,6 @@ nav:
       - explanation/architecture.md
       - explanation/guarantees.md
       - explanation/leases.md
-      - explanation/scheduling.md
       - explanation/failures.md
       - security.md
       - verification.md

@@ -124,7 +124,9 @@ def test_program_that_disappears_costs_no_attempt(harness: Harness) -> None:
     Path("agent.sh").write_text(f"#!/bin/sh\n{PYTHON}")
     Path("agent.sh").chmod(0o700)
     first, second = (enqueue(harness, "os.remove('agent.sh')") for _ in range(2))
-    ((_, *documented_options),) = find_commands("docs/how-to/agents.md", "shampoo")
+    (documented_options,) = (
+        options for name, *options in find_commands("docs/how-to/agents.md", "shampoo") if name == "work"
+    )
     burst(harness, *documented_options)
     assert harness.job(first).state == "completed"
     assert (harness.events(second)[-1], harness.job(second).attempts) == ("deferred", 0)

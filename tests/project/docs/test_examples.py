@@ -10,6 +10,7 @@ import sys
 import urllib.request
 from itertools import pairwise
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -37,10 +38,10 @@ def conductor(queue: Queue) -> Client:
 
 @pytest.mark.parametrize("page", ["docs/how-to/connect.md", "docs/how-to/job-options.md"])
 def test_program_prints_the_documented_output(page: str) -> None:
-    (program,) = find_blocks(page, "python")
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert (result.returncode, result.stderr) == (0, "")
-    assert [result.stdout] == find_blocks(page, "text")
+    examples = zip(find_blocks(page, "python"), find_blocks(page, "text"), strict=True)
+    for program, output in examples:
+        result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+        assert (result.returncode, result.stderr, result.stdout) == (0, "", output)
 
 
 def test_tutorial(queue: Queue) -> None:
@@ -112,20 +113,32 @@ def emulate_curl(arguments: list[str], base_url: str) -> Any:
         return json.load(response)
 
 
-def test_testing_guide() -> None:
-    namespace: dict[str, Any] = {}
-    exec("".join(find_blocks("docs/how-to/testing.md", "python")), namespace)
-    namespace["test_greets_by_name"]()
-    namespace["test_order_is_claimed_once"]()
+def import_example(name: str, source: str, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+    """Run an example as a module that later examples can import."""
+    module = ModuleType(name)
+    monkeypatch.setitem(sys.modules, name, module)
+    exec(compile(source, f"{name}.py", "exec", dont_inherit=True), vars(module))
+    return module
 
 
-def test_app_guide() -> None:
-    module, usage, test = find_blocks("docs/how-to/app.md", "python")
-    namespace: dict[str, Any] = {"__name__": "shop"}
-    exec(compile(module + test, "shop.py", "exec", dont_inherit=True), namespace)
-    with namespace["app"].testing():
-        exec(usage, namespace)
-    namespace["test_receipt_is_sent_the_next_day"]()
+def test_testing_guide(monkeypatch: pytest.MonkeyPatch) -> None:
+    import_example("shop", find_blocks("docs/how-to/app.md", "python")[0], monkeypatch)
+    for source in find_blocks("docs/how-to/testing.md", "python"):
+        (name,) = re.findall(r"def (test_\w+)", source)
+        getattr(import_example(name, source, monkeypatch), name)()
+
+
+@pytest.mark.parametrize(("guide", "name"), [("app", "shop"), ("celery-and-rq", "billing")])
+def test_application_guide(guide: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    source, usage = find_blocks(f"docs/how-to/{guide}.md", "python")
+    with import_example(name, source, monkeypatch).app.testing():
+        exec(usage, {})
+
+
+@pytest.mark.parametrize("guide", ["schedules", "workers"])
+def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for source in find_blocks(f"docs/how-to/{guide}.md", "python"):
+        import_example("example", source, monkeypatch)
 
 
 def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,71 @@
+"""Follow the guides that need several terminals, in a real shell and with default settings."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from scripts.generate import ROOT
+from tests.project.docs.pages import PAGES, find_blocks
+from tests.support.servers import free_port, wait_until
+
+pytestmark = pytest.mark.integration
+
+
+@pytest.fixture(autouse=True)
+def _set_up_shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
+
+
+def run(script: str) -> str:
+    return subprocess.check_output(["bash", "-euc", script], text=True)
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextmanager
+def serve(script: str, port: int) -> Iterator[None]:
+    """Run a script whose last line starts a server, with its output in server.log."""
+    *setup, command = script.splitlines()
+    with subprocess.Popen(["bash", "-euc", "\n".join([*setup, f"exec {command} > server.log"])]) as server:
+        try:
+            wait_until(lambda: is_listening(port), "the server listens", 90)
+            yield
+        finally:
+            server.terminate()
+
+
+def test_agent_guide() -> None:
+    page, port = "docs/how-to/agents.md", free_port()
+    server, executor, conductor = (block.replace("8080", str(port)) for block in find_blocks(page, "sh"))
+    (get_result,) = re.findall(r"`(shampoo call job_get .*?)`", PAGES[page])
+    with serve(server, port):
+        job_id = json.loads(run(conductor))["job_id"]
+        run(f"{executor.strip()} --burst")
+        export, _ = conductor.splitlines()
+        assert "done: fix the login page" in run(f"{export}; {get_result.replace('JOB', job_id)}")
+
+
+def test_webhook_guide() -> None:
+    page, port = "docs/how-to/webhooks.md", free_port()
+    blocks = find_blocks(page, "sh") + find_blocks(page, "python")
+    receiver, sender, program = (block.replace("9000", str(port)) for block in blocks)
+    with serve(receiver, port):
+        subprocess.run([sys.executable, "-c", program], check=True)
+        run(sender)
+    assert sorted(re.findall(r"order (\d+) shipped", Path("server.log").read_text())) == ["17", "18"]
