@@ -35,7 +35,8 @@ def parse_object(body: bytes) -> dict[str, Any]:
         document = load_object(text, _parse_int)
     except InvalidJson as error:
         raise BadRequest(f"invalid body: {error}") from None
-    _check_depth(document)
+    if body.count(b"{") + body.count(b"[") > _MAX_DEPTH:
+        _check_depth(document)
     return document
 
 

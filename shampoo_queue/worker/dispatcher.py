@@ -6,7 +6,7 @@ The dispatcher thread owns the slot counts and the pending results. Other thread
 - the fetcher, when jobs may be available;
 - the lease keeper, when a job is lost or times out.
 
-Each batch is whatever accumulated during the previous round trip. Nothing waits for a batch to fill.
+Each batch is whatever accumulated during the previous round trip. Only a remote worker waits, briefly, for more.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ log = logging.getLogger("shampoo_queue.worker")
 
 TICK_SECONDS = 1.0
 JOIN_SECONDS = 1.0
+REMOTE_LINGER_SECONDS = 0.0002  # a small fraction of what another HTTP request would cost
 HOOK_BACKLOG_SECONDS = 0.01
 HEARTBEAT_SECONDS = 10.0
 HEAD_START_SECONDS = 0.0002
@@ -279,6 +280,8 @@ class Dispatcher:
                 if self._should_exit():
                     return
                 self._process_inbox(self._idle_seconds())
+                if self._client.caller.remote and self._results and self._slots.running:
+                    self._process_inbox(REMOTE_LINGER_SECONDS)
         except BaseException as error:
             self._abort(error)
         finally:
