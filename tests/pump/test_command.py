@@ -15,6 +15,7 @@ from standardwebhooks import Webhook
 from tests.pump.helpers import Producer
 from tests.pump.sink import Sink
 from tests.support.cli import PROGRAM, Cli
+from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
 KEY = b"MARKER-SECRET-MARKER-SECRET!"
@@ -45,6 +46,20 @@ def test_burst_sends_signed_deliveries_and_leaks_no_secret(
         Webhook(SECRET).verify(request.body, request.headers, json_parse=False)
     output = result.err + repr(queue.shampoo.history(limit=1000)) + repr([item.raw_headers for item in sink.requests])
     assert not [text for text in SENSITIVE if text in output]
+
+
+def test_delivers_and_retries_with_only_a_token(queue: Queue, tmp_path: Path, sink: Sink, producer: Producer) -> None:
+    job_ids = [producer.create(uri) for uri in (sink.uri(), sink.on("/no", 400), sink.on("/later", 500))]
+    options = ["--allow-network", "127.0.0.0/8", "--retry-schedule", "0,1h", "--secrets", secrets_file(tmp_path)]
+    with RunningServer(queue.engine.url) as server:
+        env = {"SHAMPOO_URL": server.url, "SHAMPOO_TOKEN": queue.shampoo.registry.issue_token("w").token}
+        result = Cli(queue).run("pump", "--burst", *options, env=env)
+    assert result.status == 0, result.err
+    jobs = map(producer.client.job, job_ids)
+    assert [(job.state, job.attempts) for job in jobs] == [("completed", 1), ("failed", 1), ("queued", 2)]
+    assert len(sink.requests) == 4
+    for request in sink.requests:
+        Webhook(SECRET).verify(request.body, request.headers, json_parse=False)
 
 
 def test_options_can_come_from_the_environment(queue: Queue, tmp_path: Path, sink: Sink, producer: Producer) -> None:
