@@ -5,22 +5,20 @@ from __future__ import annotations
 import argparse
 import logging
 import os
-import platform
 import signal
 import sys
-from datetime import date
 
-from benchmarks import comparison, cost, depth, pump, remote, typed
-from benchmarks.harness import BenchmarkError, Options, format_table, run_server
+from benchmarks import comparison, cost, depth, pump, remote, report, scale, typed
+from benchmarks.harness import BenchmarkError, Options, format_table
 from benchmarks.queues import QUEUES
-from shampoo_queue import __version__
 
 BENCHMARKS = {
-    "peers": comparison.measure_throughput,
+    "peers": comparison.measure_peers,
     "latency": comparison.measure_latency,
     "memory": comparison.measure_memory,
     "depth": depth.measure_depth,
     "cost": cost.measure_instructions,
+    "scale": scale.measure_scale,
     "pump": pump.measure_pump,
     "http": remote.measure_http,
     "typed": typed.measure_typed,
@@ -35,15 +33,19 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--server", default="redis-server", help="server binary (default: %(default)s)")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplier for job counts (default: 1)")
     parser.add_argument("--rounds", type=int, default=3, help="repetitions of timed measurements (default: 3)")
+    parser.add_argument("--publish", action="store_true", help="write the results to docs/performance.md")
     args = parser.parse_args(argv)
+    if args.publish and "shampoo" not in args.queues:
+        parser.error("--publish compares other queues with shampoo; add it to --queues")
     binary = os.path.abspath(args.server) if os.sep in args.server else args.server
     options = Options(binary, args.queues, args.scale, args.rounds)
     try:
-        with run_server(options.server) as server:
-            machine = f"Python {platform.python_version()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f}"
-            print(f"{date.today()}: shampoo_queue {__version__}, {server.version}, {machine}", flush=True)
         for name in [args.benchmark] if args.benchmark else BENCHMARKS:
-            print(f"\n## {name}\n\n{format_table(BENCHMARKS[name](options))}", flush=True)
+            conditions = report.describe_run(options)
+            table = BENCHMARKS[name](options)
+            print(f"## {name}\n\n{format_table(table)}\n\n{conditions}\n", flush=True)
+            if args.publish:
+                report.publish(name, table, conditions)
     except BenchmarkError as error:
         sys.exit(f"benchmark failed: {error}")
 

@@ -17,13 +17,19 @@ WARM_UP_JOBS = 5
 ACKNOWLEDGE_SECONDS = 1.0
 
 
+def measure_peers(options: Options) -> Table:
+    """Measure throughput and latency."""
+    throughput, latency = measure_throughput(options), measure_latency(options)
+    return {name: throughput[name] | latency[name] for name in options.queues}
+
+
 def measure_throughput(options: Options) -> Table:
     """Measure the rates of creating jobs and of draining a backlog with one worker process."""
-    single_jobs, fill_jobs = options.scaled(5_000), options.scaled(15_000)
-    total = single_jobs + fill_jobs
 
     def measure(deployment: Deployment) -> Row:
-        server = deployment.server
+        server, share = deployment.server, deployment.queue.job_share
+        single_jobs, fill_jobs = options.scaled(5_000 * share), options.scaled(15_000 * share)
+        total = single_jobs + fill_jobs
         row = {"create/s": single_jobs / deployment.produce("single", single_jobs)}
         fill_seconds = deployment.fill(fill_jobs)
         if deployment.queue.has_bulk:
@@ -40,7 +46,7 @@ def measure_throughput(options: Options) -> Table:
 
 def measure_latency(options: Options) -> Table:
     """Measure the time from the create call to the start of the handler, on an idle queue."""
-    jobs = options.scaled(100)
+    jobs = options.scaled(60)
 
     def measure(deployment: Deployment) -> list[float]:
         deployment.produce("single", 1)
@@ -52,7 +58,7 @@ def measure_latency(options: Options) -> Table:
     table = {}
     for name, rounds in _run_rounds(options, options.rounds, measure).items():
         percentiles = statistics.quantiles((ms for samples in rounds for ms in samples), n=100, method="inclusive")
-        table[name] = {f"p{rank} ms": percentiles[rank - 1] for rank in (50, 90, 99)}
+        table[name] = {f"p{rank} ms": percentiles[rank - 1] for rank in (50, 95)}
     return table
 
 

@@ -37,7 +37,7 @@ class Options:
     scale: float
     rounds: int
 
-    def scaled(self, jobs: int) -> int:
+    def scaled(self, jobs: float) -> int:
         """Apply ``--scale`` to a job count."""
         return max(10, round(jobs * self.scale))
 
@@ -71,9 +71,9 @@ class Process:
         """Wait for a successful exit. Raises `BenchmarkError` otherwise."""
         self.wait_for(lambda: self._process.returncode == 0)
 
-    def wait_for(self, condition: Callable[[], bool]) -> None:
+    def wait_for(self, condition: Callable[[], bool], timeout_seconds: float = TIMEOUT_SECONDS) -> None:
         """Poll a condition. Raises `BenchmarkError` if the process exits or times out first."""
-        deadline = time.monotonic() + TIMEOUT_SECONDS
+        deadline = time.monotonic() + timeout_seconds
         while True:
             status = self._process.poll()
             if condition():
@@ -171,12 +171,13 @@ def format_table(table: Table) -> str:
     """Format results as an aligned Markdown table, with a dash where a row lacks a column."""
     columns = list(dict.fromkeys(column for row in table.values() for column in row))
     lines = [["", *columns], ["---", *["---:"] * len(columns)]]
-    lines += [[label, *(_format_number(row.get(column)) for column in columns)] for label, row in table.items()]
+    lines += [[label, *(format_number(row.get(column)) for column in columns)] for label, row in table.items()]
     widths = [max(map(len, cells)) for cells in zip(*lines, strict=True)]
     return "\n".join(f"| {' | '.join(map(str.rjust, line, widths))} |" for line in lines)
 
 
-def _format_number(value: float | None) -> str:
+def format_number(value: float | None) -> str:
+    """Format a measurement with at least three significant digits."""
     if value is None:
         return "-"
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"

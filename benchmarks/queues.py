@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import sys
 from collections.abc import Iterator
@@ -13,9 +14,11 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from benchmarks.harness import Process, Server, run_command
+from shampoo_queue import __version__
 
 HERE = Path(__file__).parent
 ENVIRONMENTS = HERE.parent / "build" / "benchmarks"
+WORKER_TIMEOUT_SECONDS = 180
 
 
 @dataclass(frozen=True)
@@ -26,25 +29,73 @@ class Queue:
     worker: str
     requirements: str | None = None  # a file in requirements/; None uses the current environment
     has_bulk: bool = False
+    title: str = "shampoo_queue"
+    setup: str = ""
+    job_share: float = 1.0  # slower queues get fewer jobs, so that each is timed for a few seconds
+
+    @property
+    def version(self) -> str:
+        """The pinned version."""
+        if self.requirements is None:
+            return __version__
+        pins = (HERE / "requirements" / self.requirements).read_text()
+        return str(re.findall(rf'{self.title.lower()}(?:==|": ")([\w.]+)', pins)[0])
 
 
 QUEUES = {
-    "shampoo": Queue("python with_shampoo.py", "python with_shampoo.py threads", has_bulk=True),
-    "shampoo-async": Queue("python with_shampoo.py", "python with_shampoo.py async", has_bulk=True),
-    "bullmq": Queue("node with_bullmq.js", "node with_bullmq.js work", "bullmq.json", has_bulk=True),
+    "shampoo": Queue("python with_shampoo.py", "python with_shampoo.py threads", has_bulk=True, setup="8 threads"),
+    "shampoo-async": Queue("python with_shampoo.py", "python with_shampoo.py async", has_bulk=True, setup="200 tasks"),
+    "bullmq": Queue(
+        "node with_bullmq.js",
+        "node with_bullmq.js work",
+        "bullmq.json",
+        has_bulk=True,
+        title="BullMQ",
+        setup="200 tasks on Node",
+    ),
     "celery": Queue(
         "python with_celery.py",
         "celery -q -A with_celery worker -P solo --prefetch-multiplier 100 -l ERROR"
         " --without-gossip --without-mingle --without-heartbeat",
         "celery.txt",
+        title="Celery",
+        setup="solo pool",
+        job_share=0.15,
+    ),
+    "docket": Queue(
+        "python with_docket.py",
+        "python with_docket.py work",
+        "docket.txt",
+        has_bulk=True,
+        title="Docket",
+        setup="200 tasks",
+        job_share=0.2,
     ),
     "dramatiq": Queue(
         "python with_dramatiq.py",
         "env dramatiq_queue_prefetch=1000 dramatiq with_dramatiq -p 1 -t 1 --skip-logging",
         "dramatiq.txt",
+        title="Dramatiq",
+        setup="1 thread",
+        job_share=0.5,
     ),
-    "huey": Queue("python with_huey.py", "huey_consumer with_huey.huey -q -w 2", "huey.txt"),
-    "rq": Queue("python with_rq.py", "rq worker -q -w rq.worker.SimpleWorker -u {url} bench", "rq.txt", has_bulk=True),
+    "huey": Queue(
+        "python with_huey.py",
+        "huey_consumer with_huey.huey -q -w 2",
+        "huey.txt",
+        title="Huey",
+        setup="2 threads",
+        job_share=0.5,
+    ),
+    "rq": Queue(
+        "python with_rq.py",
+        "rq worker -q -w rq.worker.SimpleWorker -u {url} bench",
+        "rq.txt",
+        has_bulk=True,
+        title="RQ",
+        setup="SimpleWorker",
+        job_share=0.075,
+    ),
 }
 
 
@@ -86,12 +137,12 @@ class RunningWorker:
 
     def wait_for_first_job(self) -> None:
         """Block until the worker has started a job."""
-        self.process.wait_for((self.directory / "first-job").exists)
+        self.process.wait_for((self.directory / "first-job").exists, WORKER_TIMEOUT_SECONDS)
 
     def wait_for_samples(self) -> list[Sample]:
         """Block until the worker has started all expected jobs, and return them in start order."""
         path = self.directory / "samples"
-        self.process.wait_for(path.exists)
+        self.process.wait_for(path.exists, WORKER_TIMEOUT_SECONDS)
         return sorted(map(Sample._make, json.loads(path.read_text())), key=lambda sample: sample.started_at)
 
 

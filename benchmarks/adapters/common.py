@@ -10,7 +10,7 @@ import os
 import random
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 URL = os.environ["BENCH_URL"]
@@ -36,16 +36,27 @@ def handle(payload: str) -> None:
 
 def produce(create: Callable[[str], object], create_many: Callable[[list[str]], object] | None = None) -> None:
     """Create jobs as the command line specifies: ``single|bulk|spaced COUNT``."""
+    for function, argument in _plan_calls(create, create_many):
+        function(argument)
+
+
+async def produce_async(create: Callable, create_many: Callable) -> None:
+    """Like `produce`, awaiting one call at a time."""
+    for function, argument in _plan_calls(create, create_many):
+        await function(argument)
+
+
+def _plan_calls(create: Callable, create_many: Callable | None) -> Iterator[tuple[Callable, object]]:
     mode, jobs = sys.argv[1], int(sys.argv[2])
     started_at = time.monotonic()
     if mode == "bulk":
         for created in range(0, jobs, BULK_SIZE):
-            create_many([_build_payload()] * min(BULK_SIZE, jobs - created))
+            yield create_many, [_build_payload()] * min(BULK_SIZE, jobs - created)
     else:
         for _ in range(jobs):
             if mode == "spaced":
                 time.sleep(random.uniform(0.02, 0.06))
-            create(_build_payload())
+            yield create, _build_payload()
     _report("seconds", time.monotonic() - started_at)
 
 

@@ -1,0 +1,32 @@
+"""Docket producer, or a worker when the argument is ``work``."""
+
+import sys
+from datetime import timedelta
+
+import uvloop
+from common import KEEP_FINISHED, URL, handle, produce_async
+from docket import Docket, Worker
+
+OPTIONS = {} if KEEP_FINISHED else {"execution_ttl": timedelta(0)}
+
+
+async def noop(payload: str) -> None:
+    handle(payload)
+
+
+async def main() -> None:
+    async with Docket(name="bench", url=URL, **OPTIONS) as docket:
+        docket.register(noop)
+        if sys.argv[1] == "work":
+            async with Worker(docket, concurrency=200) as worker:
+                await worker.run_forever()
+        else:
+            # Each `add` or `call` picks one task key, so reusing its result would deduplicate the jobs.
+            await produce_async(
+                lambda payload: docket.add(noop)(payload),
+                lambda payloads: docket.add_many(docket.call(noop)(payload) for payload in payloads),
+            )
+
+
+if __name__ == "__main__":
+    uvloop.run(main())

@@ -1,0 +1,126 @@
+"""Write results into ``docs/performance.md``, and draw the chart that it and the README show."""
+
+from __future__ import annotations
+
+import os
+import platform
+import re
+import subprocess
+from collections.abc import Iterator
+from datetime import date
+from html import escape
+from typing import NamedTuple
+
+from benchmarks.harness import Options, Table, format_number, format_table, run_server
+from benchmarks.queues import HERE, QUEUES
+
+DOCS = HERE.parent / "docs"
+
+
+class Metric(NamedTuple):
+    """A column of the comparison that gets a panel in the chart."""
+
+    column: str
+    title: str
+    unit: str
+    lower_is_better: bool = False
+
+    def rank(self, table: Table) -> dict[str, float]:
+        """Return the values of the queues that have one, best first."""
+        values = [(name, row[self.column]) for name, row in table.items() if self.column in row]
+        return dict(sorted(values, key=lambda item: item[1], reverse=not self.lower_is_better))
+
+
+METRICS = (
+    Metric("drain/s", "Drain a backlog", "jobs per second in one worker process"),
+    Metric("p50 ms", "Create-to-start latency", "median milliseconds on an idle queue", lower_is_better=True),
+    Metric("create/s", "Create one by one", "jobs per second"),
+    Metric("bulk create/s", "Create in bulk", "jobs per second, for queues with a bulk call"),
+)
+
+PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH = 440, 185, 180
+MARGIN, HEADING_HEIGHT, ROW_HEIGHT = 20, 46, 23
+# The chart has its own background, because a page's theme need not match the system's.
+STYLE = """
+text { font: 13px Helvetica, Arial, sans-serif; fill: #1f2328 } .title { font-size: 15px; font-weight: bold }
+.background { fill: #fff } .note { fill: #59636e } .peer { fill: #8c959f } .ours { fill: #0969da }
+@media (prefers-color-scheme: dark) {
+  text { fill: #e6edf3 } .background { fill: #0d1117 } .note { fill: #9198a1 }
+  .peer { fill: #656c76 } .ours { fill: #58a6ff }
+}
+"""
+
+
+def describe_run(options: Options) -> str:
+    """Return the date, commit, versions and machine of a run that is about to start."""
+    commit = _read_output("git", "rev-parse", "--short", "HEAD") or "unknown"
+    changes = _read_output("git", "status", "--porcelain", "shampoo_queue", "lua", "benchmarks")
+    with run_server(options.server) as server:
+        return (
+            f"Measured on {date.today()} at commit `{commit}`{' with local changes' if changes else ''}: "
+            f"{server.version}, Python {platform.python_version()}, {platform.system()} on {os.cpu_count()} cores, "
+            f"initial load {os.getloadavg()[0]:.1f}, `--scale {options.scale:g} --rounds {options.rounds}`."
+        )
+
+
+def publish(benchmark: str, table: Table, conditions: str) -> None:
+    """Replace the text between the benchmark's markers, if the page has them."""
+    results = format_table(table)
+    if benchmark == "peers":
+        (DOCS / "images" / "benchmarks.svg").write_text("\n".join(_draw_chart(table)) + "\n", "utf-8")
+        rows = {
+            f"{QUEUES[name].title} {QUEUES[name].version}, {QUEUES[name].setup}": row for name, row in table.items()
+        }
+        results = f"{format_table(rows)}\n\n{_list_losses(table)}"
+        if "bullmq" in table:
+            conditions += f" BullMQ ran on Node {_read_output('node', '--version')}."
+    page = DOCS / "performance.md"
+    section = re.compile(f"(?<=<!-- results: {benchmark} -->).*?(?=<!-- end -->)", re.DOTALL)
+    page.write_text(section.sub(f"\n\n{results}\n\n{conditions}\n\n", page.read_text("utf-8")), "utf-8")
+
+
+def _list_losses(table: Table) -> str:
+    lines = ["Peers that beat shampoo_queue with its default of 8 threads:", ""]
+    for metric in METRICS:
+        values = metric.rank(table)
+        names, ours = list(values), values["shampoo"]
+        ahead = [
+            f"{QUEUES[name].title} ({max(values[name] / ours, ours / values[name]):.2f} times as fast)"
+            for name in names[: names.index("shampoo")]
+            if QUEUES[name].requirements
+        ]
+        lines.append(f"- **{metric.title}:** {', '.join(ahead) or 'none'}")
+    return "\n".join(lines)
+
+
+def _draw_chart(table: Table) -> Iterator[str]:
+    panel_height = HEADING_HEIGHT + ROW_HEIGHT * len(table) + MARGIN
+    width, height = MARGIN + 2 * PANEL_WIDTH, MARGIN + 2 * panel_height
+    yield f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}">'
+    yield f"<title>Throughput and latency of Redis queues</title><style>{STYLE}</style>"
+    yield '<rect class="background" width="100%" height="100%" rx="8"/>'
+    for index, metric in enumerate(METRICS):
+        row, column = divmod(index, 2)
+        yield f'<g transform="translate({MARGIN + column * PANEL_WIDTH} {MARGIN + row * panel_height})">'
+        yield from _draw_panel(metric, metric.rank(table))
+        yield "</g>"
+    yield "</svg>"
+
+
+def _draw_panel(metric: Metric, values: dict[str, float]) -> Iterator[str]:
+    yield f'<text class="title" y="14">{metric.title}</text>'
+    yield f'<text class="note" y="33">{metric.unit}; {"lower" if metric.lower_is_better else "higher"} is better</text>'
+    for index, (name, value) in enumerate(values.items()):
+        queue = QUEUES[name]
+        style, label = ("peer", queue.title) if queue.requirements else ("ours", f"{queue.title}, {queue.setup}")
+        top, length = HEADING_HEIGHT + index * ROW_HEIGHT, max(1, round(BAR_WIDTH * value / max(values.values())))
+        yield f'<text x="{LABEL_WIDTH - 8}" y="{top + 13}" text-anchor="end">{escape(label)}</text>'
+        yield f'<rect class="{style}" x="{LABEL_WIDTH}" y="{top}" width="{length}" height="17" rx="2"/>'
+        yield f'<text x="{LABEL_WIDTH + length + 6}" y="{top + 13}">{format_number(value)}</text>'
+
+
+def _read_output(*command: str) -> str:
+    try:
+        return subprocess.run(command, cwd=HERE.parent, capture_output=True, text=True, check=False).stdout.strip()
+    except FileNotFoundError:
+        return ""

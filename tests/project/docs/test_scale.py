@@ -1,0 +1,51 @@
+"""Follow the scaling guide on a three-node cluster."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from shampoo_queue import Shampoo, ToolError
+from tests.project.docs.pages import find_blocks, find_commands
+from tests.support.cli import PROGRAM
+from tests.support.http_server import RunningServer
+from tests.support.servers import Cluster, valkey
+
+PAGE = "docs/scale.md"
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    cluster = Cluster(valkey(), tmp_path)
+    cluster.start()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SHAMPOO_URL", cluster.url)
+    yield cluster
+    cluster.stop()
+
+
+@pytest.mark.slow
+def test_projects_are_spread_over_all_nodes(cluster: Cluster) -> None:
+    module, producer = find_blocks(PAGE, "python")
+    Path("fleet.py").write_text(module)
+    commands = [[*PROGRAM, *arguments] for arguments in find_commands(PAGE, "shampoo")]
+    for command in (*commands[:3], [sys.executable, "-c", producer]):
+        subprocess.run(command, check=True)
+    outputs = [subprocess.check_output([*command, "--burst"], stderr=subprocess.STDOUT) for command in commands[3:]]
+    assert [output.count(b"reporting on") for output in outputs] == [2, 1, 1]
+    assert [len(node.call("KEYS", "shampoo:{shard-?}:profile")) for node in cluster.nodes[:3]] == [1, 1, 1]
+
+    with RunningServer(cluster.url) as server:
+        for profile, project in (("shard-2", "search"), ("shard-3", "media")):
+            with (
+                Shampoo.connect(profile=profile) as direct,
+                Shampoo.connect(server.url, token=direct.registry.issue_token("fleet").token) as remote,
+            ):
+                job_id = direct.client("fleet").enqueue(kind="report", project=project).job_id
+                assert remote.client().job_claim().job_id == job_id
+                with pytest.raises(ToolError, match="outside client scope"):
+                    direct.client("fleet").enqueue(kind="report", project="shop")
