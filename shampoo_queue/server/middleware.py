@@ -81,7 +81,10 @@ class Middleware:
         except ClientDisconnect:
             state.status = _CLIENT_CLOSED_REQUEST
         finally:
-            access_log.info(
+            # A busy worker sends hundreds of these per second, and the history already records their effects.
+            routine = state.status == 200 and scope["path"] == "/v1/client/finish_and_claim"
+            access_log.log(
+                logging.DEBUG if routine else logging.INFO,
                 "%s %s %s %d %.1fms id=%s token=%s",
                 state.address or "-",
                 _sanitize(request.method),
