@@ -68,7 +68,7 @@ QUEUES = {
         "docket.txt",
         has_bulk=True,
         title="Docket",
-        setup="200 tasks",
+        setup="50 tasks",
         job_share=0.2,
     ),
     "dramatiq": Queue(

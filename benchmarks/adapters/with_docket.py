@@ -15,10 +15,11 @@ async def noop(payload: str) -> None:
 
 
 async def main() -> None:
-    async with Docket(name="bench", url=URL, **OPTIONS) as docket:
+    # Every running task takes a connection, which can exhaust the default pool.
+    async with Docket(name="bench", url=f"{URL}?max_connections=1000", **OPTIONS) as docket:
         docket.register(noop)
         if sys.argv[1] == "work":
-            async with Worker(docket, concurrency=200) as worker:
+            async with Worker(docket, concurrency=50) as worker:
                 await worker.run_forever()
         else:
             # Each `add` or `call` picks one task key, so reusing its result would deduplicate the jobs.
