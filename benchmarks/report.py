@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import re
+import statistics
 import subprocess
 from collections.abc import Iterator
 from datetime import date
@@ -40,6 +41,7 @@ METRICS = (
 
 PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH = 440, 185, 180
 MARGIN, HEADING_HEIGHT, ROW_HEIGHT = 20, 46, 23
+OUTLIER_FACTOR = 10  # a latency this far above the median is cut off, or it would flatten the other bars
 # The chart has its own background, because a page's theme need not match the system's.
 STYLE = """
 text { font: 13px Helvetica, Arial, sans-serif; fill: #1f2328 } .title { font-size: 15px; font-weight: bold }
@@ -110,13 +112,18 @@ def _draw_chart(table: Table) -> Iterator[str]:
 def _draw_panel(metric: Metric, values: dict[str, float]) -> Iterator[str]:
     yield f'<text class="title" y="14">{metric.title}</text>'
     yield f'<text class="note" y="33">{metric.unit}; {"lower" if metric.lower_is_better else "higher"} is better</text>'
+    cutoff = OUTLIER_FACTOR * statistics.median(values.values())
+    full_scale = max(value for value in values.values() if value <= cutoff or not metric.lower_is_better)
     for index, (name, value) in enumerate(values.items()):
         queue = QUEUES[name]
         style, label = ("peer", queue.title) if queue.requirements else ("ours", f"{queue.title}, {queue.setup}")
-        top, length = HEADING_HEIGHT + index * ROW_HEIGHT, max(1, round(BAR_WIDTH * value / max(values.values())))
+        top, length = HEADING_HEIGHT + index * ROW_HEIGHT, max(1, round(BAR_WIDTH * min(1, value / full_scale)))
         yield f'<text x="{LABEL_WIDTH - 8}" y="{top + 13}" text-anchor="end">{escape(label)}</text>'
         yield f'<rect class="{style}" x="{LABEL_WIDTH}" y="{top}" width="{length}" height="17" rx="2"/>'
         yield f'<text x="{LABEL_WIDTH + length + 6}" y="{top + 13}">{format_number(value)}</text>'
+        if value > full_scale:
+            yield f'<path class="background" d="M{LABEL_WIDTH + length - 20} {top}h6l-6 17h-6z"/>'
+            yield f'<text x="{LABEL_WIDTH + 6}" y="{top + 13}">off the scale</text>'
 
 
 def _read_output(*command: str) -> str:
