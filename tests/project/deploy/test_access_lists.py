@@ -84,7 +84,7 @@ EXPECTED = {
     "server": Permissions(
         commands=CLIENT_COMMANDS | words("smembers unlink xtrim"),
         readable=(set(PROFILE_KEYS) - {"cli", "operators"}) | DIRECTORIES | {"session"},
-        writable=CLIENT_WRITES | words("token carried checkpoint maintenance metrics session"),
+        writable=CLIENT_WRITES | words("token carried checkpoint maintenance metrics session kind limits"),
     ),
     "operator": Permissions(
         commands=CLIENT_COMMANDS | READER_COMMANDS | OPERATOR_COMMANDS,
