@@ -101,5 +101,7 @@ def assert_no_denials(server: Server, ignore: str = "") -> Iterator[None]:
     """Fail if Redis denies anything but the optional CONFIG GET at startup, even if the caller ignores the error."""
     server.call("ACL", "LOG", "RESET")
     yield
-    denied = {entry["object"] for entry in server.call("ACL", "LOG", "128")} - {"config|get", ignore}
+    with server.client(decode_responses=True) as client:
+        entries: Any = client.acl_log(128)
+    denied = {entry["object"] for entry in entries} - {"config|get", ignore}
     assert not denied, denied
