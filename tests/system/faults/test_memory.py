@@ -17,9 +17,10 @@ pytestmark = pytest.mark.integration
 
 MIB = 2**20
 CREATING = {"job_create", "enqueue", "lane_create"}
-REGISTERING = {"add_principal", "grant", "open_quorum", "add_participant", "add_task"}
+REGISTERING = {"add_principal", "grant", "open_quorum", "add_task"}
 DRAINING = {"job_claim", "job_complete", "job_release", "renew", "release", "defer", "fail", "complete", "cancel"}
 REVOKING = {"revoke", "set_conductor", "disable_principal", "close_quorum", "remove_participant", "close_task"}
+BOUNDED = {"limit_kind", "add_participant"}  # each shares its script with a write that must work on a full server
 
 
 def used_memory(server: Server) -> int:
@@ -39,7 +40,7 @@ def test_writes_that_add_data_are_rejected(server: Server, open_scenario: OpenSc
 
 @both_servers
 def test_writes_that_drain_work_or_revoke_access_succeed(server: Server, open_scenario: OpenScenario) -> None:
-    for write in (write for write in ALL_WRITES if write.method in DRAINING | REVOKING | {"limit_kind"}):
+    for write in (write for write in ALL_WRITES if write.method in DRAINING | REVOKING | BOUNDED):
         scenario = open_scenario(server.url)
         write.prepare(scenario)
         last_event = scenario.last_event_id()
