@@ -63,6 +63,7 @@ def test_server_fires_without_a_worker(queue: Queue, clock: Clock) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.timeout(600)  # 13 processes start one after another while the others poll
 def test_five_workers_under_random_kills_create_each_tick_once(queue: Queue, clock: Clock) -> None:
     def start() -> subprocess.Popen[bytes]:
         command = [sys.executable, "-c", WORKER, queue.profile, str(queue.lua_folder)]
