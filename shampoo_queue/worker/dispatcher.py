@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -56,7 +55,6 @@ JOIN_SECONDS = 1.0
 REMOTE_LINGER_SECONDS = 0.0002  # a small fraction of what another HTTP request would cost
 HOOK_BACKLOG_SECONDS = 0.01
 HEARTBEAT_SECONDS = 10.0
-HEAD_START_SECONDS = 0.0002
 INTERRUPT_SECONDS = 2.0  # for interrupted handlers to return before they are abandoned
 FLUSH_SECONDS = 5.0  # for sending the last results during an outage
 HUNG_SECONDS = 60.0  # longer than the 45 seconds for which a single call may be retried
@@ -121,6 +119,7 @@ class Dispatcher:
         self._leases = LeaseKeeper(self._client, self._outage, self._on_lost, self._on_timeout)
         kinds = [KindState(handler, self._create_pool(handler, hooks, loop)) for handler in handlers]
         self._slots = Slots(kinds, options.concurrency)
+        self._last_started: KindState | None = None
         self._stuck = StuckMonitor(self._slots, loop, self._fail)
         self._id = token_hex(8)
         self._timers = [*self._leases.timers, Timer("heartbeat", self._send_heartbeat, on_close=self._unregister)]
@@ -209,8 +208,6 @@ class Dispatcher:
             return
         self._inbox.append((self._adopt_prefetched, (lease, kind)))  # ahead of the handler's result
         self._launch(kind, [lease])
-        if not claim.meta.more:
-            time.sleep(HEAD_START_SECONDS)  # the handler gets the GIL before this thread wakes the dispatcher
 
     def _free_slots(self, kind: KindState) -> int:
         return 0 if self._stopping else self._slots.available(kind)
@@ -227,6 +224,7 @@ class Dispatcher:
     def _launch(self, kind: KindState, batch: Sequence[Lease]) -> None:
         self._leases.add(batch)  # first, because starting many threads can outlast a short lease
         self._create_jobs(batch)
+        self._last_started = kind
         try:
             kind.pool.start(batch)
         except RuntimeError as error:  # out of threads, or the event loop is closed
@@ -347,6 +345,10 @@ class Dispatcher:
         if self._may_claim():
             kinds = self._slots.idle_kinds()
             lease_seconds = None if self._options.burst else self._slots.prefetch_lease_seconds(kinds)
+            last = self._last_started
+            # Lending can add a thread, and a handler with a concurrency of 1 may rely on keeping the same one.
+            pool = last.pool if last and last.handler.kind in kinds and last.handler.concurrency > 1 else None
+            self._fetcher.pool = pool if type(pool) is ThreadPool else None
             self._fetcher.watch(kinds, self._slots.empty_wakeups, lease_seconds)
 
     def _claim(self, kind: KindState, count: int) -> None:
@@ -497,12 +499,12 @@ class Dispatcher:
         for lease in self._slots.running:
             self._leases.settle(lease)
         self._fetcher.close()
+        self._fetcher.join(JOIN_SECONDS)
         for kind in self._slots.kinds.values():
             kind.pool.close()
         for thread in self._timers:
             thread.close()
             thread.join(JOIN_SECONDS)
-        self._fetcher.join(JOIN_SECONDS)
         self._process_inbox()
         if not self._outage.active:
             with suppress(ToolError):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from random import uniform
 
@@ -14,6 +15,7 @@ from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
 from shampoo_queue.operations.waiting import new_waiter
 from shampoo_queue.worker.outage import OutageBackoff
+from shampoo_queue.worker.pools.threads import ThreadPool
 
 log = logging.getLogger("shampoo_queue.worker")
 
@@ -31,12 +33,16 @@ class Fetcher(threading.Thread):
     It can also prefetch: a claim pipelined behind the blocking read takes the first job without another round trip.
     If the reply to that claim is lost, it calls ``on_unconfirmed``.
     After a wake-up it stays idle until the dispatcher has called `acknowledge` and then `watch`.
+
+    Attributes:
+        pool: Where the next job will probably run. Prefetching on one of its threads saves a thread switch.
     """
 
     def __init__(
         self, client: Client, on_wakeup: OnWakeup, on_unconfirmed: Callable[[Unavailable], None], outage: OutageBackoff
     ) -> None:
         super().__init__(name="shampoo-fetcher", daemon=True)
+        self.pool: ThreadPool | None = None
         self._client = client
         self._on_wakeup = on_wakeup
         self._on_unconfirmed = on_unconfirmed
@@ -47,6 +53,7 @@ class Fetcher(threading.Thread):
         self._delay_seconds = 0.0
         self._waiter: str | None = None  # the ID of the long poll in progress
         self._awaiting_ack = False
+        self._fetching = False
         self._closed = False
         self._sent_at = 0.0
 
@@ -68,7 +75,7 @@ class Fetcher(threading.Thread):
                 return
             self._kinds, self._lease_seconds = kinds, lease_seconds
             waiter = self._waiter
-            self._condition.notify()
+            self._condition.notify_all()
         if waiter:
             self._cancel_poll(waiter)
 
@@ -81,50 +88,59 @@ class Fetcher(threading.Thread):
         with self._condition:
             self._closed = True
             waiter = self._waiter
-            self._condition.notify()
+            self._condition.notify_all()
         if waiter and not self._outage.active:
             self._cancel_poll(waiter)
 
     def run(self) -> None:
-        while poll := self._next_poll():
-            waiter, kinds, lease_seconds = poll
-            woken, claim, retry_delay = False, None, 0.0
-            try:
-                woken, claim = self._poll(waiter, kinds, lease_seconds)
-                self._outage.record_success()
-            except NotDurable as error:
-                woken, claim = True, error.result
-            except (Unavailable, Internal) as error:
-                retry_delay = self._outage.record_failure(error)
-            except ToolError:
-                woken = True  # the dispatcher's next claim gets the same error and handles it
-            except Exception:
-                log.exception("unexpected error while waiting for jobs; continuing")
-                retry_delay = MAX_DELAY_SECONDS
-            with self._condition:
-                self._waiter = None
-                if woken:
-                    self._kinds, self._awaiting_ack = (), True
-                elif retry_delay and not self._closed:
-                    self._condition.wait(retry_delay)
-            if woken:
-                # A replayed lease began at an unknown time. Treated as expired, its job is deferred and claimed again.
-                self._on_wakeup(kinds, claim, -inf if claim and claim.replayed else self._sent_at)
-            del claim  # free the payload before waiting
+        while fetch := self._next_fetch():
+            if (pool := self.pool) and self._lease_seconds:
+                pool.lend_thread(fetch)
+            else:
+                fetch()
 
-    def _next_poll(self) -> tuple[str, Kinds, int | None] | None:
-        """Block until there are kinds to watch, and return the arguments for `_poll`; None once closed."""
+    def _next_fetch(self) -> Callable[[], None] | None:
+        """Block until the last fetch has ended and there are kinds to watch. Returns None once closed."""
         with self._condition:
-            while not self._closed:
-                if not self._kinds:
+            while self._fetching or not self._closed:
+                if self._fetching or not self._kinds:
                     self._condition.wait()
                 elif self._delay_seconds:
                     delay, self._delay_seconds = self._delay_seconds, 0.0
                     self._condition.wait(delay)
                 else:
+                    self._fetching = True
                     self._waiter = new_waiter()  # a fresh ID cannot receive a notification meant for the last poll
-                    return self._waiter, self._kinds, self._lease_seconds
+                    return partial(self._fetch, self._waiter, self._kinds, self._lease_seconds)
         return None
+
+    def _fetch(self, waiter: str, kinds: Kinds, lease_seconds: int | None) -> None:
+        woken, claim, retry_delay = False, None, 0.0
+        try:
+            woken, claim = self._poll(waiter, kinds, lease_seconds)
+            self._outage.record_success()
+        except NotDurable as error:
+            woken, claim = True, error.result
+        except (Unavailable, Internal) as error:
+            retry_delay = self._outage.record_failure(error)
+        except ToolError:
+            woken = True  # the dispatcher's next claim gets the same error and handles it
+        except Exception:
+            log.exception("unexpected error while waiting for jobs; continuing")
+            retry_delay = MAX_DELAY_SECONDS
+        with self._condition:
+            self._waiter = None
+            if woken:
+                self._kinds, self._awaiting_ack = (), True
+            elif retry_delay and not self._closed:
+                self._condition.wait(retry_delay)
+        if woken:
+            # A replayed lease began at an unknown time. Treated as expired, its job is deferred and claimed again.
+            self._on_wakeup(kinds, claim, -inf if claim and claim.replayed else self._sent_at)
+        with self._condition:
+            self._fetching = False
+            if self._kinds or self._closed:
+                self._condition.notify_all()
 
     def _poll(self, waiter: str, kinds: Kinds, lease_seconds: int | None) -> tuple[bool, JobClaimResult | None]:
         """Wait once. Return whether a wake-up arrived, and the prefetched claim if there is one."""

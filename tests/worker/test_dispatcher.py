@@ -150,6 +150,18 @@ def test_idle_worker_prefetches_a_job_as_it_is_created(harness: Harness) -> None
         assert harness.wait(job_id).attempts == 1
 
 
+@pytest.mark.direct_only
+def test_prefetched_jobs_block_neither_the_next_job_nor_another_kind(harness: Harness, gate: Gate) -> None:
+    worker = make_worker(concurrency=3)
+    worker.handles("other")(handle)
+    with harness.run(worker):
+        for count, kind in enumerate(["k", "k", "other", "k", "other"], start=1):
+            harness.await_idle()
+            harness.create("wait", gate.path, kind=kind)
+            gate.await_arrival(count)
+        gate.open()
+
+
 def test_short_leases_are_not_prefetched(harness: Harness) -> None:
     with patch.object(Client, "wait_and_claim") as prefetch, harness.run(make_worker(lease_seconds=29)):
         harness.await_idle()

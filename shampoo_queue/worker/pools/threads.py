@@ -6,6 +6,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import Context
+from functools import partial
 from queue import SimpleQueue
 
 from shampoo_queue.worker.handlers import Handler
@@ -30,37 +31,63 @@ class ThreadPool(Pool):
     def __init__(self, handler: Handler, hooks: Hooks, on_finished: OnFinished) -> None:
         super().__init__(handler, hooks, on_finished)
         self._backlog: deque[Lease] = deque()
-        self._wakeups: SimpleQueue[bool] = SimpleQueue()  # False makes a thread exit
+        self._wakeups: SimpleQueue[Callable[[], None] | None] = SimpleQueue()  # None makes a thread exit
         self._wakeup_pending = False
-        self._unfinished: set[Lease] = set()
+        self._unfinished: set[object] = set()  # jobs and fetches, each of which needs a thread
+        self._fetches: dict[int, object] = {}  # by thread ID
         self._threads: list[threading.Thread] = []
 
     def start(self, leases: Sequence[Lease]) -> None:
+        fetch = self._fetches.get(threading.get_ident())
         self._unfinished.update(leases)
+        self._unfinished.discard(fetch)
+        self._add_threads()
+        self._backlog.extend(leases)
+        if fetch is None:  # otherwise this thread takes the job next
+            self._wake_one()
+
+    def lend_thread(self, fetch: Callable[[], None]) -> None:
+        """Call ``fetch`` on an idle thread. If it calls `start`, the job runs there without a thread switch."""
+        self._unfinished.add(fetch)
+        try:
+            self._add_threads()
+        except RuntimeError:  # out of threads
+            self._unfinished.remove(fetch)
+            fetch()
+        else:
+            self._wakeups.put(partial(self._run_fetch, fetch))
+
+    def close(self) -> None:
+        for _ in self._threads:
+            self._wakeups.put(None)
+        for thread in self._threads:
+            thread.join(0 if self._unfinished else JOIN_SECONDS)
+
+    def _add_threads(self) -> None:
         while (count := len(self._threads)) < len(self._unfinished):
             thread = threading.Thread(target=self._serve, name=f"{self._handler.kind}-{count}", daemon=True)
             thread.start()
             self._threads.append(thread)
-        self._backlog.extend(leases)
-        self._wake_one()
 
-    def close(self) -> None:
-        for _ in self._threads:
-            self._wakeups.put(False)
-        for thread in self._threads:
-            thread.join(0 if self._unfinished else JOIN_SECONDS)
+    def _run_fetch(self, fetch: Callable[[], None]) -> None:
+        self._fetches[threading.get_ident()] = fetch
+        fetch()
+        self._unfinished.discard(self._fetches.pop(threading.get_ident()))
 
     def _wake_one(self) -> None:
         if not self._wakeup_pending:
             self._wakeup_pending = True
-            self._wakeups.put(True)
+            self._wakeups.put(self._on_wakeup)
+
+    def _on_wakeup(self) -> None:
+        self._wakeup_pending = False  # cleared first, so a job that this pass misses wakes a thread again
 
     def _serve(self) -> None:
         self._run_jobs(self._run)
 
     def _run_jobs(self, run: Runner) -> None:
-        while self._wakeups.get():
-            self._wakeup_pending = False  # cleared first, so a job that this pass misses wakes a thread again
+        while wake := self._wakeups.get():
+            wake()
             self._drain_backlog(run)
 
     def _drain_backlog(self, run: Runner) -> None:
