@@ -177,7 +177,7 @@ def format_table(table: Table) -> str:
 
 
 def format_number(value: float | None) -> str:
-    """Format a measurement with at least three significant digits."""
+    """Format a measurement for a table or chart."""
     if value is None:
         return "-"
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"

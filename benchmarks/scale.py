@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import multiprocessing
 import sys
 import time
@@ -31,7 +32,9 @@ def measure_scale(options: Options) -> Table:
         "3 profiles, 3 cluster nodes": (_run_cluster, list(PROFILES)),
     }
     table, jobs = {}, options.scaled(10_000)
-    with ProcessPoolExecutor(len(PROFILES), multiprocessing.get_context("spawn")) as pool:
+    with ProcessPoolExecutor(
+        len(PROFILES), multiprocessing.get_context("spawn"), logging.disable, (logging.WARNING,)
+    ) as pool:
         for label, (run_nodes, profiles) in layouts.items():
             print(label, file=sys.stderr)
             with run_nodes(options.server) as (url, nodes):
