@@ -6,7 +6,7 @@ import logging
 import re
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote
 
 import redis
 import redis.asyncio
@@ -17,7 +17,14 @@ from redis.exceptions import AuthenticationError, ClusterDownError, MovedError, 
 from shampoo_queue.contract.errors import ConfigurationError, EngineError
 from shampoo_queue.storage import keys
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
-from shampoo_queue.transport.urls import Address, parse_multi_host, redacted, remove_secrets, split_scheme
+from shampoo_queue.transport.urls import (
+    Address,
+    parse_multi_host,
+    redacted,
+    remove_secrets,
+    split_multi_host,
+    split_scheme,
+)
 
 log = logging.getLogger("shampoo_queue")
 
@@ -220,7 +227,7 @@ class SentinelRoute(Route):
 
     def __init__(self, url: str) -> None:
         self._hosts, options = parse_multi_host(url, 26379)
-        self._service, _, database = unquote(urlsplit(url).path).strip("/").partition("/")
+        self._service, _, database = unquote(split_multi_host(url).path).strip("/").partition("/")
         if not self._service or (database and not database.isdigit()):
             raise ConfigurationError("a Sentinel URL must end with /SERVICE or /SERVICE/DB")
         self._options = options | {"db": int(database or 0)}

@@ -17,7 +17,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from typing import Any
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
 from redis.connection import URL_QUERY_ARGUMENT_PARSERS
 
@@ -56,9 +56,14 @@ def split_scheme(url: str) -> tuple[str, str]:
     return scheme, rest
 
 
+def split_multi_host(url: str) -> SplitResult:
+    """Split a URL with its brackets percent-encoded: recent Pythons reject an IPv6 address in a list of hosts."""
+    return urlsplit(url.replace("[", "%5B").replace("]", "%5D"))
+
+
 def parse_multi_host(url: str, default_port: int) -> tuple[list[Address], dict[str, Any]]:
     """Return the comma-separated hosts and the redis-py options. Raise `ConfigurationError` or `ValueError`."""
-    parts = urlsplit(url)
+    parts = split_multi_host(url)
     options: dict[str, Any] = {}
     for name, text in parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query)):
         parse: Any = URL_QUERY_ARGUMENT_PARSERS.get(name, str)
@@ -69,7 +74,8 @@ def parse_multi_host(url: str, default_port: int) -> tuple[list[Address], dict[s
         options["username"] = unquote(parts.username)
     if parts.password:
         options["password"] = unquote(parts.password)
-    return [_parse_host(host, default_port) for host in parts.netloc.rpartition("@")[2].split(",")], options
+    hosts = parts.netloc.rpartition("@")[2].replace("%5B", "[").replace("%5D", "]")
+    return [_parse_host(host, default_port) for host in hosts.split(",")], options
 
 
 def _parse_host(text: str, default_port: int) -> Address:
