@@ -59,7 +59,7 @@ def resolve_route(target: Any, profile: str) -> Route:
         raise ConfigurationError("connect takes a URL or a redis-py client")
     try:
         return _route_from_url(target, profile)
-    except (ValueError, TypeError) as error:
+    except (ValueError, TypeError, UnboundLocalError) as error:  # redis-py 6.2 raises the last for a bad protocol
         # redis-py's message may quote part of the password, so pass on only the name of an option.
         option = re.search(r"unexpected keyword argument '(\w+)'", str(error))
         reason = f"there is no option {option[1]!r}" if option else "invalid host, port or option"
