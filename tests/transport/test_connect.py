@@ -126,7 +126,7 @@ def test_password_stays_hidden_after_connecting(start_server: StartServer) -> No
     "template",
     [
         "redis://user:{password}@{address}/0",
-        "rediss://{address}/0?ssl_password={password}",
+        "rediss://{address}/0?password={password}",
         "redis+sentinel://user:{password}@{address}/service/0",
         "rediss+cluster://user:{password}@{address},{address}",
         "unix://:{password}@/nowhere/{address}",
