@@ -100,6 +100,8 @@ class Pump:
         except MissingSecret:
             raise Fail("signing: no secret is configured for the project of this job") from None
         headers = [*signature, ("Shampoo-Fence", str(job.fence)), ("Shampoo-Attempt", str(job.attempts))]
+        # Let the rest of the batch parse and sign first: a step costs less CPU when it runs for many jobs in a row.
+        await asyncio.sleep(0)
         self._in_flight += 1
         try:
             result = await self._sender.send(delivery, headers, lambda: not job.lost)
