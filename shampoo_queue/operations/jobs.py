@@ -132,7 +132,7 @@ class ClaimReply(NamedTuple):
 
     def log_quarantined(self) -> tuple[str, ...]:
         """Log and return the IDs of the corrupt jobs that the call quarantined."""
-        job_ids = tuple(decode_text(self.quarantined).split())
+        job_ids = tuple(decode_text(self.quarantined).split()) if self.quarantined else ()
         for job_id in job_ids:
             log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
         return job_ids
@@ -262,9 +262,10 @@ class _Claim(ToolScript[JobClaimResult]):
         return encoded if "waiter" in arguments else encoded[:-2]  # The server pays for empty arguments too.
 
     def continuation(self, arguments: dict[str, Any], reply: Reply) -> ScriptArgs | None:
-        batch = ClaimReply.parse(reply)
-        if batch.claims or not batch.more:
+        _effect, _statuses, claims, more = reply[:4]
+        if claims or not more:
             return None
+        batch = ClaimReply.parse(reply)
         arguments["damaged"] = arguments.get("damaged", ()) + batch.log_quarantined()
         return encode_claim(arguments, 1, batch.cursor.decode())
 

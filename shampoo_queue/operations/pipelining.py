@@ -11,18 +11,21 @@ from shampoo_queue.storage.commands import Operation, T
 
 def gather(operations: Iterable[Operation[T]]) -> Operation[list[T | ToolError]]:
     """Advance operations in lockstep, one pipeline per step, and return each result or error in order."""
-    running = list(operations)
-    results: dict[int, T | ToolError] = {}
-    replies: dict[int, Any] = dict.fromkeys(range(len(running)))
-    while replies:
-        requests: dict[int, Any] = {}
-        for index, reply in replies.items():
-            resume = running[index].throw if isinstance(reply, ShampooError) else running[index].send
+    running = list(enumerate(operations))
+    results: list[Any] = [None] * len(running)
+    replies = results.copy()
+    while True:
+        waiting, requests = [], []
+        for (index, operation), reply in zip(running, replies, strict=True):
             try:
-                requests[index] = resume(reply)
+                request: Any = operation.throw(reply) if isinstance(reply, ShampooError) else operation.send(reply)
             except StopIteration as stop:
                 results[index] = stop.value
             except ToolError as error:
                 results[index] = error
-        replies = dict(zip(requests, (yield list(requests.values())), strict=True)) if requests else {}
-    return [results[index] for index in range(len(running))]
+            else:
+                waiting.append((index, operation))
+                requests.append(request)
+        if not waiting:
+            return results
+        running, replies = waiting, (yield requests)

@@ -244,10 +244,12 @@ def _wait(
             poll_at = min(deadline, time.monotonic() + _poll_seconds(delay_ms))
             while (remaining := poll_at - time.monotonic()) > 0:
                 woken = yield from block(remaining)
+                if isinstance(woken, JobClaimResult):
+                    return woken
                 if woken == _POLL_AGAIN:
                     break
                 if woken:
-                    return woken if isinstance(woken, JobClaimResult) else True
+                    return True
         yield from caller.run_script("waiter_leave", waiter, "")
     except OperationCancelled:
         yield from caller.run_script("waiter_leave", waiter, "", *claim_to_undo)

@@ -185,9 +185,10 @@ class Executor:
             pipeline = self.create_pipeline(batch)
             pipeline.more = batches
             yield pipeline
-            yield from self._retry(pipeline.calls)
+            if pipeline.has_errors:
+                yield from self._retry(pipeline.calls)
             replies += [call.reply for call in pipeline.calls]
-            if any(call.timed_out for call in pipeline.calls):
+            if pipeline.has_errors and any(call.timed_out for call in pipeline.calls):
                 # Otherwise each remaining batch would wait out its own deadline.
                 replies += map(_skip, chain.from_iterable(batches))
         return replies

@@ -46,6 +46,7 @@ class Pipeline:
         handshake: Whether to run the rollback check although no call writes.
         cli_profile: The profile to install the redis-cli commands for, if any. The server may deny that.
         reusable: Whether every reply was read and the connection still leads to a usable primary.
+        has_errors: Whether any call got an error.
     """
 
     def __init__(self, calls: list[Call], durability: DurabilityCheck | None, detector: RollbackDetector) -> None:
@@ -55,6 +56,7 @@ class Pipeline:
         self.handshake = False
         self.cli_profile = ""
         self.reusable = False
+        self.has_errors = False
         self._durability = durability
         self._detector = detector
         self._awaiting: deque[Call] = deque(calls)
@@ -125,6 +127,8 @@ class Pipeline:
 
     def _take_batch(self, batches: Iterator[list[Call]]) -> list[Call]:
         batch = next(batches, []) if len(self.calls) < MAX_CALLS else []
+        if not batch:
+            self.more = None
         self.calls += batch
         self._awaiting += batch
         return batch
@@ -159,6 +163,7 @@ class Pipeline:
 
     def _resolve(self, call: Call, reply: Any) -> None:
         call.reply = reply
+        self.has_errors |= isinstance(reply, Exception)
         if self.on_reply:
             self.on_reply(call)
 
