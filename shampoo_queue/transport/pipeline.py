@@ -111,19 +111,22 @@ class Pipeline:
     def _prepare_first_batch(self) -> dict[tuple[str, ...], list[Call]]:
         """Drop calls that were cancelled or expired while connecting. Return each load command with its calls."""
         loads: dict[tuple[str, ...], list[Call]] = {}
+        cli_loads: dict[tuple[str, ...], list[Call]] = {}
         for call in self.calls:
             if call.cancelled or (call.failures and not call.check_deadline()):
                 self._awaiting.remove(call)
                 self._resolve(call, call.reply)
                 continue
             if self.cli_profile and _installs_cli(call) and (call.as_function or self.cli_profile != GLOBAL_PROFILE):
-                loads[cli_install_command(self.cli_profile, call.as_function)] = []
+                cli_loads[cli_install_command(self.cli_profile, call.as_function)] = []
             if call.load_script and call.script:
                 script = call.script
                 # Without REPLACE: if another client was first, the server rejects the library before compiling it.
                 command, text = ("FUNCTION", script.library.text) if call.as_function else ("SCRIPT", script.text)
                 loads.setdefault((command, "LOAD", text), []).append(call)
-        return loads
+        # What the calls need goes first. After a timeout, the server's first reply resets the closed connection, and
+        # the rest of the upload is lost.
+        return loads | cli_loads
 
     def _take_batch(self, batches: Iterator[list[Call]]) -> list[Call]:
         batch = next(batches, []) if len(self.calls) < MAX_CALLS else []
