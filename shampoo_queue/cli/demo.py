@@ -12,8 +12,8 @@ import sysconfig
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, nullcontext, suppress
+from collections.abc import Mapping
+from contextlib import closing, nullcontext, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -36,7 +36,7 @@ PROJECT = "demo"
 FINAL_EVENTS = ("job.completed", "job.failed")
 MAX_FILES = 5_000
 POLL_SECONDS = 0.05
-STALL_SECONDS = 30.0
+STALL_SECONDS = 120.0  # includes starting Python on an overloaded machine
 SHUTDOWN_SECONDS = 10.0
 
 Record = Mapping[str, Any]
@@ -99,11 +99,7 @@ def _interrupt(_force: bool) -> None:
 
 
 class Fleet:
-    """The worker processes.
-
-    Each has its own process group, so Ctrl-C reaches only the demo. They share the demo's session, so the kernel sends
-    SIGHUP to a worker that is suspended when the demo dies.
-    """
+    """The worker processes. Each has its own process group, so Ctrl-C reaches only the demo."""
 
     def __init__(self, url: str, profile: str) -> None:
         # -P keeps files in the user's directory from shadowing modules. The URL stays out of the process list.
@@ -111,9 +107,9 @@ class Fleet:
         self._env = os.environ | {"SHAMPOO_URL": url, "SHAMPOO_URL_FILE": ""}
         self.workers: dict[str, subprocess.Popen[bytes]] = {}
 
-    def start(self, client_id: str) -> subprocess.Popen[bytes]:
+    def start(self, client_id: str, *options: str) -> subprocess.Popen[bytes]:
         """Start a worker that runs as `client_id`."""
-        command = [*self._command, client_id]
+        command = [*self._command, client_id, *options]
         self.workers[client_id] = subprocess.Popen(command, env=self._env, stdin=subprocess.PIPE, process_group=0)
         return self.workers[client_id]
 
@@ -130,25 +126,13 @@ class Fleet:
                 streams.log(f"{client_id} exited with status {process.returncode}")
 
 
-@contextmanager
-def suspend(process: subprocess.Popen[bytes]) -> Iterator[None]:
-    """Suspend a process for the duration of the block."""
-    try:
-        process.send_signal(signal.SIGSTOP)
-        with suppress(ChildProcessError):  # already exited
-            os.waitpid(process.pid, os.WUNTRACED)
-        yield
-    finally:
-        process.send_signal(signal.SIGCONT)
-
-
 def _run(queue: Shampoo, fleet: Fleet, files: list[Path], workers: int) -> dict[str, list[str]]:
     """Hash the files in an empty profile, and return the outcome of `check_results`."""
     names = [f"worker-{number}" for number in range(1, workers + 1)]
     lane_id = _open_lane(queue, names)
     payloads = _create_jobs(queue, lane_id, [json.dumps({"path": str(path)}) for path in files])
     *survivors, victim = names
-    orphaned = _kill_while_busy(queue, victim, fleet.start(victim))
+    orphaned = _crash_worker(queue, fleet, victim)
     for name in survivors:
         fleet.start(name)
     finished = _wait_for_jobs(queue, fleet, len(files))
@@ -188,20 +172,17 @@ def _create_jobs(queue: Shampoo, lane_id: str, payloads: list[str]) -> dict[str,
     return created
 
 
-def _kill_while_busy(queue: Shampoo, name: str, process: subprocess.Popen[bytes]) -> list[Record]:
-    """Suspend a worker repeatedly until it is caught with live leases, kill it and return its jobs."""
-    deadline = time.monotonic() + STALL_SECONDS
-    while time.monotonic() < deadline and process.poll() is None:
-        time.sleep(0.002)
-        with suspend(process):
-            queue.ops.profile_exists()  # after this round trip, the server has run everything the worker sent
-            claims = queue.ops.held_by("principal", name).claims
-            if claims and all(claim["status"] == "claimed" for claim in claims):
-                process.kill()
-                process.wait()
-                _print(f"Killed {name} (pid {process.pid}) while it held {pluralize(len(claims), 'job')}", "yellow")
-                return list(claims)
-    return []
+def _crash_worker(queue: Shampoo, fleet: Fleet, name: str) -> list[Record]:
+    """Run a worker that is killed in the middle of a job, and return the jobs that it held."""
+    process = fleet.start(name, demo_worker.CRASH_OPTION)
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(STALL_SECONDS)
+    if process.returncode != -signal.SIGKILL:
+        return []
+    queue.ops.profile_exists()  # after this round trip, the server has run everything the worker sent
+    claims = queue.ops.held_by("principal", name).claims
+    _print(f"Killed {name} (pid {process.pid}) while it held {pluralize(len(claims), 'job')}", "yellow")
+    return list(claims)
 
 
 def _wait_for_jobs(queue: Shampoo, fleet: Fleet, total: int) -> bool:

@@ -1,7 +1,8 @@
-"""The worker that `shampoo demo` runs in subprocesses, with the arguments PROFILE and CLIENT."""
+"""The worker that `shampoo demo` runs in subprocesses, with the arguments PROFILE CLIENT [--crash]."""
 
 import hashlib
 import os
+import signal
 import sys
 import threading
 
@@ -9,11 +10,9 @@ from shampoo_queue import Shampoo, ShampooError
 from shampoo_queue.worker import Fail, Job, Worker
 
 KIND = "hash"
+CRASH_OPTION = "--crash"
 
-worker = Worker()
 
-
-@worker.handles(KIND, runs_in="thread", lease_seconds=2, concurrency=8)
 def hash_file(job: Job) -> str:
     """Return the digest of the file named in the payload."""
     try:
@@ -23,9 +22,17 @@ def hash_file(job: Job) -> str:
         raise Fail(f"unreadable: {error.strerror}") from None
 
 
-def main(profile: str, client_id: str) -> None:
+def crash(_job: Job) -> None:
+    """Die by SIGKILL while holding a job. Sent by another process, the signal could arrive between jobs or too late."""
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def main(profile: str, client_id: str, *options: str) -> None:
     """Run until stdin closes, which also happens if the demo is killed."""
-    threading.Thread(target=_stop_at_eof, daemon=True).start()
+    worker = Worker()
+    handler = crash if CRASH_OPTION in options else hash_file
+    worker.handles(KIND, runs_in="thread", lease_seconds=2, concurrency=8)(handler)
+    threading.Thread(target=_stop_at_eof, args=(worker,), daemon=True).start()
     try:
         with Shampoo.connect(profile=profile, durability="memory") as queue:
             worker.run(queue, client_id)
@@ -33,7 +40,7 @@ def main(profile: str, client_id: str) -> None:
         sys.exit(f"{client_id}: error: {error}")
 
 
-def _stop_at_eof() -> None:
+def _stop_at_eof(worker: Worker) -> None:
     os.read(sys.stdin.fileno(), 1)
     worker.stop()
 

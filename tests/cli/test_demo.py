@@ -110,24 +110,19 @@ def test_signals_leave_no_process_behind_and_the_folder_is_reusable(tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_suspended_worker_exits_when_the_demo_is_killed(tmp_path: Path) -> None:
-    driver = """
-import os, signal, sys, time
-from shampoo_queue.cli.demo import Fleet, suspend
-process = Fleet("embedded://" + sys.argv[1], "demo").start("worker-1")
-with suspend(process):
-    print(process.pid, flush=True)
-    os.kill(os.getpid(), signal.SIGKILL)
-"""
-    arguments = [sys.executable, "-c", driver, str(tmp_path)]
-    killed = subprocess.run(arguments, stdout=subprocess.PIPE, timeout=60, check=False)
-    assert killed.returncode == -signal.SIGKILL
-    worker = int(killed.stdout)
-    try:
-        eventually(lambda: worker not in processes())
-    finally:
-        with suppress(ProcessLookupError):
-            os.kill(worker, signal.SIGKILL)
+def test_demo_passes_if_the_workers_outrun_it(cli: Cli, files: list[Path]) -> None:
+    del files[1:]
+    start = demo.Fleet.start
+
+    def start_and_fall_behind(fleet: demo.Fleet, *arguments: str) -> subprocess.Popen[bytes]:
+        process = start(fleet, *arguments)
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(5)
+        return process
+
+    with patch.object(demo.Fleet, "start", start_and_fall_behind):
+        result = cli.run("demo", "--workers", "2", "--url", cli.queue.engine.url)
+    assert result.status == 0, result.out
 
 
 def test_worker_exits_if_stdin_closes_before_it_starts(cli: Cli) -> None:
