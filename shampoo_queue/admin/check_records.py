@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from shampoo_queue.admin.findings import quote
@@ -13,6 +14,7 @@ from shampoo_queue.operations.replay import FINISHED_STATES, Fields, StoredEvent
 from shampoo_queue.storage.codec import decode_hash
 
 _LOST = "the record is missing and was not pruned"
+_EXTENDED_FIELDS = ("priority", "max_attempts", "group", "unique_key", "after", "has_dependents", "watchers")
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,10 +117,23 @@ def _check_record(scanner: Scanner, entity: Entity, number: int, fields: Fields 
     scanner.state.entities += 1
     for name, actual, expected in replay.compare(entity.family, fields, snapshot.record):
         scanner.report_damage("record_altered", entity.key, f"{name} is {quote(actual)}, expected {quote(expected)}")
+    if entity.family == "job":
+        for message in _impossible_values(snapshot.record, fields):
+            scanner.report_damage("record_altered", entity.key, message)
     if snapshot.pruned_to and snapshot.may_be_pruned(entity, fields.get("state"), number):
         message = f"finished at event {number}, but pruning has passed event {snapshot.pruned_to}"
         advice = "set the profile's `pruned` field to the value in the latest profile.pruned event, or delete the job"
         scanner.report_damage("not_pruned", entity.key, message, advice)
+
+
+def _impossible_values(job: Fields, replayed: Fields) -> Iterator[str]:
+    """Describe what no script would have written to the job's fields that events do not determine."""
+    if "cancelled" in job and (job["cancelled"], replayed.get("state")) != ("1", "failed"):
+        yield f"cancelled is {quote(job['cancelled'])}, but can only be 1, on a failed job"
+    if "extended" in job and job.keys().isdisjoint(_EXTENDED_FIELDS):
+        yield f"it is marked as extended, but has none of {', '.join(_EXTENDED_FIELDS)}"
+    if job.get("lane_id") == "":
+        yield "lane_id is empty"
 
 
 def _replay_entity(entity: Entity, number: str, before: int) -> Reading[tuple[Fields | None, str]]:
