@@ -51,6 +51,7 @@ NOT_IN_HISTORY = {
     "token": {"scope", "digest", "expires_at"},
 }
 STORED_EVENT_FIELDS = ("event", "entity", "project", "caller", "at", "prev", "claim")
+OPTIONAL_EVENT_NUMBERS = ("growth", "delay_ms", "due_at")
 PREDICTABLE_EVENT_FIELDS = ("project", "from", "to", "attempts", "fence", "reason", "prev")
 # The `from` and `to` of events that do not store them.
 IMPLIED_STATES = {
@@ -132,9 +133,9 @@ def problems(profile: str, snapshot: Snapshot) -> list[str]:
 
 def _decode_event(fields: list[str]) -> Fields | None:
     event = dict(zip(fields[::2], fields[1::2], strict=True))
-    names = tuple(
-        name for name in event if name not in ("from", "to", "reason", "growth", "delay_ms", "group", "due_at")
-    )
+    if not all(re.fullmatch("-?[0-9]+", event.get(name, "0")) for name in OPTIONAL_EVENT_NUMBERS):
+        return None
+    names = tuple(name for name in event if name not in ("from", "to", "reason", "group", *OPTIONAL_EVENT_NUMBERS))
     if names != STORED_EVENT_FIELDS or event["event"] not in FIELDS_BY_EVENT or event["caller"].count("\t") < 2:
         return None
     event["actor"], _, event["holder"] = event["caller"].split("\t", 2)
@@ -150,6 +151,7 @@ class History:
         self.problems: list[str] = []
         stored = keys.single("profile", {})
         self.name = keys.name
+        self.stored_jobs = keys["job"]
         self.checkpoint = int(stored.get("checkpoint", 0))
         self.has_quotas = False
         self.schedules: dict[str, str | None] = {}
@@ -219,6 +221,9 @@ class History:
 
     def _apply_job(self, action: str, event: Fields, job: Fields) -> Fields:
         """Apply an event to the job, and return the values that the event must have."""
+        stored = self.stored_jobs.get(event["entity_id"])
+        if stored and "group" in event and event["group"] != stored.get("group"):
+            self.problems.append(f"{event['event']} of {event['entity_id']} has the wrong group {event['group']!r}")
         expected = {"project": job.get("project", event["project"])}
         if action == "created":
             job |= {"project": event["project"], "state": "queued", "attempts": "0", "created_at": event["at"]}
