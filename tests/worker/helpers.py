@@ -7,7 +7,7 @@ import os
 import re
 import subprocess
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -74,7 +74,12 @@ class Run:
     future: Future[Stats]
 
     def join(self) -> Stats:
-        return self.future.result(TIMEOUT)
+        """Wait for the worker to return, for as long as it keeps completing jobs."""
+        completed = None
+        while completed != (latest := self.worker.stats().completed):
+            completed = latest
+            wait([self.future], TIMEOUT)
+        return self.future.result(0)
 
     def stop(self, *, now: bool = False) -> Stats:
         self.worker.stop(now=now)

@@ -20,7 +20,11 @@ from tests.worker.helpers import Harness, make_worker
 
 @pytest.mark.parametrize(
     "engine, count",
-    [("embedded", 400), ("redis7", 400), pytest.param("embedded", 10_000, marks=pytest.mark.slow)],
+    [
+        ("embedded", 400),
+        ("redis7", 400),
+        pytest.param("embedded", 10_000, marks=[pytest.mark.slow, pytest.mark.timeout(600)]),
+    ],
     indirect=["engine"],
 )
 def test_every_job_runs_exactly_once(harness: Harness, count: int) -> None:
