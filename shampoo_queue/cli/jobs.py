@@ -110,9 +110,25 @@ def failures(kind: str | None, project: str | None, everything: bool) -> None:
         latest: Mapping[str, Any] = group.jobs[0]
         example = {name: latest[name] for name in ("kind", "last_error", "cancelled", "job_id", "changed_at")}
         rows.append({"cause": group.cause, "jobs": group.count, "exhausted": group.exhausted, **example})
-    emit({"causes": rows, "count": len(rows), "partial": result.partial})
+    view = _failures_view(rows) if rows and render.terminal_width() >= WIDE_TERMINAL else None
+    emit({"causes": rows, "count": len(rows), "partial": result.partial}, view)
     if result.partial:
         streams.log(f"only the latest {sum(row['jobs'] for row in rows):,} were counted; use --all or --kind")
+
+
+def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableType]:
+    """Yield a table in which errors wrap, so that causes and job IDs stay whole."""
+    rows = []
+    for cause in causes:
+        error = render.cell(cause["last_error"] or "-")
+        error.truncate(ERROR_PREVIEW_LENGTH, overflow="ellipsis")
+        if cause["cancelled"]:
+            error.append(" (cancelled)", "dim")
+        if cause["exhausted"]:
+            error.append(f" ({cause['exhausted']:,} exhausted)", "dim")
+        rows.append({name: cause[name] for name in ("cause", "jobs", "kind", "job_id")} | {"last_error": error})
+    yield render.table(rows, numeric=["jobs"], flexible=["kind", "last_error"])
+    yield render.pluralize(len(rows), "cause")
 
 
 @job.command("run-now")

@@ -189,6 +189,16 @@ def test_failures_are_listed_and_retried_by_cause(cli: Cli) -> None:
     assert [cli.done("job", "retry", "--error", text, "--yes")["retried"] for text in ("500", "http 404")] == [0, 1]
 
 
+def test_long_error_keeps_failures_in_a_table(cli: Cli) -> None:
+    add_jobs(cli, 1)
+    worker = cli.queue.shampoo.client("w")
+    worker.fail(worker.job_claim(), reason="refused " * 20)
+    (cause,) = cli.done("failures")["causes"]
+    output = on_terminal(cli, "failures", env={"COLUMNS": "100"})
+    assert f"{cause['cause']} 1 {cause['kind']} {cause['job_id']} refused" in " ".join(output.split())
+    assert output.count("refused") == 20
+
+
 def test_prompt_covers_only_the_jobs_that_it_counted(cli: Cli) -> None:
     add_jobs(cli, 2)
     with patch("shampoo_queue.cli.jobs.sys"):  # makes stdin look like a terminal
