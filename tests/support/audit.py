@@ -151,7 +151,7 @@ class History:
         self.problems: list[str] = []
         stored = keys.single("profile", {})
         self.name = keys.name
-        self.stored_jobs = keys["job"]
+        self.last_groups: dict[str, str] = {}
         self.checkpoint = int(stored.get("checkpoint", 0))
         self.has_quotas = False
         self.schedules: dict[str, str | None] = {}
@@ -162,6 +162,9 @@ class History:
         self._load_checkpoint(keys)
         for entry_id, fields in keys.single("history", []):
             self._replay(entry_id, fields)
+        for job_id, group in self.last_groups.items():
+            if job_id in keys["job"] and keys["job"][job_id].get("group") != group:
+                self.problems.append(f"job {job_id} is not in group {group!r}, which it last moved to")
         if self.checkpoint and not self.numbers:
             self.problems.append("the history was trimmed to nothing")
 
@@ -221,9 +224,8 @@ class History:
 
     def _apply_job(self, action: str, event: Fields, job: Fields) -> Fields:
         """Apply an event to the job, and return the values that the event must have."""
-        stored = self.stored_jobs.get(event["entity_id"])
-        if stored and "group" in event and event["group"] != stored.get("group"):
-            self.problems.append(f"{event['event']} of {event['entity_id']} has the wrong group {event['group']!r}")
+        if "group" in event:
+            self.last_groups[event["entity_id"]] = event["group"]
         expected = {"project": job.get("project", event["project"])}
         if action == "created":
             job |= {"project": event["project"], "state": "queued", "attempts": "0", "created_at": event["at"]}
