@@ -157,7 +157,7 @@ def _decode_renew(record: Record, events: Events) -> Iterator[Item]:
 
 def _decode_progress(record: Record, events: Events) -> Iterator[Item]:
     for n, (job_id, fence) in enumerate(zip(record.arguments[::3], record.arguments[1::3], strict=True), 1):
-        result = (record.reply[n].decode().lower() or ACCEPTED) if record.succeeded else record.result
+        result = (record.reply[n].decode().partition(" ")[0].lower() or ACCEPTED) if record.succeeded else record.result
         yield Item(job_id, "progress", result, fence=int(fence))
 
 

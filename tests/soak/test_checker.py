@@ -201,3 +201,9 @@ def test_repeats_of_a_request_are_one_call() -> None:
     lost = Record("finish_and_claim", "w1", "~a.0.3", ("1", "", "1000", "", ""), start=1)
     replayed = lost._replace(start=5, end=6, reply=[b"replayed", b"", b"", 0, b"", b""])
     assert list(merge_repeats([lost, replayed])) == [replayed._replace(start=1)]
+
+
+def test_hint_is_not_part_of_an_error_code() -> None:
+    reply = [b"unchanged", b"JOB_ALREADY_TERMINAL cancelled"]
+    record = Record("job_progress", "w1", "", ("job", "7", ""), start=1, end=2, reply=reply)
+    assert [item.result for item in DECODERS["job_progress"](record, ())] == ["job_already_terminal"]
