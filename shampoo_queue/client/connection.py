@@ -86,7 +86,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         self.remote = isinstance(target, str) and target.lower().startswith(REMOTE_SCHEMES)
         self._needs_identity = self.remote
         if self.remote:
-            if not find_spec("httpx2"):
+            if not (find_spec("httpx2") and find_spec("httptools")):
                 raise ConfigurationError("an HTTP URL needs an extra: pip install 'shampoo_queue[http]'")
             if level.name != "memory":
                 raise ConfigurationError("over HTTP, the server decides durability: use `shampoo serve --durability`")

@@ -14,6 +14,7 @@ from contextlib import nullcontext, suppress
 from functools import lru_cache
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
+from urllib.request import getproxies
 
 import httpx2
 import orjson
@@ -23,6 +24,7 @@ from shampoo_queue.contract.errors import CallError, ConfigurationError, Shampoo
 from shampoo_queue.contract.replies import decode_reply
 from shampoo_queue.storage.commands import Operation, OperationCancelled, RemoteCall, Sleep, T
 from shampoo_queue.transport.async_io import CLEANUP_SECONDS
+from shampoo_queue.transport.http_pool import MAX_IDLE_CONNECTIONS, MAX_IDLE_SECONDS, ConnectionPool
 from shampoo_queue.transport.retry import FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS
 from shampoo_queue.transport.urls import NEEDS_REDIS, is_loopback
 
@@ -32,7 +34,9 @@ MAX_CONCURRENT_CALLS = 16  # per event loop, so that gathering many calls does n
 _RETRYABLE_STATUSES = (429, 502, 503, 504)
 _NEVER_SENT = (httpx2.ConnectError, httpx2.ConnectTimeout)
 # Long polls must never make a renewal wait for a connection.
-_LIMITS = httpx2.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=4.0)
+_LIMITS = httpx2.Limits(
+    max_connections=None, max_keepalive_connections=MAX_IDLE_CONNECTIONS, keepalive_expiry=MAX_IDLE_SECONDS
+)
 _parse_endpoint = lru_cache(httpx2.URL)
 
 _Plan = Generator[httpx2.Request | Sleep, Any, T]
@@ -137,11 +141,18 @@ class SyncHttpTransport(HttpExecutor):
     def _perform(self, action: httpx2.Request | Sleep) -> Any:
         if isinstance(action, Sleep):
             return time.sleep(action.seconds)
-        client = self._clients.get(os.getpid()) or self._clients.setdefault(os.getpid(), httpx2.Client(**self._options))
+        client = self._clients.get(os.getpid()) or self._clients.setdefault(os.getpid(), self._create_client())
         try:
             return client.send(action)
         except (httpx2.RequestError, OSError) as error:
             return error
+
+    def _create_client(self) -> httpx2.Client:
+        if self.url.startswith("http:"):
+            return httpx2.Client(transport=ConnectionPool(None))
+        if getproxies().keys() & {"https", "all"}:
+            return httpx2.Client(**self._options)
+        return httpx2.Client(transport=ConnectionPool(httpx2.create_ssl_context(self._options["verify"])))
 
 
 class AsyncHttpTransport(HttpExecutor):
