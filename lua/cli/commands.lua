@@ -43,10 +43,17 @@ local function change(ctx, subject, state, ...)
   return cursor
 end
 
+-- Includes the kinds that have no jobs, and therefore no queue.
+local function show_paused_kinds(ctx)
+  local limits = redis.call('HGETALL', ctx.prefix .. 'limits')
+  for n = 1, #limits, 2 do show(ctx, 'paused kind', limits[n + 1] == '0' and limits[n]) end
+end
+
 function Commands.status(ctx, input)
   local _, cursor, damaged, rows = run(ctx, require('queries.queue_status'), 'operator', input.cursor or '')
   show(ctx, 'profile', ctx.controls and ctx.controls.paused and 'paused' or 'running')
   show(ctx, 'damaged jobs', damaged > 0 and damaged)
+  show_paused_kinds(ctx)
   for _, row in ipairs(rows) do
     local parts, counts, limit, paused, stopped, rate = {}, unpack(row)
     for n, status in ipairs(STATUSES) do

@@ -123,3 +123,9 @@ def test_full_server_can_be_paused(terminal: Terminal) -> None:
         assert "k in p: 1 queued, paused" in terminal.run("status")
     finally:
         terminal.server.call("CONFIG", "SET", "maxmemory", 0)
+
+
+def test_status_lists_a_paused_kind_without_jobs(terminal: Terminal) -> None:
+    terminal.queue.shampoo.ops.limit_kind("limited", 3)
+    terminal.run("pause", "idle")
+    assert terminal.run("status", role="read") == ["profile: running", "paused kind: idle", "k in p: 1 queued"]
