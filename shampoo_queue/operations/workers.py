@@ -17,6 +17,7 @@ from shampoo_queue.operations.remote import remote
 from shampoo_queue.storage.codec import decode_int, decode_text
 from shampoo_queue.storage.commands import Operation
 
+_MAX_HEARTBEATS = 2_000
 _MAX_CLAIMS = 2_000
 _MAX_KINDS_BYTES = 3_000  # worker_heartbeat ignores an entry over 4 KiB
 
@@ -74,7 +75,10 @@ def remove_worker(caller: Caller, worker_id: str) -> Operation[None]:
 
 def list_workers(scope: Scope) -> Operation[Workers]:
     """Return the live workers whose grants all lie within the scope, and the holders of its first 2,000 claims."""
-    more, rows = yield from run_query(scope, "worker_list")
+    more, rows, cursor = yield from run_query(scope, "worker_list", "")
+    while cursor and len(rows) < _MAX_HEARTBEATS:
+        more, page, cursor = yield from run_query(scope, "worker_list", decode_text(cursor))
+        rows += page
     scan = yield from list_claims(scope, limit=_MAX_CLAIMS)
     heartbeats: dict[tuple[str, str], list[_Heartbeat]] = defaultdict(list)
     claims: dict[tuple[str, str], list[JobRecord]] = defaultdict(list)
@@ -86,7 +90,7 @@ def list_workers(scope: Scope) -> Operation[Workers]:
         claims[job["owner"], job["holder"]].append(job)
     workers = [_summarize(*key, heartbeats[key], claims[key], partial=scan.more) for key in {*heartbeats, *claims}]
     workers.sort(key=lambda row: (-row["running"], row["client_id"], row["holder"]))
-    return Workers(tuple(workers), bool(more) or scan.more, scan.now)
+    return Workers(tuple(workers), bool(more or cursor) or scan.more, scan.now)
 
 
 def _summarize(

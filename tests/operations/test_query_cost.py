@@ -10,6 +10,7 @@ import pytest
 
 from shampoo_queue.operations.explain import explain_claim, explain_job
 from shampoo_queue.operations.history import event_before, job_history, list_events
+from shampoo_queue.operations.lanes import get_lane
 from shampoo_queue.operations.queries import (
     get_job,
     list_claims,
@@ -17,7 +18,7 @@ from shampoo_queue.operations.queries import (
 )
 from shampoo_queue.operations.rates import read_rates
 from shampoo_queue.operations.stats import count_jobs
-from shampoo_queue.operations.workers import list_workers
+from shampoo_queue.operations.workers import list_workers, send_heartbeat
 from shampoo_queue.storage.commands import Operation
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue
@@ -28,12 +29,12 @@ from tests.support.sample_jobs import (
 )
 
 
-def commands_per_call(queue: Queue, operation: Operation[Any]) -> list[int]:
+def commands_per_call(queue: Queue, operation: Operation[Any], pattern: str = r"[hzx]\w+") -> list[int]:
     """Run a query and return how many data reads each of its script calls made."""
 
     def total() -> int:
         stats = queue.command("INFO", "commandstats").decode()
-        return sum(map(int, re.findall(r"^cmdstat_[hzx]\w+:calls=(\d+)", stats, re.MULTILINE)))
+        return sum(map(int, re.findall(rf"^cmdstat_{pattern}:calls=(\d+)", stats, re.MULTILINE)))
 
     totals = [total()]
     queue.shampoo.execute(after_each_step(operation, lambda _: totals.append(total())))
@@ -110,3 +111,23 @@ def test_job_with_a_long_history(queue: Queue) -> None:
     assert len(queue.shampoo.history(job_id, limit=1_000)) == 221
     assert_cost(queue, job_history(PROJECT_A, job_id, limit=1_000), calls=2, commands=210)
     assert_cost(queue, list_jobs(WILDCARD, owner="nobody"), commands=20)
+
+
+def test_workers_with_many_grants(unaudited: Queue) -> None:
+    unaudited.stop_clock()
+    grants = [part for n in range(999) for part in (f"grant:p{n}", 1)]
+    for n in range(12):
+        client = unaudited.principal(f"w{n}", "a")
+        unaudited.command("HSET", unaudited.key("principal", f"w{n}"), *grants)
+        client.execute(send_heartbeat(client.caller, "1", ["k"], 4, 0))
+
+    assert max(commands_per_call(unaudited, list_workers(client.caller), "hkeys")) <= 5
+    listing = client.execute(list_workers(client.caller))
+    assert [row["concurrency"] for row in listing.workers] == [4] * 12
+
+
+def test_lane_with_many_jobs(unaudited: Queue) -> None:
+    boss = unaudited.principal("boss", "a", conductor=True)
+    lane_id = boss.lane_create(quorum_id=unaudited.shampoo.registry.open_quorum("a")).lane_id
+    boss.create_many([{"kind": "k", "lane_id": lane_id}] * 350)
+    assert_cost(unaudited, get_lane(boss.caller, lane_id), calls=5, commands=320)
