@@ -213,8 +213,11 @@ def settings(project: str | None, assignments: tuple[str, ...]) -> None:
     """
     changes = _parse_assignments(assignments, for_project=project is not None)
     queue = connect()
-    changed = [_apply_setting(queue, project, name, text) for name, text in changes.items()]
-    values = (queue.ops.settings() if project is None else queue.ops.project_settings(project)).values()
+    changed = [
+        queue.ops.change_setting(name, _parse_limit(text), project) if text else queue.ops.reset_setting(name, project)
+        for name, text in changes.items()
+    ]
+    values = queue.ops.settings(project).values()
     entries = [{key: UNLIMITED if field is None else field for key, field in asdict(value).items()} for value in values]
     rows = []
     for value in values:
@@ -240,14 +243,6 @@ def _parse_assignments(assignments: tuple[str, ...], *, for_project: bool) -> di
             setting.encode(_parse_limit(text))  # raises if the value is invalid
         changes[name] = text
     return changes
-
-
-def _apply_setting(queue: Shampoo, project: str | None, name: str, text: str) -> bool:
-    if project is None:
-        return queue.ops.change_setting(name, _parse_limit(text)) if text else queue.ops.reset_setting(name)
-    if text:
-        return queue.ops.change_project_setting(project, name, _parse_limit(text))
-    return queue.ops.reset_project_setting(project, name)
 
 
 def _parse_limit(text: str) -> Any:

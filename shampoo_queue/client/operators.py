@@ -127,9 +127,6 @@ class _OpsMethods(Namespace[Execute]):
     settings = Method(Settings.settings, Settings)
     change_setting = Method(Settings.change_setting, Settings)
     reset_setting = Method(Settings.reset_setting, Settings)
-    project_settings = Method(Settings.project_settings, Settings)
-    change_project_setting = Method(Settings.change_project_setting, Settings)
-    reset_project_setting = Method(Settings.reset_project_setting, Settings)
 
 
 class Registry(_RegistryMethods[SyncExecute], Blocking):

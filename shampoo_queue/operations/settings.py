@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.arguments import check_name, is_integer
 from shampoo_queue.operations.controls import ProfileOperations
-from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
 
@@ -47,12 +46,11 @@ class Setting:
             raise InvalidArgument(message if self.bounded else f"{message}, or none for no limit")
         return str(value)
 
-    def decode(self, stored: Any) -> SettingValue:
+    def decode(self, stored: str | None) -> SettingValue:
         """Parse a stored value. As in the scripts, anything that is not a number means unlimited."""
         value = self.default
         if stored is not None:
-            text = decode_text(stored)
-            value = int(text) if text.isascii() and text.isdigit() else None
+            value = int(stored) if stored.isascii() and stored.isdigit() else None
         return SettingValue(self.name, value, self.unit, stored is not None, self.default, self.description)
 
 
@@ -102,36 +100,23 @@ def get_setting(name: str, *, for_project: bool = False) -> Setting:
 class Settings(ProfileOperations):
     """Reads and changes a profile's settings."""
 
-    def settings(self) -> Operation[dict[str, SettingValue]]:
-        """Return every setting by name."""
-        reply = yield Command(("HMGET", build_key(self._profile, "profile"), *SETTINGS))
-        return {name: SETTINGS[name].decode(stored) for name, stored in zip(SETTINGS, reply, strict=True)}
+    def settings(self, project: str | None = None) -> Operation[dict[str, SettingValue]]:
+        """Return the profile's settings by name, or the quotas in effect for one project."""
+        stored = decode_hash((yield Command(("HGETALL", build_key(self._profile, "profile")))))
+        if project is not None:
+            key = build_key(self._profile, "project", check_name("project", project, empty=True))
+            stored |= decode_hash((yield Command(("HGETALL", key))))
+        names = SETTINGS if project is None else PROJECT_SETTINGS
+        return {name: SETTINGS[name].decode(stored.get(name)) for name in names}
 
-    def change_setting(self, name: str, value: int | None) -> Operation[bool]:
-        """Change a setting. None means unlimited."""
-        return self._change("setting_set", name, get_setting(name).encode(value))
+    def change_setting(self, name: str, value: int | None, project: str | None = None) -> Operation[bool]:
+        """Change a setting, or override a quota for one project. A value of None means unlimited."""
+        return self._store(name, get_setting(name, for_project=project is not None).encode(value), project)
 
-    def reset_setting(self, name: str) -> Operation[bool]:
-        """Restore a setting's default."""
-        return self._change("setting_set", get_setting(name).name, "")
+    def reset_setting(self, name: str, project: str | None = None) -> Operation[bool]:
+        """Restore a setting's default, or remove a project's override."""
+        return self._store(get_setting(name, for_project=project is not None).name, "", project)
 
-    def project_settings(self, project: str) -> Operation[dict[str, SettingValue]]:
-        """Return a project's quotas, falling back to the profile's."""
-        key = build_key(self._profile, "project", check_name("project", project, empty=True))
-        overrides = yield Command(("HMGET", key, *PROJECT_SETTINGS))
-        inherited = yield from self.settings()
-        return {
-            name: inherited[name] if stored is None else SETTINGS[name].decode(stored)
-            for name, stored in zip(PROJECT_SETTINGS, overrides, strict=True)
-        }
-
-    def change_project_setting(self, project: str, name: str, value: int | None) -> Operation[bool]:
-        """Override a quota for one project. None means unlimited."""
-        return self._override(project, name, get_setting(name, for_project=True).encode(value))
-
-    def reset_project_setting(self, project: str, name: str) -> Operation[bool]:
-        """Remove a project's override."""
-        return self._override(project, get_setting(name, for_project=True).name, "")
-
-    def _override(self, project: str, name: str, stored: str) -> Operation[bool]:
-        return self._change("setting_set", name, stored, check_name("project", project, empty=True))
+    def _store(self, name: str, stored: str, project: str | None) -> Operation[bool]:
+        target = () if project is None else (check_name("project", project, empty=True),)
+        return self._change("setting_set", name, stored, *target)

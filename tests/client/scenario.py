@@ -253,9 +253,9 @@ def _pause_and_drain(record: Callable[..., Any], shampoo: Any, clock: Clock) -> 
     for name, value in (("max_jobs", 0), ("max_jobs", 0), ("keep_jobs", None), ("payload_max", None), ("seq", 1)):
         record(ops.change_setting, name, value)
     record(c.job_create, kind="held", project="p")
-    record(ops.change_project_setting, "p", "max_jobs", 999)
+    record(ops.change_setting, "max_jobs", 999, "p")
     record(ops.settings)
-    record(ops.project_settings, "p")
+    record(ops.settings, "p")
     for name in ("max_jobs", "keep_jobs", "keep_jobs"):
         record(ops.reset_setting, name)
     record(ops.pause_profile, "why")

@@ -33,7 +33,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     c.cancel(ended)
     w.job_claim(kind="none", request_id="free")
     c.job_create(kind="none", project="q", request_id="taken")
-    ops.change_project_setting("narrow", "max_jobs", 0)
+    ops.change_setting("max_jobs", 0, project="narrow")
     revoked = registry.issue_token("w").token_id
     registry.revoke_token(revoked)
     clock.advance(1)

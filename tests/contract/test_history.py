@@ -55,7 +55,7 @@ def run_every_operation(queue: Queue, clock: Clock) -> dict[str, str]:
     for what, name in (("principal", "w"), ("holder", "w/1"), ("project", PROJECT)):
         ops.drain(what, name)
         ops.resume(what, name)
-    ops.change_project_setting(PROJECT, "max_jobs", 9)
+    ops.change_setting("max_jobs", 9, project=PROJECT)
     ops.change_setting("keep_jobs", None)
     ops.pause_profile("moving")
     ops.resume_profile()

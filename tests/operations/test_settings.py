@@ -35,7 +35,7 @@ def test_invalid_value_is_rejected(queue: Queue, value: object) -> None:
     with pytest.raises(InvalidArgument, match="unknown setting"):
         queue.shampoo.ops.change_setting("seq", 5)
     with pytest.raises(InvalidArgument, match="only override max_jobs and max_bytes"):
-        queue.shampoo.ops.change_project_setting(PROJECT, "payload_max", 5)
+        queue.shampoo.ops.change_setting("payload_max", 5, project=PROJECT)
     assert queue.contents() == before
 
 
@@ -43,7 +43,7 @@ def test_max_jobs_limits_unfinished_jobs(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, "q", conductor=True)
     ops = queue.shampoo.ops
     ops.change_setting("max_jobs", 2)
-    ops.change_project_setting("q", "max_jobs", 3)
+    ops.change_setting("max_jobs", 3, project="q")
     first, _ = queue.create(conductor, 2, project=PROJECT)
     before = queue.contents()
     with pytest.raises(QuotaExceeded, match="limit of unfinished jobs") as caught:
@@ -60,8 +60,8 @@ def test_max_jobs_limits_unfinished_jobs(queue: Queue, clock: Clock) -> None:
     with pytest.raises(QuotaExceeded):
         conductor.job_create(kind="k", project=PROJECT)
     ops.requeue(first)  # requeue is exempt from the quota
-    ops.reset_project_setting("q", "max_jobs")
-    ops.change_project_setting(PROJECT, "max_jobs", None)
+    ops.reset_setting("max_jobs", project="q")
+    ops.change_setting("max_jobs", None, project=PROJECT)
     queue.create(conductor, 2, project=PROJECT)
 
 

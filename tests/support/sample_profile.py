@@ -74,7 +74,7 @@ class SampleProfile:
             ops.drain(target, name)
             ops.resume(target, name)
             ops.drain(target, name)
-        ops.change_project_setting("p", "max_bytes", 1_000_000)
+        ops.change_setting("max_bytes", 1_000_000, project="p")
         ops.change_setting("max_jobs", 5000)
         ops.change_setting("keep_jobs", 1000)
         ops.reset_setting("keep_jobs")

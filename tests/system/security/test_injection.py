@@ -47,7 +47,7 @@ def use_everywhere(queue: Queue, name: str, text: str) -> dict[str, str]:
     job_id = client.job_claim(kind=name).job_id
     ops.limit_kind(name, 1)
     ops.limit_kind(name, None)
-    ops.change_project_setting(project, "max_jobs", 9)
+    ops.change_setting("max_jobs", 9, project=project)
     for target in (("holder", name), ("project", project), ("principal", name)):
         ops.drain(*target)
         ops.resume(*target)

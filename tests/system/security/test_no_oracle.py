@@ -167,7 +167,7 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) ->
     for world in worlds:
         world.queue.shampoo.ops.limit_kind("unused", 1)
         world.queue.shampoo.ops.rate_limit_kind("unused", "1/s")
-        world.queue.shampoo.ops.change_project_setting("unused", "max_jobs", 1)
+        world.queue.shampoo.ops.change_setting("max_jobs", 1, project="unused")
     # Calls that add, take or explain work also read the profile-wide quotas, drains and waiters.
     compare_costs(*worlds, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 

@@ -178,7 +178,7 @@ def add_hidden_controls(full: World, empty: World) -> None:
     ops = full.queue.shampoo.ops
     ops.limit_kind("hidden-kind", 1)
     ops.rate_limit_kind("hidden-kind", "2/10s")
-    ops.change_project_setting("hidden", "max_jobs", 30)
+    ops.change_setting("max_jobs", 30, project="hidden")
     ops.drain("project", "hidden-q")
     for kind in ("", "k"):
         full.start_waiting("hidden-worker", kind, suffix=kind)
