@@ -87,7 +87,9 @@ def resume(whole_profile: bool, **candidates: str | None) -> None:
 
 def _list_suspended(queue: Shampoo) -> list[tuple[str, str]]:
     """Return the type and name of everything that is paused or drained."""
-    return [*(("kind", kind) for kind in queue.ops.paused_kinds()), *queue.ops.drained()]
+    controls = queue.ops.controls()
+    drained = [(target.removesuffix("s"), name) for target, names in controls["drained"].items() for name in names]
+    return [("kind", kind) for kind in controls["paused_kinds"]] + sorted(drained)
 
 
 def _infer_target(queue: Shampoo, name: str) -> str | None:
@@ -124,15 +126,15 @@ def drain(wait: bool, release: bool, list_only: bool, **candidates: str | None) 
     if wait:
         _wait_for_leases(queue, target, name)
     held = queue.ops.held_by(target, name)
-    live = sum(claim["status"] == "claimed" for claim in held.claims)
-    result |= {"still_held": live, "expired": len(held.claims) - live, "partial": held.more}
+    live = sum(claim["status"] == "claimed" for claim in held)
+    result |= {"still_held": live, "expired": len(held) - live}
     emit(result, committed=True)
 
 
 def _release_claims(queue: Shampoo, target: str, name: str) -> int:
     total = 0
     while True:
-        claims = queue.ops.held_by(target, name).claims
+        claims = queue.ops.held_by(target, name)
         released = sum(queue.ops.release(claim["job_id"], claim["fence"], f"{target} drained") for claim in claims)
         if not released:
             return total
@@ -145,10 +147,10 @@ def _wait_for_leases(queue: Shampoo, target: str, name: str) -> None:
     while True:
         started_at = time.monotonic()
         held = queue.ops.held_by(target, name)
-        deadlines = [claim["lease_until"] for claim in held.claims if claim["status"] == "claimed"]
+        deadlines = [claim["lease_until"] for claim in held if claim["status"] == "claimed"]
         if not deadlines:
             return
-        count = render.pluralize(len(deadlines), "lease") + (" or more" if held.more else "")
+        count = render.pluralize(len(deadlines), "lease")
         message = f"waiting for {count}; the last expires at {max(deadlines)} unless renewed (see --release)"
         if message != previous:
             streams.log(message)
@@ -196,8 +198,8 @@ def kind_unlimit(kind: str, concurrency: bool, rate: bool) -> None:
 @kind.command("list")
 def kind_list() -> None:
     """List the kinds that have a limit."""
-    queue = connect()
-    limits, rates = queue.ops.kind_limits(), queue.ops.rate_limits()
+    controls = connect().ops.controls()
+    limits, rates = controls["limited_kinds"], controls["rate_limits"]
     rows = [{"kind": name, "limit": limits.get(name), "rate": rates.get(name)} for name in sorted(limits | rates)]
     emit_list("kinds", rows)
 

@@ -180,7 +180,7 @@ def _crash_worker(queue: Shampoo, fleet: Fleet, name: str) -> list[Record]:
     if process.returncode != -signal.SIGKILL:
         return []
     queue.ops.profile_exists()  # after this round trip, the server has run everything the worker sent
-    claims = queue.ops.held_by("principal", name).claims
+    claims = queue.ops.held_by("principal", name)
     _print(f"Killed {name} (pid {process.pid}) while it held {pluralize(len(claims), 'job')}", "yellow")
     return list(claims)
 

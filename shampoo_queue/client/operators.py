@@ -72,7 +72,6 @@ class _RegistryMethods(Namespace[Execute]):
     disable_principal = Method(RegistryOperations.disable_principal, RegistryOperations)
     enable_principal = Method(RegistryOperations.enable_principal, RegistryOperations)
     principals = Method(RegistryOperations.principals, RegistryOperations)
-    principals_page = Method(RegistryOperations.principals_page, RegistryOperations)
     open_quorum = Method(RegistryOperations.open_quorum, RegistryOperations)
     close_quorum = Method(RegistryOperations.close_quorum, RegistryOperations)
     add_participant = Method(RegistryOperations.add_participant, RegistryOperations)
@@ -85,7 +84,6 @@ class _RegistryMethods(Namespace[Execute]):
     rotate_token = Method(RegistryOperations.rotate_token, RegistryOperations)
     revoke_token = Method(RegistryOperations.revoke_token, RegistryOperations)
     tokens = Method(RegistryOperations.tokens, RegistryOperations)
-    tokens_page = Method(RegistryOperations.tokens_page, RegistryOperations)
 
 
 class _OpsMethods(Namespace[Execute]):
@@ -110,17 +108,14 @@ class _OpsMethods(Namespace[Execute]):
     cancel_many = Method(Controls.cancel_many, Controls)
 
     limit_kind = Method(Controls.limit_kind, Controls)
-    kind_limits = Method(Controls.kind_limits, Controls)
+    controls = Method(Controls.controls, Controls)
     rate_limit_kind = Method(Controls.rate_limit_kind, Controls)
-    rate_limits = Method(Controls.rate_limits, Controls)
     pause_kind = Method(Controls.pause_kind, Controls)
     resume_kind = Method(Controls.resume_kind, Controls)
     pause_profile = Method(Controls.pause_profile, Controls)
     resume_profile = Method(Controls.resume_profile, Controls)
     drain = Method(Controls.drain, Controls)
     resume = Method(Controls.resume, Controls)
-    drained = Method(Controls.drained, Controls)
-    paused_kinds = Method(Controls.paused_kinds, Controls)
     held_by = Method(Controls.held_by, Controls)
     release = Method(Controls.release, Controls)
 

@@ -6,13 +6,15 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from shampoo_queue import contract
 from shampoo_queue.contract import errors
+from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations.arguments import check_fence, check_integer, check_name, encode_id, is_unicode
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.pipelining import gather
-from shampoo_queue.operations.queries import ClaimList, list_claims
+from shampoo_queue.operations.queries import list_claims
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
@@ -40,6 +42,10 @@ class ProfileOperations:
         self._operator = operator
         self._profile = profile
 
+    def _read_hash(self, family: str, *names: str) -> Operation[dict[str, str]]:
+        reply = yield Command(("HGETALL", build_key(self._profile, family, *names)))
+        return dict(sorted(decode_hash(reply).items()))
+
     def _change(self, script: str, *arguments: str) -> Operation[bool]:
         (effect,) = yield from self._operator.run_script(script, *arguments)
         return decode_text(effect) != "unchanged"
@@ -47,6 +53,21 @@ class ProfileOperations:
 
 class Controls(ProfileOperations):
     """The controls for jobs, kinds, the profile and draining."""
+
+    def controls(self) -> Operation[dict[str, Any]]:
+        """Return the controls in effect, with names sorted.
+
+        ``paused_kinds`` is a list. ``limited_kinds`` (without the paused ones) and ``rate_limits`` map kinds to their
+        limits. ``drained`` has the lists ``principals``, ``holders`` and ``projects``.
+        """
+        limits = yield from self._read_hash("limits")
+        drained = [field.partition(":") for field in (yield from self._read_hash("drained"))]
+        return {
+            "paused_kinds": [kind for kind, limit in limits.items() if limit == _PAUSED],
+            "limited_kinds": {kind: decode_int(limit) for kind, limit in limits.items() if limit != _PAUSED},
+            "rate_limits": (yield from self._read_hash("rate_limits")),
+            "drained": {f"{target}s": [name for each, _, name in drained if each == target] for target in DRAINABLE},
+        }
 
     # Jobs
 
@@ -128,10 +149,6 @@ class Controls(ProfileOperations):
         stored = "" if limit is None else check_integer("limit", limit, 1, MAX_CONCURRENCY)
         return self._set_kind(kind, "limit", str(stored))
 
-    def kind_limits(self) -> Operation[dict[str, int]]:
-        """Return the concurrency limits of the kinds that are not paused."""
-        return {kind: decode_int(limit) for kind, limit in (yield from self._read_limits()) if limit != _PAUSED}
-
     def rate_limit_kind(self, kind: str, rate: str | None) -> Operation[bool]:
         """Limit how often jobs of a kind are claimed across the profile, independently of its concurrency limit.
 
@@ -144,10 +161,6 @@ class Controls(ProfileOperations):
         """
         return self._set_kind(kind, "rate", "" if rate is None else _encode_rate(rate))
 
-    def rate_limits(self) -> Operation[dict[str, str]]:
-        """Return the rate limits by kind."""
-        return dict((yield from self._read_limits("rate_limits")))
-
     def pause_kind(self, kind: str) -> Operation[bool]:
         """Stop new claims of a kind.
 
@@ -159,10 +172,6 @@ class Controls(ProfileOperations):
     def resume_kind(self, kind: str) -> Operation[bool]:
         """Allow claims of a paused kind again, under its previous limit."""
         return self._set_kind(kind, "paused", "")
-
-    def paused_kinds(self) -> Operation[list[str]]:
-        """Return the paused kinds, sorted."""
-        return [kind for kind, limit in (yield from self._read_limits()) if limit == _PAUSED]
 
     def pause_profile(self, reason: str = "") -> Operation[bool]:
         """Reject every write to the profile as `Unavailable`. Leases keep expiring."""
@@ -187,16 +196,10 @@ class Controls(ProfileOperations):
         """Allow claims for a drained principal, holder or project again."""
         return self._change("drain_set", target, _check_target(target, name), "")
 
-    def drained(self) -> Operation[list[tuple[str, str]]]:
-        """Return the sorted ``(target, name)`` pairs that are drained."""
-        fields = yield Command(("HKEYS", build_key(self._profile, "drained")))
-        parts = (decode_text(field).partition(":") for field in fields)
-        return sorted((target, name) for target, _, name in parts)
-
-    def held_by(self, target: str, name: str) -> Operation[ClaimList]:
+    def held_by(self, target: str, name: str) -> Operation[tuple[JobRecord, ...]]:
         """Return the claims of a principal, holder or project, including those whose lease has expired."""
         filters = {"owner" if target == "principal" else target: _check_target(target, name)}
-        return list_claims(self._operator, limit=None, **filters)
+        return (yield from list_claims(self._operator, limit=None, **filters)).claims
 
     def _set_kind(self, kind: str, field: str, value: str) -> Operation[bool]:
         check_name("kind", kind, max_length=contract.limit("kind"))
@@ -204,10 +207,6 @@ class Controls(ProfileOperations):
         while cursor:
             _, cursor = yield from self._operator.run_script("kind_set", kind, field, value, decode_text(cursor))
         return decode_text(effect) != "unchanged"
-
-    def _read_limits(self, family: str = "limits") -> Operation[list[tuple[str, str]]]:
-        reply = yield Command(("HGETALL", build_key(self._profile, family)))
-        return sorted(decode_hash(reply).items())
 
 
 def _run_bulk(change: Callable[..., Operation[None]], jobs: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:

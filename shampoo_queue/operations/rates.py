@@ -10,13 +10,13 @@ import math
 import threading
 from collections import Counter
 from collections.abc import Hashable
-from dataclasses import dataclass
 from itertools import pairwise
 from typing import TypedDict
 
 from cachetools import LRUCache
 
-from shampoo_queue.operations.queries import Scope, clamp, parse_time, run_query
+from shampoo_queue.contract.errors import Denied
+from shampoo_queue.operations.queries import Scope, clamp, run_query
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 
@@ -44,57 +44,39 @@ class MinuteRates(TypedDict):
     run_ms: float | None
 
 
-@dataclass(frozen=True, slots=True)
-class Rates:
-    """Recent minutes, oldest first; the last is still in progress.
-
-    Event IDs span all projects, so for a narrower scope ``available`` is false and there are no minutes.
-    """
-
-    minutes: tuple[MinuteRates, ...]
-    available: bool
-    now: str
-
-
-class _ScopeNarrowed(Exception):
-    """The caller lost its wildcard grant during the query."""
-
-
 # Maps a minute to the ID of its first uncounted event and the totals so far. Shared by all profiles in the process.
 _cache: LRUCache[Hashable, tuple[int, Counter[str]]] = LRUCache(maxsize=4_096)
 _cache_lock = threading.Lock()
 
 
-def read_rates(scope: Scope, *, minutes: int = 60, catch_up_calls: int = 60) -> Operation[Rates]:
-    """Return the activity of the last ``minutes`` minutes, clamped to 1..60.
+def read_rates(scope: Scope, *, minutes: int = 60, catch_up_calls: int = 60) -> Operation[list[MinuteRates]]:
+    """Return the activity of the last ``minutes`` minutes (1..60), oldest first. The last is still in progress.
 
+    Event IDs span all projects, so the list is empty for a narrower scope.
     ``catch_up_calls`` limits the script calls used to count minutes with over 1,000 unread events exactly.
     """
     now, profile_key, end, starts = yield from run_query(scope, "queue_rates", str(clamp("minutes", minutes, 60)))
     rows: list[MinuteRates] = []
-    try:
-        # Newest first, so the catch-up budget goes to the minutes that stay in the window longest.
-        for age, (start, fingerprint) in enumerate(reversed(starts)):
-            minute = int(now) // _MINUTE_MS - age
-            # The first event's fingerprint separates same-named profiles on different servers.
-            key = (profile_key, minute, start, fingerprint)
-            start, end = int(start), int(end)
-            position, totals = _get_cached(key, start, end)
-            stop = end
-            if end - position > _SAMPLE_SIZE:
-                calls = min(catch_up_calls, math.ceil((end - position) / _BATCH_SIZE))
-                catch_up_calls -= calls
-                stop = min(end, position + calls * _BATCH_SIZE)
-            totals = yield from _count(scope, key, totals, [*range(position, stop, _BATCH_SIZE), stop])
-            if stop < end:  # Not caught up yet, so sample each half of the minute.
-                position, totals = _get_cached((key, end), start, end)
-                if position < end:
-                    totals = yield from _count(scope, (key, end), totals, [start, (start + end) // 2, end])
-            rows.append(_extrapolate(minute, end - start, totals))
-            end = start
-    except _ScopeNarrowed:
-        rows.clear()
-    return Rates(tuple(reversed(rows)), bool(rows), parse_time(now))
+    # Newest first, so the catch-up budget goes to the minutes that stay in the window longest.
+    for age, (start, fingerprint) in enumerate(reversed(starts)):
+        minute = int(now) // _MINUTE_MS - age
+        # The first event's fingerprint separates same-named profiles on different servers.
+        key = (profile_key, minute, start, fingerprint)
+        start, end = int(start), int(end)
+        position, totals = _get_cached(key, start, end)
+        stop = end
+        if end - position > _SAMPLE_SIZE:
+            calls = min(catch_up_calls, math.ceil((end - position) / _BATCH_SIZE))
+            catch_up_calls -= calls
+            stop = min(end, position + calls * _BATCH_SIZE)
+        totals = yield from _count(scope, key, totals, [*range(position, stop, _BATCH_SIZE), stop])
+        if stop < end:  # Not caught up yet, so sample each half of the minute.
+            position, totals = _get_cached((key, end), start, end)
+            if position < end:
+                totals = yield from _count(scope, (key, end), totals, [start, (start + end) // 2, end])
+        rows.append(_extrapolate(minute, end - start, totals))
+        end = start
+    return rows[::-1]
 
 
 def _get_cached(key: Hashable, start: int, end: int) -> tuple[int, Counter[str]]:
@@ -108,7 +90,7 @@ def _count(scope: Scope, key: Hashable, totals: Counter[str], bounds: list[int])
     for start, end in pairwise(bounds):  # Not pipelined, so that other clients can run in between.
         sums = yield from run_query(scope, "event_count", str(start), str(end))
         if not sums:
-            raise _ScopeNarrowed
+            raise Denied("the grant for all projects was revoked during the query")
         totals = totals + Counter(dict(zip(_TOTALS, sums, strict=True)))
     with _cache_lock:
         _cache[key] = bounds[-1], totals

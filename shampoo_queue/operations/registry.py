@@ -139,10 +139,6 @@ class RegistryOperations(ProfileOperations):
         """Return all principals, oldest first."""
         return self._read_all(Principal)
 
-    def principals_page(self, after: str | None = None) -> Operation[tuple[list[Principal], str]]:
-        """Return up to 100 principals, and the cursor to pass as `after` next. It is empty on the last page."""
-        return self._read_page(Principal, after)
-
     def open_quorum(self, project: str, participants: Iterable[str] = ()) -> Operation[str]:
         """Open a quorum and return its ID.
 
@@ -249,9 +245,12 @@ class RegistryOperations(ProfileOperations):
         """Return all tokens, including revoked and expired ones, oldest first."""
         return self._read_all(Token)
 
-    def tokens_page(self, after: str | None = None) -> Operation[tuple[list[Token], str]]:
-        """Return up to 100 tokens, and the cursor to pass as `after` next. It is empty on the last page."""
-        return self._read_page(Token, after)
+    def read_page(self, record_type: type[T], cursor: str = "") -> Operation[tuple[list[T], str]]:
+        """Return up to 100 records of one type, and the next page's cursor, which is empty at the end."""
+        family, start = record_type.__name__.lower(), encode_cursor(cursor) or "0"
+        rows = yield from run_query(self._operator, "registry_list", family, start, str(_PAGE_SIZE))
+        records = [_decode_record(record_type, decode_text(name), decode_hash(fields)) for _, name, fields in rows]
+        return records, decode_text(rows[-1][0]) if len(rows) == _PAGE_SIZE else ""
 
     def _change(self, script: str, *arguments: str) -> Operation[bool]:
         """Run a script and return whether it changed anything."""
@@ -279,17 +278,11 @@ class RegistryOperations(ProfileOperations):
         return IssuedToken(token, credential.token_id, client_id, scope, decode_timestamp(decode_text(expires_at_ms)))
 
     def _read_all(self, record_type: type[T]) -> Operation[list[T]]:
-        records, cursor = yield from self._read_page(record_type, None)
+        records, cursor = yield from self.read_page(record_type)
         while cursor:
-            page, cursor = yield from self._read_page(record_type, cursor)
+            page, cursor = yield from self.read_page(record_type, cursor)
             records += page
         return records
-
-    def _read_page(self, record_type: type[T], after: str | None) -> Operation[tuple[list[T], str]]:
-        family, start = record_type.__name__.lower(), encode_cursor(after) or "0"
-        rows = yield from run_query(self._operator, "registry_list", family, start, str(_PAGE_SIZE))
-        records = [_decode_record(record_type, decode_text(name), decode_hash(fields)) for _, name, fields in rows]
-        return records, decode_text(rows[-1][0]) if len(rows) == _PAGE_SIZE else ""
 
 
 def _check_names(label: str, values: Iterable[str], maximum: int, empty: bool = False) -> list[str]:

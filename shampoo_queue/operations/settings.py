@@ -8,9 +8,7 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.arguments import check_name, is_integer
 from shampoo_queue.operations.controls import ProfileOperations
-from shampoo_queue.storage.codec import decode_hash
-from shampoo_queue.storage.commands import Command, Operation
-from shampoo_queue.storage.keys import build_key
+from shampoo_queue.storage.commands import Operation
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,10 +100,9 @@ class Settings(ProfileOperations):
 
     def settings(self, project: str | None = None) -> Operation[dict[str, SettingValue]]:
         """Return the profile's settings by name, or the quotas in effect for one project."""
-        stored = decode_hash((yield Command(("HGETALL", build_key(self._profile, "profile")))))
+        stored = yield from self._read_hash("profile")
         if project is not None:
-            key = build_key(self._profile, "project", check_name("project", project, empty=True))
-            stored |= decode_hash((yield Command(("HGETALL", key))))
+            stored |= yield from self._read_hash("project", check_name("project", project, empty=True))
         names = SETTINGS if project is None else PROJECT_SETTINGS
         return {name: SETTINGS[name].decode(stored.get(name)) for name in names}
 

@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 from shampoo_queue.contract.results import KindCounts, QueueStatusResult
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.controls import DRAINABLE, Controls
+from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.history import event_id
 from shampoo_queue.operations.queries import Scope, list_jobs, parse_time, run_query
-from shampoo_queue.operations.rates import Rates, read_rates
+from shampoo_queue.operations.rates import read_rates
 from shampoo_queue.operations.remote import remote
 from shampoo_queue.storage.codec import decode_hash, decode_info, decode_int, decode_text, format_timestamp
 from shampoo_queue.storage.commands import Command, Operation
@@ -165,7 +165,8 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     total: Mapping[str, Any] = counts.total
     stored = decode_hash((yield Command(("HGETALL", build_key(profile, "profile")))))
     history = yield from measure_history(profile)
-    controls = yield from _read_controls(Controls(operator, profile), stored)
+    controls = yield from Controls(operator, profile).controls()
+    quotas = {name: decode_int(stored[name]) for name in _QUOTAS if stored.get(name, "").isdigit()}
     drained_projects = controls["drained"]["projects"]
     rates = yield from read_rates(operator)
     server = yield from _inspect_server(operator, profile)
@@ -182,7 +183,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         kinds=tuple(counts.kinds[:_MAX_ROWS]),
         projects=tuple({**row, "drained": row["project"] in drained_projects} for row in counts.projects[:_MAX_ROWS]),
         throughput=_describe_throughput(rates),
-        controls=controls,
+        controls={"paused": stored.get("paused"), **controls, "quotas": quotas},
         history={**history, **{name: stored.get(name, "") for name in ("checkpoint", "pruned")}},
         **server,
         scripts=scripts_digest,
@@ -206,20 +207,6 @@ def measure_history(profile: str) -> Operation[dict[str, int]]:
 def read_info(*sections: str) -> Operation[dict[str, str]]:
     """Return the server's INFO fields, or none if it lacks or denies the command."""
     return decode_info((yield Command(("INFO", *sections), optional=True)))
-
-
-def _read_controls(controls: Controls, stored: Mapping[str, str]) -> Operation[dict[str, Any]]:
-    drained: dict[str, list[str]] = {f"{target}s": [] for target in DRAINABLE}
-    for target, name in (yield from controls.drained()):
-        drained.setdefault(f"{target}s", []).append(name)
-    return {
-        "paused": stored.get("paused"),
-        "paused_kinds": (yield from controls.paused_kinds()),
-        "limited_kinds": (yield from controls.kind_limits()),
-        "rate_limits": (yield from controls.rate_limits()),
-        "drained": drained,
-        "quotas": {name: decode_int(stored[name]) for name in _QUOTAS if stored.get(name, "").isdigit()},
-    }
 
 
 def _inspect_server(operator: Operator, profile: str) -> Operation[dict[str, Any]]:
@@ -267,10 +254,8 @@ def _inspect_server(operator: Operator, profile: str) -> Operation[dict[str, Any
     }
 
 
-def _describe_throughput(rates: Rates) -> dict[str, Any]:
-    minutes: Sequence[Mapping[str, Any]] = rates.minutes
+def _describe_throughput(minutes: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     return {
-        "available": rates.available,
         "minute": _sum_minutes(minutes[-2:-1]),
         "hour": _sum_minutes(minutes),
         "minutes": [{"at": row["at"], **{name: round(row[name]) for name in _THROUGHPUT_FIELDS}} for row in minutes],

@@ -240,14 +240,14 @@ def _pause_and_drain(record: Callable[..., Any], shampoo: Any, clock: Clock) -> 
     record(c.job_create, kind="held", project="p", payload="é")
     for kind in ("held", "held", "", "k" * 65):
         record(ops.pause_kind, kind)
-    record(ops.paused_kinds)
+    record(ops.controls)
     record(c.job_claim, kind="held")
     record(ops.resume_kind, "held")
     for what, name in (("principal", "nobody"), ("lane", "x")):
         record(ops.drain, what, name)
     for what, name in (("principal", "c"), ("holder", "h"), ("project", "p")):
         record(ops.drain, what, name)
-        record(ops.drained)
+        record(ops.controls)
         record(c.job_claim, kind="held")
         record(ops.resume, what, name)
     for name, value in (("max_jobs", 0), ("max_jobs", 0), ("keep_jobs", None), ("payload_max", None), ("seq", 1)):
@@ -296,7 +296,7 @@ def _use_helpers(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None
     record(ops.limit_kind, "m", 2)
     record(c.create_many, [{"kind": "m", "project": project} for project in ("p", "p", "not granted", "p")])
     claims = record(w.claim_many, 5, kind="m")
-    record(ops.kind_limits)
+    record(ops.controls)
     record(w.renew_many, claims)
     record(w.complete_many, [(claim, None) for claim in claims])
     record(w.claim_many, 0)

@@ -19,7 +19,7 @@ from tests.support.queue import Clock, Queue
 def test_limit_caps_running_jobs(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     assert queue.shampoo.ops.limit_kind("k", 2) is True
-    assert queue.shampoo.ops.kind_limits() == {"k": 2}
+    assert queue.shampoo.ops.controls()["limited_kinds"] == {"k": 2}
     jobs = queue.create(conductor, 4, project=PROJECT)
     first, second = claim_all(worker, kind="k")
     assert [first.job_id, second.job_id] == jobs[:2]
@@ -41,7 +41,7 @@ def test_only_a_changed_limit_records_an_event(queue: Queue, clock: Clock) -> No
     assert queue.shampoo.ops.limit_kind("never", None) is False
     assert queue.contents() == before
     assert queue.shampoo.ops.limit_kind("k", None)
-    assert queue.shampoo.ops.kind_limits() == {}
+    assert queue.shampoo.ops.controls()["limited_kinds"] == {}
     event = last_event(queue, "k")
     assert event.pop("holder")
     assert event == {"event": "kind.limited", "entity_id": "k", "actor": "operator", "from": "3", "to": ""}
@@ -79,7 +79,7 @@ def test_at_most_fifty_kinds_are_limited(queue: Queue, clock: Clock) -> None:
     assert limit("k7", None)
     assert limit("one more", 1)
     rejected(queue, "limit_reached", limit, "k7", 1)
-    assert len(queue.shampoo.ops.kind_limits()) == 50
+    assert len(queue.shampoo.ops.controls()["limited_kinds"]) == 50
 
 
 def test_lowering_a_limit_keeps_running_jobs(queue: Queue, clock: Clock) -> None:

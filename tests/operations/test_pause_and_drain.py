@@ -24,8 +24,8 @@ def test_paused_kind_is_not_claimed_until_resumed(queue: Queue, clock: Clock) ->
     (free,) = queue.create(conductor, project=PROJECT, kind="free")
     assert [claim_id(client, "held") for client in (conductor, star)] == [None, None]
     assert [claim_id(star), claim_id(conductor)] == [free, None]
-    assert queue.shampoo.ops.paused_kinds() == ["held"]
-    assert queue.shampoo.ops.kind_limits() == {}
+    assert queue.shampoo.ops.controls()["paused_kinds"] == ["held"]
+    assert queue.shampoo.ops.controls()["limited_kinds"] == {}
     conductor.job_complete(job_id=running, outcome="completed")
     assert queue.shampoo.ops.resume_kind("held") is True
     assert queue.shampoo.ops.resume_kind("held") is False
@@ -41,7 +41,7 @@ def test_limit_survives_pause_and_resume(queue: Queue, clock: Clock) -> None:
     ops.limit_kind("k", 1)
     assert claim_id(conductor) is None
     ops.resume_kind("k")
-    assert ops.kind_limits() == {"k": 1}
+    assert ops.controls()["limited_kinds"] == {"k": 1}
     assert claim_id(conductor) is not None
     assert claim_id(conductor) is None
 
@@ -69,7 +69,7 @@ def test_drain_blocks_new_claims_but_lets_running_jobs_finish(queue: Queue, cloc
     assert [claim_id(worker), claim_id(worker)] == [first, second]
     assert queue.shampoo.ops.drain(what, name) is True
     assert queue.shampoo.ops.drain(what, name) is False
-    assert queue.shampoo.ops.drained() == [(what, name)]
+    assert queue.shampoo.ops.controls()["drained"][f"{what}s"] == [name]
     assert claim_id(worker) is None
     worker.job_complete(job_id=first, outcome="completed")
     worker.job_release(job_id=second)
@@ -77,7 +77,7 @@ def test_drain_blocks_new_claims_but_lets_running_jobs_finish(queue: Queue, cloc
     assert claim_id(conductor) == (None if what == "project" else third)
     assert queue.shampoo.ops.resume(what, name) is True
     assert queue.shampoo.ops.resume(what, name) is False
-    assert queue.shampoo.ops.drained() == []
+    assert not any(queue.shampoo.ops.controls()["drained"].values())
     assert claim_id(worker) == (third if what == "project" else second)
 
 
@@ -127,12 +127,12 @@ def test_release_requires_the_current_fence(queue: Queue, clock: Clock) -> None:
     ops = queue.shampoo.ops
     ops.drain("principal", "w")
     listed = ops.held_by("principal", "w")
-    claims, more = [(job["job_id"], job["fence"]) for job in listed.claims], listed.more
-    assert (sorted(claims), more) == (sorted((str(claim.job_id), claim.fence) for claim in held), False)
+    claims = [(job["job_id"], job["fence"]) for job in listed]
+    assert sorted(claims) == sorted((str(claim.job_id), claim.fence) for claim in held)
     assert ops.release(str(other.job_id), 1) is False
     assert [ops.release(job_id, fence, "drained") for job_id, fence in claims] == [True, True]
     assert [ops.release(job_id, fence) for job_id, fence in claims] == [False, False]
-    assert ops.held_by("principal", "w").claims == ()
+    assert ops.held_by("principal", "w") == ()
     assert {claim_id(conductor), claim_id(conductor)} == {claim.job_id for claim in held}
     event = queue.shampoo.history(str(held[0].job_id))[2]
     assert (event.event, event.actor, event.reason) == ("job.released", "operator", "drained")
@@ -153,10 +153,10 @@ def test_held_by_finds_claims_among_thousands(queue: Queue, clock: Clock, spread
         held += quiet.claim_many(3, lease_seconds=lease)
     clock.advance(11)
     listed = ops.held_by("principal", "quiet")
-    claims, more = [(job["job_id"], job["fence"]) for job in listed.claims], listed.more
-    assert (sorted(claims), more) == (sorted((str(claim.job_id), claim.fence) for claim in held), False)
-    assert sum(job["status"] == "claimed" for job in listed.claims) == 3
-    assert len(ops.held_by("principal", "busy").claims) == 2_400
+    claims = [(job["job_id"], job["fence"]) for job in listed]
+    assert sorted(claims) == sorted((str(claim.job_id), claim.fence) for claim in held)
+    assert sum(job["status"] == "claimed" for job in listed) == 3
+    assert len(ops.held_by("principal", "busy")) == 2_400
 
 
 def test_paused_profile_rejects_writes_and_serves_reads(queue: Queue, clock: Clock) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from shampoo_queue.contract.errors import Denied
 from shampoo_queue.operations.rates import read_rates
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
@@ -31,7 +32,7 @@ def test_rates_match_a_known_history(queue: Queue, clock: Clock) -> None:
         {"events": 0},
         {"events": 1, "failed": 1, "run_ms": 121_000},
     ]
-    minutes = queue.shampoo.execute(read_rates(WILDCARD)).minutes
+    minutes = queue.shampoo.execute(read_rates(WILDCARD))
     assert len(minutes) == 60
     assert list(map(dict, minutes[-4:])) == [
         {"at": format_timestamp(started_ms + n * 60_000), "sampled": row["events"], **idle, **row}
@@ -48,7 +49,7 @@ def test_busy_minute_is_sampled_until_queries_catch_up(unaudited: Queue) -> None
         clients["a"].complete_many((claim, None) for claim in clients["a"].claim_many(50))
     clock.advance(60)
     for sampled, tolerance in ((1_000, 0.15), (1_000, 0.15), (3_000, 0)):
-        minute, _ = unaudited.shampoo.execute(read_rates(WILDCARD, minutes=2, catch_up_calls=2)).minutes
+        minute, _ = unaudited.shampoo.execute(read_rates(WILDCARD, minutes=2, catch_up_calls=2))
         assert (minute["events"], minute["sampled"]) == (3_000, sampled)
         assert [minute["created"], minute["claimed"], minute["completed"]] == pytest.approx([1_000] * 3, rel=tolerance)
 
@@ -62,7 +63,7 @@ def test_only_new_events_are_read_again(queue: Queue, clock: Clock) -> None:
     def read() -> tuple[int, list[float]]:
         calls: list[int] = []
         rates = queue.shampoo.execute(after_each_step(read_rates(WILDCARD, minutes=3), calls.append))
-        return len(calls), [minute["created"] for minute in rates.minutes]
+        return len(calls), [minute["created"] for minute in rates]
 
     assert read() == (4, [2, 2, 2])
     assert read() == (1, [2, 2, 2])
@@ -72,16 +73,16 @@ def test_only_new_events_are_read_again(queue: Queue, clock: Clock) -> None:
 
 def test_cached_rates_still_need_a_wildcard_grant(queue: Queue) -> None:
     add_principals(queue)
-    assert queue.shampoo.execute(read_rates(WILDCARD)).available
+    assert queue.shampoo.execute(read_rates(WILDCARD))
     rates = queue.shampoo.execute(read_rates(PROJECT_A))
-    assert (rates.available, rates.minutes) == (False, ())
+    assert rates == []
 
 
 def test_grant_revoked_during_the_query_hides_the_rates(queue: Queue) -> None:
     add_principals(queue)
     query = after_each_step(read_rates(WILDCARD), lambda _: queue.shampoo.registry.revoke("star", "*"))
-    rates = queue.shampoo.execute(query)
-    assert (rates.available, rates.minutes) == (False, ())
+    with pytest.raises(Denied):
+        queue.shampoo.execute(query)
 
 
 def test_recreated_profile_does_not_reuse_cached_rates(unaudited: Queue) -> None:
@@ -92,6 +93,6 @@ def test_recreated_profile_does_not_reuse_cached_rates(unaudited: Queue) -> None
         unaudited.create(clients["boss"], created, project="a")
         if claimed:
             clients["a"].job_claim()
-        (minute,) = unaudited.shampoo.execute(read_rates(WILDCARD, minutes=1)).minutes
+        (minute,) = unaudited.shampoo.execute(read_rates(WILDCARD, minutes=1))
         assert (minute["created"], minute["claimed"]) == (created, claimed)
         unaudited.command("DEL", *unaudited.snapshot())

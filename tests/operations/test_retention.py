@@ -206,7 +206,7 @@ def test_queries_work_after_trimming(queue: Queue, clock: Clock) -> None:
         assert [job["job_id"] for job in all_jobs(queue, Caller("w"), limit=size)] == job_ids[::-1]
     assert (queue.events(job_ids[0]), queue.events(job_ids[-1])) == ([], ["job.completed"])
     rates = queue.shampoo.execute(read_rates(queue.shampoo.operator, minutes=2))
-    assert [(minute["events"], minute["completed"]) for minute in rates.minutes] == [(0, 0), (2, 1)]
+    assert [(minute["events"], minute["completed"]) for minute in rates] == [(0, 0), (2, 1)]
     queue.principal("stranger", "elsewhere")
     assert all_jobs(queue, Caller("stranger")) == []
 

@@ -106,7 +106,7 @@ def test_corrupt_limit_does_not_break_claims(queue: Queue, clock: Clock, edited:
         (free,) = queue.create(conductor, project=PROJECT, kind="free")
         assert free in [claim.job_id for claim in claim_all(client)]
         client.job_claim(kind="k")
-    assert set(queue.shampoo.ops.kind_limits()) == {"k"}
+    assert set(queue.shampoo.ops.controls()["limited_kinds"]) == {"k"}
     queue.shampoo.ops.limit_kind("k", None)
     claim_all(conductor)
     assert not queue.command("EXISTS", queue.key("damaged"))

@@ -13,7 +13,7 @@ from starlette.responses import Response
 from shampoo_queue.contract import LANE_STATES, limit
 from shampoo_queue.contract.errors import Denied, NotFound
 from shampoo_queue.operations import explain, history, queries, rates, schedules, stats, triage
-from shampoo_queue.operations.registry import RegistryOperations, Token
+from shampoo_queue.operations.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.operations.workers import list_workers
 from shampoo_queue.server.auth import RequestContext
@@ -46,11 +46,11 @@ async def show_overview(page: Page) -> Response:
         counts=counts,
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,
-        show_charts=last_hour.available,
-        throughput=charts.ThroughputChart(last_hour.minutes),
-        wait_times=charts.DurationChart(last_hour.minutes, "wait_ms"),
-        run_times=charts.DurationChart(last_hour.minutes, "run_ms"),
-        rows=charts.tabulate(last_hour.minutes),
+        show_charts=bool(last_hour),
+        throughput=charts.ThroughputChart(last_hour),
+        wait_times=charts.DurationChart(last_hour, "wait_ms"),
+        run_times=charts.DurationChart(last_hour, "run_ms"),
+        rows=charts.tabulate(last_hour),
         redis=await page.user.queue.execute(stats.read_info()) if role.all_projects else None,
         round_trip_ms=round_trip_ms,
     )
@@ -88,9 +88,8 @@ async def show_kinds(page: Page) -> Response:
     counts, role = await page.user.run(stats.count_jobs), await page.user.verify()
     kinds: dict[str, dict[str, Any]] = {row["kind"]: dict(row) for row in counts.kinds}
     if role.all_projects:  # the counts omit kinds that have no jobs
-        paused = await page.user.execute(page.user.controls.paused_kinds())
-        limits = await page.user.execute(page.user.controls.kind_limits())
-        rate_limits = await page.user.execute(page.user.controls.rate_limits())
+        controls = await page.user.execute(page.user.controls.controls())
+        paused, limits, rate_limits = controls["paused_kinds"], controls["limited_kinds"], controls["rate_limits"]
         for kind in (*paused, *limits, *rate_limits):
             kinds.setdefault(kind, {"paused": kind in paused, "limit": limits.get(kind), "rate": rate_limits.get(kind)})
     can_pause = role.all_projects and await actions.can_operate(page.user)
@@ -199,8 +198,8 @@ async def show_principals(page: Page) -> Response:
     """Show principals and tokens. Without access to all projects, users see only their own principal."""
     registry = RegistryOperations(page.user.operator, page.user.identity.profile)
     cursors = {name: page.request.query_params.get(name, "") for name in ("principals", "tokens")}
-    principals, next_principals = await page.user.execute(registry.principals_page(cursors["principals"] or None))
-    tokens, next_tokens = await page.user.execute(registry.tokens_page(cursors["tokens"] or None))
+    principals, next_principals = await page.user.execute(registry.read_page(Principal, cursors["principals"]))
+    tokens, next_tokens = await page.user.execute(registry.read_page(Token, cursors["tokens"]))
     role, now = await page.user.verify(), _format_now()
     return page.render(
         "principals.html",

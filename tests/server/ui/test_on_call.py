@@ -81,7 +81,7 @@ def test_kind_is_paused_and_resumed(queue: Queue, sign_in: SignIn) -> None:
         page = check_page(ada.get("/ui/kinds"))
         assert action.capitalize() in page.text and "9/s" in page.text
         ada.submit("/ui/kinds", action=action, **read_form(page))
-        assert queue.shampoo.ops.paused_kinds() == paused
+        assert queue.shampoo.ops.controls()["paused_kinds"] == paused
 
 
 def test_job_page_shows_attempts_progress_and_result(boss: Client, sign_in: SignIn) -> None:
