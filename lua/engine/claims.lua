@@ -83,6 +83,7 @@ local function serve_round(ctx, batch, filter, count)
   for n = 1, #projects do
     local size_before = #claims
     local depleted = serve(ctx, batch, projects[n], filter, share)
+    if depleted and not projects[2] and not ctx.controls then return false end -- it has left the rotation
     if #claims > size_before then
       call('ZADD', rotation, 'XX', int(ctx.newest_event + ctx.offset), projects[n]) -- the claim's event is new
     elseif depleted and projects[2] then

@@ -9,32 +9,40 @@
 -- No script runs when a timer becomes due, so one waiter polls at that time, and a second a little later in case the
 -- first has died. Any waiter will do, because its poll wakes the right ones.
 -- A missed wake-up delays a job until the next poll at most.
+local Codec = require('lib.codec')
 local Controls = require('engine.controls')
 local Limits = require('limits')
+local Memo = require('lib.memo')
 local Queues = require('engine.queues')
-local int = require('lib.codec').int
-local call = redis.call
+local call, int, TEXT = redis.call, Codec.int, Codec.TEXT
 local BACKUP_DELAY_MS = 1000
 local TTL_MS = Limits.wait_poll + 2000
 local PAGE_SIZE, MAX_SCANNED, MAX_WOKEN, MAX_QUEUES = 16, 1000, 100, 16
+local SPLIT = Memo.new(function(text)
+  local kinds = {}
+  for kind in (text .. '\t'):gmatch('(.-)\t') do kinds[#kinds + 1] = kind end
+  return kinds
+end)
 local Waiters = {}
 
 function Waiters.notify(ctx, waiter, notification)
-  call('RPUSH', ctx.prefix .. 'wake:' .. waiter, notification)
-  call('PEXPIRE', ctx.prefix .. 'wake:' .. waiter, TTL_MS)
+  local key = ctx.prefix .. 'wake:' .. waiter
+  call('RPUSH', key, notification)
+  call('PEXPIRE', key, TEXT[TTL_MS])
+end
+
+-- Removes a waiter from the indexes, so that nothing else wakes it.
+local function unlist(ctx, waiter, member, kinds)
+  for _, kind in ipairs(SPLIT[kinds]) do call('ZREM', ctx.prefix .. 'waiting:' .. kind, member) end
+  call('ZREM', ctx.prefix .. 'sleepers', waiter)
+  ctx.check_timer_polls = true
 end
 
 -- Unregisters a waiter. Returns the kind that it was woken for, if any.
 function Waiters.remove(ctx, waiter)
   local key = ctx.prefix .. 'waiter:' .. waiter
   local client_id, kinds, woken = unpack(call('HMGET', key, 'client_id', 'kinds', 'woken'))
-  if client_id and kinds then
-    for kind in (kinds .. '\t'):gmatch('(.-)\t') do
-      call('ZREM', ctx.prefix .. 'waiting:' .. kind, waiter .. ' ' .. client_id)
-    end
-    call('ZREM', ctx.prefix .. 'sleepers', waiter)
-    ctx.check_timer_polls = true
-  end
+  if client_id and kinds and not woken then unlist(ctx, waiter, waiter .. ' ' .. client_id, kinds) end
   call('DEL', key)
   return woken
 end
@@ -57,26 +65,26 @@ end
 
 -- A new waiter also drops a few entries of waiters that have died.
 local function add_entry(ctx, key, at, member, is_new)
-  local dead = is_new and call('ZRANGE', key, '-inf', '(' .. ctx.now_text, 'BYSCORE', 'LIMIT', '0', PAGE_SIZE)
+  local dead = is_new and call('ZRANGE', key, '-inf', '(' .. ctx.now_text, 'BYSCORE', 'LIMIT', '0', TEXT[PAGE_SIZE])
   if dead and dead[1] then call('ZREM', key, unpack(dead)) end
   call('ZADD', key, int(at), member)
-  call('PEXPIRE', key, TTL_MS)
+  call('PEXPIRE', key, TEXT[TTL_MS])
 end
 
 -- Registers the caller as a waiter, or extends its registration. Returns the milliseconds until its next poll.
 function Waiters.register(ctx, waiter, kinds)
   local key, expires_at, kind_list = ctx.prefix .. 'waiter:' .. waiter, ctx.now + TTL_MS, table.concat(kinds, '\t')
-  local client_id, stored_kinds = unpack(call('HMGET', key, 'client_id', 'kinds'))
-  local is_new = client_id ~= ctx.actor or stored_kinds ~= kind_list
+  local client_id, stored_kinds, woken = unpack(call('HMGET', key, 'client_id', 'kinds', 'woken'))
+  local is_new = woken or client_id ~= ctx.actor or stored_kinds ~= kind_list
   if is_new then
-    Waiters.remove(ctx, waiter)
+    if client_id or woken then Waiters.remove(ctx, waiter) end
     call('HSET', key, 'client_id', ctx.actor, 'holder', ctx.holder, 'kinds', kind_list)
   else
     call('ZREM', ctx.prefix .. 'sleepers', waiter)
     ctx.check_timer_polls = true
   end
   local poll_at = math.min(unassigned_poll(ctx) or math.huge, ctx.now + Limits.wait_poll)
-  call('PEXPIRE', key, TTL_MS)
+  call('PEXPIRE', key, TEXT[TTL_MS])
   for _, kind in ipairs(kinds) do
     add_entry(ctx, ctx.prefix .. 'waiting:' .. kind, expires_at, waiter .. ' ' .. ctx.actor, is_new)
   end
@@ -108,25 +116,27 @@ local function holder_is_drained(ctx, waiter)
   return holder and Controls.is_drained(ctx, 'holder', holder)
 end
 
-local function wake_one(ctx, waiter, kind)
-  Waiters.remove(ctx, waiter)
-  call('HSET', ctx.prefix .. 'waiter:' .. waiter, 'woken', kind)
-  call('PEXPIRE', ctx.prefix .. 'waiter:' .. waiter, TTL_MS)
+-- Returns false if the registration has expired.
+local function wake_one(ctx, waiter, member, kind)
+  local key = ctx.prefix .. 'waiter:' .. waiter
+  local kinds = call('HGET', key, 'kinds')
+  if not kinds then return false end
+  unlist(ctx, waiter, member, kinds)
+  call('HSET', key, 'woken', kind)
   Waiters.notify(ctx, waiter, 'work')
+  return true
 end
 
 -- Prefers the waiters that registered last: they are the least likely to have died.
 local function wake_from(ctx, key, project, kind, count)
   local budget, allowed, woken, skipped = ctx.wake_budget, {}, 0, 0
   while woken < count and budget.scans > 0 and budget.wakeups > 0 do
-    local page = call('ZRANGE', key, '+inf', ctx.now_text, 'BYSCORE', 'REV', 'LIMIT', int(skipped), int(PAGE_SIZE))
+    local page = call('ZRANGE', key, '+inf', ctx.now_text, 'BYSCORE', 'REV', 'LIMIT', TEXT[skipped], TEXT[PAGE_SIZE])
     budget.scans = budget.scans - #page - 1
     for _, member in ipairs(page) do
       local waiter, client_id = member:match('^(%S*) ?(.*)$')
       if allowed[client_id] == nil then allowed[client_id] = may_claim(ctx, client_id, project) end
-      if allowed[client_id] and not holder_is_drained(ctx, waiter) then
-        call('ZREM', key, member) -- its hash, through which `remove` finds this entry, may have expired
-        wake_one(ctx, waiter, kind)
+      if allowed[client_id] and not holder_is_drained(ctx, waiter) and wake_one(ctx, waiter, member, kind) then
         woken, budget.wakeups = woken + 1, budget.wakeups - 1
         if woken == count then break end
       else
@@ -144,7 +154,7 @@ function Waiters.wake(ctx, project, kind, count)
   ctx.wake_budget = ctx.wake_budget or { scans = MAX_SCANNED, wakeups = MAX_WOKEN }
   count = math.min(count, Controls.capacity(ctx, kind))
   local woken = wake_from(ctx, ctx.prefix .. 'waiting:' .. kind, project, kind, count)
-  woken = woken + wake_from(ctx, ctx.prefix .. 'waiting:', project, kind, count - woken)
+  if woken < count then woken = woken + wake_from(ctx, ctx.prefix .. 'waiting:', project, kind, count - woken) end
   -- If the last waiter has left, spare later calls the search.
   if woken == 0 and call('EXISTS', ctx.prefix .. 'sleepers') == 0 then call('HDEL', ctx.profile_key, 'idle_until') end
   return woken

@@ -87,7 +87,7 @@ KEYS = (
     Key("drained", "hash", (), "active drains: `principal:<client_id>`, `holder:<holder>`, `project:<project>`"),
     Key("running", "hash", ("kind",), "for a kind in `limits`: project to its number of leases, and `*` to their sum"),
     Key("waiting", "zset", ("kind",), "`<waiter> <client_id>` for a kind (empty: any), scored by expiry; has a TTL"),
-    Key("waiter", "hash", ("waiter",), "client ID, holder and kinds, or the kind it was woken for; has a TTL"),
+    Key("waiter", "hash", ("waiter",), "client ID, holder, kinds, and the kind it was woken for; has a TTL"),
     Key("wake", "list", ("waiter",), "a waiter's notifications: `work`, `timer` or a watched job's ID; has a TTL"),
     Key("sleepers", "zset", (), "waiters, scored by the time of their next poll; has a TTL"),
     Key("heartbeats", "hash", ("client_id",), "a principal's workers: worker ID to its latest heartbeat; has a TTL"),

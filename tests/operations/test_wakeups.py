@@ -302,6 +302,17 @@ def test_registration_expires(queue: Queue, clock: Clock, conductor: Client, wai
     assert (waiters.notifications("gone"), waiters.notifications("one")) == (0, 1)
 
 
+def test_waiter_without_a_record_does_not_use_up_a_wakeup(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+) -> None:
+    assert waiters.waits("w", "live")
+    clock.advance(1)
+    assert waiters.waits("w", "gone")
+    waiters.expire("gone")
+    queue.create(conductor, project=PROJECT)
+    assert (waiters.notifications("gone"), waiters.notifications("live")) == (0, 1)
+
+
 def test_registering_again_extends_the_registration(
     queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
 ) -> None:

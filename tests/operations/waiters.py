@@ -33,7 +33,8 @@ class Waiters:
         return int(self._queue.command("LRANGE", self._queue.key("wake", waiter), 0, -1).count(message))
 
     def is_registered(self, waiter: str) -> bool:
-        return bool(self._queue.command("HEXISTS", self._queue.key("waiter", waiter), "kinds"))
+        kinds, woken = self._queue.command("HMGET", self._queue.key("waiter", waiter), "kinds", "woken")
+        return kinds is not None and woken is None
 
     def expire(self, waiter: str) -> None:
         """Expire a registration. Key TTLs do not follow the fake clock."""

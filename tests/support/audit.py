@@ -732,7 +732,7 @@ def _check_waiters(keys: ProfileKeys) -> Iterator[str]:
     for waiter, fields in keys["waiter"].items():
         if fields.keys() == {"client_id", "holder", "kinds"} and fields["client_id"] in keys["principal"]:
             registered |= {(kind, f"{waiter} {fields['client_id']}") for kind in fields["kinds"].split("\t")}
-        elif fields.keys() != {"woken"}:
+        elif fields.keys() != {"client_id", "holder", "kinds", "woken"}:
             yield f"waiter {waiter} is {fields}"
     # TTLs run on real time and scores on the test's clock, so either side of a registration can outlive the other.
     for kind, zset in keys["waiting"].items():
