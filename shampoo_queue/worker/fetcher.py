@@ -47,7 +47,8 @@ class Fetcher(threading.Thread):
         self._on_wakeup = on_wakeup
         self._on_unconfirmed = on_unconfirmed
         self._outage = outage
-        self._condition = threading.Condition()
+        self._lock = threading.Lock()
+        self._condition = threading.Condition(self._lock)
         self._kinds: Kinds = ()
         self._lease_seconds: int | None = None
         self._delay_seconds = 0.0
@@ -67,7 +68,7 @@ class Fetcher(threading.Thread):
         """
         if not (kinds or self._kinds):  # a busy worker
             return
-        with self._condition:
+        with self._lock:
             self._delay_seconds = 0.0
             if empty_wakeups:
                 self._delay_seconds = min(MAX_DELAY_SECONDS, 0.01 * 2.0 ** min(empty_wakeups, 10)) * uniform(0.5, 1.0)
@@ -85,7 +86,7 @@ class Fetcher(threading.Thread):
 
     def close(self) -> None:
         """Cancel the long poll and let the thread exit."""
-        with self._condition:
+        with self._lock:
             self._closed = True
             waiter = self._waiter
             self._condition.notify_all()
@@ -101,7 +102,7 @@ class Fetcher(threading.Thread):
 
     def _next_fetch(self) -> Callable[[], None] | None:
         """Block until the last fetch has ended and there are kinds to watch. Returns None once closed."""
-        with self._condition:
+        with self._lock:
             while self._fetching or not self._closed:
                 if self._fetching or not self._kinds:
                     self._condition.wait()
@@ -128,7 +129,7 @@ class Fetcher(threading.Thread):
         except Exception:
             log.exception("unexpected error while waiting for jobs; continuing")
             retry_delay = MAX_DELAY_SECONDS
-        with self._condition:
+        with self._lock:
             self._waiter = None
             if woken:
                 self._kinds, self._awaiting_ack = (), True
@@ -137,7 +138,7 @@ class Fetcher(threading.Thread):
         if woken:
             # A replayed lease began at an unknown time. Treated as expired, its job is deferred and claimed again.
             self._on_wakeup(kinds, claim, -inf if claim and claim.replayed else self._sent_at)
-        with self._condition:
+        with self._lock:
             self._fetching = False
             if self._kinds or self._closed:
                 self._condition.notify_all()
