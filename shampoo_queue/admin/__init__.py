@@ -6,18 +6,6 @@ Every function is synchronous, works in bounded steps, and is safe to run on a l
 from shampoo_queue.admin.export import ExportPage, export_pages
 from shampoo_queue.admin.findings import CODES, Finding
 from shampoo_queue.admin.run import ScanPage, doctor, scan_pages, verify
-from shampoo_queue.admin.scan import LockHeld
 from shampoo_queue.admin.state import ScanState
 
-__all__ = [
-    "CODES",
-    "ExportPage",
-    "Finding",
-    "LockHeld",
-    "ScanPage",
-    "ScanState",
-    "doctor",
-    "export_pages",
-    "scan_pages",
-    "verify",
-]
+__all__ = ["CODES", "ExportPage", "Finding", "ScanPage", "ScanState", "doctor", "export_pages", "scan_pages", "verify"]

@@ -61,8 +61,8 @@ def doctor(queue: Shampoo, *, repair: bool = False) -> list[Finding]:
         The findings that were repaired, followed by those that remain.
 
     Raises:
-        LockHeld: ``repair`` is set and another process is pruning or repairing.
-        Unavailable: The server is unreachable, or ``repair`` is set and the profile is paused.
+        Unavailable: The server is unreachable. With ``repair``, also if the profile is paused, or if another process
+            is still pruning or repairing it after 30 seconds.
     """
     findings: list[Finding] = []
     current_pass = 1
@@ -101,7 +101,7 @@ def _run_pass(scanner: Scanner) -> Iterator[ScanPage]:
         yield ScanPage(scanner.take_findings(), state)
         return
     uses_lock = state.command == "doctor"
-    if state.command == "doctor" and not state.server_id:
+    if uses_lock and not state.server_id:
         state.server_id = scanner.server_id()
     try:
         while state.stage != _DONE:

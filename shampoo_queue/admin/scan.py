@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import logging
+import time
 from collections import defaultdict, deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -24,6 +26,7 @@ from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, ScriptCall, run_step
 
 LOCK_SECONDS = 25.0
+LOCK_WAIT_SECONDS = 30  # long enough for the lock of a killed doctor to expire
 SCAN_COUNT = 300
 CHECKS_PER_CALL = 100
 
@@ -33,8 +36,7 @@ _MAX_REASON_LENGTH = 512
 _SCAN_COMMANDS = {"zset": "ZSCAN", "hash": "HSCAN", "set": "SSCAN"}
 
 
-class LockHeld(Unavailable):
-    """Another process is pruning or repairing the profile."""
+log = logging.getLogger(__name__)
 
 
 class IndexCheck(NamedTuple):
@@ -74,21 +76,28 @@ class Scanner:
     def renew_lock(self) -> None:
         """Acquire or extend the maintenance lock, so that pruning and other repairs do not invalidate the counts.
 
-        A read-only scan continues without it if necessary. A repair raises `LockHeld`, or `Unavailable` while paused.
+        A repair waits for the lock. A read-only scan continues without it if necessary.
         """
         paused, holder = self.read(("HGET", "profile", "paused"), ("GET", "maintenance"))
         if holder == WRONG_TYPE:
             return  # no process can take the lock until that key is repaired
-        if not self.repair and (paused is not None or self._lock_forbidden):
-            return
-        try:
-            if not self.queue.execute(self._retention.acquire_lock(self.state.lock_name, LOCK_SECONDS)) and self.repair:
-                holder = quote(holder or "another process")
-                raise LockHeld(f"the maintenance lock is held by {holder}: try again in a minute")
-        except CallError as error:
-            if self.repair or error.retryable:
-                raise
-            self._lock_forbidden = True
+        if self.repair:
+            self._wait_for_lock(f"the maintenance lock is held by {quote(holder or 'another process')}")
+        elif paused is None and not self._lock_forbidden:
+            try:
+                self.queue.execute(self._retention.acquire_lock(self.state.lock_name, LOCK_SECONDS))
+            except CallError as error:
+                self._lock_forbidden = not error.retryable
+
+    def _wait_for_lock(self, problem: str) -> None:
+        waited = 0
+        while not self.queue.execute(self._retention.acquire_lock(self.state.lock_name, LOCK_SECONDS)):
+            if not waited:
+                log.warning("waiting: %s", problem)
+            if waited >= LOCK_WAIT_SECONDS:
+                raise Unavailable(f"{problem}: try again in a minute")
+            time.sleep(1)
+            waited += 1
 
     def release_lock(self) -> None:
         """Release the lock if this scan holds it. Errors are ignored, because the lock expires anyway."""

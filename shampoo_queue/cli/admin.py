@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator
 from contextlib import nullcontext
 from dataclasses import asdict
 from pathlib import Path
@@ -18,13 +17,10 @@ from shampoo_queue.admin.prune import Pruner
 from shampoo_queue.cli import files, render, streams
 from shampoo_queue.cli.options import Command, Group, connect
 from shampoo_queue.cli.output import ExitStatus, emit, emit_list, is_interactive, progress
-from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.retention import Retention
 
-LOCK_WAIT_SECONDS = 30.0  # long enough for the lock of a killed doctor to expire
 SAVE_INTERVAL_SECONDS = 1.0
-_LOCK_POLL_SECONDS = 0.2
 
 _resume_option = click.option(
     "--resume", metavar="FILE", help="Save progress in FILE, and resume from it if it exists."
@@ -82,7 +78,7 @@ def _scan(
         state = saved
     save_at = time.monotonic()
     with progress() as report:
-        for page in _pages_when_unlocked(connect(), state, repair):
+        for page in admin.scan_pages(connect(), state, repair=repair):
             state, history = page.state, page.state.history
             for finding in page.findings:
                 _print_finding(finding, show_fixes)
@@ -97,24 +93,6 @@ def _scan(
         with files.file_errors(resume):
             Path(resume).unlink(missing_ok=True)
     return state
-
-
-def _pages_when_unlocked(queue: Shampoo, state: admin.ScanState, repair: bool) -> Iterator[admin.ScanPage]:
-    """Yield the pages of a scan, waiting whenever another process holds the maintenance lock."""
-    deadline = None
-    while True:
-        try:
-            for page in admin.scan_pages(queue, state, repair=repair):
-                state, deadline = page.state, None
-                yield page
-            return
-        except admin.LockHeld as error:
-            if deadline is None:
-                deadline = time.monotonic() + LOCK_WAIT_SECONDS
-                streams.log(f"waiting: {error.message}")
-            elif time.monotonic() > deadline:
-                raise
-            time.sleep(_LOCK_POLL_SECONDS)
 
 
 def _print_finding(finding: admin.Finding, show_fix: bool) -> None:

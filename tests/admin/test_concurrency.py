@@ -149,12 +149,13 @@ def test_volatile_eviction_loses_no_record(tmp_path: Path) -> None:
             assert admin.doctor(sample.shampoo) == []
 
 
-def test_doctor_locks_out_pruning_and_other_repairs(sample: SampleProfile) -> None:
+def test_doctor_locks_out_pruning_and_other_repairs(sample: SampleProfile, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.admin.scan.LOCK_WAIT_SECONDS", 0)
     shampoo = sample.shampoo
     shampoo.ops.change_setting("keep_jobs", 0)
     pages = admin.scan_pages(shampoo, admin.ScanState("doctor"))
     next(pages)
-    with pytest.raises(admin.LockHeld, match="held by 'doctor "):
+    with pytest.raises(Unavailable, match="held by 'doctor "):
         admin.doctor(shampoo, repair=True)
     assert admin.doctor(shampoo) == []
     shampoo.execute(Maintenance(shampoo.profile).once())
@@ -162,6 +163,14 @@ def test_doctor_locks_out_pruning_and_other_repairs(sample: SampleProfile) -> No
     del pages  # an abandoned scan releases the lock too
     shampoo.execute(Maintenance(shampoo.profile).once())
     assert shampoo.ops.job(sample.ids["completed"]) is None
+
+
+def test_repair_starts_once_the_lock_is_free(sample: SampleProfile) -> None:
+    corrupt(sample, "SET maintenance pruner EX 600; DEL timers")
+    with patch("shampoo_queue.admin.scan.time") as time:
+        time.sleep.side_effect = lambda _: corrupt(sample, "DEL maintenance")
+        assert repair(sample) == []
+    time.sleep.assert_called_once()
 
 
 def test_paused_profile_is_checked_but_not_repaired(sample: SampleProfile) -> None:
