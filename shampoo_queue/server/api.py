@@ -14,7 +14,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
-from shampoo_queue.contract import ALL_TOOLS, BY_NAME, Meta, Tool, ToolResult, argument_schema, limit, result_schema
+from shampoo_queue.contract import ALL_TOOLS, BY_NAME, Meta, Tool, argument_schema, limit, result_schema
 from shampoo_queue.contract.errors import BadRequest, CallError, InvalidArgument
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.jobs import RELEASE
@@ -68,21 +68,15 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
         await context.require_scope("tools:read")
         raise
 
-    wait_seconds = _parse_wait(request.headers) if tool == "job_claim" and service.can_long_poll else None
-    if wait_seconds:
-        claim = call(tool, arguments, wait_seconds=wait_seconds, **options)
-        # The body has been read, so the next ASGI message can only be a disconnect.
-        result = await service.run_long_poll(claim, request.receive()) or ToolResult(claimed=False)
-        if await request.is_disconnected():
-            # With an idempotency key, a retry may already have received this job. Deferring it would then give the
-            # job two owners.
-            if result["claimed"] and "request_id" not in options:
-                with suppress(CallError):  # at worst the lease expires
-                    job, defer = {"job_id": result["job_id"]}, {"outcome": "deferred"}
-                    await context.run(RELEASE.run, job, fence=result.meta.fence, extra=defer)
-            raise ClientDisconnect
-    else:
-        result = await call(tool, arguments, **options)
+    wait_seconds = _parse_wait(request.headers) if tool == "job_claim" and not service.long_polls.locked() else None
+    result = await call(tool, arguments, wait_seconds=wait_seconds or 0, **options)
+    if wait_seconds and await request.is_disconnected():
+        # With an idempotency key, a retry may already have received this job, so deferring it could give it two owners.
+        if result["claimed"] and "request_id" not in options:
+            with suppress(CallError):  # at worst the lease expires
+                job, defer = {"job_id": result["job_id"]}, {"outcome": "deferred"}
+                await context.run(RELEASE.run, job, fence=result.meta.fence, extra=defer)
+        raise ClientDisconnect
     return JsonResponse(result, headers=_build_result_headers(result.meta, wait_seconds))
 
 

@@ -10,7 +10,8 @@ behalf must call `RequestContext.verify` first.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Concatenate, ParamSpec, Protocol
@@ -66,7 +67,7 @@ class Verifier(Protocol):
         """Return the credential's identity, or None if it is invalid for any reason."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class RequestContext:
     """Runs operations on behalf of one caller. ``token`` is None for JWTs and for trusted local callers."""
 
@@ -75,6 +76,7 @@ class RequestContext:
     caller: Caller
     queue: AsyncShampoo
     record_failure: Callable[[], None]
+    wait_for_disconnect: Callable[[], Awaitable[object]] = asyncio.Future  # by default, waits forever
 
     @property
     def token_id(self) -> str:
@@ -173,6 +175,7 @@ class Authenticator:
         scheme, _, value = (headers[0] if len(headers) == 1 else "").partition(" ")
         credential = value.strip(" ") if scheme.lower() == "bearer" else ""
         context = await self.identify(credential, request.state.address)
+        context.wait_for_disconnect = request.receive  # after the body, a disconnect is the only ASGI message
         request.state.token_id = context.token_id
         return context
 

@@ -44,7 +44,7 @@ class Middleware:
         self._config = config = service.config
         self._hosts = {host.lower().strip("[]") for host in (*_LOOPBACK_HOSTS, config.host, *config.hosts)}
         self._origins = [origin.lower().rstrip("/") for origin in config.origins]
-        self._waiting = 0  # open requests that are blocked on their client
+        self._waiting = 0  # open requests that are waiting for their body or in a long poll
         self._respond: ASGIApp = self._convert_errors
         if self._origins:
             allow, expose = ["Authorization", *REQUEST_HEADERS], list(RESPONSE_HEADERS)
@@ -132,7 +132,7 @@ class Middleware:
             raise Denied("origin not allowed; an operator can add it with --allow-origin")
         if self._service.draining.is_set():
             raise Unavailable("the server is shutting down")
-        if self._service.open_requests - self._service.open_watches - self._waiting >= self._config.concurrency:
+        if self._service.open_requests - self._waiting >= self._config.concurrency:
             raise Unavailable("too many concurrent requests")
 
         async def receive_and_count() -> Message:

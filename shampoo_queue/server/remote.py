@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from collections.abc import Iterator
-from dataclasses import replace
 from functools import cache
 from typing import Any, get_type_hints
 
@@ -14,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract import limit, safe_name
-from shampoo_queue.contract.errors import CallError, InvalidArgument, NotFound, Unauthenticated, Unavailable
+from shampoo_queue.contract.errors import CallError, InvalidArgument, NotFound, Unauthenticated
 from shampoo_queue.contract.replies import encode_reply
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.remote import MAX_WAIT_SECONDS, OPERATIONS
@@ -26,7 +24,6 @@ from shampoo_queue.server.strict_json import parse_object
 from shampoo_queue.trace import forwarded_context
 
 _MAX_ITEMS = {"declared": limit("schedules"), "kinds": 2_000}  # other lists are batches of jobs
-_BUSY_POLL_SECONDS = 1.0
 
 
 class _Envelope(BaseModel):
@@ -49,48 +46,29 @@ async def run_operation(service: ToolService, request: Request) -> Response:
         envelope, arguments = _parse(name, await read_json_body(request, context.verify))
         if envelope.principal not in ("", context.identity.client_id):
             raise Unauthenticated(f"the token belongs to {safe_name(context.identity.client_id)}")
-        caller = Caller(context.caller.client_id, envelope.holder, ForwardedRequestIds(envelope.request_id))
+        context.caller = Caller(context.caller.client_id, envelope.holder, ForwardedRequestIds(envelope.request_id))
     except CallError:
         await context.verify()  # an invalid token takes precedence
         raise
     previous_trace = forwarded_context.set(envelope.trace)
     try:
-        result = await _run(service, replace(context, caller=caller), request, name, arguments)
-        return JsonResponse(encode_reply(result))
+        return JsonResponse(encode_reply(await _run(service, context, name, arguments)))
     except CallError as error:
         return JsonResponse(encode_reply(error), error.http_status, ERROR_HEADERS.get(error.http_status))
     finally:
         forwarded_context.reset(previous_trace)
 
 
-async def _run(
-    service: ToolService, context: RequestContext, request: Request, name: str, arguments: dict[str, Any]
-) -> Any:
-    function, tool = OPERATIONS[name]
-
-    async def call() -> Any:
-        if name == "call_tool":
-            tool_name, fields = arguments.pop("name"), arguments.pop("arguments", None)
-            return await service.call(context, tool_name, fields, interface="http", **arguments)
-        return await service.call(context, tool, arguments, interface="http", operation=function)
-
-    async def wait() -> Any:
-        if not service.can_long_poll:
-            await asyncio.sleep(min(arguments["timeout"], _BUSY_POLL_SECONDS))
-            arguments["timeout"] = 0.01
-        with service.long_poll_slot():
-            return await call()
-
+async def _run(service: ToolService, context: RequestContext, name: str, arguments: dict[str, Any]) -> Any:
+    if name == "call_tool":
+        tool, fields = arguments.pop("name"), arguments.pop("arguments", None)
+        return await service.call(context, tool, fields, interface="http", **arguments)
     if "waiter" in arguments:  # so that nobody can take another principal's wake-ups
         arguments["waiter"] = call_digest(context.identity.client_id, ascii(arguments["waiter"]))
     if "timeout" in arguments:
         arguments["timeout"] = min(arguments["timeout"], MAX_WAIT_SECONDS)
-    elif arguments.get("name") != "job_get":
-        return await call()
-    # No wait claims a job, so a disconnect costs no attempt.
-    if (result := await service.run_long_poll(wait() if "timeout" in arguments else call(), request.receive())) is None:
-        raise Unavailable("the server is shutting down")
-    return result
+    function, tool = OPERATIONS[name]
+    return await service.call(context, tool, arguments, interface="http", operation=function)
 
 
 def _parse(name: str, body: bytes) -> tuple[_Envelope, dict[str, Any]]:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -14,17 +14,16 @@ from limits.strategies import FixedWindowRateLimiter
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.clock import now
-from shampoo_queue.contract import BY_NAME, Result, ToolResult, safe_name
-from shampoo_queue.contract.errors import CallError, RateLimited, UnknownTool
+from shampoo_queue.contract import BY_NAME, Result, ToolResult, safe_name, validate_arguments
+from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable, UnknownTool
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.remote import AnyOperation, find_all
 from shampoo_queue.operations.tools import call_tool
-from shampoo_queue.operations.waiting import new_waiter, wait_for_work
+from shampoo_queue.operations.waiting import new_waiter, wait_for_work, watch_job
 from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
 from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.metrics import Interface, Metrics
-from shampoo_queue.storage.commands import T
 from shampoo_queue.trace import span
 
 _MIN_BACKOFF_SECONDS = 0.01
@@ -65,8 +64,7 @@ class ToolService:
         self.auth = Authenticator(self.backend, self.metrics, config.verifier, config.failed_per_minute)
         self.draining = asyncio.Event()
         self.open_requests = 0  # HTTP requests that a graceful shutdown waits for
-        self.open_watches = 0  # calls of job_get that are waiting
-        self._free_long_polls = config.max_long_polls
+        self.long_polls = asyncio.Semaphore(config.max_long_polls)
         self._limiter = FixedWindowRateLimiter(MemoryStorage())
         self._call_limit = _build_rate_limit(config.calls_per_second) if config.calls_per_second else None
 
@@ -80,32 +78,6 @@ class ToolService:
 
     async def __aexit__(self, *_: object) -> None:
         await self.backend.close()
-
-    @property
-    def can_long_poll(self) -> bool:
-        """Whether there is capacity for another waiting claim."""
-        return self._free_long_polls > 0
-
-    @contextmanager
-    def long_poll_slot(self) -> Iterator[None]:
-        """Count a wait against ``max_long_polls``."""
-        self._free_long_polls -= 1
-        try:
-            yield
-        finally:
-            self._free_long_polls += 1
-
-    async def run_long_poll(self, call: Awaitable[T], *interrupts: Awaitable[object]) -> T | None:
-        """Run a call that waits. Cancel it and return None if an interrupt completes or the server starts to stop."""
-        poll = asyncio.ensure_future(call)
-        tasks = [poll, *map(asyncio.ensure_future, (self.draining.wait(), *interrupts))]
-        try:
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-        return None if poll.cancelled() else poll.result()
 
     async def list_queues(self) -> dict[str, AsyncShampoo]:
         """Return a client for each profile that a credential can name."""
@@ -150,14 +122,14 @@ class ToolService:
             ):
                 await self._authorize(context, tool, interface)
                 if operation:
-                    result = await context.run(operation, **arguments)
-                    if not find_all(result, Result):  # only a result shows that a script has accepted the token
-                        await context.verify_if_reachable()
-                    return result
+                    return await self._run_operation(context, operation, arguments)
                 if wait_seconds and tool == "job_claim":
-                    return await self._long_poll(context, arguments, options, started_at + wait_seconds)
+                    return await self._claim_until(context, arguments, options, started_at + wait_seconds)
                 if tool == "job_get" and isinstance(arguments, dict) and arguments.get("wait_seconds"):
-                    return await self._watch_job(context, arguments, options)
+                    with suppress(InvalidArgument):  # the call below reports it
+                        validate_arguments(BY_NAME[tool], arguments)
+                        await self._wait(context, watch_job, arguments["wait_seconds"], job_id=arguments["job_id"])
+                        arguments = arguments | {"wait_seconds": 0}
                 return await context.run(call_tool, tool, arguments, **options)
         except CallError as error:
             code = error.code
@@ -185,50 +157,54 @@ class ToolService:
             await context.verify()
             raise UnknownTool(f"there is no tool {safe_name(name)}")
 
-    async def _watch_job(self, context: RequestContext, arguments: Any, options: dict[str, Any]) -> ToolResult:
-        """Wait for a job to end, but return its current state if the server is shutting down or full of waits."""
-        interrupts = [] if self.can_long_poll else [asyncio.sleep(_MIN_BACKOFF_SECONDS)]
-        self.open_watches += 1
-        try:
-            with self.long_poll_slot():
-                result = await self.run_long_poll(context.run(call_tool, "job_get", arguments, **options), *interrupts)
-        finally:
-            self.open_watches -= 1
-        return result or await context.run(call_tool, "job_get", arguments | {"wait_seconds": 0}, **options)
+    async def _run_operation(self, context: RequestContext, operation: AnyOperation, arguments: dict[str, Any]) -> Any:
+        if "timeout" not in arguments:
+            result = await context.run(operation, **arguments)
+        elif (result := await self._wait(context, operation, **arguments)) is None:
+            raise Unavailable("the server is shutting down")
+        if not find_all(result, Result):  # only a result shows that a script has accepted the token
+            await context.verify_if_reachable()
+        return result
 
-    async def _long_poll(
-        self, context: RequestContext, arguments: Any, options: dict[str, Any], deadline: float
-    ) -> ToolResult:
+    async def _claim_until(self, context: RequestContext, arguments: Any, options: Any, deadline: float) -> ToolResult:
         """Alternate between claiming and waiting until a job is claimed or the deadline passes.
 
         The client's ``claim_wait`` does not fit here. It pipelines the claim after BLPOP under its own request ID,
         so it would ignore the caller's idempotency key and could lease a job to a caller who has disconnected.
         """
         waiter, backoff = new_waiter(), 0.0
-        with self.long_poll_slot():
-            while True:
-                result = await _claim_shielded(context, arguments, options)
-                if result["claimed"] or now() >= deadline:
-                    return result
-                await asyncio.sleep(min(backoff, deadline - now()))
-                kinds = (arguments["kind"],) if arguments.get("kind") else ()
-                # Without its holder, a drained process would take wake-ups that it cannot use.
-                caller = Caller(context.caller.client_id, options.get("holder") or "", context.caller.request_ids)
-                woken = await context.execute(wait_for_work(caller, waiter, kinds, deadline - now()))
-                # Back off when wake-ups keep being followed by an empty claim.
-                backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
+        while True:
+            result = await context.run(call_tool, "job_claim", arguments, **options)
+            if result["claimed"] or now() >= deadline:
+                return result
+            await asyncio.sleep(min(backoff, deadline - now()))
+            kinds = (arguments["kind"],) if arguments.get("kind") else ()
+            # Without its holder, a drained process would take wake-ups that it cannot use.
+            context.caller = Caller(context.caller.client_id, options.get("holder", ""), context.caller.request_ids)
+            woken = await self._wait(context, wait_for_work, deadline - now(), waiter=waiter, kinds=kinds)
+            if woken is None:
+                return result
+            # Back off when wake-ups keep being followed by an empty claim.
+            backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
 
+    async def _wait(self, context: RequestContext, operation: AnyOperation, timeout: float, **arguments: Any) -> Any:
+        """Run an operation that waits but claims nothing. Return None after a disconnect or at shutdown."""
 
-async def _claim_shielded(context: RequestContext, arguments: Any, options: dict[str, Any]) -> ToolResult:
-    """Claim once. A claim that succeeds during cancellation is still returned, so the lease is not orphaned."""
-    claim = asyncio.create_task(context.run(call_tool, "job_claim", arguments, **options))
-    try:
-        return await asyncio.shield(claim)
-    except asyncio.CancelledError:
-        result = await claim
-        if not result["claimed"]:
-            raise
-        return result
+        async def poll() -> Any:
+            if self.long_polls.locked():  # no Redis connection to spare, so pause and then check once
+                await asyncio.sleep(min(timeout, _MAX_BACKOFF_SECONDS))
+                return await context.run(operation, timeout=_MIN_BACKOFF_SECONDS, **arguments)
+            async with self.long_polls:
+                return await context.run(operation, timeout=timeout, **arguments)
+
+        tasks = [asyncio.ensure_future(each) for each in (poll(), self.draining.wait(), context.wait_for_disconnect())]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        return None if tasks[0].cancelled() else tasks[0].result()
 
 
 def _build_rate_limit(per_second: float) -> RateLimitItem:
