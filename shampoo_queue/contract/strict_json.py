@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+import codecs
 import json
+import re
 from collections import Counter
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, NoReturn
+
+from shampoo_queue.contract.errors import BadRequest
+
+_MAX_DEPTH = 64
+_MAX_STRUCTURE_BYTES = 64 * 1024
+# An unterminated string matches to the end of the input, which keeps the scan linear.
+_STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+\\?+"?+', re.DOTALL)
 
 
 class InvalidJson(ValueError):
@@ -35,6 +44,42 @@ def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
     if not isinstance(document, dict):
         raise InvalidJson("not a JSON object")
     return document
+
+
+def parse_object(body: bytes) -> dict[str, Any]:
+    """Parse a request body like `load_object`, with limits on its depth and number of values. Raises `BadRequest`."""
+    if not body:
+        raise BadRequest("the body is empty; send a JSON object, {} for no arguments")
+    if body.startswith(codecs.BOM_UTF8):
+        raise BadRequest("the body begins with a byte order mark")
+    if len(body) > _MAX_STRUCTURE_BYTES and _has_too_many_values(body):
+        raise BadRequest(f"the body has more than {_MAX_STRUCTURE_BYTES:,} bytes outside of its strings")
+    try:
+        document = load_object(body.decode(), int)
+    except UnicodeDecodeError:
+        raise BadRequest("the body is not UTF-8") from None
+    except InvalidJson as error:
+        raise BadRequest(f"invalid body: {error}") from None
+    except ValueError:  # the limit of `int`
+        raise BadRequest("a number has too many digits") from None
+    if body.count(b"{") + body.count(b"[") > _MAX_DEPTH:
+        _check_depth(document)
+    return document
+
+
+def _has_too_many_values(body: bytes) -> bool:
+    """Detect bodies with so many small values that parsing would block the event loop for seconds."""
+    if body.count(b'"') - body.count(b'\\"') > _MAX_STRUCTURE_BYTES:
+        return True
+    return len(_STRING.sub(b"", body).translate(None, b" \t\r\n")) > _MAX_STRUCTURE_BYTES
+
+
+def _check_depth(container: dict[str, Any] | list[Any], depth: int = 1) -> None:
+    if depth > _MAX_DEPTH:
+        raise BadRequest(f"invalid body: nested too deeply (over {_MAX_DEPTH} levels)")
+    for value in container.values() if isinstance(container, dict) else container:
+        if isinstance(value, dict | list):
+            _check_depth(value, depth + 1)
 
 
 @lru_cache

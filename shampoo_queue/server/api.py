@@ -16,6 +16,7 @@ from starlette.routing import BaseRoute, Route
 
 from shampoo_queue.contract import ALL_TOOLS, BY_NAME, Meta, Tool, argument_schema, limit, result_schema
 from shampoo_queue.contract.errors import BadRequest, CallError, InvalidArgument
+from shampoo_queue.contract.strict_json import parse_object
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.jobs import RELEASE
 from shampoo_queue.server import openapi
@@ -23,7 +24,6 @@ from shampoo_queue.server.auth import Verifier
 from shampoo_queue.server.http import JsonResponse, read_json_body
 from shampoo_queue.server.remote import run_operation
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.server.strict_json import parse_object
 
 _MAX_WAIT_SECONDS = 30
 _OAUTH_METADATA_PATH = "/.well-known/oauth-protected-resource"

@@ -14,13 +14,13 @@ from starlette.responses import Response
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import CallError, InvalidArgument, NotFound, Unauthenticated
 from shampoo_queue.contract.replies import encode_reply
+from shampoo_queue.contract.strict_json import parse_object
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.remote import MAX_WAIT_SECONDS, OPERATIONS
 from shampoo_queue.operations.request_ids import ForwardedRequestIds, call_digest
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_body
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.server.strict_json import parse_object
 from shampoo_queue.trace import forwarded_context
 
 _MAX_ITEMS = {"declared": limit("schedules"), "kinds": 2_000}  # other lists are batches of jobs

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shampoo_queue.contract import errors
-from shampoo_queue.server.strict_json import parse_object
+from shampoo_queue.contract.strict_json import parse_object
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(),
@@ -35,7 +35,7 @@ INVALID = {
     "NaN and Infinity": [b'{"a":NaN}', b'{"a":Infinity}', b'{"a":-Infinity}'],
     "byte order mark": [b"\xef\xbb\xbf{}"],
     "not UTF-8": ["{}".encode("utf-16"), b'{"a":"\xff"}', b'{"a":"\xed\xa0\x80"}', b'{"a":"\xc0\xaf"}'],
-    "digits": [b'{"a":' + b"1" * 1_001 + b"}", b'{"a":-' + b"1" * 5_000 + b"}"],
+    "digits": [b'{"a":' + b"1" * 4_301 + b"}", b'{"a":-' + b"1" * 5_000 + b"}"],
     "nested too deeply": [b'{"x":' * 64 + b"{}" + b"}" * 64, b'{"x":' + b"[" * 30_000 + b"]" * 30_000 + b"}"],
     "outside of its strings": [b'{"a":[' + b"[]," * 30_000 + b"1]}", b'{"a":' + b'""' * 40_000],
 }

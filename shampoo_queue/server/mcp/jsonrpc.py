@@ -14,7 +14,7 @@ from mcp_types.jsonrpc import jsonrpc_message_adapter
 from pydantic import ValidationError
 
 from shampoo_queue.contract.errors import BadRequest, CallError
-from shampoo_queue.server.strict_json import parse_object
+from shampoo_queue.contract.strict_json import parse_object
 
 _OPTIONS = ("request_id", "fence", "holder")
 _MAX_METHOD_LENGTH = 128  # the SDK echoes unknown method names

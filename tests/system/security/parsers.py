@@ -9,12 +9,11 @@ from itertools import chain
 from pathlib import Path
 
 from shampoo_queue.admin.export import parse_cursor
-from shampoo_queue.contract import TOOLS, tokens, validate_arguments
+from shampoo_queue.contract import TOOLS, strict_json, tokens, validate_arguments
 from shampoo_queue.contract.errors import BadRequest, ConfigurationError, InvalidArgument
 from shampoo_queue.operations.history import read_event
 from shampoo_queue.pump import payload
 from shampoo_queue.pump.network import parse_networks
-from shampoo_queue.server import strict_json
 from shampoo_queue.server.jwt import JwtVerifier
 from shampoo_queue.server.mcp import jsonrpc
 from shampoo_queue.transport.topology import resolve_route
