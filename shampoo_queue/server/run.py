@@ -1,17 +1,21 @@
-"""Run the application under uvicorn: bind, serve, disconnect slow clients and shut down gracefully."""
+"""Assemble the application and run it under uvicorn: bind, serve, disconnect slow clients and shut down gracefully."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import socket
 import ssl
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
+from importlib.util import find_spec
 from typing import Any
 
 import h11
 import uvicorn
+from starlette.routing import Router
+from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from shampoo_queue import systemd
@@ -19,9 +23,9 @@ from shampoo_queue.client.maintenance import run_maintenance
 from shampoo_queue.client.scheduler import run_schedules
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.server.app import create_app
+from shampoo_queue.server import api, health, ui
 from shampoo_queue.server.logs import log
-from shampoo_queue.server.middleware import MAX_HEADER_BYTES
+from shampoo_queue.server.middleware import MAX_HEADER_BYTES, Middleware
 from shampoo_queue.server.service import ServerConfig, ToolService
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.transport.urls import is_loopback
@@ -31,6 +35,21 @@ CLIENT_TIMEOUTS = {"headers": 10.0, "body": 60.0, "response": 60.0}
 WATCHDOG_SECONDS = 1.0
 _KEEP_ALIVE_SECONDS = 75
 _CLOSE_SECONDS = 2
+
+
+def create_app(service: ToolService) -> ASGIApp:
+    """Build the application. The caller opens and closes ``service``."""
+    routes = [*api.build_routes(service), *health.Monitoring(service).routes, *ui.build_routes(service)]
+    lifespan = None
+    if find_spec("mcp"):
+        from shampoo_queue.server.mcp.endpoint import McpEndpoint  # optional dependency
+
+        endpoint = McpEndpoint(service)
+        routes += endpoint.routes
+        lifespan = endpoint.lifespan
+    else:
+        log.warning("/mcp is disabled; to enable it: pip install 'shampoo_queue[mcp]'")
+    return Middleware(Router(routes, redirect_slashes=False, lifespan=lifespan), service)
 
 
 def bind(config: ServerConfig) -> socket.socket:
@@ -101,29 +120,34 @@ class Server(uvicorn.Server):
         logging.getLogger("uvicorn.access").disabled = True  # any handler added later would get query strings
         self._service = service
         self._on_ready, self._on_abort = on_ready, on_abort
-        self._background: list[asyncio.Task[Any]] = []
+        self._drain_deadline = math.inf
 
     async def serve(self, sockets: list[socket.socket] | None = None) -> None:
         """Open the service and serve until stopped. Raises `EngineError` if Redis is unusable at startup."""
         self.loop = asyncio.get_running_loop()
         self.loop.set_exception_handler(_ignore_protocol_errors)
         async with self._service:
-            try:
-                await super().serve(sockets)
-            finally:
-                for task in self._background:
-                    task.cancel()
-                await asyncio.gather(*self._background, return_exceptions=True)
+            await super().serve(sockets)
 
-    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        """Start listening, then start the background tasks."""
-        await super().startup(sockets)
-        self._background.append(asyncio.create_task(self._run_watchdog()))
-        self._background.append(asyncio.create_task(run_schedules(self._service.list_queues)))
+    async def main_loop(self) -> None:
+        """Run the background tasks for as long as the server listens."""
+        tasks = [asyncio.create_task(self._run_watchdog())]
+        tasks.append(asyncio.create_task(run_schedules(self._service.list_queues)))
         if self._service.config.maintenance:
-            self._background.append(asyncio.create_task(run_maintenance(self._service.list_queues)))
-        self._on_ready()
-        systemd.notify("READY=1")
+            tasks.append(asyncio.create_task(run_maintenance(self._service.list_queues)))
+        try:
+            self._on_ready()
+            systemd.notify("READY=1")
+            await super().main_loop()
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def on_tick(self, counter: int) -> bool:
+        """Return whether to stop listening."""
+        drained = self._service.draining.is_set() and not self._service.open_requests
+        return drained or now() >= self._drain_deadline or await super().on_tick(counter)
 
     @contextmanager
     def capture_signals(self) -> Generator[None, None, None]:
@@ -141,13 +165,7 @@ class Server(uvicorn.Server):
         log.info("stopping: waiting for %d open requests", self._service.open_requests)
         systemd.notify("STOPPING=1")
         self._service.draining.set()
-        self._background.append(asyncio.create_task(self._drain()))
-
-    async def _drain(self) -> None:
-        deadline = now() + self._service.config.grace_seconds
-        while self._service.open_requests and now() < deadline:
-            await asyncio.sleep(0.02)
-        self.should_exit = True
+        self._drain_deadline = now() + self._service.config.grace_seconds
 
     async def _run_watchdog(self) -> None:
         """Notify systemd and enforce `CLIENT_TIMEOUTS`. uvicorn itself only times out idle connections."""

@@ -13,8 +13,7 @@ from typing import IO, Any, Self
 
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from shampoo_queue.server.app import create_app
-from shampoo_queue.server.run import Server, bind
+from shampoo_queue.server.run import Server, bind, create_app
 from shampoo_queue.server.service import ServerConfig, ToolService
 
 TIMEOUT_SECONDS = 60.0
