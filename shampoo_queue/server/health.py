@@ -23,8 +23,6 @@ from shampoo_queue.version import __version__
 
 PROBE_SECONDS = 2.0
 _LIST_PROFILES_SECONDS = 5.0
-_ALL_OK = dict.fromkeys(("redis", "primary", "memory", "scripts"), "ok")
-_CHECK_BY_ERROR = {"": "redis", "LOADING": "redis", "READONLY": "primary", "MASTERDOWN": "primary", "OOM": "memory"}
 
 # Redis rejects this script exactly when it would reject real work. If it does run, it fails authentication and
 # writes nothing.
@@ -38,15 +36,15 @@ class Monitoring:
         self.routes = [Route("/livez", self._livez), Route("/readyz", self._readyz), Route("/metrics", self._metrics)]
         self._service = service
         self._queues: dict[str, AsyncShampoo] = {}
-        self._probe: asyncio.Task[dict[str, str]] | None = None
+        self._probe: asyncio.Task[str] | None = None
 
     async def _livez(self, _request: Request) -> Response:
         return JsonResponse({"status": "live", "version": __version__})
 
     async def _readyz(self, _request: Request) -> Response:
         if self._probe is None or self._probe.done():  # concurrent requests share one probe
-            self._probe = asyncio.create_task(_run_checks(self._service.backend))
-        checks = dict(await asyncio.shield(self._probe))
+            self._probe = asyncio.create_task(_check_redis(self._service.backend))
+        checks = {"redis": await asyncio.shield(self._probe)}
         checks["draining"] = "the server is shutting down" if self._service.draining.is_set() else "ok"
         ready = all(result == "ok" for result in checks.values())
         document = {"status": "ready" if ready else "not ready", "version": __version__, "checks": checks}
@@ -65,28 +63,18 @@ class Monitoring:
         return Response(await self._service.metrics.render(queues), headers=DEFAULT_HEADERS, media_type=CONTENT_TYPE)
 
 
-async def _run_checks(backend: Backend) -> dict[str, str]:
-    """Return each check's result: ``ok``, the problem, or ``unknown`` if another failure masks it."""
+async def _check_redis(backend: Backend) -> str:
+    """Return ``ok``, or the reason why Redis would reject new work."""
     try:
         await asyncio.wait_for(backend.transport.once(_PROBE), PROBE_SECONDS)
-    except Unauthenticated:
-        return _ALL_OK
     except TimeoutError:
-        return _report_failure("redis", f"no reply within {PROBE_SECONDS:g} seconds")
+        return f"no reply within {PROBE_SECONDS:g} seconds"
     except EngineError:
-        return _report_failure("redis", "misconfigured")
+        return "misconfigured"
     except Unavailable as error:
-        code = redis_error_code(error)
-        if code == "PAUSED":  # deliberate, and unrelated to this server's health
-            return _ALL_OK
-        problem = TRANSIENT_ERRORS.get(code) or PERSISTENT_ERRORS.get(code) or "unreachable"
-        return _report_failure(_CHECK_BY_ERROR.get(code, "scripts"), problem)
-    except CallError:
-        return _report_failure("scripts", "the script failed")
-    return _report_failure("scripts", "unexpected reply")
-
-
-def _report_failure(check: str, problem: str) -> dict[str, str]:
-    # A full server still runs the scripts that do not add work.
-    others = _ALL_OK if check == "memory" else dict.fromkeys(_ALL_OK, "unknown")
-    return others | {"redis": "ok"} | {check: problem}
+        if (code := redis_error_code(error)) != "PAUSED":  # a pause is unrelated to this server's health
+            return TRANSIENT_ERRORS.get(code) or PERSISTENT_ERRORS.get(code) or "unreachable"
+    except CallError as error:
+        if not isinstance(error, Unauthenticated):
+            return "the script failed"
+    return "ok"

@@ -20,7 +20,7 @@ from tests.support.http_server import Response, RunningServer
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, valkey, wait_until
 
-ALL_OK = dict.fromkeys(("redis", "primary", "memory", "scripts", "draining"), "ok")
+ALL_OK = dict.fromkeys(("redis", "draining"), "ok")
 
 
 @pytest.fixture
@@ -52,21 +52,18 @@ def test_healthy_server_is_live_and_ready(server: RunningServer) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fault", "repair", "check", "problem"),
+    ("fault", "repair", "problem"),
     [
-        ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "memory", "out of memory"),
-        ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE", "primary", "replica"),
-        ("ACL SETUSER default -@scripting", "ACL SETUSER default +@all", "scripts", "permission"),
+        ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "out of memory"),
+        ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE", "replica"),
+        ("ACL SETUSER default -@scripting", "ACL SETUSER default +@all", "permission"),
     ],
 )
-def test_readiness_names_the_failed_check_and_writes_nothing(
-    redis: Server, fault: str, repair: str, check: str, problem: str
-) -> None:
+def test_readiness_names_the_problem_and_writes_nothing(redis: Server, fault: str, repair: str, problem: str) -> None:
     with RunningServer(redis.url) as server:
         assert get_checks(server) == ALL_OK
         redis.call(*fault.split())
-        checks = get_checks(server)
-        assert problem in checks[check] and checks["redis"] == "ok"
+        assert problem in get_checks(server)["redis"]
         redis.call(*repair.split())
         wait_until(lambda: get_checks(server) == ALL_OK, "the server is ready again")
     assert redis.call("DBSIZE") == 0
@@ -96,8 +93,7 @@ def test_outage_is_reported_and_the_server_recovers(redis: Server, own_queue: Qu
         assert server.request("GET", "/metrics", token=scraper).error == (503, "unavailable")
         assert send_mcp("tools/list").error == (503, "unavailable")
         assert "unavailable" in send_mcp("tools/call").json["result"]["content"][0]["text"]
-        checks = get_checks(server)
-        assert (checks["redis"], checks["scripts"]) == ("unreachable", "unknown")
+        assert get_checks(server)["redis"] == "unreachable"
         assert server.request("GET", "/livez").status == 200
         redis.restart()
         wait_until(lambda: get_checks(server) == ALL_OK, "the server is ready again")
