@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any
 
 from shampoo_queue.contract import COMMON_ERRORS, Tool, argument_schema, limit, result_schema
@@ -19,21 +20,6 @@ _CALL_ERRORS = (*_ROUTE_ERRORS, *REQUEST_ERRORS, *COMMON_ERRORS, "unknown_tool")
 _EXAMPLE_ID = "7d0e7c0a-5a0e-4b3c-9a53-0d5d3f1f5f0e"
 _EXAMPLE_TIME = "2026-01-31T12:00:00.000Z"
 _STRING = {"type": "string"}
-
-_STATUS_DESCRIPTIONS = {
-    400: "The headers are malformed or the body is not a JSON object.",
-    401: "The token is missing, malformed, unknown, expired or revoked. The response does not say which.",
-    403: "The token's scope or the principal's role is insufficient.",
-    404: "The route or resource does not exist, or the caller cannot access it.",
-    405: "The route does not support this method.",
-    409: "The resource's current state does not allow this call.",
-    413: "The body exceeds 8 MiB.",
-    415: "The body is not application/json.",
-    422: "An argument or header value is invalid.",
-    429: "A rate limit or quota was exceeded.",
-    500: "An internal error. The message includes an ID to search for in the server log.",
-    503: "Redis is unavailable, or the server is overloaded or shutting down.",
-}
 _STATUS_HEADERS = {401: ["WWW-Authenticate"], 405: ["Allow"], 429: ["Retry-After"], 503: ["Retry-After"]}
 
 REQUEST_HEADERS: dict[str, Json] = {
@@ -76,6 +62,7 @@ RESPONSE_HEADERS: dict[str, Json] = {
 def build_document(tools: Iterable[Tool]) -> Json:
     """Return the OpenAPI document for a server that offers these tools."""
     paths = {f"/v1/tools/{tool.name}": {"post": _describe_tool(tool)} for tool in tools} | _describe_server_paths()
+    bearer_help = "A token from `shampoo token issue`. It determines the principal and profile."
     schemas: Json = {}
     shared_errors = _group_by_status(_CALL_ERRORS)
     return {
@@ -89,19 +76,9 @@ def build_document(tools: Iterable[Tool]) -> Json:
         },
         "servers": [{"url": "/"}],
         "security": [{"token": []}],
-        "tags": [
-            {"name": "tools", "description": "Jobs and lanes"},
-            {"name": "server", "description": "Discovery and monitoring"},
-        ],
-        "paths": _hoist_definitions(paths, schemas),
+        "paths": json.loads(json.dumps(paths), object_hook=partial(_hoist_definitions, schemas)),
         "components": {
-            "securitySchemes": {
-                "token": {
-                    "type": "http",
-                    "scheme": "bearer",
-                    "description": "A token from `shampoo token issue`. It determines the principal and profile.",
-                }
-            },
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "description": bearer_help}},
             "parameters": {name: {"name": name, "in": "header", **header} for name, header in REQUEST_HEADERS.items()},
             "headers": RESPONSE_HEADERS,
             "responses": {f"Status{status}": _describe_error(status, codes) for status, codes in shared_errors.items()},
@@ -110,17 +87,12 @@ def build_document(tools: Iterable[Tool]) -> Json:
     }
 
 
-def _hoist_definitions(node: Any, schemas: Json) -> Any:
-    """Move nested ``$defs`` into ``schemas``, because OpenAPI resolves references from the document root."""
-    if isinstance(node, list):
-        return [_hoist_definitions(item, schemas) for item in node]
-    if not isinstance(node, dict):
-        return node
-    result = {name: _hoist_definitions(value, schemas) for name, value in node.items()}
-    schemas.update(result.pop("$defs", {}))
-    if "$ref" in result:
-        result["$ref"] = result["$ref"].replace("#/$defs/", "#/components/schemas/")
-    return result
+def _hoist_definitions(schemas: Json, node: Json) -> Json:
+    """Move a node's ``$defs`` into ``schemas``, because OpenAPI resolves references from the document root."""
+    schemas.update(node.pop("$defs", {}))
+    if "$ref" in node:
+        node["$ref"] = node["$ref"].replace("#/$defs/", "#/components/schemas/")
+    return node
 
 
 def _describe_tool(tool: Tool) -> Json:
@@ -185,10 +157,8 @@ def _group_by_status(codes: Iterable[str]) -> dict[int, list[str]]:
 
 def _describe_error(status: int, codes: list[str]) -> Json:
     schema = _describe_object(error=_describe_object(code={"enum": codes}, message=_STRING))
-    examples = {
-        code: {"value": {"error": {"code": code, "message": _ERROR_TYPES[code].base_message}}} for code in codes
-    }
-    return _describe_response(_STATUS_DESCRIPTIONS[status], schema, _STATUS_HEADERS.get(status, ()), examples=examples)
+    causes = "\n".join(f"- `{code}`: {_ERROR_TYPES[code].__doc__}" for code in codes)
+    return _describe_response(causes, schema, _STATUS_HEADERS.get(status, ()))
 
 
 def _describe_response(description: str, schema: Json, headers: Iterable[str] = (), **examples: Any) -> Json:
