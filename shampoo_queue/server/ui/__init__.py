@@ -10,7 +10,7 @@ from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui import actions, views
 from shampoo_queue.server.ui.catalogue import show_catalogue
 from shampoo_queue.server.ui.login import SIGN_IN_PATH, Login
-from shampoo_queue.server.ui.rendering import redirect_to, serve_static
+from shampoo_queue.server.ui.rendering import redirect, serve_static
 
 
 def build_routes(service: ToolService) -> list[BaseRoute]:
@@ -18,7 +18,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     login = Login(service)
     view, action = login.protect_view, login.protect_action
     return [
-        Route("/", redirect_to("/ui")),
+        Route("/", lambda _request: redirect("/ui")),
         Route("/tools", show_catalogue),
         Route("/ui", view(views.show_overview)),
         Route("/ui/failures", view(views.show_failures)),
@@ -39,11 +39,6 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/ui/tokens/{token_id}/revoke", action(actions.revoke_token), methods=["POST"]),
         Route(SIGN_IN_PATH, login.sign_in, methods=["GET", "POST"]),
         Route("/ui/sign-out", view(login.sign_out), methods=["POST"]),
-        # Opening a form's URL, for example from the browser history, leads to the page with the form.
-        *(Route(f"/ui/jobs/{{id}}/{name}", redirect_to("/ui/jobs/{id}")) for name in actions.JOB_ACTIONS),
-        *(Route(f"/ui/lanes/{{id}}/{name}", redirect_to("/ui/lanes/{id}")) for name in actions.LANE_ACTIONS),
-        Route("/ui/tokens/{token_id}/revoke", redirect_to("/ui/principals")),
-        Route("/ui/sign-out", redirect_to("/ui")),
         Route("/ui/static/{name}", serve_static),
-        Route("/ui/{rest:path}", login.show_not_found),
+        Route("/ui/{rest:path}", view(views.show_not_found)),
     ]

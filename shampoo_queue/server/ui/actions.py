@@ -19,9 +19,8 @@ from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
 from shampoo_queue.server.ui.login import Form
 from shampoo_queue.server.ui.rendering import Page
 
-JOB_ACTIONS = ("release", "fail", "retry", "cancel", "run-now")
 # The tool behind each action, and the form fields that become its arguments.
-LANE_ACTIONS = {
+_LANE_ACTIONS = {
     "state": ("lane_set_state", ["state"]),
     "review": ("lane_review", ["decision"]),
     "merge": ("lane_merge", ["outcome", "result_commit"]),
@@ -30,7 +29,7 @@ _REVIEW_DECISIONS = {"": ("submit",), "changes_requested": ("submit",), "pending
 
 
 async def update_job(service: ToolService, page: Page, form: Form, job_id: str, action: str) -> Response:
-    """Apply one of `JOB_ACTIONS` to a job."""
+    """Release, fail, retry or cancel a job, or make it due now."""
     fence = _parse_fence(form)
     if action == "release":
         change = service.call(page.user, "job_release", {"job_id": job_id}, fence=fence, interface="ui")
@@ -76,9 +75,9 @@ async def update_kind(page: Page, form: Form) -> Response:
 
 async def update_lane(service: ToolService, page: Page, form: Form, lane_id: str, action: str) -> Response:
     """Change a lane's execution, review or merge state."""
-    if action not in LANE_ACTIONS:
+    if action not in _LANE_ACTIONS:
         raise NotFound
-    tool, fields = LANE_ACTIONS[action]
+    tool, fields = _LANE_ACTIONS[action]
     arguments = {"lane_id": lane_id} | {field: form.get(field, "") for field in fields}
     return await _apply(page, service.call(page.user, tool, arguments, interface="ui"), build_lane_url(lane_id), action)
 
@@ -109,7 +108,7 @@ async def _apply(page: Page, change: Awaitable[object], path: str, action: str) 
 
 
 def list_job_actions(user: RequestContext, role: Role, job: Mapping[str, Any]) -> set[str]:
-    """Return the `JOB_ACTIONS` that would currently succeed for this user."""
+    """Return the actions of `update_job` that would currently succeed for this user."""
     owns, claimed = job["owner"] == user.identity.client_id, job["state"] == "claimed"
     allowed = {
         "release": claimed and (role.conductor or owns),
@@ -117,7 +116,7 @@ def list_job_actions(user: RequestContext, role: Role, job: Mapping[str, Any]) -
         "run-now": role.conductor and job["status"] == "delayed",
         **{action: role.conductor and job["status"] in statuses for action, statuses in ACTION_STATUSES.items()},
     }
-    return {action for action in JOB_ACTIONS if allowed[action] and user.has_scope("ops:write")}
+    return {action for action in allowed if allowed[action] and user.has_scope("ops:write")}
 
 
 def list_lane_choices(user: RequestContext, role: Role, lane: Mapping[str, Any]) -> dict[str, tuple[str, ...]]:

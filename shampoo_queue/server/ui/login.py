@@ -15,12 +15,12 @@ import orjson
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from shampoo_queue.contract.errors import BadRequest, CallError, Denied, NotFound, Unauthenticated
+from shampoo_queue.contract.errors import BadRequest, CallError, Denied, Unauthenticated
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.server.http import read_body
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.server.ui.rendering import HEADERS, Endpoint, Page, redirect, render
+from shampoo_queue.server.ui.rendering import HEADERS, Page, redirect, render
 from shampoo_queue.storage import keys
 from shampoo_queue.transport.urls import is_loopback
 
@@ -31,6 +31,7 @@ _MAX_SESSION_FORM_BYTES = 1024 * 1024  # a bulk action lists its jobs
 _MAX_FORM_FIELDS = 20
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 
+Endpoint = Callable[[Request], Awaitable[Response]]
 Form = Mapping[str, str]
 View = Callable[..., Awaitable[Response]]  # takes a `Page`, an action's `Form`, and the path parameters
 
@@ -69,17 +70,6 @@ class Login:
         await self._end_session(page.request)
         return _redirect_to_sign_in(page.request)
 
-    async def show_not_found(self, request: Request) -> Response:
-        """Show a 404 page, with navigation if the user is signed in. A trailing slash redirects instead."""
-        if request.url.path.endswith("/"):
-            return redirect(request.url.path.rstrip("/"))
-        try:
-            if page := await self._load_session(request):
-                await page.user.verify()
-        except CallError:
-            page = None
-        return _render_error(request, page, NotFound("there is no such page"))
-
     def protect_view(self, view: View) -> Endpoint:
         """Require a session, and render errors as HTML."""
 
@@ -91,12 +81,12 @@ class Login:
             except Unauthenticated:  # the token expired or was revoked after sign-in
                 await self._end_session(request)
                 return _redirect_to_sign_in(request)
-            except CallError as error:
-                return _render_error(request, page, error)
             except ClientDisconnect:
                 raise
-            except Exception as error:
-                return _render_error(request, page, report_internal_error(error, request.state.request_id))
+            except Exception as cause:
+                request_id = request.state.request_id
+                error = cause if isinstance(cause, CallError) else report_internal_error(cause, request_id)
+                return page.render("error.html", error=error) if page else render(request, "error.html", error)
 
         return endpoint
 
@@ -129,10 +119,6 @@ class Login:
 
 def _build_key(cookie: str) -> str:
     return keys.build_key(keys.GLOBAL_PROFILE, "session", hashlib.sha256(cookie.encode()).hexdigest())
-
-
-def _render_error(request: Request, page: Page | None, error: CallError) -> Response:
-    return page.render("error.html", error=error) if page else render(request, "error.html", error)
 
 
 async def _read_form(request: Request, page: Page | None) -> Form:

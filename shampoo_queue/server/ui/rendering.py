@@ -5,12 +5,10 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined, Template
 from starlette.requests import Request
@@ -43,8 +41,6 @@ _FLASH_MESSAGES = {
 }
 _TIMER_TEXT = re.compile(r"(<time [^>]*data-counts[^>]*>)[^<]*")
 _STATIC_FILES = StaticFiles(directory=Path(__file__).with_name("static"))
-
-Endpoint = Callable[[Request], Awaitable[Response]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,12 +128,3 @@ async def serve_static(request: Request) -> Response:
 def redirect(url: str) -> Response:
     """Return a 303 redirect."""
     return RedirectResponse(url, 303, HEADERS)
-
-
-def redirect_to(pattern: str) -> Endpoint:
-    """Return an endpoint that redirects to ``pattern``, filled in with the request's path parameters."""
-
-    async def endpoint(request: Request) -> Response:
-        return redirect(pattern.format_map({name: quote(text, safe="") for name, text in request.path_params.items()}))
-
-    return endpoint

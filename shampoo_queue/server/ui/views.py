@@ -213,6 +213,14 @@ async def show_principals(page: Page) -> Response:
     )
 
 
+async def show_not_found(page: Page, rest: str) -> Response:
+    """Show the 404 page. A path with a trailing slash redirects instead."""
+    if not rest or rest.endswith("/"):
+        return redirect(f"/ui/{rest}".rstrip("/"))
+    await page.user.verify()
+    raise NotFound("there is no such page")
+
+
 def _describe_paging(page: Page, filters: dict[str, Any], next_cursor: str | None) -> dict[str, Any]:
     next_query = filters | {"cursor": next_cursor} if next_cursor else None
     return {"filters": filters, "page_size": _PAGE_SIZE, "cursor": page.get("cursor"), "next": next_query}

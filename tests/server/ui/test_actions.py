@@ -170,13 +170,9 @@ def test_revoke_is_offered_only_where_allowed(queue: Queue, sign_in: SignIn, con
         assert browser.post(f"/ui/tokens/{others}/revoke").status_code == 404
 
 
-def test_get_on_a_form_url_redirects_to_its_page(queue: Queue, ada: Browser, anonymous: Browser) -> None:
-    for path in build_all_forms(queue).keys() - {"/ui/bulk/cancel", "/ui/kinds"}:
-        page = "/ui/principals" if "tokens" in path else path.rpartition("/")[0]
-        for browser in (ada, anonymous):
-            response = browser.get(path)
-            assert (response.status_code, response.headers["location"]) == (303, page)
-    assert ada.get("/ui/sign-out").headers["location"] == "/ui"
+def test_get_on_a_form_url_is_not_found(queue: Queue, ada: Browser) -> None:
+    for path in build_all_forms(queue).keys() - {"/ui/bulk/cancel", "/ui/kinds"} | {"/ui/sign-out"}:
+        assert ada.get(path).status_code == 404
     assert ada.get("/ui").status_code == 200, "GET must not sign out"
 
 

@@ -186,20 +186,20 @@ def test_idle_hour_shows_placeholders(sign_in: SignIn) -> None:
     assert "0 to 1" not in text
 
 
-def test_root_and_trailing_slashes_redirect(sign_in: SignIn, anonymous: Browser) -> None:
-    for browser in (sign_in("ada", "*"), anonymous):
-        for path, page in (("/", "/ui"), ("/ui/", "/ui"), ("/ui/jobs/", "/ui/jobs"), ("/ui//", "/ui")):
-            response = browser.get(path)
-            assert (response.status_code, response.headers["location"]) == (303, page)
+def test_root_and_trailing_slashes_redirect(sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*")
+    for path, page in (("/", "/ui"), ("/ui/", "/ui"), ("/ui/jobs/", "/ui/jobs"), ("/ui//", "/ui")):
+        response = ada.get(path)
+        assert (response.status_code, response.headers["location"]) == (303, page)
 
 
 @pytest.mark.parametrize("path", ["/ui/xyz", "/ui/jobs/a/b/c", "/ui/jobs/x/explode", "/ui/%00"])
 def test_unknown_path_shows_the_error_page(sign_in: SignIn, anonymous: Browser, path: str) -> None:
-    for browser in (sign_in("ada", "*"), anonymous):
-        response = browser.get(path)
-        assert response.status_code == 404
-        assert "there is no such page" in check_page(response).text
-        assert ("Sign out" in response.text) == (browser is not anonymous)
+    response = sign_in("ada", "*").get(path)
+    assert response.status_code == 404
+    assert "there is no such page" in check_page(response).text
+    assert "Sign out" in response.text
+    assert anonymous.get(path).headers["location"] == "/ui/sign-in"
 
 
 def test_job_page_explains_claimability(queue: Queue, sign_in: SignIn) -> None:
@@ -281,14 +281,15 @@ def test_principals_page_respects_grants(queue: Queue, sign_in: SignIn) -> None:
     assert "bob" in own
 
 
-def test_static_files_support_conditional_requests(anonymous: Browser) -> None:
+def test_static_files_support_conditional_requests(sign_in: SignIn, anonymous: Browser) -> None:
     for name, kind in (("style.css", "text/css"), ("live.js", "text/javascript"), ("icon.svg", "image/svg+xml")):
         first = anonymous.get(f"/ui/static/{name}")
         assert first.headers["content-type"].startswith(kind)
         assert first.headers["x-content-type-options"] == "nosniff"
         assert anonymous.get(f"/ui/static/{name}", If_None_Match=first.headers["etag"]).status_code == 304
+    ada = sign_in("ada", "*")
     for name in ("missing.css", "%2e%2e", "%2e%2e/views.py", "..%2fviews.py", "%00", "x" * 5_000):
-        assert anonymous.get(f"/ui/static/{name}").status_code == 404
+        assert ada.get(f"/ui/static/{name}").status_code == 404
 
 
 def test_internal_error_page_hides_the_cause(queue: Queue, sign_in: SignIn) -> None:
