@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from shampoo_queue.contract import JobClaimResult, limit
+from shampoo_queue.contract import JobClaimResult, Result, limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.contract.results import JobEnqueueResult, JobExplainResult, JobStateResult, QuorumResult
+from shampoo_queue.contract.results import JobEnqueueResult, JobStateResult, QuorumResult
 from shampoo_queue.operations import explain, history, jobs, lanes, queries, stats, waiting
 from shampoo_queue.operations.arguments import ScriptArgs, encode_id, encode_value, new_id
 from shampoo_queue.operations.caller import Caller
@@ -47,20 +47,13 @@ class _Finish(jobs.FinishScript):
         return claim | {"outcome": item.outcome, "result_ref": item.result_ref or "", "options": options}
 
 
-class _Cancel(ToolScript[JobStateResult]):
+class _ChangeJob(ToolScript[JobStateResult]):
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), arguments.get("reason", "cancelled"))
+        job = (_AS_PRINCIPAL, encode_id(arguments["job_id"]))
+        return (*job, arguments.get("reason", "cancelled") if self is CANCEL else "")
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"job_id": arguments["job_id"], "state": "failed"}
-
-
-class _Retry(ToolScript[JobStateResult]):
-    def encode(self, arguments: Fields) -> ScriptArgs:
-        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), "")
-
-    def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"job_id": arguments["job_id"], "state": "queued"}
+        return {"job_id": arguments["job_id"], "state": "failed" if self is CANCEL else "queued"}
 
 
 class _OpenQuorum(ToolScript[QuorumResult]):
@@ -87,8 +80,8 @@ class _ChangeQuorum(ToolScript[QuorumResult]):
 ENQUEUE = _Enqueue("job_enqueue", JobEnqueueResult, "job_create")
 FINISH = _Finish("job_finish", JobStateResult, "finish_and_claim")
 DEFER = _Finish("job_defer", JobStateResult, "finish_and_claim")
-CANCEL = _Cancel("job_cancel", JobStateResult)
-RETRY = _Retry("job_retry", JobStateResult, "job_requeue")
+CANCEL = _ChangeJob("job_cancel", JobStateResult)
+RETRY = _ChangeJob("job_retry", JobStateResult, "job_requeue")
 OPEN_QUORUM = _OpenQuorum("quorum_open", QuorumResult)
 CLOSE_QUORUM = _ChangeQuorum("quorum_close", QuorumResult, "quorum_change")
 SET_PARTICIPANT = _ChangeQuorum("quorum_set_participant", QuorumResult, "quorum_change")
@@ -142,14 +135,6 @@ def quorum_set_participant(
     return SET_PARTICIPANT.run(caller, arguments)
 
 
-def _get_job(caller: Caller, job_id: str, wait_seconds: float = 0) -> Operation[Fields]:
-    return (yield from waiting.watch_job(caller, job_id, wait_seconds)).model_dump()
-
-
-def _get_lane(caller: Caller, lane_id: str) -> Operation[Fields]:
-    return (yield from lanes.get_lane(caller, lane_id)).model_dump()
-
-
 def _list_jobs(caller: Caller, limit: int = limit("list_default"), **filters: Any) -> Operation[Fields]:
     page = yield from queries.list_jobs(caller, limit=limit, **filters)
     return {"jobs": list(page.entries), "cursor": page.cursor, "now": page.now}
@@ -160,20 +145,12 @@ def _read_history(caller: Caller, limit: int = limit("list_default"), **argument
     return {"events": list(page.events), "cursor": page.cursor, "now": page.now}
 
 
-def _count_jobs(caller: Caller) -> Operation[Fields]:
-    return (yield from stats.count_jobs(caller)).model_dump()
-
-
-def _explain_job(caller: Caller, job_id: str) -> Operation[Fields]:
-    return (yield from explain.explain_job(caller, job_id)).model_dump(include=set(JobExplainResult.model_fields))
-
-
-# A query takes the caller and the validated arguments as keywords, and returns the fields of the result.
-QUERIES: dict[str, Callable[..., Operation[Fields]]] = {
-    "job_get": _get_job,
-    "lane_get": _get_lane,
+# A query takes the caller and the validated arguments as keywords, and returns the result or its fields.
+QUERIES: dict[str, Callable[..., Operation[Result | Fields]]] = {
+    "job_get": lambda caller, job_id, wait_seconds=0: waiting.watch_job(caller, job_id, wait_seconds),
+    "lane_get": lanes.get_lane,
     "job_list": _list_jobs,
     "job_history": _read_history,
-    "queue_status": _count_jobs,
-    "job_explain": _explain_job,
+    "queue_status": stats.count_jobs,
+    "job_explain": explain.explain_job,
 }

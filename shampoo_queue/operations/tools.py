@@ -58,7 +58,8 @@ def call_tool(
         return (yield from convert_result(run, _to_dict))
     if holder is not None:
         caller = Caller(caller.client_id, holder, caller.request_ids)
-    result = ToolResult((yield from extensions.QUERIES[name](caller, **validate_arguments(tool, arguments).provided())))
+    found = yield from extensions.QUERIES[name](caller, **validate_arguments(tool, arguments).provided())
+    result = ToolResult(found.model_dump(include=set(tool.result.model_fields)) if isinstance(found, Result) else found)
     result.meta = Meta(None if request_id is None else check_request_id(request_id))
     return result
 
