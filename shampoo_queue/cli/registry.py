@@ -2,37 +2,39 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from functools import partial
 from math import ceil
+from typing import Any
 
 import click
 
-from shampoo_queue import Shampoo
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.options import Command, Group, caller_options, connect, current, duration
 from shampoo_queue.cli.output import emit, emit_list
+from shampoo_queue.client import Registry, Shampoo
 from shampoo_queue.contract.errors import CallError, Unauthenticated
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.registry import IssuedToken
 
 
-def _add_change(group: click.Group, usage: str, method: str, summary: str) -> None:
+def _add_change(group: click.Group, usage: str, method: Callable[..., bool], summary: str) -> None:
     """Add a command that passes the arguments in `usage` to a `Registry` method, and prints whether that changed it."""
     name, *arguments = usage.lower().split()
 
     @group.command(name, params=[click.Argument([argument]) for argument in arguments], help=summary)
     def change(**values: str) -> None:
-        changed = getattr(connect().registry, method)(*(values[argument] for argument in arguments))
+        changed = method(connect().registry, *(values[argument] for argument in arguments))
         _emit_change(changed, **{arguments[0]: values[arguments[0]]})
 
 
-def _add_list(group: click.Group, method: str, summary: str) -> None:
+def _add_list(group: click.Group, method: Callable[[Registry], Sequence[Any]], summary: str) -> None:
     """Add a command that lists the entries that a `Registry` method returns."""
 
     @group.command("list", help=summary)
     def list_entries() -> None:
-        emit_list(method, [asdict(entry) for entry in getattr(connect().registry, method)()])
+        emit_list(f"{group.name}s", [asdict(entry) for entry in method(connect().registry)])
 
 
 def _emit_change(changed: bool, **identity: str) -> None:
@@ -83,11 +85,11 @@ def principal_conductor(client_id: str, role: str) -> None:
     _emit_change(connect().registry.set_conductor(client_id, role == "on"), client_id=client_id)
 
 
-_add_change(principal, "grant CLIENT_ID PROJECT", "grant", "Grant access to a project.")
-_add_change(principal, "revoke CLIENT_ID PROJECT", "revoke", "Revoke access to a project.")
-_add_change(principal, "disable CLIENT_ID", "disable_principal", "Reject all further calls from a principal.")
-_add_change(principal, "enable CLIENT_ID", "enable_principal", "Re-enable a disabled principal.")
-_add_list(principal, "principals", "List principals, oldest first.")
+_add_change(principal, "grant CLIENT_ID PROJECT", Registry.grant, "Grant access to a project.")
+_add_change(principal, "revoke CLIENT_ID PROJECT", Registry.revoke, "Revoke access to a project.")
+_add_change(principal, "disable CLIENT_ID", Registry.disable_principal, "Reject all further calls from a principal.")
+_add_change(principal, "enable CLIENT_ID", Registry.enable_principal, "Re-enable a disabled principal.")
+_add_list(principal, Registry.principals, "List principals, oldest first.")
 
 
 @click.group(cls=Group)
@@ -104,10 +106,10 @@ def quorum_open(project: str, participants: tuple[str, ...]) -> None:
     emit({"quorum_id": quorum_id, "project": project, "open": True}, committed=True)
 
 
-_add_change(quorum, "close QUORUM_ID", "close_quorum", "Close a quorum to new lanes.")
-_add_change(quorum, "add QUORUM_ID CLIENT_ID", "add_participant", "Add a participant.")
-_add_change(quorum, "remove QUORUM_ID CLIENT_ID", "remove_participant", "Remove a participant.")
-_add_list(quorum, "quorums", "List quorums, oldest first.")
+_add_change(quorum, "close QUORUM_ID", Registry.close_quorum, "Close a quorum to new lanes.")
+_add_change(quorum, "add QUORUM_ID CLIENT_ID", Registry.add_participant, "Add a participant.")
+_add_change(quorum, "remove QUORUM_ID CLIENT_ID", Registry.remove_participant, "Remove a participant.")
+_add_list(quorum, Registry.quorums, "List quorums, oldest first.")
 
 
 @click.group(cls=Group)
@@ -122,8 +124,8 @@ def task_add(task_id: str | None) -> None:
     emit({"task_id": connect().registry.add_task(task_id), "live": True}, committed=True)
 
 
-_add_change(task, "close TASK_ID", "close_task", "Close a task to new lanes.")
-_add_list(task, "tasks", "List tasks, oldest first.")
+_add_change(task, "close TASK_ID", Registry.close_task, "Close a task to new lanes.")
+_add_list(task, Registry.tasks, "List tasks, oldest first.")
 
 _duration_option = partial(click.option, type=lambda text: ceil(duration(text)), metavar="DURATION", show_default=True)
 _expires_option = _duration_option("--expires", help="Token lifetime, such as 90d. Default: no expiry.")
@@ -161,8 +163,8 @@ def token_rotate(token_id: str, overlap: int, expires: int | None) -> None:
     _print_token(queue, issued, error_suffix=f"; {token_id} still expires after the overlap")
 
 
-_add_change(token, "revoke TOKEN_ID", "revoke_token", "Revoke a token immediately.")
-_add_list(token, "tokens", "List issued tokens, without their secrets.")
+_add_change(token, "revoke TOKEN_ID", Registry.revoke_token, "Revoke a token immediately.")
+_add_list(token, Registry.tokens, "List issued tokens, without their secrets.")
 
 
 def _print_token(queue: Shampoo, issued: IssuedToken, error_suffix: str = "") -> None:
