@@ -16,7 +16,7 @@ from shampoo_queue.admin.export import PARTS, parse_cursor
 from shampoo_queue.admin.prune import Pruner
 from shampoo_queue.cli import files, render, streams
 from shampoo_queue.cli.options import Command, Group, connect
-from shampoo_queue.cli.output import ExitStatus, emit, emit_list, is_interactive, progress
+from shampoo_queue.cli.output import emit, emit_list, is_interactive, progress
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.retention import Retention
 
@@ -120,9 +120,9 @@ def export(part: str, out: str | None, resume: str | None, after: str | None) ->
     if resume and (out or after):
         raise click.UsageError("--resume cannot be combined with --out or --after")
     path = resume or out
-    destination = files.open_export(path, resume=bool(resume)) if path else nullcontext((files.print_lines, None))
+    file = files.open_lines(path, exist_ok=bool(resume), sync=False) if path else nullcontext((files.print_lines, None))
     queue = connect()  # first, so that a failed connection leaves no empty file to block the next attempt
-    with destination as (write, last_cursor), progress() as report:
+    with file as (write, last_cursor), progress() as report:
         for name, start in _remaining_parts(part, last_cursor or after):
             end = queue.execute(Retention(queue.operator, queue.profile).usage()).seq
             for page in admin.export_pages(queue, f"{name}:{start}"):
@@ -141,24 +141,23 @@ def _remaining_parts(part: str, cursor: str | None) -> list[tuple[str, int]]:
 
 @click.command(cls=Command)
 @click.option("--only", type=click.Choice(["jobs", "history"]), help="Prune only finished jobs, or only events.")
-@click.option("--archive", metavar="FILE|-", help="Append the records to this JSON Lines file before deleting them.")
+@click.option("--archive", metavar="FILE", help="Append the records to this JSON Lines file before deleting them.")
 @click.option("--dry-run", is_flag=True, help="Only count what would be deleted.")
-def prune(only: str | None, archive: str | None, dry_run: bool) -> ExitStatus:
+def prune(only: str | None, archive: str | None, dry_run: bool) -> None:
     """Delete finished jobs and events beyond the retention limits.
 
     See 'shampoo settings' for the limits. Unfinished jobs are never deleted. Deleted events are folded into a
     checkpoint, so 'shampoo verify' keeps working. Each batch is synced to the archive before it is deleted.
     """
-    with nullcontext() if dry_run or archive is None else files.open_archive(archive) as append, progress() as update:
+    if archive == "-":
+        raise click.UsageError("--archive needs a file: a pipe cannot confirm that the records were stored.")
+    file = None if dry_run or archive is None else files.open_lines(archive, exist_ok=True, sync=True)
+    with file or nullcontext((None, None)) as (append, _), progress() as update:
         pruner = Pruner(connect(), archive=append, dry_run=dry_run)
         pruner.run(update, jobs=only != "history", history=only != "jobs")
     report, errors = pruner.totals, pruner.errors
     streams.log(*(f"{error}; run 'shampoo verify' for details" for error in errors))
-    if archive == "-" and not dry_run:
-        streams.log(f"pruned {report['jobs']:,} jobs and {report['events']:,} events")
-    else:
-        emit({**report, "dry_run": dry_run}, committed=not dry_run, failed=bool(errors))
-    return ExitStatus.FAILED if errors else ExitStatus.OK
+    emit({**report, "dry_run": dry_run}, committed=not dry_run, failed=bool(errors))
 
 
 @click.command(cls=Command)

@@ -8,7 +8,7 @@ import re
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import IO, Any
@@ -55,65 +55,33 @@ def print_lines(lines: Lines) -> None:
         streams.write_text(content.decode())
 
 
-def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)  # it will contain payloads
-
-
-def _append(file: IO[bytes], lines: Lines, *, sync: bool = False) -> None:
-    file.write(_encode_lines(lines))
-    file.flush()
-    if sync:
-        os.fsync(file.fileno())
-
-
 @contextmanager
-def open_export(path: str, *, resume: bool) -> Iterator[tuple[Callable[[Lines], None], str | None]]:
-    """Yield a function that appends lines, and the cursor of the last complete line. A partial line is removed.
+def open_lines(path: str, *, exist_ok: bool, sync: bool) -> Iterator[tuple[Callable[[Lines], None], str | None]]:
+    """Open an export or archive. Yield a function that appends lines, and the cursor of the last complete line.
+
+    A partial last line is removed. With ``sync``, each append reaches the disk before it returns.
 
     Raises:
-        ConfigurationError: The file cannot be written, or it exists and ``resume`` is false.
-        InvalidArgument: The file is not an export. It is left unchanged.
+        ConfigurationError: The file cannot be written, or it exists and ``exist_ok`` is false.
+        InvalidArgument: The file contains something else. It is left unchanged.
     """
-    with file_errors(path), open(path, "a+b" if resume else "xb", opener=_open_private) as file:
+
+    def append(lines: Lines) -> None:
+        file.write(_encode_lines(lines))
+        file.flush()
+        if sync:
+            os.fsync(file.fileno())
+
+    open_private = partial(os.open, mode=0o600)  # it will contain payloads
+    with file_errors(path), open(path, "a+b" if exist_ok else "xb", opener=open_private) as file:
         last_line, partial_line = _read_tail(file)
         cursor = _CURSOR.match(last_line)
-        if (last_line and not cursor) or not _starts_like_export(partial_line):
-            raise InvalidArgument("cannot resume: the file is not an export")
-        file.truncate(file.tell() - len(partial_line))
-        yield partial(_append, file), cursor[1].decode() if cursor else None
+        if (last_line and not cursor) or not _LINE_PREFIX.startswith(partial_line[: len(_LINE_PREFIX)]):
+            raise InvalidArgument(f"{path} is not an export or archive; it was left unchanged")
+        if partial_line:
+            file.truncate(file.tell() - len(partial_line))
+        yield append, cursor[1].decode() if cursor else None
         os.fsync(file.fileno())
-
-
-@contextmanager
-def open_archive(path: str) -> Iterator[Callable[[Lines], None]]:
-    """Yield a function that appends lines and syncs them. "-" means stdout. A partial last line is removed.
-
-    Raises:
-        InvalidArgument: The file is not an archive. It is left unchanged.
-    """
-    if path == "-":
-        yield _archive_to_stdout
-        return
-    with file_errors(path), open(path, "a+b", opener=_open_private) as file:
-        _, line = _read_tail(file)
-        try:
-            if line and orjson.loads(line) is not None:  # only the newline is missing
-                file.write(b"\n")
-        except orjson.JSONDecodeError:
-            if not _starts_like_export(line):
-                raise InvalidArgument(f"{path} is not an archive; it was left unchanged") from None
-            file.truncate(file.tell() - len(line))
-        yield partial(_append, file, sync=True)
-
-
-def _archive_to_stdout(lines: Lines) -> None:
-    print_lines(lines)
-    with suppress(OSError):  # a pipe cannot be synced
-        os.fsync(sys.stdout.fileno())
-
-
-def _starts_like_export(partial_line: bytes) -> bool:
-    return _LINE_PREFIX.startswith(partial_line[: len(_LINE_PREFIX)])
 
 
 def _read_tail(file: IO[bytes]) -> tuple[bytes, bytes]:

@@ -65,8 +65,7 @@ def test_unrelated_file_is_left_unchanged(queue: Queue, tmp_path: Path, content:
     path.write_text(content)
     assert "File exists" in cli.run("export", "--out", str(path)).err
     assert cli.run("export", "--resume", str(path)).error == "2 invalid_argument"
-    if not content.startswith("{"):
-        assert cli.run("prune", "--archive", str(path)).error == "2 invalid_argument"
+    assert cli.run("prune", "--archive", str(path)).error == "2 invalid_argument"
     assert path.read_text() == content
 
 

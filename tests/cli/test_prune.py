@@ -81,14 +81,6 @@ def test_archive_contains_everything_deleted(cli: Cli, tmp_path: Path) -> None:
     assert [line["job_id"] for line in json_lines(archive.read_bytes()) if "job_id" in line][:3] == jobs
 
 
-def test_archive_to_stdout_sends_the_summary_to_stderr(cli: Cli) -> None:
-    jobs = finish_jobs(cli, 2)
-    cli.done("settings", "keep_jobs=0")
-    result = cli.run("prune", "--only", "jobs", "--archive", "-")
-    assert [line["job_id"] for line in json_lines(result.out)] == jobs
-    assert "pruned 2 jobs" in result.err
-
-
 def test_nothing_is_deleted_if_archiving_fails(cli: Cli, tmp_path: Path) -> None:
     jobs = finish_jobs(cli, 2)
     cli.done("settings", "keep_jobs=0")
@@ -122,20 +114,11 @@ def test_corrupt_history_is_reported_and_kept(cli: Cli) -> None:
     cli.queue.command("DEL", *cli.queue.snapshot())  # the audit after the test would report the corruption
 
 
-@pytest.mark.parametrize(
-    ("last", "left"),
-    [
-        (b'{"cursor":"jobs:1","pay', b""),
-        (b'{"job_id": "x"}', b'{"job_id": "x"}\n'),
-        (b'{"job_id": "x"}\n', b'{"job_id": "x"}\n'),
-    ],
-    ids=["partial", "unterminated", "terminated"],
-)
-def test_archive_recovers_from_a_partial_last_line(cli: Cli, tmp_path: Path, last: bytes, left: bytes) -> None:
+@pytest.mark.parametrize("last", [b"", b'{"cur', b'{"cursor":"jobs:2","pay'])
+def test_archive_recovers_from_a_partial_last_line(cli: Cli, tmp_path: Path, last: bytes) -> None:
     jobs = finish_jobs(cli, 3, payload="x" * 100)
     cli.done("settings", "keep_jobs=0")
     archive = tmp_path / "archive"
-    archive.write_bytes(b'{"job_id": "first"}\n' + last)
+    archive.write_bytes(b'{"cursor":"jobs:1","job_id":"first"}\n' + last)
     assert cli.run("prune", "--only", "jobs", "--archive", str(archive)).status == 0
-    assert archive.read_bytes().startswith(b'{"job_id": "first"}\n' + left + b'{"')
-    assert [line["job_id"] for line in json_lines(archive.read_bytes())][-3:] == jobs
+    assert [line["job_id"] for line in json_lines(archive.read_bytes())] == ["first", *jobs]
