@@ -11,7 +11,7 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.options import Command, Group, connect, current, inspect, parse_int
+from shampoo_queue.cli.options import Command, Group, connect, current, parse_int
 from shampoo_queue.cli.output import emit, emit_list
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.controls import MAX_CONCURRENCY
@@ -107,18 +107,12 @@ def _infer_target(queue: Shampoo, name: str) -> str | None:
 @click.option("--project", metavar="PROJECT", help="Drain a project ('' for untagged work).")
 @click.option("--wait", is_flag=True, help="Wait until the target has no live leases.")
 @click.option("--release", is_flag=True, help="Release the target's claimed jobs immediately.")
-@click.option("--list", "list_only", is_flag=True, help="List everything that is drained or paused.")
-def drain(wait: bool, release: bool, list_only: bool, **candidates: str | None) -> None:
+def drain(wait: bool, release: bool, **candidates: str | None) -> None:
     """Stop new claims for a principal, holder or project.
 
     Running jobs continue. With --release they return to the queue, and their former holders get an error on their
-    next call. Undo a drain with 'shampoo resume'.
+    next call. 'shampoo status' lists the drains, and 'shampoo resume' undoes one.
     """
-    if list_only:
-        if wait or release or any(name is not None for name in candidates.values()):
-            raise click.UsageError("--list cannot be combined with other arguments.")
-        emit_list("targets", [{"type": target, "name": name} for target, name in _list_suspended(inspect())])
-        return
     target, name = _select_target("CLIENT, --holder, --project", **candidates)
     queue = connect()
     result = {target: name, "drained": True, "changed": queue.ops.drain(target, name)}

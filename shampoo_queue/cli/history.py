@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 
 import click
@@ -52,10 +52,10 @@ def history(
     events = iter_events(queue, entity_id, after, follow=follow)
     if follow:
         for event in islice(events, limit):
-            emit(event, describe_events([event]))
+            emit(event, [_describe_event(event)])
         return
     page = list(islice(events, limit or DEFAULT_LIMIT))
-    emit_list("events", page, describe_events(page))
+    emit_list("events", page, map(_describe_event, page))
     if next(events, None):
         streams.log(f"more: --after {page[-1].id}")
 
@@ -73,14 +73,12 @@ def iter_events(
             return
 
 
-def describe_events(events: Iterable[Event]) -> Iterator[Text]:
-    """Yield a line of text for each event."""
-    for event in events:
-        parts = [f"{event.id} {event.at} {event.event} {event.entity_id}"]
-        if event.to:
-            parts.append(f"{event.from_ or ''} -> {event.to}".lstrip())
-        parts.append(f"by {render.format_caller(event.actor, event.holder)}")
-        parts += [f"{name} {event[name]}" for name in DETAILS if event.get(name)]
-        line = Text(streams.escape(" ".join(parts)))
-        line.highlight_words([event.event], EVENT_COLORS.get(event.event.partition(".")[2], "bold"))
-        yield line
+def _describe_event(event: Event) -> Text:
+    parts = [f"{event.id} {event.at} {event.event} {event.entity_id}"]
+    if event.to:
+        parts.append(f"{event.from_ or ''} -> {event.to}".lstrip())
+    parts.append(f"by {render.format_caller(event.actor, event.holder)}")
+    parts += [f"{name} {event[name]}" for name in DETAILS if event.get(name)]
+    line = Text(streams.escape(" ".join(parts)))
+    line.highlight_words([event.event], EVENT_COLORS.get(event.event.partition(".")[2], "bold"))
+    return line

@@ -13,17 +13,15 @@ import click
 from rich.console import RenderableType
 from rich.text import Text
 
-from shampoo_queue import Event, Shampoo, contract
+from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.history import describe_events, iter_events
 from shampoo_queue.cli.options import Command, Group, connect, inspect, reject_empty
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project, format_relative
-from shampoo_queue.contract.errors import UnknownLane
 from shampoo_queue.operations import triage
 from shampoo_queue.operations.controls import BulkResult, check_reason
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation
-from shampoo_queue.operations.queries import STATUSES, Page, get_job
+from shampoo_queue.operations.queries import STATUSES, Page, get_job, get_lane
 
 PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
@@ -39,7 +37,6 @@ COLUMNS = {
 _filter = partial(click.Option, callback=reject_empty)
 _KIND = _filter(["--kind"], help="Filter by kind.")
 _PROJECT = click.Option(["--project"], help="Filter by project ('' for untagged work).")
-_HISTORY = click.Option(["--history"], is_flag=True, help="Include its events.")
 _FILTERS = (
     click.Option(["--status"], help=f"Filter by status: {', '.join(STATUSES)}."),
     _KIND,
@@ -75,10 +72,10 @@ def job_list(**options: Any) -> None:
     _print_listing("job", inspect().ops.jobs, **options)
 
 
-@job.command("show", params=[_HISTORY])
+@job.command("show")
 @click.argument("job_id")
 @click.option("--payload", is_flag=True, help="Include the payload.")
-def job_show(job_id: str, payload: bool, history: bool) -> None:
+def job_show(job_id: str, payload: bool) -> None:
     """Show a job, its result and the tracebacks of its failed attempts.
 
     'state' is the stored value. 'status' also reflects time and attempts, for example 'expired' or 'exhausted'.
@@ -88,7 +85,9 @@ def job_show(job_id: str, payload: bool, history: bool) -> None:
     record = {**detail.job, "result": detail.result, "errors": [asdict(error) for error in detail.errors]}
     if report := detail.progress:
         record["progress"] = f"{report.fraction:.0%} {report.message}" if is_interactive() else asdict(report)
-    _print_record(queue, job_id, {**record, "payload": detail.payload} if payload else record, history)
+    if payload:
+        record["payload"] = detail.payload
+    emit(record, _describe_record(record))
 
 
 @click.command(cls=Command, params=[_KIND, _PROJECT])
@@ -220,15 +219,13 @@ def lane_list(**options: Any) -> None:
     _print_listing("lane", inspect().ops.lanes, **options)
 
 
-@lane.command("show", params=[_HISTORY])
+@lane.command("show")
 @click.argument("lane_id")
-def lane_show(lane_id: str, history: bool) -> None:
+def lane_show(lane_id: str) -> None:
     """Show a lane."""
     queue = connect()
-    record = queue.ops.lane(lane_id)
-    if record is None:
-        raise UnknownLane
-    _print_record(queue, lane_id, record, history)
+    record = queue.execute(get_lane(queue.operator, lane_id)).lane
+    emit(record, _describe_record(record))
 
 
 def _print_listing(
@@ -268,12 +265,7 @@ def _describe_listing(noun: str, entries: Sequence[Mapping[str, Any]], now: str)
     yield render.pluralize(len(entries), noun)
 
 
-def _print_record(queue: Shampoo, entity_id: str, record: Mapping[str, Any], history: bool) -> None:
-    events = list(iter_events(queue, entity_id)) if history else []
-    emit({**record, "history": events} if history else record, _describe_record(record, events))
-
-
-def _describe_record(record: Mapping[str, Any], events: list[Event]) -> Iterator[RenderableType]:
+def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
     yield render.fields({name: value for name, value in record.items() if value != "" and name != "errors"})
     for error in record.get("errors", ()):
         heading = f"attempt {error['attempt']} failed at {error['at']}"
@@ -285,9 +277,6 @@ def _describe_record(record: Mapping[str, Any], events: list[Event]) -> Iterator
         yield render.line(heading, "bold red")
         for line in f"{error['type']}: {error['message']}\n{error['detail']}".expandtabs().splitlines():
             yield render.line(f"  {line}")
-    if events:
-        yield ""
-        yield from describe_events(events)
 
 
 @click.command(cls=Command)

@@ -15,14 +15,12 @@ from shampoo_queue.contract.errors import ConfigurationError
 
 
 @click.command(cls=Command, params=caller_options())
-@click.option("--remote", metavar="URL", help="Forward calls to a 'shampoo serve' instance instead of using Redis.")
-@click.option("--allow-http", is_flag=True, help="Allow --remote to send the token to another host without TLS.")
 @click.option("--with-extensions", is_flag=True, help="Also expose job_renew, job_get and the other extension tools.")
-def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
+def mcp(with_extensions: bool) -> None:
     """Run an MCP server on stdin and stdout.
 
     The token in SHAMPOO_TOKEN determines the principal and the profile. With direct access to Redis you can use --as
-    instead; --remote always needs a token.
+    instead. With an https:// URL, calls are forwarded to that 'shampoo serve' instance, which needs a token.
 
     Exits with status 0 when the client closes stdin, 130 on SIGINT and 143 on SIGTERM.
     """
@@ -31,14 +29,12 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
     token = os.environ.pop("SHAMPOO_TOKEN", "").strip() or None
     if token is not None and invocation.principal is not None:
         raise ConfigurationError("--as cannot be combined with SHAMPOO_TOKEN")
-    if remote is None and invocation.resolve_url().startswith(REMOTE_SCHEMES):
-        remote = invocation.resolve_url()
-    if remote is not None and token is None:
-        raise ConfigurationError("--remote requires a token in SHAMPOO_TOKEN")
-    environment = invocation.environment
+    url, environment = invocation.resolve_url(), invocation.environment
+    if token is None and url.startswith(REMOTE_SCHEMES):
+        raise ConfigurationError("an HTTP URL requires a token in SHAMPOO_TOKEN")
     client_id = environment.principal
     if token is None and client_id is None:
-        if not invocation.resolve_url().startswith(LOCAL_SCHEMES):  # a forgotten token must not widen an agent's rights
+        if not url.startswith(LOCAL_SCHEMES):  # a forgotten token must not widen an agent's rights
             raise click.UsageError("Set SHAMPOO_TOKEN, or name a principal with --as; 'shampoo init' creates one.")
         client = connect().client()
         client.grants()  # sets up the local principal
@@ -49,17 +45,11 @@ def mcp(remote: str | None, allow_http: bool, with_extensions: bool) -> None:
 
     if sys.stdout.isatty():
         streams.log("waiting for an MCP client on stdin; this command is normally started by the client")
-    if remote is not None and token is not None:
-        if allow_http:
-            remote += ("&" if "?" in remote else "?") + "allow_http=true"
-        server = stdio.serve_remote(remote, token, extensions=with_extensions, holder=environment.holder)
+    if token and url.startswith(REMOTE_SCHEMES):
+        server = stdio.serve_remote(url, token, extensions=with_extensions, holder=environment.holder)
     else:
-        config = ServerConfig(extensions=with_extensions, durability=invocation.write_options)
+        service = ToolService(url, ServerConfig(extensions=with_extensions, durability=invocation.write_options))
         server = stdio.serve_local(
-            ToolService(invocation.resolve_url(), config),
-            token=token,
-            client_id=client_id or "",
-            profile=environment.profile,
-            holder=environment.holder,
+            service, token=token, client_id=client_id or "", profile=environment.profile, holder=environment.holder
         )
     asyncio.run(server)

@@ -80,7 +80,6 @@ def test_shell_completion_offers_tools(cli: Cli) -> None:
         ("pause", "KIND, --whole-profile"),
         ("pause k --reason why", "--reason requires"),
         ("drain", "CLIENT, --holder, --project"),
-        ("drain w --list", "--list cannot"),
         ("prune --archive -", "needs a file"),
         ("kind limit k 0", "range"),
         ("settings keep_jobs", "Expected NAME=VALUE"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from unittest.mock import patch
 
 from tests.cli.helpers import add_jobs
@@ -79,10 +80,10 @@ def test_pause_and_resume_the_whole_profile(cli: Cli) -> None:
     assert cli.done("resume", "--whole-profile") == {"profile": cli.queue.profile, "paused": False, "changed": True}
 
 
-def test_drain_list(cli: Cli) -> None:
+def test_status_lists_pauses_and_drains(cli: Cli) -> None:
     cli.done("pause", "k")
     cli.done("drain", "--project", "")
-    assert cli.done("drain", "--list")["targets"] == [{"type": "kind", "name": "k"}, {"type": "project", "name": ""}]
+    assert re.search(r"paused kinds: k\ndrained projects?: \(untagged\)", plain(on_terminal(cli, "status")))
 
 
 def test_drain_does_not_wait_for_expired_leases_but_hands_them_back(cli: Cli, clock: Clock) -> None:

@@ -84,13 +84,10 @@ def test_show_and_explain_include_job_options(cli: Cli) -> None:
         assert phrase in text
 
 
-def test_job_show_with_history(populated: Cli) -> None:
+def test_job_show_on_a_terminal(populated: Cli) -> None:
     job_id = populated.done("job", "list", "--status", "claimed", "--owner", "w")["jobs"][0]["job_id"]
-    output = populated.done("job", "show", job_id, "--history")
-    assert [event["event"] for event in output["history"]] == ["job.created", "job.claimed"]
-    assert "history" not in populated.done("job", "show", job_id)
-    text = plain(on_terminal(populated, "job", "show", job_id, "--history", columns=200))
-    assert re.search(r"^status +claimed *$", text, re.MULTILINE) and "job.claimed" in text
+    text = plain(on_terminal(populated, "job", "show", job_id, columns=200))
+    assert re.search(r"^status +claimed *$", text, re.MULTILINE)
 
 
 def test_list_and_show_report_both_state_and_status(cli: Cli) -> None:
@@ -136,9 +133,12 @@ def test_lane_list_and_show(cli: Cli) -> None:
     assert [lane["lane_id"] for lane in data["lanes"]] == lanes[::-1]
     assert [lane["lane_id"] for lane in cli.done("lane", "list", "--state", "cancelled")["lanes"]] == [lanes[1]]
     assert cli.done("lane", "list", "--quorum-id", quorum_id, "--project", "q")["lanes"] == []
-    output = cli.done("lane", "show", lanes[1], "--history")
+    output = cli.done("lane", "show", lanes[1])
     assert (output["lane_id"], output["state"]) == (lanes[1], "cancelled")
-    assert [event["event"] for event in output["history"]] == ["lane.created", "lane.state_changed"]
+    assert [event["event"] for event in cli.done("history", lanes[1])["events"]] == [
+        "lane.created",
+        "lane.state_changed",
+    ]
 
 
 def test_cancel_and_requeue_one_job(cli: Cli) -> None:

@@ -123,9 +123,7 @@ def test_empty_value_is_rejected_instead_of_ignored(cli: Cli, line: str) -> None
     assert cli.queue.contents() == before
 
 
-@pytest.mark.parametrize(
-    "line", ["status", "who", "job list", "lane list", "explain --claim w", "history", "drain --list"]
-)
+@pytest.mark.parametrize("line", ["status", "who", "job list", "lane list", "explain --claim w", "history"])
 def test_unused_profile_prints_a_warning(cli: Cli, line: str) -> None:
     profile = f"{cli.queue.profile[:50]}-not"
     result = cli.run(*line.split(), "--profile", profile)

@@ -402,7 +402,7 @@ def test_role_can_run_inspection_commands(server: Server, urls: dict[str, str], 
     jobs = [{"kind": "k", "project": "p", "group": "g", "delay_seconds": delay} for delay in (0, 60)]
     scenario.queue.shampoo.client("c").create_many(jobs)
     commands = [
-        *("status", "who", "settings", "history", "export", "verify", "doctor", "explain --claim w", "drain --list"),
+        *("status", "who", "settings", "history", "export", "verify", "doctor", "explain --claim w"),
         *(f"{noun} list" for noun in ("job", "lane", "principal", "kind")),
         *(f"{command} {scenario.job}" for command in ("job show", "explain", "history")),
     ]

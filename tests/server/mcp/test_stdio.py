@@ -129,10 +129,10 @@ def test_startup_errors_do_not_reveal_the_token(server: RunningServer, queue: Qu
         (["--as", "worker", "--url", "redis://127.0.0.1:1"], None, 3),
         (["--as", "worker"], revoked, 2),
         ([], revoked, 1),
-        (["--remote", server.url], None, 2),
-        (["--remote", server.url], revoked, 1),
-        (["--remote", server.url], "two words", 2),
-        (["--remote", server.url, "--with-extensions"], revoked, 1),
+        (["--url", server.url], None, 2),
+        (["--url", server.url], revoked, 1),
+        (["--url", server.url], "two words", 2),
+        (["--url", server.url, "--with-extensions"], revoked, 1),
     ):
         result = Cli(queue).run("mcp", *options, env={"SHAMPOO_TOKEN": token})
         assert (result.status, result.out) == (status, b""), options

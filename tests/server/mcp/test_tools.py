@@ -114,7 +114,7 @@ async def test_catalogue_examples_match_their_output_schemas(
 async def test_session_preserves_options_and_payloads(
     server: RunningServer, queue: Queue, conductor: str, transport: str, mode: str
 ) -> None:
-    options = ["--remote", server.url] if transport == "bridge" else ["--url", queue.engine.url]
+    options = ["--url", server.url] if transport == "bridge" else ["--url", queue.engine.url]
     environment = Cli(queue).environment({"SHAMPOO_TOKEN": conductor, "SHAMPOO_PROFILE": "ignored"})
     process = StdioServerParameters(command=PROGRAM[0], args=[*PROGRAM[1:], "mcp", *options], env=environment)
     session = connect(server, conductor, mode) if transport == "http" else Client(stdio_client(process), mode=mode)

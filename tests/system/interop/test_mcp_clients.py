@@ -122,7 +122,7 @@ def test_typescript_sdk_v1_over_http(server: RunningServer, token: str, tmp_path
 def test_typescript_sdk_v1_over_stdio(
     queue: Queue, server: RunningServer, token: str, tmp_path: Path, remote: bool
 ) -> None:
-    target = ["--remote", server.url] if remote else ["--url", queue.engine.url]
+    target = ["--url", server.url] if remote else ["--url", queue.engine.url]
     argv = ["-", *PROGRAM, "mcp", *target]
     result = clients.run(clients.node(), HERE / "sdk_v1.cjs", *argv, home=tmp_path, SHAMPOO_TOKEN=token)
     assert last_line(result) == "completed"
