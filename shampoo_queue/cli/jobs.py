@@ -15,9 +15,10 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.options import Command, Group, connect, inspect, reject_empty
+from shampoo_queue.cli.options import Command, Group, connect, inspect
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project, format_relative
+from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations import triage
 from shampoo_queue.operations.controls import BulkResult, check_reason
 from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation
@@ -34,15 +35,14 @@ COLUMNS = {
     "lane": ("lane_id", "state", "review_state", "merge_state", "project", "assignee", "created_at"),
 }
 
-_filter = partial(click.Option, callback=reject_empty)
-_KIND = _filter(["--kind"], help="Filter by kind.")
+_KIND = click.Option(["--kind"], help="Filter by kind.")
 _PROJECT = click.Option(["--project"], help="Filter by project ('' for untagged work).")
 _FILTERS = (
     click.Option(["--status"], help=f"Filter by status: {', '.join(STATUSES)}."),
     _KIND,
     _PROJECT,
-    _filter(["--lane", "lane_id"], metavar="LANE_ID", help="Filter by lane."),
-    _filter(["--owner"], metavar="CLIENT", help="Filter by current or final owner."),
+    click.Option(["--lane", "lane_id"], metavar="LANE_ID", help="Filter by lane."),
+    click.Option(["--owner"], metavar="CLIENT", help="Filter by current or final owner."),
 )
 _PAGING = (
     click.Option(["--limit"], type=click.IntRange(min=1), help=f"Maximum entries. Default: {DEFAULT_LIMIT}."),
@@ -51,8 +51,8 @@ _PAGING = (
 )
 _BULK = (
     click.Argument(["job_id"], required=False),
-    _filter(["--cause"], help="Filter by a cause that 'shampoo failures' lists."),
-    _filter(["--error"], help="Filter by text in the last error, ignoring case."),
+    click.Option(["--cause"], help="Filter by a cause that 'shampoo failures' lists."),
+    click.Option(["--error"], help="Filter by text in the last error, ignoring case."),
     click.Option(["--yes", "-y"], is_flag=True, help="Do not ask to confirm the number of matching jobs."),
 )
 
@@ -171,6 +171,9 @@ def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None
 
 
 def _parse_filter(job_id: str | None, filters: Mapping[str, str | None]) -> triage.JobFilter:
+    for name, value in filters.items():
+        if value == "" and name != "project":  # an unset shell variable must not select every job
+            raise InvalidArgument(f"{name} must not be empty; omit it instead")
     where = triage.JobFilter(**filters)
     if (job_id is None) == (where == triage.JobFilter()):
         raise click.UsageError("Specify either JOB_ID or filters, such as --kind, --status or --cause.")
@@ -212,8 +215,8 @@ def lane() -> None:
 
 @lane.command("list", params=[_PROJECT, *_PAGING])
 @click.option("--state", help="Filter by state: open, in_progress, done, failed, cancelled.")
-@click.option("--quorum-id", callback=reject_empty, help="Filter by quorum.")
-@click.option("--assignee", metavar="CLIENT", callback=reject_empty, help="Filter by assignee.")
+@click.option("--quorum-id", help="Filter by quorum.")
+@click.option("--assignee", metavar="CLIENT", help="Filter by assignee.")
 def lane_list(**options: Any) -> None:
     """List lanes, newest first."""
     _print_listing("lane", inspect().ops.lanes, **options)
@@ -282,8 +285,8 @@ def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
 @click.command(cls=Command)
 @click.argument("job_id", required=False)
 @click.option("--claim", "client_id", metavar="CLIENT", help="Explain a claim by this principal instead of a job.")
-@click.option("--kind", callback=reject_empty, help="Kind that the claim requests. Default: any.")
-@click.option("--holder", callback=reject_empty, help="Process that makes the claim.")
+@click.option("--kind", help="Kind that the claim requests. Default: any.")
+@click.option("--holder", help="Process that makes the claim.")
 def explain(job_id: str | None, client_id: str | None, kind: str | None, holder: str | None) -> None:
     """Explain why a job is not claimable or a claim finds nothing.
 

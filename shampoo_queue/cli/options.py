@@ -159,13 +159,6 @@ def parse_int(text: str) -> int | str:
     return -number if text.startswith("-") else number
 
 
-def reject_empty(_context: click.Context, option: click.Parameter, value: str | None) -> str | None:
-    """Reject an empty filter, so that an unset shell variable cannot select everything."""
-    if value == "":
-        raise InvalidArgument(f"{option.opts[0]} must not be empty; omit it instead")
-    return value
-
-
 def raise_open_file_limit(wanted: int = 65_536) -> None:
     """Allow more connections than the usual soft limit of 1,024 files, as far as the hard limit permits."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

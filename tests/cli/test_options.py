@@ -94,6 +94,8 @@ def test_url_file_overrides_the_environment_but_not_the_option(cli: Cli, tmp_pat
     [
         "job cancel --kind EMPTY --reason x",
         "job retry --kind EMPTY",
+        "job retry --cause EMPTY",
+        "job cancel --error EMPTY",
         "job list --kind EMPTY",
         "job list --lane EMPTY",
         "job list --owner EMPTY",
