@@ -46,8 +46,12 @@ class RootGroup(Group):
         command: click.Command = getattr(import_module(f"shampoo_queue.cli.{COMMANDS[cmd_name]}"), cmd_name)
         return command
 
-    def help_sections(self, _context: click.Context) -> dict[str, list[str]]:
-        return {title: [name for names in section.values() for name in names] for title, section in SECTIONS.items()}
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, COMMANDS))
+        for title, section in SECTIONS.items():
+            commands = filter(None, (self.get_command(ctx, name) for names in section.values() for name in names))
+            with formatter.section(title):
+                formatter.write_dl([(f"{command.name:{width}}", command.get_short_help_str()) for command in commands])
 
 
 @click.group(

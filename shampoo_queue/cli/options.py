@@ -180,12 +180,13 @@ class Command(click.Command):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         kwargs.setdefault("epilog", "See 'shampoo --help' for global options.")
         super().__init__(*args, **kwargs)
+        self.short_help = " ".join((self.help or "").partition("\n\n")[0].split())  # or click would truncate it
         declared = {param.name for param in self.params}
         self.params += [option for option in global_options(hidden=True) if option.name not in declared]
 
 
 class Group(Command, click.Group):
-    """A command group whose help wraps long summaries instead of truncating them."""
+    """A group whose subcommands accept the global options too."""
 
     command_class = Command
 
@@ -194,18 +195,3 @@ class Group(Command, click.Group):
             streams.log(*ctx.get_help().splitlines())
             ctx.exit(click.UsageError.exit_code)
         return super().parse_args(ctx, args)
-
-    def help_sections(self, context: click.Context, /) -> dict[str, list[str]]:
-        """Return the command names to list under each heading."""
-        return {"Commands": self.list_commands(context)}
-
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        width = max(map(len, self.list_commands(ctx)))
-        for title, names in self.help_sections(ctx).items():
-            rows = [
-                (name.ljust(width), (command.help or "").partition("\n\n")[0])
-                for name in names
-                if (command := self.get_command(ctx, name))
-            ]
-            with formatter.section(title):
-                formatter.write_dl(rows)
