@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from datetime import UTC, datetime
 
 import click
@@ -18,7 +17,7 @@ _STANDARD_FIELDS = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 
 def log_options() -> list[click.Parameter]:
-    """Build the options for `service_logging`."""
+    """Build the options for `log_to_stderr`."""
     levels, formats = click.Choice(("debug", "info", "warning", "error")), click.Choice(("text", "json"))
     return [
         click.Option(["--log-level"], type=levels, help="Minimum level to log; info logs every job or request."),
@@ -84,22 +83,13 @@ def _redact(value: object) -> object:
     return value if isinstance(value, int | float | None) else redact_tokens(streams.redact_urls(str(value)))
 
 
-@contextmanager
-def service_logging(level: str | None, log_format: str) -> Iterator[LogHandler]:
+def log_to_stderr(level: str | None, log_format: str) -> LogHandler:
     """Log to stderr, through the handler of last resort.
 
     That handler gets only the records that reach no other, so none appears twice, whenever and however the application
     configures logging.
     """
     logger, handler = logging.getLogger("shampoo_queue"), LogHandler(log_format == "json")
-    previous, previous_level = (logger.handlers, logging.lastResort), logger.level
-    root_level = logging.root.level
     logger.handlers, logging.lastResort = [], handler
     logger.setLevel(level.upper() if level else logging.NOTSET)
-    try:
-        yield handler
-    finally:
-        logger.handlers, logging.lastResort = previous
-        logger.setLevel(previous_level)
-        logging.root.removeHandler(handler)
-        logging.root.setLevel(root_level)
+    return handler

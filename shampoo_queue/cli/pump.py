@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import click
@@ -79,6 +78,5 @@ def pump(
         return service.worker, service.run
 
     raise_open_file_limit()
-    click.get_current_context().call_on_close(partial(gc.set_threshold, *gc.get_threshold()))
     gc.set_threshold(GC_THRESHOLD)
     return Runner("pump", quiet=True, **options).run(load)

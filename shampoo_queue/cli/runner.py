@@ -19,7 +19,7 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.logs import LogHandler, log_by_default, log_options, service_logging
+from shampoo_queue.cli.logs import LogHandler, log_by_default, log_options, log_to_stderr
 from shampoo_queue.cli.options import caller_options, connect, current, require_extra
 from shampoo_queue.cli.output import ExitStatus, exit_now, is_interactive
 from shampoo_queue.cli.processes import Supervisor, open_supervisor_pipe, report_stats
@@ -80,7 +80,8 @@ class Runner:
     def run(self, load: Loader) -> int:
         """Run until stopped and return the exit status."""
         pipe = open_supervisor_pipe()
-        with service_logging(self.log_level, self.log_format) as handler, ExitStack() as stack:
+        handler = log_to_stderr(self.log_level, self.log_format)
+        with ExitStack() as stack:
             if self.processes and not pipe:
                 load()  # the application may choose the queue
                 return self._supervise(self.processes, handler, stack)

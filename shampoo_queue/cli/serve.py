@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.logs import log_options, service_logging
+from shampoo_queue.cli.logs import log_options, log_to_stderr
 from shampoo_queue.cli.options import Command, current, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import exit_now
 from shampoo_queue.contract.errors import ConfigurationError
@@ -89,7 +89,8 @@ def serve(
     )
     raise_open_file_limit()
     logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # its warnings are only about malformed requests
-    with bind(config) as listener, service_logging(log_level or "info", log_format):
+    log_to_stderr(log_level or "info", log_format)
+    with bind(config) as listener:
         service, url = ToolService(current().resolve_url(), config), format_url(config, listener)
         server = Server(service, on_ready=lambda: _announce(url, log_format), on_abort=exit_now)
         gc.freeze()  # keeps full collections short by excluding everything imported so far

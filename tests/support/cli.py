@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import json
+import logging
 import os
 import re
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -59,6 +63,25 @@ class _FakeStream(io.BytesIO):
         return super().write(data)
 
 
+@contextmanager
+def _restore_process_state() -> Iterator[None]:
+    """Undo what a service sets up for the life of its process: logging, variables and the garbage collector."""
+    logger = logging.getLogger("shampoo_queue")
+    handlers, last_resort = logger.handlers, logging.lastResort
+    level, root_level, threshold = logger.level, logging.root.level, gc.get_threshold()
+    try:
+        with mock.patch.dict(os.environ):
+            logger.handlers = handlers.copy()
+            yield
+    finally:
+        if logging.lastResort:
+            logging.root.removeHandler(logging.lastResort)
+        logger.handlers, logging.lastResort = handlers, last_resort
+        logger.setLevel(level)
+        logging.root.setLevel(root_level)
+        gc.set_threshold(*threshold)
+
+
 class Cli:
     """Runs commands with the URL and profile of `queue` in the environment."""
 
@@ -89,7 +112,8 @@ class Cli:
                     patch.setenv(name, value)
             for name, buffer in (("stdin", io.BytesIO(input)), ("stdout", out), ("stderr", err)):
                 patch.setattr(sys, name, io.TextIOWrapper(buffer, encoding))
-            status = run(list(arguments))
+            with _restore_process_state() if {"work", "pump", "serve"} & set(arguments) else nullcontext():
+                status = run(list(arguments))
             return CliResult(status, out.getvalue(), err.getvalue().decode(encoding))
 
     def done(self, *arguments: str, input: bytes = b"", env: Mapping[str, str | None] | None = None) -> Any:
