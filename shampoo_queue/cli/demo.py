@@ -7,13 +7,12 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import sysconfig
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Mapping
-from contextlib import closing, nullcontext, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -22,30 +21,50 @@ from urllib.parse import quote
 import click
 
 from shampoo_queue import Event, Shampoo, ToolError, replay
-from shampoo_queue.cli import demo_worker, render, streams
+from shampoo_queue.cli import render
 from shampoo_queue.cli.history import iter_events
 from shampoo_queue.cli.options import Command, current
 from shampoo_queue.cli.output import ExitStatus, progress
+from shampoo_queue.cli.processes import Child
 from shampoo_queue.cli.render import pluralize
 from shampoo_queue.client.environment import DEFAULT_URL
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.signals import stop_on_signals
-from shampoo_queue.worker import Fail, Job
+from shampoo_queue.worker import Fail, Job, Worker
 
 PROJECT = "demo"
+KIND = "hash"
+LEASE_SECONDS = 2
 FINAL_EVENTS = ("job.completed", "job.failed")
 MAX_FILES = 5_000
 POLL_SECONDS = 0.05
 STALL_SECONDS = 120.0  # includes starting Python on an overloaded machine
-SHUTDOWN_SECONDS = 10.0
 
 Record = Mapping[str, Any]
 
+worker = Worker()
+crashing_worker = Worker()
+
+
+@worker.handles(KIND, runs_in="thread", lease_seconds=LEASE_SECONDS, concurrency=8)
+def hash_file(job: Job) -> str:
+    """Return the digest of the file named in the payload."""
+    try:
+        with open(job.json()["path"], "rb") as file:
+            return f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
+    except OSError as error:
+        raise Fail(f"unreadable: {error.strerror}") from None
+
+
+@crashing_worker.handles(KIND, runs_in="thread", lease_seconds=LEASE_SECONDS, concurrency=8)
+def crash(_job: Job) -> None:
+    """Die by SIGKILL while holding a job. Sent by another process, the signal could arrive between jobs or too late."""
+    os.kill(os.getpid(), signal.SIGKILL)
+
 
 @click.command(cls=Command)
-@click.option("--folder", type=click.Path(file_okay=False, path_type=Path), help="Keep the queue's data here.")
 @click.option("--workers", type=click.IntRange(min=2), default=4, show_default=True, help="Number of worker processes.")
-def demo(folder: Path | None, workers: int) -> ExitStatus:
+def demo(workers: int) -> ExitStatus:
     """Run a self-checking demo.
 
     Worker processes hash the Python standard library. One is killed while it holds jobs, the others take over, and the
@@ -55,22 +74,17 @@ def demo(folder: Path | None, workers: int) -> ExitStatus:
     leaves for you to inspect.
     """
     url = current().resolve_url()
-    if folder and (current().url or current().url_file):
-        raise click.UsageError("--folder cannot be combined with --url or --url-file.")
-    if not folder and url.startswith("memory:"):
+    if url.startswith("memory:"):
         raise ConfigurationError("the demo's processes cannot share an in-memory queue: use a server")
     files = list_source_files()
     profile = f"demo-{datetime.now():%Y%m%d-%H%M%S}-{os.urandom(3).hex()}"
-    with (
-        stop_on_signals(_interrupt, exiting=True),
-        nullcontext(folder) if folder else tempfile.TemporaryDirectory(prefix="shampoo-demo-") as directory,
-    ):
-        if folder or (url == DEFAULT_URL and current().url is None):
-            url = f"embedded://{quote(str(Path(directory).absolute()))}"
+    with stop_on_signals(_interrupt, exiting=True), tempfile.TemporaryDirectory(prefix="shampoo-demo-") as directory:
+        if url == DEFAULT_URL and current().url is None:
+            url = f"embedded://{quote(directory)}"
         _print(f"Hashing {len(files):,} files with {workers} workers", "bold")
-        with Shampoo.connect(url, profile=profile, durability="memory") as queue, closing(Fleet(url, profile)) as fleet:
+        with Shampoo.connect(url, profile=profile, durability="memory") as queue:
             _print(f"Queue {queue.url}, profile {profile}", "dim")
-            checks = _run(queue, fleet, files, workers)
+            checks = _run(queue, url, files, workers)
     _print("")
     for description, violations in checks.items():
         if violations:
@@ -98,44 +112,28 @@ def _interrupt(_force: bool) -> None:
     raise KeyboardInterrupt
 
 
-class Fleet:
-    """The worker processes. Each has its own process group, so Ctrl-C reaches only the demo."""
-
-    def __init__(self, url: str, profile: str) -> None:
-        # -P keeps files in the user's directory from shadowing modules. The URL stays out of the process list.
-        self._command = [sys.executable, "-P", "-m", demo_worker.__name__, profile]
-        self._env = os.environ | {"SHAMPOO_URL": url, "SHAMPOO_URL_FILE": ""}
-        self.workers: dict[str, subprocess.Popen[bytes]] = {}
-
-    def start(self, client_id: str, *options: str) -> subprocess.Popen[bytes]:
-        """Start a worker that runs as `client_id`."""
-        command = [*self._command, client_id, *options]
-        self.workers[client_id] = subprocess.Popen(command, env=self._env, stdin=subprocess.PIPE, process_group=0)
-        return self.workers[client_id]
-
-    def close(self) -> None:
-        """Stop all workers and wait for them."""
-        for process in self.workers.values():
-            assert process.stdin
-            process.stdin.close()
-        for client_id, process in self.workers.items():
-            with suppress(subprocess.TimeoutExpired):
-                process.wait(SHUTDOWN_SECONDS)
-            process.kill()
-            if process.wait() not in (0, -signal.SIGKILL):
-                streams.log(f"{client_id} exited with status {process.returncode}")
+@contextmanager
+def run_worker(url: str, profile: str, client_id: str, attribute: str = "worker") -> Iterator[Child]:
+    """Run one of this module's workers with `shampoo work`. The URL stays out of the process list."""
+    options = [f"--profile={profile}", f"--as={client_id}", "--durability=memory", "--log-level=error"]
+    child = Child(["work", f"{__name__}:{attribute}", *options], SHAMPOO_URL=url, SHAMPOO_URL_FILE="")
+    with child.process as process:
+        try:
+            yield child
+        finally:
+            process.kill()  # its jobs are finished, or the demo is being abandoned
 
 
-def _run(queue: Shampoo, fleet: Fleet, files: list[Path], workers: int) -> dict[str, list[str]]:
+def _run(queue: Shampoo, url: str, files: list[Path], workers: int) -> dict[str, list[str]]:
     """Hash the files in an empty profile, and return the outcome of `check_results`."""
     names = [f"worker-{number}" for number in range(1, workers + 1)]
     lane_id = _open_lane(queue, names)
     payloads = _create_jobs(queue, lane_id, [json.dumps({"path": str(path)}) for path in files])
     *survivors, victim = names
-    orphaned = _crash_worker(queue, fleet, victim)
-    for name in survivors:
-        fleet.start(name)
-    finished = _wait_for_jobs(queue, fleet, len(files))
+    orphaned = _crash_worker(queue, url, victim)
+    with ExitStack() as stack:
+        children = [stack.enter_context(run_worker(url, queue.profile, name)) for name in survivors]
+        finished = _wait_for_jobs(queue, children, len(files))
 
     stored: dict[str, Record] = {}
     expected = {}
@@ -163,7 +161,7 @@ def _open_lane(queue: Shampoo, workers: list[str]) -> str:
 def _create_jobs(queue: Shampoo, lane_id: str, payloads: list[str]) -> dict[str, str]:
     """Create a job for each payload, and return the payloads by job id."""
     started_at, created = time.monotonic(), {}
-    jobs = [{"kind": demo_worker.KIND, "lane_id": lane_id, "payload": payload} for payload in payloads]
+    jobs = [{"kind": KIND, "lane_id": lane_id, "payload": payload} for payload in payloads]
     for payload, result in zip(payloads, queue.client("conductor").create_many(jobs), strict=True):
         if isinstance(result, ToolError):
             raise result
@@ -172,20 +170,19 @@ def _create_jobs(queue: Shampoo, lane_id: str, payloads: list[str]) -> dict[str,
     return created
 
 
-def _crash_worker(queue: Shampoo, fleet: Fleet, name: str) -> list[Record]:
+def _crash_worker(queue: Shampoo, url: str, name: str) -> list[Record]:
     """Run a worker that is killed in the middle of a job, and return the jobs that it held."""
-    process = fleet.start(name, demo_worker.CRASH_OPTION)
-    with suppress(subprocess.TimeoutExpired):
-        process.wait(STALL_SECONDS)
-    if process.returncode != -signal.SIGKILL:
+    with run_worker(url, queue.profile, name, "crashing_worker") as child, suppress(subprocess.TimeoutExpired):
+        child.process.wait(STALL_SECONDS)
+    if child.poll() != -signal.SIGKILL:
         return []
     queue.ops.profile_exists()  # after this round trip, the server has run everything the worker sent
     claims = queue.ops.held_by("principal", name)
-    _print(f"Killed {name} (pid {process.pid}) while it held {pluralize(len(claims), 'job')}", "yellow")
+    _print(f"Killed {name} (pid {child.process.pid}) while it held {pluralize(len(claims), 'job')}", "yellow")
     return list(claims)
 
 
-def _wait_for_jobs(queue: Shampoo, fleet: Fleet, total: int) -> bool:
+def _wait_for_jobs(queue: Shampoo, children: list[Child], total: int) -> bool:
     """Follow the history until every job has finished. Return False if the workers die or stall."""
     started_at = last_event_at = time.monotonic()
     finished, cursor = 0, None
@@ -197,7 +194,7 @@ def _wait_for_jobs(queue: Shampoo, fleet: Fleet, total: int) -> bool:
                 if event.event == "job.reclaimed":
                     _print(f"  lease expired: {event.actor} took over job {event.entity_id} from {event.reason}")
             report("hashing files", finished, total)
-            alive = any(process.poll() is None for process in fleet.workers.values())
+            alive = any(child.poll() is None for child in children)
             if not alive or time.monotonic() - last_event_at > STALL_SECONDS:
                 _print("Giving up: the workers are not making progress", "bold red")
                 return False
@@ -220,7 +217,7 @@ def _merge_lane(queue: Shampoo, lane_id: str, assignee: str, jobs: Mapping[str, 
 def _hash_directly(payload: str) -> Record:
     """Run the handler without the queue, and return the fields that the job should end up with."""
     try:
-        return {"state": "completed", "result_ref": demo_worker.hash_file(Job(payload=payload))}
+        return {"state": "completed", "result_ref": hash_file(Job(payload=payload))}
     except Fail as failure:
         return {"state": "failed", "reason": failure.reason}
 

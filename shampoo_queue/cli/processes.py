@@ -47,14 +47,17 @@ def report_stats(pipe: Connection[Stats | None, None], worker: Worker) -> None:
     worker.stop()
 
 
-class _Child:
-    def __init__(self, arguments: list[str], restarts: int = 0) -> None:
+class Child:
+    """A `shampoo` command in a supervised process, with ``variables`` added to its environment."""
+
+    def __init__(self, arguments: list[str], restarts: int = 0, **variables: str) -> None:
         self.restarts, self.restartable = restarts, True
+        self.restart_at: float | None = None
         self.stats = Stats()
         self.started_at = self._reported_at = now()
         self._pipe, writer = Pipe(duplex=False)
         with writer:
-            env = os.environ | {PIPE_VARIABLE: str(writer.fileno()), "NOTIFY_SOCKET": ""}
+            env = os.environ | variables | {PIPE_VARIABLE: str(writer.fileno()), "NOTIFY_SOCKET": ""}
             command = [sys.executable, "-P", "-m", "shampoo_queue.cli", *arguments]
             self.process = subprocess.Popen(command, env=env, pass_fds=[writer.fileno()])
 
@@ -80,8 +83,7 @@ class Supervisor:
 
     def __init__(self, arguments: list[str], count: int, burst: bool) -> None:
         self._arguments, self._count, self._burst = arguments, count, burst
-        self._children: list[_Child] = []
-        self._restart_at: dict[_Child, float] = {}
+        self._children: list[Child] = []
 
     def stats(self) -> list[Stats]:
         """Return the latest statistics of each process."""
@@ -90,7 +92,7 @@ class Supervisor:
     def run(self) -> int:
         """Supervise until a stop signal, a permanent failure or the end of the burst. Returns the exit status."""
         with stop_on_signals(lambda _force: None, exiting=True) as request:
-            self._children = [_Child(self._arguments) for _ in range(self._count)]
+            self._children = [Child(self._arguments) for _ in range(self._count)]
             ready = False
             while request.received_at is None and self._restart_exited():
                 if not ready and any(stats.state == "working" for stats in self.stats()):
@@ -100,7 +102,7 @@ class Supervisor:
                 time.sleep(POLL_SECONDS)
             systemd.notify("STOPPING=1")
             self._terminate()
-            while None in (codes := [child.poll() for child in self._children if child not in self._restart_at]):
+            while None in (codes := [child.poll() for child in self._children if child.restart_at is None]):
                 if request.exit_status:  # repeated, because a child may take one signal for a duplicate
                     self._terminate()
                 time.sleep(POLL_SECONDS)
@@ -117,15 +119,14 @@ class Supervisor:
         for index, child in enumerate(self._children):
             if (code := child.poll()) is None or (self._burst and code == 0):
                 continue
-            if child not in self._restart_at:
+            if child.restart_at is None:
                 if now() - child.started_at > STABLE_SECONDS:
                     child.restarts = 0
                 if not child.restartable or (self._burst and child.restarts >= MAX_BURST_RESTARTS):
                     return False
                 delay = RESTART_SECONDS[min(child.restarts, len(RESTART_SECONDS) - 1)]
                 lifecycle_log.warning("process %d exited with %d; restarting in %g s", child.process.pid, code, delay)
-                self._restart_at[child] = now() + delay
-            elif now() >= self._restart_at[child]:
-                del self._restart_at[child]
-                self._children[index] = _Child(self._arguments, child.restarts + 1)
+                child.restart_at = now() + delay
+            elif now() >= child.restart_at:
+                self._children[index] = Child(self._arguments, child.restarts + 1)
         return not self._burst or any(child.process.returncode != 0 for child in self._children)

@@ -9,8 +9,8 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from subprocess import PIPE
 from typing import Any
@@ -20,6 +20,7 @@ import pytest
 from redis import Redis
 
 from shampoo_queue.cli import demo
+from shampoo_queue.cli.processes import Child
 from shampoo_queue.transport.embedded import EmbeddedServer
 from tests.cli.helpers import add_jobs
 from tests.support.cli import PROGRAM, Cli
@@ -93,7 +94,7 @@ def test_wrong_digest_fails_the_demo_and_leaves_no_files(cli: Cli, files: list[P
 
 @pytest.mark.slow
 def test_signals_leave_no_process_behind_and_the_folder_is_reusable(tmp_path: Path) -> None:
-    command = [*PROGRAM, "demo", "--workers", "2", "--folder", str(tmp_path)]
+    command = [*PROGRAM, "demo", "--workers", "2", "--url", f"embedded://{tmp_path}"]
     started: set[int] = set()
     for line, number in (("Created", signal.SIGTERM), ("Killed", signal.SIGINT), ("took over", signal.SIGKILL)):
         with subprocess.Popen(command, stdout=PIPE, stderr=PIPE, text=True) as process:
@@ -112,29 +113,24 @@ def test_signals_leave_no_process_behind_and_the_folder_is_reusable(tmp_path: Pa
 @pytest.mark.slow
 def test_demo_passes_if_the_workers_outrun_it(cli: Cli, files: list[Path]) -> None:
     del files[1:]
-    start = demo.Fleet.start
+    run_worker = demo.run_worker
 
-    def start_and_fall_behind(fleet: demo.Fleet, *arguments: str) -> subprocess.Popen[bytes]:
-        process = start(fleet, *arguments)
-        with suppress(subprocess.TimeoutExpired):
-            process.wait(5)
-        return process
+    @contextmanager
+    def start_and_fall_behind(*arguments: str) -> Iterator[Child]:
+        with run_worker(*arguments) as child:
+            with suppress(subprocess.TimeoutExpired):
+                child.process.wait(5)
+            yield child
 
-    with patch.object(demo.Fleet, "start", start_and_fall_behind):
+    with patch.object(demo, "run_worker", start_and_fall_behind):
         result = cli.run("demo", "--workers", "2", "--url", cli.queue.engine.url)
     assert result.status == 0, result.out
 
 
-def test_worker_exits_if_stdin_closes_before_it_starts(cli: Cli) -> None:
-    with closing(demo.Fleet(cli.queue.engine.url, cli.queue.profile)) as fleet:
-        process = fleet.start("w")
-    assert process.returncode == 0
-
-
 def test_worker_errors_are_relayed(capfd: pytest.CaptureFixture[str]) -> None:
-    with closing(demo.Fleet("redis://127.0.0.1:1", "demo")) as fleet:
-        fleet.start("worker-1").wait(60)
-    assert re.fullmatch(r"worker-1: error: .*127.0.0.1:1.*\nworker-1 exited with status 1\n", capfd.readouterr().err)
+    with demo.run_worker("redis://127.0.0.1:1", "demo", "worker-1") as child:
+        child.process.wait(60)
+    assert re.fullmatch(r"unavailable: .*127.0.0.1:1.*\n", capfd.readouterr().err)
 
 
 def test_source_files_exclude_site_packages() -> None:
