@@ -8,8 +8,6 @@ from shampoo_queue.contract import results
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotDurable, ToolError, Unavailable
 from shampoo_queue.contract.results import Meta, Result, ToolResult
 
-_DAMAGED = Meta._fields.index("damaged")
-
 
 def encode_reply(value: Any) -> Any:
     """Return the JSON form of what an operation returned or raised."""
@@ -36,10 +34,10 @@ def decode_reply(document: Any) -> Any:
     """Reverse `encode_reply`. Raises `ValueError` for any other document."""
     match document:
         case {"model": str(model), "fields": fields, "meta": meta}:
-            return getattr(results, model)(meta=_decode_meta(meta), **fields)
+            return getattr(results, model)(meta=Meta(*meta), **fields)
         case {"fields": fields, "meta": meta}:
             result = ToolResult(fields)
-            result.meta = _decode_meta(meta)
+            result.meta = Meta(*meta)
             return result
         case {"items": list(items)}:
             return [decode_reply(item) for item in items]
@@ -48,11 +46,6 @@ def decode_reply(document: Any) -> Any:
         case {"value": value}:
             return value
     raise ValueError("not a reply")
-
-
-def _decode_meta(values: list[Any]) -> Meta:
-    values[_DAMAGED] = tuple(values[_DAMAGED])
-    return Meta._make(values)
 
 
 def _decode_error(code: str, message: str, document: dict[str, Any]) -> CallError:

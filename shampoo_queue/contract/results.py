@@ -25,7 +25,6 @@ class Meta(NamedTuple):
         lease_seconds: The claim's lease duration.
         max_attempts: How many attempts the claimed job has in total.
         more: False if the claim took the last available job.
-        damaged: The IDs of corrupt jobs that the claim quarantined.
         project: The claimed job's project.
         group: The claimed job's concurrency group, if it has one.
         group_limit: The job's limit for that group.
@@ -40,7 +39,6 @@ class Meta(NamedTuple):
     lease_seconds: int | None = None
     max_attempts: int = limit("attempts")
     more: bool = True
-    damaged: tuple[str, ...] = ()
     project: str = ""
     group: str | None = None
     group_limit: int | None = None

@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import partial
-from itertools import chain
+from itertools import chain, repeat
 from typing import Any
 
-from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobCreateResult, JobRenewResult, Meta, limit
+from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobCreateResult, JobRenewResult, limit
 from shampoo_queue.contract.errors import Internal, InvalidArgument, NotDurable, ShampooError, ToolError, Unavailable
 from shampoo_queue.contract.script_errors import parse_script_error
 from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import JOB_OPTIONS, ScriptArgs, check_integer, encode_payload
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.claims import renew
-from shampoo_queue.operations.jobs import ClaimReply, FinishResult, JobOutcome
+from shampoo_queue.operations.jobs import FinishResult, JobOutcome
 from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.remote import RemoteRequest, dump_json, find_all, remote
 from shampoo_queue.operations.request_ids import is_final
@@ -30,10 +30,12 @@ MAX_JOBS_PER_SCRIPT = limit("batch_jobs")
 MAX_CLAIMS = 10_000
 
 # With this weight, a batch that fits the limit on payloads also fits the limit on options.
-_OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options")
+_OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options") + 1
 
-_Item = tuple[int, ScriptArgs]  # An encoded job or outcome, after its position in the caller's input.
-_Resume = Callable[[], Operation[Any]]
+# The parameter in which each operation takes its items.
+_ITEMS = {"create_batch": "new_jobs", "renew_many": "claims", "finish_many": "outcomes", "finish_and_claim": "outcomes"}
+
+_Item = tuple[int, Any]  # An encoded job or outcome, after its position in the caller's input.
 
 
 def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[list[JobCreateResult | ToolError]]:
@@ -59,11 +61,8 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
 @remote("job_create", forward=False)
 def create_batch(caller: Caller, new_jobs: Sequence[jobs.JobFields]) -> Operation[list[JobCreateResult | ToolError]]:
     """Create jobs, consuming their dicts, and return one result or error per job, in order."""
-    if caller.remote:
-        return _RemoteBatch(caller, "create_batch", "new_jobs", new_jobs, _simplify_job).send()
-    results: list[Any] = [None] * len(new_jobs)
-    chunks = split_batches(_encode_items(new_jobs, _encode_job, results), _job_size, MAX_JOBS_PER_SCRIPT)
-    return _create((_Request(caller, jobs.CREATE.script, (), items) for items in chunks), results)
+    chunks, results = _split(caller, new_jobs, _simplify_job if caller.remote else _encode_job, _OPTIONS_WEIGHT)
+    return _send(caller, (_Request(caller, "create_batch", items) for items in chunks), results)
 
 
 @remote("job_claim", forward=False)
@@ -77,12 +76,9 @@ def claim_many(
     Raises:
         ToolError: A round trip failed or was `NotDurable`. `error.result` holds the valid claims made so far.
     """
-    claimer = _Claimer(caller, check_integer("count", count, 0, MAX_CLAIMS), kind, lease_seconds)
-    if caller.remote:
-        sizes = [min(MAX_JOBS_PER_SCRIPT, count - done) for done in range(0, count, MAX_JOBS_PER_SCRIPT)]
-        request = partial(RemoteRequest, caller, "claim_many", kind=kind, lease_seconds=lease_seconds)
-        return _claim_remotely([request(count=size) for size in sizes])
-    return claimer.run(minimum=count, require_durable=True)
+    check_integer("count", count, 0, MAX_CLAIMS)
+    filters = jobs.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
+    return _claim(caller, "claim_many", count, filters, [])
 
 
 @remote("job_renew", forward=False)
@@ -90,28 +86,27 @@ def renew_many(
     caller: Caller, claims: Sequence[JobClaimResult], *, lease_seconds: int | None = None
 ) -> Operation[list[JobRenewResult | ToolError]]:
     """Renew many claims like `renew`, and return one result or error per claim, in order."""
-    if caller.remote:
-        return _RemoteBatch(caller, "renew_many", "claims", claims, _check_claim, lease_seconds=lease_seconds).send()
-    return gather(renew(caller, claim, lease_seconds=lease_seconds) for claim in claims)
+    if not caller.remote:
+        return gather(renew(caller, claim, lease_seconds=lease_seconds) for claim in claims)
+    chunks, results = _split(caller, claims, _check_claim)
+    requests = [_Request(caller, "renew_many", items, lease_seconds=lease_seconds) for items in chunks]
+    return _send(caller, requests, results)
 
 
 def complete_many(
     caller: Caller, done: Iterable[tuple[JobClaimResult, str | None]]
 ) -> Operation[list[JobCompleteResult | ToolError]]:
     """Complete `(claim, result_ref)` pairs, and return one result or error per pair, in order."""
-    if caller.remote:
-        return _RemoteBatch(
-            caller, "finish_many", "outcomes", done, lambda pair: jobs.simplify_outcome(_to_outcome(pair))
-        ).send()
-    return _finish(*_prepare_outcomes(caller, done, lambda pair: jobs.encode_outcome(_to_outcome(pair))))
+    encode = jobs.simplify_outcome if caller.remote else jobs.encode_outcome
+    chunks, results = _split(caller, done, lambda pair: encode(_to_outcome(pair)))
+    return _send(caller, [_Request(caller, "finish_many", items) for items in chunks], results)
 
 
 @remote("job_complete", forward=False)
 def finish_many(caller: Caller, outcomes: Iterable[JobOutcome]) -> Operation[list[FinishResult | ToolError]]:
     """Complete, fail, release or defer many claims, and return one result or error per outcome, in order."""
-    if caller.remote:
-        return _RemoteBatch(caller, "finish_many", "outcomes", outcomes, jobs.simplify_outcome).send()
-    return _finish(*_prepare_outcomes(caller, outcomes, jobs.encode_outcome))
+    chunks, results = _split(caller, outcomes, jobs.simplify_outcome if caller.remote else jobs.encode_outcome)
+    return _send(caller, [_Request(caller, "finish_many", items) for items in chunks], results)
 
 
 @remote("job_claim", forward=False)
@@ -131,199 +126,199 @@ def finish_and_claim(
     Returns:
         The results of `finish_many` and `claim_many`, as a pair.
     """
-    claimer = _Claimer(caller, check_integer("count", count, 0, MAX_JOBS_PER_SCRIPT), kind, lease_seconds)
-    if caller.remote:
-        batch = _RemoteBatch(caller, "finish_many", "outcomes", outcomes, jobs.simplify_outcome)
-        return batch.send_and_claim(count=count, kind=kind, lease_seconds=lease_seconds)
-    requests, results = _prepare_outcomes(caller, outcomes, jobs.encode_outcome)
-    if requests and count:  # Only the last call claims, after every outcome has been recorded.
-        claimer.request.items = requests[-1].items
-        requests[-1] = claimer.request
-    return _finish_and_claim(requests, results, claimer)
+    check_integer("count", count, 0, MAX_JOBS_PER_SCRIPT)
+    filters = jobs.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
+    chunks, results = _split(caller, outcomes, jobs.simplify_outcome if caller.remote else jobs.encode_outcome)
+    requests = [_Request(caller, "finish_many", items) for items in chunks]
+    if requests and count:  # Only the last request claims, after every outcome has been recorded.
+        requests[-1] = _Request(caller, "finish_and_claim", requests[-1].items, count=count, **filters)
+    claim = partial(_claim, caller, "finish_and_claim", count, filters, requests[-1:])
+    return _finish_and_claim(caller, requests, results, claim)
 
 
 class _Request:
-    """One script call of a batch, and its latest result. After a durability timeout it has a `reply` and an `error`."""
+    """The part of a batch that one script call or HTTP request handles, and its latest reply.
 
-    def __init__(self, caller: Caller, script: str, arguments: ScriptArgs, items: Sequence[_Item] = ()) -> None:
+    Attributes:
+        results: A result or error per item. Empty if the request failed as a whole.
+        claims: The jobs that it claimed.
+        cursor: Where another request can continue claiming, or None if nothing is left.
+        error: Why it failed. After a durability timeout it has results and claims too.
+        done: False until it is sent, and after a failure that sending it again may resolve.
+    """
+
+    def __init__(self, caller: Caller, operation: str, items: Sequence[_Item] = (), **arguments: Any) -> None:
         self._caller = caller
-        self._script = script
+        self._operation = operation
         self._arguments = arguments
         self._unsettled = False
         self.items = items
-        self.reply: Reply | None = None
+        self.results: list[Any] = []
+        self.claims: list[JobClaimResult] = []
+        self.cursor: str | None = None
         self.error: ToolError | None = None
+        self.done = False
+        if caller.remote:
+            values = {_ITEMS[operation]: [value for _, value in items]} if operation in _ITEMS else {}
+            self._remote = RemoteRequest(caller, operation, **values, **arguments)
 
-    @property
-    def pending(self) -> bool:
-        """Whether the call has yet to be sent, or failed in a way that sending it again may resolve."""
-        return isinstance(self.error, (Unavailable, Internal)) if self.error else self.reply is None
-
-    def prepare(self) -> ScriptCall:
-        """Return the call to send. It keeps its request ID for as long as an earlier attempt may have been applied."""
+    def prepare_call(self) -> ScriptCall:
+        """Return the script call. It keeps its request ID for as long as an earlier attempt may have been applied."""
         if self._unsettled:
-            self.call.unanswered = True
-            return self.call
+            self._call.unanswered = True
+            return self._call
         caller = self._caller
+        script, leading = "finish_and_claim", jobs.encode_claim(self._arguments) if self._arguments else jobs.NO_CLAIM
+        if self._operation == "create_batch":
+            script, leading = "job_create", ()
         self._reservation = reservation = caller.request_ids.reserve()
         # A client resends only the same call, so hashing is not needed. The shape stops a forged ID from replaying a
         # result that cannot be decoded.
-        digest = f"batch.{len(self._arguments)}.{len(self.items)}"
+        digest = f"batch.{len(leading)}.{len(self.items)}"
         header = CallHeader(caller.identity, caller.holder, reservation.request_id, reservation.slot, digest)
-        arguments = (*header, *self._arguments, *chain.from_iterable([encoded for _, encoded in self.items]))
-        self.call: ScriptCall = ScriptCall(self._script, arguments, header.request_id)
+        arguments = (*header, *leading, *chain.from_iterable([encoded for _, encoded in self.items]))
+        self._call: ScriptCall = ScriptCall(script, arguments, header.request_id)
         self._unsettled = True
-        return self.call
+        return self._call
 
     def receive(self, reply: Reply | ShampooError) -> Operation[None]:
         """Store the script's reply, or the error that the whole call failed with."""
+        self.error, self.results, self.claims = None, [], []
         if isinstance(reply, ToolError):
-            self.reply, self.error = reply.result, reply
-        elif isinstance(reply, ShampooError):
+            self.error, reply = reply, reply.result
+        if isinstance(reply, ShampooError):
             raise reply
-        else:
-            self.reply, self.error = reply, None
+        self.done = not isinstance(self.error, (Unavailable, Internal))
         self._unsettled = self.error is not None and not is_final(self.error)
-        return settle_call(self.call, self._reservation, self.error)
+        if reply and self.items:
+            self.results = list(self._decode_items(reply))
+        if reply and self._arguments:
+            effect, _statuses, _claims, more, cursor = reply[:5]
+            self.claims = jobs.decode_claims(reply, self._call.request_id, self._arguments["lease_seconds"])
+            self.cursor = cursor.decode() if more or effect == b"replayed" else None  # A replay reads no queue.
+        return settle_call(self._call, self._reservation, self.error)
 
-    def decode_items(self, decode: Callable[[ScriptArgs, str, Meta], Any], results: list[Any], resume: _Resume) -> None:
-        """Put each item's result or error at its position in `results`."""
-        if self.reply is None:
-            assert self.error is not None
-            self.error.resume = resume
-            for position, _ in self.items:
-                results[position] = self.error
-            return
-        _effect, statuses, *_ = self.reply
-        meta = decode_meta(self.reply, self.call.request_id)
-        for (position, encoded), status in zip(self.items, statuses.decode().split(","), strict=True):
+    def _decode_items(self, reply: Reply) -> Iterator[Any]:
+        decode = jobs.decode_created if self._operation == "create_batch" else jobs.decode_outcome
+        _effect, statuses = reply[:2]
+        meta = decode_meta(reply, self._call.request_id)
+        for (_, encoded), status in zip(self.items, statuses.decode().split(","), strict=True):
             if status[0] == "!":
-                results[position] = parse_script_error(self._script, status[1:], meta.request_id)
-            elif isinstance(self.error, NotDurable):
-                results[position] = error = copy(self.error)
-                error.result, error.resume = decode(encoded, status, meta), resume
+                yield parse_script_error(self._call.script, status[1:], meta.request_id)
+            elif self.error:
+                not_durable = copy(self.error)
+                not_durable.result = decode(encoded, status, meta)
+                yield not_durable
             else:
-                results[position] = decode(encoded, status, meta)
+                yield decode(encoded, status, meta)
 
-
-class _Claimer:
-    """Collects up to `count` claims, over as many script calls as it takes."""
-
-    def __init__(self, caller: Caller, count: int, kind: str | None, lease_seconds: int | None) -> None:
-        self._caller = caller
-        self._count = count
-        self._arguments = jobs.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
-        self._quarantined: tuple[str, ...] = ()
-        self._more = count > 0
-        self.claims: list[JobClaimResult] = []
-        self.request = self._next_request("")
-
-    def run(self, minimum: int, require_durable: bool = False) -> Operation[list[JobClaimResult]]:
-        """Claim until there are `minimum` claims or nothing is left to claim."""
-        while self._more and len(self.claims) < minimum:
-            request = self.request
-            if request.reply is None or (require_durable and request.error):
-                (received,) = yield [request.prepare()]
-                yield from request.receive(received)
-            claims = self.claims
-            if request.reply is not None:
-                reply, meta = ClaimReply.parse(request.reply), decode_meta(request.reply, request.call.request_id)
-                self._quarantined += reply.log_quarantined()
-                if reply.claims:
-                    claims = claims + reply.decode(meta, self._arguments["lease_seconds"], self._quarantined)
-                    self._quarantined = ()
-            if request.error and (require_durable or request.reply is None):
-                request.error.result, request.error.resume = list(claims), partial(self.run, minimum, require_durable)
-                raise request.error
-            self.claims = claims
-            self._more = bool(reply.more) or meta.replayed  # A replay does not look at the queue.
-            if len(claims) < minimum:
-                self.request = self._next_request(reply.cursor.decode())
-        return list(self.claims)
-
-    def _next_request(self, cursor: str) -> _Request:
-        count = min(self._count - len(self.claims), MAX_JOBS_PER_SCRIPT)
-        return _Request(self._caller, jobs.CLAIM.script, jobs.encode_claim(self._arguments, count, cursor))
-
-
-class _RemoteBatch:
-    """A batch that a server runs, in requests of bounded size. Invalid items get their error without being sent."""
-
-    def __init__(
-        self,
-        caller: Caller,
-        operation: str,
-        parameter: str,
-        values: Iterable[Any],
-        simplify: Callable[[Any], Any],
-        **arguments: Any,
-    ) -> None:
-        values = list(values)
-        self._caller = caller
-        self._results: list[Any] = [None] * len(values)
-        items = _encode_items(values, simplify, self._results)
-        self._parts = [
-            (chunk, RemoteRequest(caller, operation, **{parameter: [value for _, value in chunk]}, **arguments))
-            for chunk in split_batches(items, _remote_size, MAX_JOBS_PER_SCRIPT)
-        ]
-
-    def send(self, resume: _Resume | None = None) -> Operation[list[Any]]:
-        """Send the requests that have no final reply yet, and return all results."""
-        unavailable = False
-        for items, request in self._parts:
-            if unavailable and not request.done:  # Otherwise each request would wait out its own deadline.
-                reason = "not sent, because an earlier part of the batch failed"
-                replies: list[Any] = [Unavailable(reason, outcome_unknown=request.outcome_unknown)] * len(items)
-            else:
-                try:
-                    replies = yield from request.send()
-                except ToolError as error:
-                    replies = [error] * len(items)
-                unavailable |= type(replies[-1]) is Unavailable
-            self._store(items, replies, resume or self.send)
-        return list(self._results)
-
-    def send_and_claim(self, **arguments: Any) -> Operation[tuple[list[Any], list[JobClaimResult]]]:
-        """Send outcomes, with a claim in the last request."""
-        items = self._parts.pop()[0] if self._parts else []
-        request = RemoteRequest(self._caller, "finish_and_claim", outcomes=[value for _, value in items], **arguments)
-        return self._send_with_claim(items, request)
-
-    def _send_with_claim(self, items: list[_Item], request: RemoteRequest) -> Operation[tuple[list[Any], list[Any]]]:
-        resume = partial(self._send_with_claim, items, request)
-        yield from self.send(resume)
+    def forward(self, previous: _Request | None) -> Operation[None]:
+        """Have the server run the request, unless it was unavailable for the previous one."""
+        if previous and type(previous.error or previous.results[-1]) is Unavailable:
+            reason = "not sent, because an earlier part of the batch failed"  # It would wait out its own deadline.
+            self.error, self.results = Unavailable(reason, outcome_unknown=self._remote.outcome_unknown), []
+            return
         try:
-            replies, claims = yield from request.send()
+            self.error, reply = None, (yield from self._remote.send())
         except ToolError as error:
-            replies, claims = error.result or ([error] * len(items), [])
-            if error.result or not items:  # no outcome reports the error
-                error.result, error.resume = (self._store(items, replies, resume), []), resume
-                raise
-        return self._store(items, replies, resume), claims
-
-    def _store(self, items: list[_Item], replies: list[Any], resume: _Resume) -> list[Any]:
-        for (position, _), reply in zip(items, replies, strict=True):
-            self._results[position] = reply
-        for outage in find_all(replies, Unavailable, Internal):
-            outage.resume = resume
-        return list(self._results)
+            self.error, reply = error, error.result
+        self.done = self._remote.done
+        if self._operation == "finish_and_claim":
+            self.results, self.claims = reply or ([], [])
+        elif self._operation == "claim_many":
+            self.claims = reply or []
+            self.cursor = "" if len(self.claims) == self._arguments["count"] else None
+        else:
+            self.results = reply or []
 
 
-def _claim_remotely(requests: list[RemoteRequest]) -> Operation[list[JobClaimResult]]:
+def _split(
+    caller: Caller, values: Iterable[Any], encode: Callable[[Any], Any], options_weight: int = 1
+) -> tuple[Iterator[list[_Item]], list[Any]]:
+    """Return the lazily encoded items of each request, and a result list that gets the errors of invalid values."""
+    values = list(values)
+    results: list[Any] = [None] * len(values)
+
+    def encode_valid() -> Iterator[_Item]:
+        for position, value in enumerate(values):
+            try:
+                yield position, encode(value)
+            except ToolError as error:
+                results[position] = error
+
+    def script_size(item: _Item) -> int:
+        _position, (_, _, _, text, options) = item  # The text is a payload or a result_ref.
+        return (len(text) if text.isascii() else len(text.encode())) + options_weight * len(options.encode())
+
+    return split_batches(encode_valid(), _remote_size if caller.remote else script_size, MAX_JOBS_PER_SCRIPT), results
+
+
+def _send(
+    caller: Caller, requests: Iterable[_Request], results: list[Any], resume: Callable[[], Any] | None = None
+) -> Operation[list[Any]]:
+    """Send the requests that are not done, and return `results` with those of their items filled in."""
+    sent: list[_Request] = []
+
+    def unfinished() -> Iterator[_Request]:
+        for request in requests:
+            if not request.done:
+                sent.append(request)
+                yield request
+
+    if caller.remote:
+        previous = None
+        for request in list(unfinished()):
+            yield from request.forward(previous)
+            previous = request
+    elif requests:
+        replies = yield Stream(map(_Request.prepare_call, unfinished()))
+        for request, reply in zip(sent, replies, strict=True):
+            yield from request.receive(reply)
+    for request in sent:
+        for (position, _), result in zip(request.items, request.results or repeat(request.error), strict=False):
+            results[position] = result
+        if request.error or not request.done:
+            for error in find_all([request.error, request.results], ToolError):
+                error.resume = resume or partial(_send, caller, sent, results)
+    return list(results)
+
+
+def _claim(
+    caller: Caller, operation: str, count: int, filters: Fields, requests: list[_Request]
+) -> Operation[list[JobClaimResult]]:
+    """Collect the claims of `requests`, adding more as needed. `finish_and_claim` settles for one, durable or not."""
     claims: list[JobClaimResult] = []
-    for request in requests:
-        try:
-            batch = yield from request.send()
-        except ToolError as error:
-            error.result, error.resume = claims + (error.result or []), partial(_claim_remotely, requests)
-            raise
-        claims += batch
-        if len(batch) < MAX_JOBS_PER_SCRIPT:
-            break
+    cursor: str | None = ""
+    earlier = iter(requests.copy())
+    while cursor is not None and len(claims) < (count if operation == "claim_many" else min(count, 1)):
+        if not (request := next(earlier, None)):
+            size, start = min(count - len(claims), MAX_JOBS_PER_SCRIPT), {"cursor": cursor} if cursor else {}
+            requests.append(request := _Request(caller, operation, (), count=size, **filters, **start))
+        if not request.items:  # Otherwise it was just sent, with the other outcomes.
+            yield from _send(caller, [request], [])
+        claims += request.claims
+        if (error := request.error) and (operation == "claim_many" or not isinstance(error, NotDurable)):
+            error.result, error.resume = claims, partial(_claim, caller, operation, count, filters, requests)
+            raise error
+        cursor = request.cursor
     return claims
 
 
-def _remote_size(item: tuple[int, Any]) -> int:
+def _finish_and_claim(
+    caller: Caller, requests: list[_Request], results: list[Any], claim: Callable[[], Operation[list[JobClaimResult]]]
+) -> Operation[tuple[list[Any], list[JobClaimResult]]]:
+    resume = partial(_finish_and_claim, caller, requests, results, claim)
+    finished = yield from _send(caller, requests, results, resume)
+    if requests and not requests[-1].results:  # The outcomes report the error.
+        return finished, []
+    try:
+        return finished, (yield from claim())
+    except ToolError as error:
+        error.result, error.resume = (finished, []), resume
+        raise
+
+
+def _remote_size(item: _Item) -> int:
     _position, value = item
     is_small = isinstance(value, JobOutcome) and not (value.result or value.error)  # Measuring is costly.
     return 0 if is_small else len(dump_json(value))
@@ -340,79 +335,10 @@ def _check_claim(claim: JobClaimResult) -> JobClaimResult:
     return claim
 
 
-def _create(requests: Iterable[_Request], results: list[Any]) -> Operation[list[Any]]:
-    sent: list[_Request] = []
-
-    def prepare_calls() -> Iterator[ScriptCall]:
-        for request in requests:
-            if request.pending:
-                sent.append(request)
-                yield request.prepare()
-
-    replies = yield Stream(prepare_calls())
-    for request, reply in zip(sent, replies, strict=True):
-        yield from request.receive(reply)
-        request.decode_items(jobs.decode_created, results, partial(_create, sent, results))
-    return list(results)
-
-
-def _finish(requests: list[_Request], results: list[Any], resume: _Resume | None = None) -> Operation[list[Any]]:
-    pending = [request for request in requests if request.pending]
-    replies = (yield [request.prepare() for request in pending]) if pending else []
-    for request, reply in zip(pending, replies, strict=True):
-        yield from request.receive(reply)
-        request.decode_items(jobs.decode_outcome, results, resume or partial(_finish, pending, results))
-    return list(results)
-
-
-def _finish_and_claim(
-    requests: list[_Request], results: list[Any], claimer: _Claimer
-) -> Operation[tuple[list[Any], list[JobClaimResult]]]:
-    resume = partial(_finish_and_claim, requests, results, claimer)
-    finished = yield from _finish(requests, results, resume)
-    if requests and requests[-1].reply is None:  # The outcomes report the error.
-        return finished, []
-    try:
-        return finished, (yield from claimer.run(minimum=1))
-    except ToolError as error:
-        error.result, error.resume = (finished, []), resume
-        raise
-
-
-def _prepare_outcomes(
-    caller: Caller, outcomes: Iterable[Any], encode: Callable[[Any], ScriptArgs]
-) -> tuple[list[_Request], list[Any]]:
-    """Return the calls for the valid outcomes, and a result list that holds the errors of the others."""
-    outcomes = list(outcomes)
-    results: list[Any] = [None] * len(outcomes)
-    chunks = split_batches(_encode_items(outcomes, encode, results), _item_size, MAX_JOBS_PER_SCRIPT)
-    return [_Request(caller, jobs.COMPLETE.script, jobs.NO_CLAIM, chunk) for chunk in chunks], results
-
-
-def _encode_items(values: Iterable[Any], encode: Callable[[Any], ScriptArgs], results: list[Any]) -> Iterator[_Item]:
-    """Lazily encode the valid values. Errors for the others go into `results`."""
-    for position, value in enumerate(values):
-        try:
-            yield position, encode(value)
-        except ToolError as error:
-            results[position] = error
-
-
 def _encode_job(job: Any) -> ScriptArgs:
     if not isinstance(job, dict):
         raise InvalidArgument("a job must be a mapping of enqueue arguments")
     return jobs.CREATE.encode(jobs.validate_job(job))
-
-
-def _item_size(item: _Item) -> int:
-    _position, (_, _, _, payload_or_result_ref, options) = item
-    text = payload_or_result_ref + options
-    return len(text) if text.isascii() else len(text.encode())
-
-
-def _job_size(item: _Item) -> int:
-    _position, (*_, options) = item
-    return _item_size(item) + _OPTIONS_WEIGHT * len(options.encode())
 
 
 def _to_outcome(pair: Any) -> JobOutcome:

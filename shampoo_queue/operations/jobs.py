@@ -83,65 +83,40 @@ class JobOutcome(NamedTuple):
     result: str | None = None
 
 
-class ClaimReply(NamedTuple):
-    """The reply of `finish_and_claim.lua` to a call that claims."""
-
-    effect: bytes
-    statuses: bytes
-    claims: bytes
-    more: int
-    cursor: bytes
-    quarantined: bytes
-    contents: list[bytes]
-
-    @classmethod
-    def parse(cls, reply: Reply) -> ClaimReply:
-        """Name the parts of a raw reply, which is flat because a nested list costs the server more."""
-        effect, statuses, claims, more, cursor, quarantined, *contents = reply
-        return cls(effect, statuses, claims, more, cursor, quarantined, contents)
-
-    def decode(self, call_meta: Meta, lease_seconds: int, damaged: tuple[str, ...]) -> list[JobClaimResult]:
-        """Return the claims, of which there must be at least one. The first reports the `damaged` jobs."""
-        request_id, replayed, durability, *_ = call_meta
-        entries, contents = self.claims.decode().split(","), iter(self.contents)
-        claims = []
-        previous_ms = lease_until = ""
-        for entry, kind, payload in zip(entries, contents, contents, strict=True):
-            job_id, fence, attempts, lease_until_ms, project, *options = entry.split(" ")
-            if lease_until_ms != previous_ms:  # Usually the same for the whole batch, and slow to format.
-                previous_ms, lease_until = lease_until_ms, format_timestamp(int(lease_until_ms))
-            max_attempts, trace = (int(options[0]), options[1]) if options else (_MAX_ATTEMPTS, "")
-            more = self.more == 1 or entry is not entries[-1]
-            group, group_limit = (unquote(options[3]), int(options[2])) if len(options) > 2 else (None, None)
-            scope = unquote(project), group, group_limit, trace
-            claims.append(
-                JobClaimResult(
-                    meta=Meta(
-                        request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, damaged, *scope
-                    ),
-                    claimed=True,
-                    job_id=job_id,
-                    kind=kind.decode("utf-8", "replace"),
-                    payload=payload.decode("utf-8", "replace"),
-                    lease_until=lease_until,
-                    attempts=int(attempts),
-                )
-            )
-            damaged = ()
-        return claims
-
-    def log_quarantined(self) -> tuple[str, ...]:
-        """Log and return the IDs of the corrupt jobs that the call quarantined."""
-        job_ids = tuple(decode_text(self.quarantined).split()) if self.quarantined else ()
-        for job_id in job_ids:
-            log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
-        return job_ids
+def encode_claim(arguments: Fields) -> ScriptArgs:
+    """Return the script arguments for those of `job_claim`, plus an optional `count`, `cursor` and `waiter`."""
+    get, lease_ms = arguments.get, str(arguments["lease_seconds"] * 1000)
+    return (str(get("count", 1)), get("kind", ""), lease_ms, get("cursor", ""), get("waiter", ""))
 
 
-def encode_claim(arguments: Fields, count: int, cursor: str = "") -> ScriptArgs:
-    """Return the script arguments that claim up to `count` jobs."""
-    lease_ms = str(arguments["lease_seconds"] * 1000)
-    return (str(count), arguments.get("kind", ""), lease_ms, cursor, arguments.get("waiter", ""))
+def decode_claims(reply: Reply, request_id: str | None, lease_seconds: int) -> list[JobClaimResult]:
+    """Return the claims in a reply of `finish_and_claim.lua`, and log the corrupt jobs that it quarantined."""
+    effect, _statuses, packed, more_left, _cursor, quarantined, *contents = reply
+    for job_id in decode_text(quarantined).split() if quarantined else ():
+        log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
+    replayed, durability = effect == b"replayed", getattr(reply, "durability", "memory")
+    entries = packed.decode().split(",") if packed else []
+    claims = []
+    previous_ms = lease_until = ""
+    for entry, kind, payload in zip(entries, contents[::2], contents[1::2], strict=True):
+        job_id, fence, attempts, lease_until_ms, project, *options = entry.split(" ")
+        if lease_until_ms != previous_ms:  # Usually the same for the whole batch, and slow to format.
+            previous_ms, lease_until = lease_until_ms, format_timestamp(int(lease_until_ms))
+        max_attempts, trace = (int(options[0]), options[1]) if options else (_MAX_ATTEMPTS, "")
+        more = more_left == 1 or entry is not entries[-1]
+        group, group_limit = (unquote(options[3]), int(options[2])) if len(options) > 2 else (None, None)
+        scope = unquote(project) if "%" in project else project, group, group_limit, trace
+        claim = JobClaimResult(
+            meta=Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, *scope),
+            claimed=True,
+            job_id=job_id,
+            kind=kind.decode("utf-8", "replace"),
+            payload=payload.decode("utf-8", "replace"),
+            lease_until=lease_until,
+            attempts=int(attempts),
+        )
+        claims.append(claim)
+    return claims
 
 
 def encode_outcome(item: Any) -> ScriptArgs:
@@ -258,23 +233,19 @@ class _Claim(ToolScript[JobClaimResult]):
         return {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        encoded = encode_claim(arguments, 1)
+        encoded = encode_claim(arguments)
         return encoded if "waiter" in arguments else encoded[:-2]  # The server pays for empty arguments too.
 
-    def continuation(self, arguments: dict[str, Any], reply: Reply) -> ScriptArgs | None:
-        _effect, _statuses, claims, more = reply[:4]
+    def continuation(self, arguments: Fields, reply: Reply) -> ScriptArgs | None:
+        _effect, _statuses, claims, more, cursor = reply[:5]
         if claims or not more:
             return None
-        batch = ClaimReply.parse(reply)
-        arguments["damaged"] = arguments.get("damaged", ()) + batch.log_quarantined()
-        return encode_claim(arguments, 1, batch.cursor.decode())
+        decode_claims(reply, None, 0)  # for its log of quarantined jobs
+        return encode_claim({**arguments, "cursor": cursor.decode()})
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobClaimResult:
-        batch, meta = ClaimReply.parse(reply), decode_meta(reply, request_id)
-        damaged = arguments.get("damaged", ()) + batch.log_quarantined()
-        if not batch.claims:
-            return JobClaimResult(meta=meta._replace(damaged=damaged), claimed=False)
-        return batch.decode(meta, arguments["lease_seconds"], damaged)[0]
+        claims = decode_claims(reply, request_id, arguments["lease_seconds"])
+        return claims[0] if claims else JobClaimResult(meta=decode_meta(reply, request_id), claimed=False)
 
 
 class FinishScript(ToolScript[Any]):

@@ -42,7 +42,7 @@ class ToolScript(Generic[R]):
         """Return whether any copy of this write is harmless, so that a generated request ID needs no lookup."""
         return False
 
-    def continuation(self, arguments: dict[str, Any], reply: Reply) -> ScriptArgs | None:
+    def continuation(self, arguments: Fields, reply: Reply) -> ScriptArgs | None:
         """Return the arguments for another call if the script stopped at its work bound without a result."""
         return None
 

@@ -118,7 +118,7 @@ def test_corrupt_job_is_quarantined_until_restored(
     backup = queue.command("DUMP", key)
     queue.command(command, key, *arguments)
     claim = client.job_claim()
-    assert (claim.job_id, claim.meta.damaged) == (intact, (corrupt,))
+    assert claim.job_id == intact
     assert corrupt in caplog.text
     assert not client.job_claim()
     queue.command("RESTORE", key, 0, backup, "REPLACE")

@@ -70,7 +70,7 @@ def test_hidden_jobs_look_like_an_empty_queue(queue: Queue) -> None:
     for caller, (result, _) in zip(callers, empty, strict=True):
         again = caller.call("job_claim")
         assert dict(again) == dict(result) == {"claimed": False}
-        assert (again.meta.fence, again.meta.replayed, again.meta.damaged) == (None, False, ())
+        assert (again.meta.fence, again.meta.replayed) == (None, False)
         assert queue.contents() == before
     assert empty[0][1] == empty[2][1]
 

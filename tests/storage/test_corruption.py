@@ -36,13 +36,16 @@ def test_event_ids_continue_after_the_profile_hash_is_lost(queue: Queue, clock: 
 
 
 @pytest.mark.parametrize("edit", [("attempts", "many"), ("attempts", "5"), ("state", "?")])
-def test_claim_quarantines_a_corrupt_job(queue: Queue, clock: Clock, edit: tuple[str, str]) -> None:
+def test_claim_quarantines_a_corrupt_job(
+    queue: Queue, clock: Clock, edit: tuple[str, str], caplog: pytest.LogCaptureFixture
+) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     damaged, intact = queue.create(conductor, 2, project=PROJECT)
     key, before = queue.key("job", damaged), read_job(queue.shampoo, damaged)[edit[0]]
     queue.command("HSET", key, *edit)
     claim = conductor.job_claim()
-    assert (claim.job_id, claim.meta.damaged) == (intact, (damaged,))
+    assert claim.job_id == intact
+    assert f"job {damaged} is corrupt" in caplog.text
     assert queue.command("ZRANGE", queue.key("damaged"), 0, -1) == [damaged.encode()]
     assert not conductor.job_claim()
     queue.command("HSET", key, edit[0], str(before))
@@ -50,13 +53,16 @@ def test_claim_quarantines_a_corrupt_job(queue: Queue, clock: Clock, edit: tuple
     assert conductor.job_claim().job_id == damaged
 
 
-def test_claim_skips_and_reports_many_corrupt_jobs(queue: Queue, clock: Clock) -> None:
+def test_claim_skips_and_reports_many_corrupt_jobs(
+    queue: Queue, clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     *damaged, intact = queue.create(conductor, 202, project=PROJECT)
     for job_id in damaged:
         queue.command("HSET", queue.key("job", job_id), "state", "?")
     claim = conductor.job_claim()
-    assert (claim.job_id, list(claim.meta.damaged)) == (intact, damaged)
+    assert claim.job_id == intact
+    assert [message.split()[1] for message in caplog.messages if "quarantined" in message] == damaged
     for job_id in damaged:
         queue.command("HSET", queue.key("job", job_id), "state", "queued")
     admin.doctor(queue.shampoo, repair=True)
@@ -138,23 +144,27 @@ def test_corrupt_job_frees_its_group_slot_when_its_lease_expires(queue: Queue, c
     assert conductor.job_claim().job_id == damaged
 
 
-def test_claim_does_not_report_corrupt_jobs_outside_its_grants(queue: Queue, clock: Clock) -> None:
+def test_claim_does_not_report_corrupt_jobs_outside_its_grants(
+    queue: Queue, clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
     conductor, outsider = queue.principal("c", PROJECT, conductor=True), queue.principal("w", "other")
     job_id = conductor.enqueue(kind="k", project=PROJECT, delay_seconds=1).job_id
     with corrupted(queue, queue.key("job", job_id), "DEL"):
         clock.advance(1)
-        assert outsider.job_claim().meta.damaged == ()
+        assert not outsider.job_claim()
+        assert job_id not in caplog.text
 
 
 @pytest.mark.parametrize("engine", ["embedded", "memory"], indirect=True)
-def test_claim_quarantines_a_payload_of_the_wrong_type(queue: Queue) -> None:
+def test_claim_quarantines_a_payload_of_the_wrong_type(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     damaged, intact = queue.create(conductor, 2, project=PROJECT)
     key = queue.key("payload", damaged)
     queue.command("DEL", key)
     queue.command("RPUSH", key, "x")
     claim = conductor.job_claim()
-    assert (claim.job_id, claim.meta.damaged) == (intact, (damaged,))
+    assert claim.job_id == intact
+    assert f"job {damaged} is corrupt" in caplog.text
     queue.command("SET", key, "")
     admin.doctor(queue.shampoo, repair=True)
 

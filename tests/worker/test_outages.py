@@ -12,7 +12,7 @@ import pytest
 from shampoo_queue import Shampoo
 from shampoo_queue.contract import JobReleaseResult
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.operations.jobs import CLAIM, ClaimReply
+from shampoo_queue.operations.jobs import CLAIM, decode_claims
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.outage import OutageBackoff
 from shampoo_queue.worker.results import ResultSender
@@ -100,7 +100,7 @@ def test_prefetch_is_recovered_after_the_client_stops_retrying(
     failures = [Unavailable("timed out", outcome_unknown=True)]
 
     def lose_first_claim(arguments: Any, reply: Any) -> None:
-        if ClaimReply.parse(reply).claims and failures:
+        if decode_claims(reply, None, 1) and failures:
             raise failures.pop()
 
     monkeypatch.setattr(CLAIM, "continuation", lose_first_claim)

@@ -75,11 +75,14 @@ def test_exhausted_job_is_reindexed(claimed_job: str, scenario: Scenario, clock:
 
 
 @pytest.mark.parametrize("corruption", layout.JOB_CORRUPTIONS)
-def test_corrupt_job_is_reported_and_skipped(corruption: str, scenario: Scenario, queue: Queue) -> None:
+def test_corrupt_job_is_reported_and_skipped(
+    corruption: str, scenario: Scenario, queue: Queue, caplog: pytest.LogCaptureFixture
+) -> None:
     damaged, intact = queue.create(scenario.conductor, 2, project="p", payload="payload")
     with layout.corrupt_job(queue, damaged, corruption):
         claim = scenario.worker.job_claim()
-        assert (claim.job_id, claim.meta.damaged) == (intact, (damaged,))
+        assert claim.job_id == intact
+        assert f"job {damaged} is corrupt" in caplog.text
     repair(queue)
     claim = scenario.worker.job_claim()
     assert (claim.job_id, claim.payload, claim.attempts) == (damaged, "payload", 1)
