@@ -8,7 +8,7 @@ import re
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import IO, Any
@@ -75,6 +75,10 @@ def open_lines(path: str, *, exist_ok: bool, sync: bool) -> Iterator[tuple[Calla
     open_private = partial(os.open, mode=0o600)  # it will contain payloads
     with file_errors(path), open(path, "a+b" if exist_ok else "xb", opener=open_private) as file:
         last_line, partial_line = _read_tail(file)
+        with suppress(ValueError):
+            if _CURSOR.match(partial_line) and orjson.loads(partial_line):  # only the newline is missing
+                file.write(b"\n")
+                last_line, partial_line = partial_line, b""
         cursor = _CURSOR.match(last_line)
         if (last_line and not cursor) or not _LINE_PREFIX.startswith(partial_line[: len(_LINE_PREFIX)]):
             raise InvalidArgument(f"{path} is not an export or archive; it was left unchanged")

@@ -114,11 +114,11 @@ def test_corrupt_history_is_reported_and_kept(cli: Cli) -> None:
     cli.queue.command("DEL", *cli.queue.snapshot())  # the audit after the test would report the corruption
 
 
-@pytest.mark.parametrize("last", [b"", b'{"cur', b'{"cursor":"jobs:2","pay'])
+@pytest.mark.parametrize("last", [b"", b"\n", b'\n{"cur', b'\n{"cursor":"jobs:2","pay'])
 def test_archive_recovers_from_a_partial_last_line(cli: Cli, tmp_path: Path, last: bytes) -> None:
     jobs = finish_jobs(cli, 3, payload="x" * 100)
     cli.done("settings", "keep_jobs=0")
     archive = tmp_path / "archive"
-    archive.write_bytes(b'{"cursor":"jobs:1","job_id":"first"}\n' + last)
+    archive.write_bytes(b'{"cursor":"jobs:1","job_id":"first"}' + last)
     assert cli.run("prune", "--only", "jobs", "--archive", str(archive)).status == 0
     assert [line["job_id"] for line in json_lines(archive.read_bytes())] == ["first", *jobs]
