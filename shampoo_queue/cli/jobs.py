@@ -298,7 +298,7 @@ def explain(job_id: str | None, client_id: str | None, kind: str | None, holder:
         raise click.UsageError("--kind and --holder require --claim.")
     if client_id is None:
         job = inspect().ops.explain(str(job_id))
-        emit(job.model_dump(), [*_describe_verdict(job), "", *_describe_job(job)])
+        emit(job.model_dump(), [*_describe_verdict(job), "", _describe_job(job)])
     else:
         claim = inspect().ops.explain_claim(client_id, kind, holder)
         emit(asdict(claim), [*_describe_verdict(claim), "", *_describe_claim(claim)])
@@ -314,27 +314,22 @@ def _describe_verdict(result: JobExplanation | ClaimExplanation) -> Iterator[Ren
         yield f"until {result.until}, {format_relative(result.until, result.now)}{caveat}"
 
 
-def _describe_job(job: JobExplanation) -> Iterator[RenderableType]:
-    project = format_project(job.project)
-    yield f"kind {streams.escape(job.kind)}, project {project}, attempts {job.attempts} of {job.attempts_max}"
-    if job.priority:
-        yield f"priority {job.priority}"
-    if job.group:
-        yield f"group {streams.escape(job.group)}, limited to {render.pluralize(job.group_limit, 'lease')}"
-    if job.deferred:
-        yield "deferred by its last holder, which did not use an attempt"
-    if job.reason == "leased":
-        yield f"held by {render.format_caller(job.owner, job.holder)}"
-    if job.since:
-        yield f"due since {job.since}, with {job.jobs_ahead:,} ahead of it in its kind and project"
-    if job.claimable and job.claimable_by:
-        yield f"{streams.escape(job.claimable_by)} can claim it"
-    if job.reason == "blocked":
-        yield streams.escape(f"waiting for: {', '.join(job.blocked_by)}")
-    if job.partial:
-        yield "only the first 1,000 principals were checked"
-    if job.other_reasons:
-        yield Text(f"other reasons: {', '.join(job.other_reasons)}", style="yellow")
+def _describe_job(job: JobExplanation) -> RenderableType:
+    details = {
+        "kind": job.kind,
+        "project": format_project(job.project),
+        "attempts": f"{job.attempts} of {job.attempts_max}",
+        "priority": job.priority,
+        "group": job.group and f"{job.group}, limited to {render.pluralize(job.group_limit, 'lease')}",
+        "deferred": job.deferred and "by its last holder, which did not use an attempt",
+        "held by": job.reason == "leased" and render.format_caller(job.owner, job.holder),
+        "due since": job.since and f"{job.since}, with {job.jobs_ahead:,} ahead of it in its kind and project",
+        "claimable by": job.claimable and job.claimable_by,
+        "waiting for": job.reason == "blocked" and job.blocked_by,
+        "other reasons": job.other_reasons,
+        "partial": job.partial and "only the first 1,000 principals were checked",
+    }
+    return render.fields({name: value for name, value in details.items() if value})
 
 
 def _describe_claim(claim: ClaimExplanation) -> Iterator[RenderableType]:

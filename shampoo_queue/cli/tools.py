@@ -67,16 +67,10 @@ def _describe_as_json(tool: contract.Tool) -> dict[str, Any]:
 
 
 def _describe_as_text(tool: contract.Tool) -> dict[str, Any]:
-    return {
-        tool.name: tool.summary,
-        "access": tool.access,
+    """Return the same description, with summaries in place of the schemas."""
+    return _describe_as_json(tool) | {
         "arguments": [f"{name}: {_describe_argument(tool, name)}" for name in (*tool.required, *tool.optional)],
         "result": ", ".join(tool.result_keys),
-        "boundaries": tool.boundaries,
-        "lifecycle": tool.lifecycle,
-        "errors": ", ".join((*contract.COMMON_ERRORS, *tool.error_codes)),
-        "events": ", ".join(tool.events) or "none",
-        "example": [json.dumps(tool.example), json.dumps(tool.example_result)],
     }
 
 

@@ -79,7 +79,7 @@ def test_show_and_explain_include_job_options(cli: Cli) -> None:
     client.defer(client.job_claim(), group="g", group_limit=4)
     expected = {"priority": -3, "max_attempts": 2, "group": "g", "group_limit": 4}
     assert cli.done("job", "show", job_id).items() >= expected.items()
-    text = plain(on_terminal(cli, "explain", job_id))
+    text = " ".join(plain(on_terminal(cli, "explain", job_id)).split())
     for phrase in ("attempts 0 of 2", "priority -3", "group g, limited to 4 leases", "deferred"):
         assert phrase in text
 
@@ -278,7 +278,7 @@ def test_explain_a_job(populated: Cli) -> None:
     assert (data["claimable"], data["reason"], data["attempts"]) == (False, "exhausted", limit("attempts"))
     claimed = populated.done("job", "list", "--status", "claimed", "--owner", "w")["jobs"][0]["job_id"]
     output = plain(on_terminal(populated, "explain", claimed))
-    assert re.search(r"^until 20\S+Z, in 5 min$", output, re.MULTILINE) and "held by w (host/1)" in output
+    assert re.search(r"^until 20\S+Z, in 5 min$", output, re.MULTILINE) and re.search(r"held by +w \(host/1\)", output)
     queued = populated.done("job", "list", "--status", "queued")["jobs"][0]["job_id"]
     assert "with 11 ahead of it" in on_terminal(populated, "explain", queued)
 
@@ -300,7 +300,7 @@ def test_explain_describes_a_full_group(cli: Cli) -> None:
     jobs = [client.enqueue(kind="k", project="p", group="g") for _ in range(2)]
     client.job_claim()
     text = plain(on_terminal(cli, "explain", jobs[1].job_id))
-    assert "at the latest, unless renewed" in text and "can claim it" not in text
+    assert "at the latest, unless renewed" in text and "claimable by" not in text
     assert "1 delayed or claimed" in plain(on_terminal(cli, "explain", "--claim", "c"))
 
 
