@@ -10,7 +10,7 @@ from contextlib import suppress
 def notify(state: str) -> bool:
     """Send a state such as ``READY=1`` to ``NOTIFY_SOCKET`` and return whether it was sent. Never raises or blocks."""
     address = os.environ.get("NOTIFY_SOCKET", "")
-    if not address.startswith(("/", "@")) or not hasattr(socket, "AF_UNIX"):
+    if not address.startswith(("/", "@")):
         return False
     if address.startswith("@"):  # abstract namespace
         address = "\0" + address[1:]

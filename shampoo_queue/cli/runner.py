@@ -30,7 +30,7 @@ from shampoo_queue.worker import RunningJob, Stats, Worker, WorkerFailed
 from shampoo_queue.worker.telemetry import enable_loggers, lifecycle_log, log
 
 THREAD_JOIN_SECONDS = 2.0
-THROUGHPUT_WINDOW_SECONDS = 10.0
+THROUGHPUT_SAMPLES = 40  # ten seconds, at the four refreshes per second of `Live`
 BAR_WIDTH = 20
 
 EPILOG = """\b
@@ -176,7 +176,7 @@ class WorkerView:
     def __init__(self, stats: Callable[[], Stats], title: str) -> None:
         self._stats = stats
         self._title = streams.escape(title)
-        self._samples: deque[tuple[float, int]] = deque()
+        self._samples: deque[tuple[float, int]] = deque(maxlen=THROUGHPUT_SAMPLES)
 
     def show(self, handler: LogHandler) -> Live:
         """Return the live display, and print the handler's lines above it."""
@@ -205,8 +205,6 @@ class WorkerView:
         """Record the total of finished jobs, and return the recent rate in jobs per second."""
         now = time.monotonic()
         self._samples.append((now, finished))
-        while len(self._samples) > 2 and now - self._samples[0][0] > THROUGHPUT_WINDOW_SECONDS:
-            self._samples.popleft()
         since, finished_then = self._samples[0]
         return (finished - finished_then) / (now - since) if now > since else 0.0
 
