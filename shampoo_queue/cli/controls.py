@@ -85,17 +85,12 @@ def resume(whole_profile: bool, **candidates: str | None) -> None:
     emit({target: name, **result}, committed=True)
 
 
-def _list_suspended(queue: Shampoo) -> list[tuple[str, str]]:
-    """Return the type and name of everything that is paused or drained."""
-    controls = queue.ops.controls()
-    drained = [(target.removesuffix("s"), name) for target, names in controls["drained"].items() for name in names]
-    return [("kind", kind) for kind in controls["paused_kinds"]] + sorted(drained)
-
-
 def _infer_target(queue: Shampoo, name: str) -> str | None:
     if not name:
         raise InvalidArgument("NAME must not be empty; use --project '' for untagged work")
-    matches = [target for target, suspended in _list_suspended(queue) if suspended == name]
+    controls = queue.ops.controls()
+    suspended = {"kinds": controls["paused_kinds"], **controls["drained"]}
+    matches = [target.removesuffix("s") for target, names in suspended.items() if name in names]
     if len(matches) > 1:
         raise InvalidArgument(f"the name is ambiguous: use --{' or --'.join(matches)}")
     return matches[0] if matches else None
