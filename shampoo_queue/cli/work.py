@@ -32,7 +32,7 @@ from shampoo_queue.worker.telemetry import log
 @click.option("--exec", "command", metavar="COMMAND", help="Run this shell command for each job. Needs --kind.")
 @click.option("--lease-seconds", type=int, help="With --exec: lease duration, renewed automatically. Default: 300.")
 @click.option("--time-limit", type=float, metavar="SECONDS", help="With --exec: kill and retry a slower command.")
-@click.option("--attempts", type=int, help="With --exec: how often a job may start. Default: 5.")
+@click.option("--attempts", type=int, help="With --exec: give up sooner than the job's max_attempts.")
 def work(
     target: str | None, command: str | None, kinds: tuple[str, ...], concurrency: int | None, **options: Any
 ) -> int:

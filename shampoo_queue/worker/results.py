@@ -118,7 +118,8 @@ class HandlerResult(NamedTuple):
                 delay = backoff_seconds(handler.backoff, claim.attempts)
             return JobOutcome(claim, "released", None, reason, delay, group_delay=self.group_delay, error=self.cause)
         if self.action == "release":
-            reason = f"no attempts left: {reason}" if reason else "no attempts left"
+            note = f" (the handler allows {handler.attempts})" if claim.attempts < claim.meta.max_attempts else ""
+            reason = f"no attempts left{note}: {reason}" if reason else f"no attempts left{note}"
         return JobOutcome(claim, "failed", reason=reason, group_delay=self.group_delay, error=self.cause)
 
 
