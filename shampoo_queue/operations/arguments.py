@@ -63,63 +63,38 @@ def encode_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Validate `JobOptions`, and return those that are in use, as `options.lua` names them."""
     if unknown := options.keys() - JOB_OPTIONS:
         raise InvalidArgument(f"unknown option {min(unknown)!r}: choose from {', '.join(sorted(JOB_OPTIONS))}")
-    return encode_options(**options)
+    given = {name: value for name, value in options.items() if value is not None}
+    encoded: dict[str, Any] = {}
+    if "priority" in given and check_integer("priority", given["priority"], -limit("priority"), limit("priority")):
+        encoded["priority"] = given["priority"]
+    if "run_at" in given:
+        if "delay_seconds" in given:
+            raise InvalidArgument("pass either delay_seconds or run_at, not both")
+        if not isinstance(given["run_at"], datetime) or given["run_at"].utcoffset() is None:
+            raise InvalidArgument("run_at must be a datetime with a time zone, such as datetime.now(UTC)")
+        encoded["run_at_ms"] = max(0, math.ceil((given["run_at"] - _EPOCH) / timedelta(milliseconds=1)))
+    if "delay_seconds" in given and (delay_ms := encode_delay("delay_seconds", given["delay_seconds"])):
+        encoded["delay_ms"] = delay_ms
+    if "max_attempts" in given:
+        encoded["max_attempts"] = check_integer("max_attempts", given["max_attempts"], 1, limit("attempts"))
+    if "group" in given:
+        encoded["group"] = check_name("group", given["group"], max_length=limit("group"))
+        encoded["group_limit"] = check_integer("group_limit", given.get("group_limit", 1), 1, limit("group_limit"))
+    elif "group_limit" in given:
+        raise InvalidArgument("group_limit needs a group")
+    if "after" in given and (parents := _encode_parents(given["after"])):
+        encoded["after"] = parents
+    if "unique_key" in given:
+        encoded["unique_key"] = check_name("unique_key", given["unique_key"], max_length=limit("unique_key"))
+    return encoded
 
 
 def _encode_parents(after: Any) -> str:
-    is_list = isinstance(after, Collection) and not isinstance(after, str)
-    after = [getattr(job, "job_id", job) for job in after] if is_list else []
-    if not (is_list and all(isinstance(job_id, str) for job_id in after) and len(set(after)) <= limit("after")):
-        raise InvalidArgument(f"after must be a list of at most {limit('after')} job IDs")
-    return " ".join(map(encode_id, dict.fromkeys(after)))
-
-
-def encode_options(
-    *,
-    priority: Any = None,
-    delay_seconds: Any = None,
-    run_at: Any = None,
-    max_attempts: Any = None,
-    group: Any = None,
-    group_limit: Any = None,
-    unique_key: Any = None,
-    after: Any = None,
-    group_delay: Any = 0,
-    reason: Any = "",
-) -> dict[str, Any]:
-    """Validate the options of a job or an outcome, and return those that are in use, as `options.lua` names them.
-
-    Times are rounded up to a millisecond, so that a job is never claimable early.
-    """
-    options: dict[str, Any] = {}
-    if priority is not None and check_integer("priority", priority, -limit("priority"), limit("priority")):
-        options["priority"] = priority
-    if delay_seconds is not None:
-        if run_at is not None:
-            raise InvalidArgument("pass either delay_seconds or run_at, not both")
-        if check_delay("delay_seconds", delay_seconds):
-            options["delay_ms"] = math.ceil(delay_seconds * 1000)
-    if run_at is not None:
-        if not isinstance(run_at, datetime) or run_at.utcoffset() is None:
-            raise InvalidArgument("run_at must be a datetime with a time zone, such as datetime.now(UTC)")
-        options["run_at_ms"] = max(0, math.ceil((run_at - _EPOCH) / timedelta(milliseconds=1)))
-    if max_attempts is not None:
-        options["max_attempts"] = check_integer("max_attempts", max_attempts, 1, limit("attempts"))
-    if group is not None:
-        options["group"] = check_name("group", group, max_length=limit("group"))
-        group_limit = 1 if group_limit is None else group_limit
-        options["group_limit"] = check_integer("group_limit", group_limit, 1, limit("group_limit"))
-    elif group_limit is not None:
-        raise InvalidArgument("group_limit needs a group")
-    if after is not None and (parents := _encode_parents(after)):
-        options["after"] = parents
-    if unique_key is not None:
-        options["unique_key"] = check_name("unique_key", unique_key, max_length=limit("unique_key"))
-    if check_delay("group_delay", group_delay):
-        options["group_delay_ms"] = math.ceil(group_delay * 1000)
-    if reason and (text := encode_reason(reason)):
-        options["reason"] = text
-    return options
+    if isinstance(after, Collection) and not isinstance(after, str):
+        job_ids = [getattr(job, "job_id", job) for job in after]
+        if all(isinstance(job_id, str) for job_id in job_ids) and len(set(job_ids)) <= limit("after"):
+            return " ".join(map(encode_id, dict.fromkeys(job_ids)))
+    raise InvalidArgument(f"after must be a list of at most {limit('after')} job IDs")
 
 
 def encode_payload(payload: Any) -> Any:
@@ -148,10 +123,10 @@ def check_progress(fraction: Any, message: Any) -> Progress:
     return Progress(float(fraction), encode_reason(message))
 
 
-def check_delay(label: str, value: Any) -> float:
-    """Validate and return a delay in seconds. `label` is the argument's name."""
-    if is_number(value) and 0 <= value <= limit("delay"):
-        return value
+def encode_delay(label: str, seconds: Any) -> int:
+    """Validate a delay and round it up to milliseconds, so that it never ends early. `label` is the argument's name."""
+    if is_number(seconds) and 0 <= seconds <= limit("delay"):
+        return math.ceil(seconds * 1000)
     raise InvalidArgument(f"{label} must be a number from 0 to {limit('delay'):,}")
 
 
@@ -179,14 +154,7 @@ def check_holder(holder: Any) -> str:
 
 
 def check_name(label: str, value: Any, empty: bool = False, max_length: int = limit("project")) -> str:
-    """Validate and return a name, such as a client ID, a project or a group.
-
-    Args:
-        label: The argument's name, for the error message.
-        value: The value to check.
-        empty: Whether the empty string is allowed.
-        max_length: The limit in characters.
-    """
+    """Validate and return a name such as a project, which is empty only if allowed. `label` is the argument's name."""
     if not isinstance(value, str) or not is_unicode(value):
         raise InvalidArgument(f"{label} must be text")
     if not value and not empty:

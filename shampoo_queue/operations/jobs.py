@@ -32,9 +32,9 @@ from shampoo_queue.operations.arguments import (
     JOB_OPTIONS,
     ScriptArgs,
     check_progress,
+    encode_delay,
     encode_id,
     encode_job_options,
-    encode_options,
     encode_payload,
     encode_reason,
     new_id,
@@ -196,14 +196,17 @@ def outcome_options(item: JobOutcome) -> Fields:
         raise InvalidArgument("only a deferred job can be given a group")
     if item.outcome != "completed" and item.result is not None:
         raise InvalidArgument("only a completed job can be given a result")
+    options: dict[str, Any] = {}
+    if item.group_delay:
+        options["group_delay_ms"] = encode_delay("group_delay", item.group_delay)
     if item.outcome == "completed":
-        options = encode_options(group_delay=item.group_delay) if item.group_delay else {}
         return options if item.result is None else options | {"result": check_result(item.result)}
-    if item.outcome not in ("failed", "released", "deferred"):
+    if item.outcome in ("released", "deferred"):
+        options |= encode_job_options({name: getattr(item, name) for name in ("delay_seconds", "group", "group_limit")})
+    elif item.outcome != "failed":
         raise InvalidArgument("outcome must be 'completed', 'failed', 'released' or 'deferred'")
-    options = encode_options(reason=item.reason, group_delay=item.group_delay)
-    if item.outcome != "failed":
-        options |= encode_options(delay_seconds=item.delay_seconds, group=item.group, group_limit=item.group_limit)
+    if item.reason and (reason := encode_reason(item.reason)):
+        options["reason"] = reason
     if item.error is not None and item.outcome != "deferred":
         options["error"] = encode_error(item.error)
     return options

@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Literal
 from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.arguments import check_progress, encode_options
+from shampoo_queue.operations.arguments import check_progress, encode_job_options
 
 MAX_DELAY = limit("delay")  # seconds
 
@@ -104,7 +104,7 @@ class Defer(Decision):
         group_delay: float = 0.0,
     ) -> None:
         try:
-            encode_options(group=group, group_limit=group_limit)
+            encode_job_options({"group": group, "group_limit": group_limit})
         except InvalidArgument as error:
             raise ValueError(error.message) from None
         super().__init__(delay, reason, group_delay=group_delay)
