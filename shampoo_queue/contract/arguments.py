@@ -6,7 +6,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Annotated, Any, ClassVar, Literal
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, WithJsonSchema
 
 from shampoo_queue.contract.failures import AttemptError
 from shampoo_queue.contract.limits import limit
@@ -30,15 +30,6 @@ def _limit_bytes(name: str) -> AfterValidator:
     return AfterValidator(check)
 
 
-def _check_unicode(text: str) -> str:
-    """Reject lone surrogates, which pydantic accepts in a string without constraints."""
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        raise ValueError("must be valid Unicode text") from None
-    return text
-
-
 def _parse_time(value: object) -> datetime:
     with suppress(ValueError):
         if (moment := datetime.fromisoformat(str(value))).tzinfo:
@@ -46,7 +37,8 @@ def _parse_time(value: object) -> datetime:
     raise ValueError("must be an ISO 8601 time with a zone, such as 2030-01-31T09:00:00Z")
 
 
-Text = Annotated[str, AfterValidator(_check_unicode)]
+# pydantic rejects lone surrogates only in a string that has a constraint.
+Text = Annotated[str, Field(min_length=0), WithJsonSchema({"type": "string"})]
 Kind = Annotated[str, Field(min_length=1, max_length=limit("kind"), pattern=_NO_CONTROLS)]
 Link = Annotated[str, Field(min_length=1, max_length=limit("link"))]
 GitLocation = Annotated[str, Field(max_length=limit("git_location"), pattern=_NO_CONTROLS)]

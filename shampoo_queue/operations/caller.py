@@ -19,7 +19,7 @@ from shampoo_queue.storage.commands import Operation, ScriptCall, T
 # Operator scripts that accept a token. The others would report even a valid one as unauthenticated.
 TOKEN_SCRIPTS = ("job_cancel", "job_requeue", "job_run_now", "kind_set", "token_revoke")
 
-_PID_SUFFIX_LENGTH = 12
+_MAX_LENGTH_BEFORE_PID = limit("project") - 12
 
 
 class CallHeader(NamedTuple):
@@ -57,20 +57,15 @@ class Caller:
         self.request_ids = ids or RequestIds()
         self.kinds_tried_at: dict[str, float] = {}  # for the round-robin order of `claim_wait`
         self._custom_holder = None if holder is None else check_holder(holder)
-        self._cached_holder = (os.getpid(), default_holder() if holder is None else holder)
+        self._holders = {os.getpid(): default_holder() if holder is None else holder}
 
     @property
     def holder(self) -> str:
         """The name of this process. A forked child gets a different name from its parent."""
-        pid, holder = self._cached_holder
-        if pid != os.getpid():
-            pid = os.getpid()
-            if self._custom_holder is None:
-                holder = default_holder()
-            else:
-                holder = f"{self._custom_holder[: limit('project') - _PID_SUFFIX_LENGTH]}+{pid}"
-            self._cached_holder = (pid, holder)
-        return holder
+        if (pid := os.getpid()) not in self._holders:
+            custom = self._custom_holder
+            self._holders[pid] = default_holder() if custom is None else f"{custom[:_MAX_LENGTH_BEFORE_PID]}+{pid}"
+        return self._holders[pid]
 
     @cached_property
     def identity(self) -> str:

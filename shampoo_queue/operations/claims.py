@@ -26,8 +26,7 @@ def job_claim(
     Returns:
         The claim, which is falsy if no job was available.
     """
-    arguments = {"kind": kind, "lease_seconds": lease_seconds}
-    return jobs.CLAIM.run(caller, arguments, request_id=request_id)
+    return jobs.CLAIM.run(caller, {"kind": kind, "lease_seconds": lease_seconds}, request_id=request_id)
 
 
 def job_complete(
@@ -76,8 +75,7 @@ def job_release(
         JobNotClaimed: The job is not claimed or belongs to another principal.
         LeaseExpired: The fence is stale.
     """
-    arguments = {"job_id": job_id}
-    return jobs.RELEASE.run(caller, arguments, request_id=request_id, fence=fence)
+    return jobs.RELEASE.run(caller, {"job_id": job_id}, request_id=request_id, fence=fence)
 
 
 def renew(caller: Caller, claim: JobClaimResult, *, lease_seconds: int | None = None) -> Operation[JobRenewResult]:

@@ -254,9 +254,6 @@ class _Claim(ToolScript[JobClaimResult]):
 class FinishScript(ToolScript[Any]):
     """A tool that records the outcome of one claim."""
 
-    def is_idempotent(self, arguments: Fields) -> bool:
-        return self is COMPLETE and "fence" in arguments
-
     def encode(self, arguments: Fields) -> ScriptArgs:
         get = arguments.get
         return NO_CLAIM + _pack_outcome(
@@ -275,9 +272,6 @@ class _Renew(ToolScript[JobRenewResult]):
         if fields.get("message") and "progress" not in fields:
             raise InvalidArgument("message needs progress, a number from 0 to 1")
         return fields
-
-    def is_idempotent(self, arguments: Fields) -> bool:
-        return "fence" in arguments
 
     def encode(self, arguments: Fields) -> ScriptArgs:
         lease = (encode_id(arguments["job_id"]), arguments.get("fence", ""), str(arguments["lease_seconds"] * 1000))
@@ -325,6 +319,8 @@ def job_create(
         QuotaExceeded: The project or the payload exceeds a limit set by an operator.
     """
     arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
+    if delay_seconds is None and not caller.remote:  # The common case skips two calls.
+        return caller.with_setup(CREATE.run(caller, arguments, request_id=request_id), [project])
     options = {} if delay_seconds is None else {"delay_seconds": delay_seconds}
     return caller.with_setup(create(caller, arguments, options, request_id), [project])
 

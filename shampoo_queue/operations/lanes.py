@@ -148,8 +148,7 @@ def lane_list(
         quorum_id: Only lanes of this quorum.
         state: Only lanes in this execution state.
     """
-    arguments = {"limit": limit, "project": project, "quorum_id": quorum_id, "state": state}
-    return LIST.run(caller, arguments)
+    return LIST.run(caller, {"limit": limit, "project": project, "quorum_id": quorum_id, "state": state})
 
 
 def lane_set_state(
@@ -164,8 +163,7 @@ def lane_set_state(
         UnknownLane: The lane or the state does not exist.
         IllegalLaneTransition: The lane cannot reach `state` from its current state.
     """
-    arguments = {"lane_id": lane_id, "state": state}
-    return SET_STATE.run(caller, arguments, request_id=request_id)
+    return SET_STATE.run(caller, {"lane_id": lane_id, "state": state}, request_id=request_id)
 
 
 def lane_review(
@@ -184,8 +182,7 @@ def lane_review(
         ReviewClosed: The lane was submitted while its review is pending or approved.
         NothingUnderReview: There is no pending review to decide.
     """
-    arguments = {"lane_id": lane_id, "decision": decision}
-    return REVIEW.run(caller, arguments, request_id=request_id)
+    return REVIEW.run(caller, {"lane_id": lane_id, "decision": decision}, request_id=request_id)
 
 
 def lane_merge(

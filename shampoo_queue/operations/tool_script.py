@@ -9,10 +9,10 @@ from typing import Any, Generic, TypeVar
 from shampoo_queue.contract import BY_NAME, Meta, Result, validate_arguments
 from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, NotDurable, ToolError, Unavailable
 from shampoo_queue.operations.arguments import ScriptArgs, check_fence, check_holder
-from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
+from shampoo_queue.operations.caller import Caller, settle_call
 from shampoo_queue.operations.remote import RemoteRequest
 from shampoo_queue.operations.request_ids import call_digest, check_request_id, is_final, slot_of
-from shampoo_queue.storage.commands import DurableReply, Operation, OperationCancelled, ScriptCall, T
+from shampoo_queue.storage.commands import Operation, OperationCancelled, ScriptCall, T
 
 R = TypeVar("R", bound=Result)
 Fields = Mapping[str, Any]
@@ -29,6 +29,8 @@ class ToolScript(Generic[R]):
         self.tool = BY_NAME[name]
         self.result_type = result_type
         self.script = script or name
+        # With a fence, any copy of these writes is harmless, so a generated request ID needs no lookup.
+        self._idempotent = name in ("job_complete", "job_renew")
 
     def validate(self, arguments: Any) -> dict[str, Any]:
         """Return the arguments in a canonical form, so that equivalent calls have the same digest."""
@@ -37,10 +39,6 @@ class ToolScript(Generic[R]):
     def encode(self, arguments: Fields) -> ScriptArgs:
         """Return the script arguments that follow the `CallHeader`."""
         raise NotImplementedError
-
-    def is_idempotent(self, arguments: Fields) -> bool:
-        """Return whether any copy of this write is harmless, so that a generated request ID needs no lookup."""
-        return False
 
     def continuation(self, arguments: Fields, reply: Reply) -> ScriptArgs | None:
         """Return the arguments for another call if the script stopped at its work bound without a result."""
@@ -96,11 +94,11 @@ class ToolScript(Generic[R]):
             if extra:
                 fields.update(extra)
             holder = caller.holder if holder is None else check_holder(holder)
-            if self.tool.writes and not (reservation and self.is_idempotent(fields)):
+            if self.tool.writes and not (reservation and self._idempotent and "fence" in fields):
                 digest = call_digest(self.tool.name, holder, fields)
-                header = CallHeader(caller.identity, holder, request_id, slot, digest)
             else:
-                header = CallHeader(caller.identity, holder, request_id)
+                slot = digest = ""
+            header = (caller.identity, holder, request_id, slot, digest)  # a `CallHeader`, which is slower to build
             call = ScriptCall(self.script, header + self.encode(fields), request_id)
             reply = yield call
             while next_arguments := self.continuation(fields, reply):
@@ -143,5 +141,4 @@ def convert_result(run: Callable[[], Operation[Any]], convert: Callable[[Any], T
 
 def decode_meta(reply: Reply, request_id: str | None) -> Meta:
     """Return the metadata of a write."""
-    durability = reply.durability if isinstance(reply, DurableReply) else "memory"
-    return Meta(request_id, reply[0] == b"replayed", durability)
+    return Meta(request_id, reply[0] == b"replayed", getattr(reply, "durability", "memory"))
