@@ -96,7 +96,7 @@ def _build_environment(job: Job) -> dict[str, str]:
         if not name.startswith(PRIVATE_PREFIXES) and value not in secrets
     }
     fields = {"id": job.job_id, "kind": job.kind, "project": job.project, "attempt": job.attempts, "fence": job.fence}
-    for entity, values in (("job", fields), ("lane", _connect().job(job.job_id).lane or {})):
+    for entity, values in (("job", fields), ("lane", dict(_connect().job(job.job_id).lane or {}))):
         for name, value in values.items():
             text = "" if value is None else str(value)  # never with a NUL: the queue rejects control characters
             environment[f"SHAMPOO_{entity}_{name.removeprefix('lane_')}".upper()] = os.fsdecode(text.encode())

@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 
 from shampoo_queue import contract
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
-from shampoo_queue.contract.results import JobRecord, LaneRecord
+from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import queries, stats
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import Controls, ProfileOperations
@@ -36,7 +36,7 @@ class _Queries(ProfileOperations):
         detail = yield from queries.or_none(query)
         return detail.payload if detail else ""
 
-    def lane(self, lane_id: str) -> Operation[LaneRecord | None]:
+    def lane(self, lane_id: str) -> Operation[dict[str, str] | None]:
         """Return a lane, or `None` if it does not exist."""
         detail = yield from queries.or_none(queries.get_lane(self._operator, lane_id))
         return detail.lane if detail else None

@@ -130,7 +130,7 @@ class LaneCreateResult(Result):
 
 
 class LaneEntry(_Model):
-    """A lane in a listing. Unset fields are empty strings."""
+    """A lane in a listing, in the field order of `lane_list.lua`. Unset fields are empty strings."""
 
     lane_id: str
     quorum_id: str
@@ -212,23 +212,7 @@ class Progress:
     message: str = ""
 
 
-class LaneSummary(TypedDict):
-    """The fields of a lane that listings show, in the order of `lane_list.lua`."""
-
-    lane_id: str
-    quorum_id: str
-    project: str
-    state: str
-    review_state: str
-    merge_state: str
-    assignee: str
-    task_id: str
-    result_commit: str
-    created_at: str
-    changed_at: str
-
-
-class LaneRecord(LaneSummary):
+class LaneRecord(LaneEntry):
     """All the fields of a lane."""
 
     depends_on: str
@@ -238,14 +222,9 @@ class LaneRecord(LaneSummary):
     worktree: str
 
 
-class LaneInfo(LaneEntry, Result):
-    """All the fields of a lane. `jobs` counts its stored jobs by status, if they are within the caller's grants."""
+class LaneInfo(LaneRecord, Result):
+    """A lane. `jobs` counts its stored jobs by status, if they are within the caller's grants."""
 
-    depends_on: str
-    repo: str
-    branch: str
-    base_ref: str
-    worktree: str
     jobs: dict[JobStatus, int]
 
 

@@ -14,7 +14,7 @@ from shampoo_queue.contract import (
     LaneSetStateResult,
     limit,
 )
-from shampoo_queue.contract.results import LaneInfo, LaneSummary
+from shampoo_queue.contract.results import LaneEntry, LaneInfo
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
 from shampoo_queue.operations.caller import Caller
@@ -57,7 +57,7 @@ class _List(ToolScript[LaneListResult]):
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _now, rows = reply
-        lanes = [queries.parse_row(LaneSummary, row) for row in rows]
+        lanes = [queries.parse_row(LaneEntry, row) for row in rows]
         return {"lanes": lanes, "count": len(lanes)}
 
 

@@ -17,11 +17,11 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar, cast, get_args
+from typing import Any, Generic, TypeVar, get_args
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
-from shampoo_queue.contract.results import JobRecord, LaneRecord, LaneSummary
+from shampoo_queue.contract.results import JobRecord, LaneEntry, LaneRecord
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.arguments import check_progress, encode_id, is_integer, is_unicode
 from shampoo_queue.operations.caller import Caller, CallHeader, Operator
@@ -83,7 +83,7 @@ class JobDetail:
 class LaneDetail:
     """A lane and the time it was read."""
 
-    lane: LaneRecord
+    lane: dict[str, str]
     now: str
 
 
@@ -261,7 +261,7 @@ def get_lane(scope: Scope, lane_id: str, job_id: str = "") -> Operation[LaneDeta
     Raises:
         UnknownLane: The lane is missing or outside the scope.
     """
-    _, *fields = LaneRecord.__annotations__
+    _, *fields = LaneRecord.model_fields
     now, row = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, *fields)
     return LaneDetail(parse_row(LaneRecord, (lane_id, *row)), parse_time(now))
 
@@ -275,7 +275,7 @@ def list_lanes(
     assignee: str | None = None,
     limit: int = 100,
     cursor: str | None = None,
-) -> Operation[Page[LaneSummary]]:
+) -> Operation[Page[dict[str, str]]]:
     """Return one page of lanes, newest first. Filters and paging work as for jobs."""
     _check_choice("state", state, contract.LANE_STATES)
     where = check_filters(quorum_id=quorum_id, project=project, state=state, assignee=assignee)
@@ -283,9 +283,9 @@ def list_lanes(
     for name in ("quorum_id", "project", "state"):
         filters += (name, where[name]) if name in where else ("", "")
 
-    def read(cursor: str, _count: int) -> Operation[_Batch[LaneSummary]]:
+    def read(cursor: str, _count: int) -> Operation[_Batch[dict[str, str]]]:
         now, rows = yield from run_query(operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), cursor)
-        lanes = {decode_text(position): parse_row(LaneSummary, row) for *row, position in rows}
+        lanes = {decode_text(position): parse_row(LaneEntry, row) for *row, position in rows}
         cursor = list(lanes)[-1] if len(rows) == _MAX_PAGE_SIZE else ""
         return now, cursor, {position: lane for position, lane in lanes.items() if assignee in (None, lane["assignee"])}
 
@@ -308,10 +308,10 @@ def parse_time(milliseconds: Any) -> str:
     return decode_timestamp(decode_text(milliseconds))
 
 
-def parse_row(row_type: type[T], values: Iterable[Any]) -> T:
-    """Decode a reply whose values come in the order of a TypedDict's fields."""
-    fields = zip(row_type.__annotations__, map(decode_text, values), strict=False)
-    return cast(T, {name: _DECODERS.get(name, str)(value) for name, value in fields})
+def parse_row(row_type: type, values: Iterable[Any]) -> Any:
+    """Decode a reply into a dict. Its values come in the field order of a model or a TypedDict."""
+    fields = zip(getattr(row_type, "model_fields", row_type.__annotations__), map(decode_text, values), strict=False)
+    return {name: _DECODERS.get(name, str)(value) for name, value in fields}
 
 
 def check_filters(**filters: Any) -> dict[str, str]:
