@@ -1,70 +1,40 @@
 """The public contract: tools, arguments, results, limits, errors and events. Nothing here touches Redis."""
 
-from shampoo_queue.contract.arguments import KIND, Arguments
-from shampoo_queue.contract.events import EVENT_FIELDS, FIELDS_BY_EVENT
-from shampoo_queue.contract.failures import AttemptError, FailedAttempt
-from shampoo_queue.contract.limits import LIMITS, limit
-from shampoo_queue.contract.options import JobOptions
-from shampoo_queue.contract.results import (
-    JobClaimResult,
-    JobCompleteResult,
-    JobCreateResult,
-    JobInfo,
-    JobReleaseResult,
-    JobRenewResult,
-    LaneCreateResult,
-    LaneEntry,
-    LaneListResult,
-    LaneMergeResult,
-    LaneReviewResult,
-    LaneSetStateResult,
-    Meta,
-    Progress,
-    Result,
-    ToolResult,
-)
-from shampoo_queue.contract.schemas import argument_schema, result_schema
-from shampoo_queue.contract.states import JOB_STATES, LANE_STATES, LANE_TRANSITIONS
-from shampoo_queue.contract.tools import ALL_TOOLS, BY_NAME, COMMON_ERRORS, EXTENSIONS, TOOLS, Tool
-from shampoo_queue.contract.validation import safe_name, validate_arguments
-
-__all__ = [
-    "ALL_TOOLS",
-    "BY_NAME",
-    "COMMON_ERRORS",
-    "EVENT_FIELDS",
-    "EXTENSIONS",
-    "FIELDS_BY_EVENT",
-    "JOB_STATES",
-    "KIND",
-    "LANE_STATES",
-    "LANE_TRANSITIONS",
-    "LIMITS",
-    "TOOLS",
-    "Arguments",
-    "AttemptError",
-    "FailedAttempt",
-    "JobClaimResult",
-    "JobCompleteResult",
-    "JobCreateResult",
-    "JobInfo",
-    "JobOptions",
-    "JobReleaseResult",
-    "JobRenewResult",
-    "LaneCreateResult",
-    "LaneEntry",
-    "LaneListResult",
-    "LaneMergeResult",
-    "LaneReviewResult",
-    "LaneSetStateResult",
-    "Meta",
-    "Progress",
-    "Result",
-    "Tool",
-    "ToolResult",
-    "argument_schema",
-    "limit",
-    "result_schema",
-    "safe_name",
-    "validate_arguments",
-]
+from shampoo_queue.contract.arguments import KIND as KIND
+from shampoo_queue.contract.arguments import Arguments as Arguments
+from shampoo_queue.contract.arguments import JobOptions as JobOptions
+from shampoo_queue.contract.events import EVENT_FIELDS as EVENT_FIELDS
+from shampoo_queue.contract.events import FIELDS_BY_EVENT as FIELDS_BY_EVENT
+from shampoo_queue.contract.limits import LIMITS as LIMITS
+from shampoo_queue.contract.limits import limit as limit
+from shampoo_queue.contract.results import AttemptError as AttemptError
+from shampoo_queue.contract.results import FailedAttempt as FailedAttempt
+from shampoo_queue.contract.results import JobClaimResult as JobClaimResult
+from shampoo_queue.contract.results import JobCompleteResult as JobCompleteResult
+from shampoo_queue.contract.results import JobCreateResult as JobCreateResult
+from shampoo_queue.contract.results import JobInfo as JobInfo
+from shampoo_queue.contract.results import JobReleaseResult as JobReleaseResult
+from shampoo_queue.contract.results import JobRenewResult as JobRenewResult
+from shampoo_queue.contract.results import LaneCreateResult as LaneCreateResult
+from shampoo_queue.contract.results import LaneEntry as LaneEntry
+from shampoo_queue.contract.results import LaneListResult as LaneListResult
+from shampoo_queue.contract.results import LaneMergeResult as LaneMergeResult
+from shampoo_queue.contract.results import LaneReviewResult as LaneReviewResult
+from shampoo_queue.contract.results import LaneSetStateResult as LaneSetStateResult
+from shampoo_queue.contract.results import Meta as Meta
+from shampoo_queue.contract.results import Progress as Progress
+from shampoo_queue.contract.results import Result as Result
+from shampoo_queue.contract.results import ToolResult as ToolResult
+from shampoo_queue.contract.schemas import argument_schema as argument_schema
+from shampoo_queue.contract.schemas import result_schema as result_schema
+from shampoo_queue.contract.states import JOB_STATES as JOB_STATES
+from shampoo_queue.contract.states import LANE_STATES as LANE_STATES
+from shampoo_queue.contract.states import LANE_TRANSITIONS as LANE_TRANSITIONS
+from shampoo_queue.contract.tools import ALL_TOOLS as ALL_TOOLS
+from shampoo_queue.contract.tools import BY_NAME as BY_NAME
+from shampoo_queue.contract.tools import COMMON_ERRORS as COMMON_ERRORS
+from shampoo_queue.contract.tools import EXTENSIONS as EXTENSIONS
+from shampoo_queue.contract.tools import TOOLS as TOOLS
+from shampoo_queue.contract.tools import Tool as Tool
+from shampoo_queue.contract.validation import safe_name as safe_name
+from shampoo_queue.contract.validation import validate_arguments as validate_arguments

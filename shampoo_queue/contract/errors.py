@@ -14,10 +14,12 @@ Lua scripts return only an error's code, in upper case. The messages are defined
 
 from __future__ import annotations
 
+import logging
+import uuid
 from collections.abc import Callable
 from typing import Any, ClassVar
 
-from shampoo_queue.contract.failures import FailedAttempt
+from shampoo_queue.contract.results import FailedAttempt
 
 
 class ShampooError(Exception):
@@ -351,3 +353,18 @@ TOOL_ERRORS: dict[str, type[CallError]] = {error.code: error for error in ToolEr
 OPERATOR_ERRORS: dict[str, type[CallError]] = {error.code: error for error in OperatorError.__subclasses__()}
 REQUEST_ERRORS: dict[str, type[CallError]] = {error.code: error for error in RequestError.__subclasses__()}
 ERRORS_BY_CODE = TOOL_ERRORS | OPERATOR_ERRORS
+
+
+def parse_script_error(location: str, message: str, request_id: str | None) -> CallError:
+    """Return the exception for a script's ``CODE detail`` error. An unknown code is logged with its `location`."""
+    error_class = ERRORS_BY_CODE.get(message.partition(" ")[0].lower())
+    if error_class is None or error_class is Internal:
+        return log_internal_error(location, message, request_id)
+    return error_class(error_class.details.get(message.rpartition(" ")[2], ""), request_id=request_id)
+
+
+def log_internal_error(location: str, message: str, request_id: str | None) -> Internal:
+    """Log an unexpected failure under a random ID, and return an error that reveals only that ID."""
+    log_id = uuid.uuid4().hex[:12]
+    logging.getLogger("shampoo_queue").error("internal error %s in %s: %s", log_id, location, message)
+    return Internal(f"see the log for {log_id}", request_id=request_id, outcome_unknown=True)

@@ -13,8 +13,15 @@ from itertools import chain, repeat
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobCreateResult, JobRenewResult, limit
-from shampoo_queue.contract.errors import Internal, InvalidArgument, NotDurable, ShampooError, ToolError, Unavailable
-from shampoo_queue.contract.script_errors import parse_script_error
+from shampoo_queue.contract.errors import (
+    Internal,
+    InvalidArgument,
+    NotDurable,
+    ShampooError,
+    ToolError,
+    Unavailable,
+    parse_script_error,
+)
 from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import JOB_OPTIONS, ScriptArgs, check_integer, encode_payload
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call

@@ -25,8 +25,7 @@ from shampoo_queue.contract import (
     Progress,
     limit,
 )
-from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, NotDurable
-from shampoo_queue.contract.script_errors import parse_script_error
+from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, NotDurable, parse_script_error
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import (
     JOB_OPTIONS,

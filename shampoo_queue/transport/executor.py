@@ -12,8 +12,7 @@ from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable
-from shampoo_queue.contract.script_errors import log_internal_error
+from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable, log_internal_error
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import (

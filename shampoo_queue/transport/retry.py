@@ -14,8 +14,7 @@ from redis import exceptions
 from redis.exceptions import RedisError, ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import ShampooError, Unavailable
-from shampoo_queue.contract.script_errors import log_internal_error, parse_script_error
+from shampoo_queue.contract.errors import ShampooError, Unavailable, log_internal_error, parse_script_error
 from shampoo_queue.storage.commands import Command, RedisRequest, ScriptCall
 from shampoo_queue.transport.scripts import Script
 
