@@ -1,40 +1,23 @@
 -- Counts jobs from the indexes. A due timer counts as promoted, whether or not a write has promoted it yet.
-local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 local Counters = require('engine.counters')
 local Groups = require('engine.groups')
+local Pages = require('lib.pages')
 local Queues = require('engine.queues')
 local Views = require('engine.views')
 local call = redis.call
 local PAGE_SIZE, MAX_PRIORITIES = 250, 10
 local Stats = {}
 
--- Returns the sorted prefixes of the names of the caller's queues.
-local function name_prefixes(ctx, project)
-  if project then return Auth.covers(ctx, project) and { Codec.escape(project) .. ':' } or {} end
-  if ctx.star then return { '' } end
-  local prefixes = {}
-  for n, granted in ipairs(Auth.projects(ctx)) do prefixes[n] = Codec.escape(granted) .. ':' end
-  table.sort(prefixes)
-  return prefixes
-end
-
 -- Returns a page of the caller's queues, optionally of one project or kind, and the next cursor ('' at the end).
 function Stats.queues(ctx, cursor, project, kind)
-  local names, queues = {}, {}
-  for _, prefix in ipairs(name_prefixes(ctx, project)) do
-    local from = cursor:sub(1, #prefix) == prefix and cursor or prefix > cursor:match('^[^:]*:?') and prefix
-    if from and #names <= PAGE_SIZE then
-      local to = prefix == '' and '+' or '(' .. prefix:sub(1, -2) .. ';' -- the character after ':'
-      local page = call('ZRANGE', ctx.prefix .. 'queues', '(' .. from, to, 'BYLEX', 'LIMIT', 0, PAGE_SIZE + 1 - #names)
-      for _, name in ipairs(page) do names[#names + 1] = name end
-    end
-  end
-  for n = 1, math.min(#names, PAGE_SIZE) do
-    local queue = Queues.get(ctx, Codec.split(names[n]))
+  local queues = {}
+  local names, next_cursor = Pages.read(ctx, 'queues', cursor, PAGE_SIZE, project)
+  for _, name in ipairs(names) do
+    local queue = Queues.get(ctx, Codec.split(name))
     if not kind or queue.kind == kind then queues[#queues + 1] = queue end
   end
-  return queues, #names > PAGE_SIZE and names[PAGE_SIZE] or ''
+  return queues, next_cursor
 end
 
 -- Returns the job that an entry of the ready queue stands for, if any.

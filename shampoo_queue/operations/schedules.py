@@ -155,7 +155,7 @@ def set_schedule(caller: Caller, name: str, arguments: Record) -> Operation[bool
     definition = define(**arguments)
     if check_name("name", name, max_length=limit("kind")).startswith(CODE_PREFIX):
         raise InvalidArgument(f"names that start with {CODE_PREFIX!r} are reserved for schedules declared in code")
-    now_ms, *_ = yield from run_query(caller, "schedule_list", "", "")
+    now_ms, *_ = yield from run_query(caller, "schedule_list")
     _effect, changed = yield from _store(caller, name, definition, int(now_ms))
     return bool(changed)
 
@@ -256,12 +256,13 @@ def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: Fire
 
 def _read(scope: Scope, within_seconds: float = 0) -> Operation[tuple[int, dict[tuple[str, str], Record]]]:
     """Return the server's time, and the records by project and name."""
-    records, cursor, within_ms = {}, b"-", str(round(within_seconds * 1000) or "")
-    while cursor:
+    records, cursor, within_ms = {}, b"", str(round(within_seconds * 1000) or "")
+    while True:
         now_ms, cursor, rows = yield from run_query(scope, "schedule_list", decode_text(cursor), within_ms)
         for record in map(json.loads, map(decode_text, rows)):
             records[record["project"], record["name"]] = record
-    return int(now_ms), records
+        if not cursor:
+            return int(now_ms), records
 
 
 def _describe(record: Record, now_ms: int) -> Schedule:

@@ -1,0 +1,32 @@
+-- Pages through an index of `<project>:<name>` entries. Hidden projects affect neither the cost nor the cursor.
+local Auth = require('lib.auth')
+local Codec = require('lib.codec')
+local Pages = {}
+
+-- Returns the sorted prefixes of the caller's entries.
+local function name_prefixes(ctx, project)
+  if project then return Auth.covers(ctx, project) and { Codec.escape(project) .. ':' } or {} end
+  if ctx.star then return { '' } end
+  local prefixes = {}
+  for n, granted in ipairs(Auth.projects(ctx)) do prefixes[n] = Codec.escape(granted) .. ':' end
+  table.sort(prefixes)
+  return prefixes
+end
+
+-- Returns up to `size` entries after the cursor, optionally of one project, and the next cursor ('' at the end).
+function Pages.read(ctx, index, cursor, size, project)
+  local names = {}
+  for _, prefix in ipairs(name_prefixes(ctx, project)) do
+    local from = cursor:sub(1, #prefix) == prefix and cursor or prefix > cursor:match('^[^:]*:?') and prefix
+    if from and #names <= size then
+      local to = prefix == '' and '+' or '(' .. prefix:sub(1, -2) .. ';' -- the character after ':'
+      local page = redis.call('ZRANGE', ctx.prefix .. index, '(' .. from, to, 'BYLEX', 'LIMIT', 0, size + 1 - #names)
+      for _, name in ipairs(page) do names[#names + 1] = name end
+    end
+  end
+  if #names <= size then return names, '' end
+  table.remove(names)
+  return names, names[size]
+end
+
+return Pages
