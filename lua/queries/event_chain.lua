@@ -1,7 +1,7 @@
 -- Follows one entity's events backwards from its latest.
 -- Flags:     no-writes
--- Arguments: 'job', 'lane', or '' for any type (operators only); entity ID; cursor; count; event number to stop above
--- Reply:     time, next cursor ('' at the end), stream entries
+-- Arguments: cursor; count; 'job', 'lane', or '' for any type (operators only); entity ID; event number to stop above
+-- Reply:     time, next cursor ('' at the end), whether there may be more (1 or 0), stream entries
 -- Errors:    JOB_NOT_FOUND, UNKNOWN_LANE
 -- Cost:      O(log N) per event, for at most MAX_EVENTS
 local Context = require('lib.context')
@@ -26,7 +26,7 @@ local function chain_heads(ctx, entity_type, entity_id, cursor)
   return heads
 end
 
-return Script.query(function(ctx, entity_type, entity_id, cursor, count, floor)
+return Script.query(function(ctx, cursor, count, entity_type, entity_id, floor)
   if entity_type == 'job' then
     if not Views.job(ctx, entity_id) then return nil, 'JOB_NOT_FOUND' end
   elseif entity_type == 'lane' then
@@ -44,5 +44,5 @@ return Script.query(function(ctx, entity_type, entity_id, cursor, count, floor)
       if event.prev and event.prev < event.number then heads[#heads + 1] = int(event.prev) end
     end
   end
-  return { ctx.now_text, table.concat(heads, ' '), entries }
+  return { ctx.now_text, table.concat(heads, ' '), heads[1] and 1 or 0, entries }
 end)

@@ -1,6 +1,6 @@
 -- Lists the events that the caller may see. Those of the registry and of operator controls need star scope.
 -- Flags:     no-writes
--- Arguments: 'back' or ''; cursor; count; filters as JSON: event (the start of its name), project, actor
+-- Arguments: cursor; count; 'back' or ''; filters as JSON: event (the start of its name), project, actor
 -- Reply:     time, next cursor, whether there may be more (1 or 0), stream entries
 -- Cost:      O(log N + MAX_SCANNED)
 local Auth = require('lib.auth')
@@ -21,7 +21,7 @@ local function matches(event, filters)
     and (not filters.actor or filters.actor == event.caller:match('^[^\t]*'))
 end
 
-return Script.query(function(ctx, direction, cursor, count, filters)
+return Script.query(function(ctx, cursor, count, direction, filters)
   count, filters = math.min(MAX_EVENTS, tonumber(count)), cjson.decode(filters)
   local entries, scanned = {}, 0
   for event in History.scan(ctx, cursor, direction == 'back') do

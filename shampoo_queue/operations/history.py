@@ -7,7 +7,9 @@ each event stores the ID of that entity's previous one, so per-entity history ne
 from __future__ import annotations
 
 import json
+import math
 import re
+import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -114,15 +116,7 @@ def list_events(
     direction = "back" if newest_first else ""
     filters = json.dumps(check_filters(event=event, project=project, actor=actor))
     limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
-    deadline = clock.now() + queries.PAGE_SECONDS
-    events: list[Event] = []
-    while True:
-        count = str(limit - len(events))
-        now, position, more, entries = yield from run_query(scope, "event_list", direction, cursor, count, filters)
-        events += map(read_event, entries)
-        cursor = decode_text(position)
-        if not more or len(events) == limit or clock.now() >= deadline:
-            return EventPage(tuple(events), cursor, bool(more), parse_time(now))
+    return _read_events(scope, "event_list", cursor, limit, direction, filters, seconds=queries.PAGE_SECONDS)
 
 
 def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[EventPage]:
@@ -131,7 +125,8 @@ def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: 
     Raises:
         JobNotFound: The job is missing or outside the scope.
     """
-    return _follow_chain(scope, "job", encode_id(job_id), cursor, limit)
+    limit = clamp("limit", limit, _MAX_PAGE_SIZE)
+    return _read_events(scope, "event_chain", encode_cursor(cursor), limit, "job", encode_id(job_id), "")
 
 
 def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[EventPage]:
@@ -140,22 +135,22 @@ def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit
     Raises:
         UnknownLane: The lane is missing or outside the scope.
     """
-    return _follow_chain(scope, "lane", encode_id(lane_id), cursor, limit)
+    limit = clamp("limit", limit, _MAX_PAGE_SIZE)
+    return _read_events(scope, "event_chain", encode_cursor(cursor), limit, "lane", encode_id(lane_id), "")
 
 
-def _follow_chain(
-    scope: Scope, family: str, entity_id: str, cursor: str | None, limit: int, after: str = ""
+def _read_events(
+    scope: Scope, script: str, cursor: str, limit: int, *arguments: str, seconds: float = math.inf
 ) -> Operation[EventPage]:
-    """Follow an entity's events backwards. An empty ``family`` matches any entity, for operators only."""
-    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
+    """Call a script until the page is full, the events end or the time is up."""
+    deadline = clock.now() + seconds
     events: list[Event] = []
     while True:
-        count = str(limit - len(events))
-        now, position, entries = yield from run_query(scope, "event_chain", family, entity_id, cursor, count, after)
+        now, position, more, entries = yield from run_query(scope, script, cursor, str(limit - len(events)), *arguments)
         events += map(read_event, entries)
         cursor = decode_text(position)
-        if not cursor or len(events) == limit:
-            return EventPage(tuple(events), cursor, bool(cursor), parse_time(now))
+        if not more or len(events) == limit or clock.now() >= deadline:
+            return EventPage(tuple(events), cursor, bool(more), parse_time(now))
 
 
 def events_after(
@@ -170,18 +165,11 @@ def events_after(
     if entity_id is not None and not (isinstance(entity_id, str) and entity_id and is_unicode(entity_id)):
         raise InvalidArgument("entity_id must be a non-empty string")
     limit, start = clamp("limit", limit, _MAX_PAGE_SIZE), str(after or "")
-    events: list[Event] = []
-    cursor, more = "", True
-    while more:
-        if entity_id is None:
-            page = yield from list_events(operator, newest_first=False, cursor=cursor or start, limit=limit)
-            more = page.more and len(events) + len(page.events) < limit
-        else:  # Chains only lead backwards, so the oldest events come last.
-            page = yield from _follow_chain(operator, "", entity_id, cursor, _MAX_PAGE_SIZE, start)
-            more = page.more
-        events += page.events
-        cursor = page.cursor
-    return sorted(events, key=lambda event: event["id"])[:limit]
+    if entity_id is None:
+        page = yield from _read_events(operator, "event_list", encode_cursor(start), limit, "", "{}")
+    else:  # Chains only lead backwards, so the oldest events come last.
+        page = yield from _read_events(operator, "event_chain", "", sys.maxsize, "", entity_id, start)
+    return sorted(page.events, key=lambda event: event["id"])[:limit]
 
 
 def event_before(operator: Operator, since: str) -> Operation[str]:
