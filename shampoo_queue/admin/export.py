@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue.client import Shampoo
@@ -14,15 +14,12 @@ from shampoo_queue.operations.history import decode_event, event_id, read_event
 from shampoo_queue.operations.retention import ScannedJob, scan_jobs
 from shampoo_queue.operations.schedules import list_schedules
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_timestamp
 from shampoo_queue.storage.commands import Command, run_step
 
 PARTS = ("jobs", "history", "schedules")
 
 _EVENTS_PER_PAGE = 500
 _CURSOR = re.compile(r"(jobs|history|schedules):([0-9]{1,18})")
-_TIMESTAMP_FIELDS = ("lease_until", "due_at", "created_at", "changed_at")
-_INTEGER_FIELDS = ("attempts", "fence", "last_event", "max_attempts", "group_limit", "priority")
 
 Line = dict[str, Any]
 
@@ -60,7 +57,7 @@ def _schedule_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
 def _job_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
     more = True
     while more:
-        scan = queue.execute(scan_jobs(queue.operator, position, full=True))
+        scan, _ = queue.execute(scan_jobs(queue.operator, position, full=True))
         position, more = scan.upto, scan.more
         yield ExportPage([job_line(job) for job in scan.jobs], position)
 
@@ -86,19 +83,7 @@ def parse_cursor(cursor: Any) -> tuple[str, int]:
 
 def job_line(job: ScannedJob) -> Line:
     """Format a job with all its fields, its errors, its result and its payload."""
-    line: Line = {"cursor": f"jobs:{job.event}", "job_id": job.job_id, "attempts": 0, "bytes": job.bytes}
-    for name, value in job.fields.items():
-        if name in _TIMESTAMP_FIELDS:
-            line[name] = decode_timestamp(value) or value
-        elif name in ("after", "blocked_by"):
-            line[name] = value.split()
-        else:
-            line[name] = int(value) if name in _INTEGER_FIELDS and re.fullmatch("-?[0-9]{1,18}", value) else value
-    if job.result:
-        line["result"] = job.result
-    if job.errors:
-        line["errors"] = [asdict(error) for error in job.errors]
-    return line | {"payload": job.payload}
+    return {"cursor": f"jobs:{job.event}", "job_id": job.job_id, "attempts": 0, "bytes": job.bytes} | job.record
 
 
 def event_line(entry: Any) -> Line:

@@ -4,87 +4,68 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
 from shampoo_queue.admin.export import event_line, job_line
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.operations.retention import Batch, Retention, Totals
+from shampoo_queue.operations.retention import Batch, CannotPrune, Retention, Totals
 from shampoo_queue.storage.commands import Operation
 
-LOCK_SECONDS = 60.0
 WAIT_SECONDS = 30.0
 
 Progress = Callable[[str, int, int], None]
 Archive = Callable[[Iterable[Mapping[str, Any]]], None]
 
 
-class Pruner:
-    """One complete retention pass.
+def prune_profile(
+    queue: Shampoo, progress: Progress, *, only: str | None, archive: Archive | None, dry_run: bool
+) -> tuple[Totals, str]:
+    """Run a complete retention pass. Return what was deleted, and the inconsistency that stopped it, if any.
 
     Args:
         queue: The profile to prune.
+        progress: Called after each batch with a label, a count and the total.
+        only: `jobs`, `history`, or None for both.
         archive: Receives each batch of records before it is deleted, and must store them durably.
         dry_run: Only count what would be deleted.
 
-    Attributes:
-        totals: What was deleted, or would be in a dry run.
-        errors: The inconsistencies that stopped the pruning early.
+    Raises:
+        Unavailable: Another process holds the maintenance lock for more than `WAIT_SECONDS`.
     """
+    execute, retention, lock_name = queue.ops.execute, Retention(queue.operator, queue.profile), uuid.uuid4().hex
+    totals = Totals(jobs=0, job_bytes=0, events=0, event_bytes=0)
 
-    def __init__(self, queue: Shampoo, *, archive: Archive | None = None, dry_run: bool = False) -> None:
-        self._execute = queue.ops.execute
-        self._retention = Retention(queue.operator, queue.profile)
-        self._archive = archive
-        self._dry_run = dry_run
-        self._lock_name = uuid.uuid4().hex
-        self.totals = Totals(jobs=0, job_bytes=0, events=0, event_bytes=0)
-        self.errors: list[str] = []
-
-    def run(self, progress: Progress, *, jobs: bool = True, history: bool = True) -> None:
-        """Prune jobs, history or both, calling `progress(label, completed, total)` after each batch.
-
-        Raises:
-            Unavailable: Another process holds the maintenance lock for more than `WAIT_SECONDS`.
-        """
-        with nullcontext() if self._dry_run else self._lock():
-            if jobs:
-                self._prune("jobs", partial(self._retention.jobs_to_prune, full=bool(self._archive)), progress)
-            if history:
-                self._prune("events", self._retention.events_to_trim, progress)
-
-    def _prune(self, label: str, select: Callable[[Batch | None], Operation[Batch]], progress: Progress) -> None:
-        previous, more = None, True
-        while more:
-            batch: Batch = self._execute(select(previous))
-            deleted = batch.totals() if self._dry_run else self._delete(batch)
-            self.totals.update(deleted)
-            progress(label, self.totals[label], self.totals[label] + batch.remaining)
-            previous, more = batch if deleted else None, batch.more
-        if batch.error:
-            self.errors.append(f"cannot {'prune jobs' if label == 'jobs' else 'trim history'}: {batch.error}")
-
-    def _delete(self, batch: Batch) -> Totals:
-        if self._archive:
-            self._archive([*map(job_line, batch.jobs), *map(event_line, batch.events)])
-        if not self._try_lock():
-            raise Unavailable("another process took over the maintenance lock")
-        return self._execute(self._retention.delete(batch))
-
-    def _try_lock(self) -> bool:
-        return self._execute(self._retention.acquire_lock(self._lock_name, LOCK_SECONDS))
-
-    @contextmanager
-    def _lock(self) -> Iterator[None]:
-        deadline = time.monotonic() + WAIT_SECONDS
-        while not self._try_lock():
-            if time.monotonic() > deadline:
+    def hold_lock(wait_seconds: float) -> None:
+        deadline = time.monotonic() + wait_seconds
+        while not dry_run and not execute(retention.acquire_lock(lock_name)):
+            if time.monotonic() >= deadline:
                 raise Unavailable("another process holds the maintenance lock")
             time.sleep(0.2)
-        try:
-            yield
-        finally:
-            self._execute(self._retention.release_lock(self._lock_name, self.totals["jobs"], self.totals["events"]))
+
+    def delete_all(label: str, select: Callable[[Batch | None], Operation[Batch]]) -> None:
+        previous, more = None, True
+        while more:
+            batch: Batch = execute(select(previous))
+            if archive and not dry_run:
+                archive([*map(job_line, batch.jobs), *map(event_line, batch.events)])
+            hold_lock(0)
+            deleted = batch.totals() if dry_run else execute(retention.delete(batch))
+            totals.update(deleted)
+            progress(label, totals[label], totals[label] + batch.remaining)
+            previous, more = batch if deleted else None, batch.more
+
+    hold_lock(WAIT_SECONDS)
+    try:
+        if only != "history":
+            delete_all("jobs", partial(retention.jobs_to_prune, full=bool(archive)))
+        if only != "jobs":
+            delete_all("events", retention.events_to_trim)
+    except CannotPrune as error:
+        return totals, str(error)
+    finally:
+        if not dry_run:
+            execute(retention.release_lock(lock_name, totals["jobs"], totals["events"]))
+    return totals, ""

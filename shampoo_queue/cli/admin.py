@@ -13,12 +13,12 @@ import click
 from shampoo_queue import admin
 from shampoo_queue.admin import libraries
 from shampoo_queue.admin.export import PARTS, parse_cursor
-from shampoo_queue.admin.prune import Pruner
+from shampoo_queue.admin.prune import prune_profile
 from shampoo_queue.cli import files, render, streams
 from shampoo_queue.cli.options import Command, Group, connect
 from shampoo_queue.cli.output import emit, emit_list, is_interactive, progress
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.retention import Retention
+from shampoo_queue.operations.stats import measure_history
 
 SAVE_INTERVAL_SECONDS = 1.0
 
@@ -124,7 +124,7 @@ def export(part: str, out: str | None, resume: str | None, after: str | None) ->
     queue = connect()  # first, so that a failed connection leaves no empty file to block the next attempt
     with file as (write, last_cursor), progress() as report:
         for name, start in _remaining_parts(part, last_cursor or after):
-            end = queue.execute(Retention(queue.operator, queue.profile).usage()).seq
+            end = queue.execute(measure_history(queue.profile))["newest"]
             for page in admin.export_pages(queue, f"{name}:{start}"):
                 write(page.lines)
                 report(name, page.position - start, end - start)
@@ -153,11 +153,10 @@ def prune(only: str | None, archive: str | None, dry_run: bool) -> None:
         raise click.UsageError("--archive needs a file: a pipe cannot confirm that the records were stored.")
     file = None if dry_run or archive is None else files.open_lines(archive, exist_ok=True, sync=True)
     with file or nullcontext((None, None)) as (append, _), progress() as update:
-        pruner = Pruner(connect(), archive=append, dry_run=dry_run)
-        pruner.run(update, jobs=only != "history", history=only != "jobs")
-    report, errors = pruner.totals, pruner.errors
-    streams.log(*(f"{error}; run 'shampoo verify' for details" for error in errors))
-    emit({**report, "dry_run": dry_run}, committed=not dry_run, failed=bool(errors))
+        report, error = prune_profile(connect(), update, only=only, archive=append, dry_run=dry_run)
+    if error:
+        streams.log(f"cannot prune: {error}; run 'shampoo verify' for details")
+    emit({**report, "dry_run": dry_run}, committed=not dry_run, failed=bool(error))
 
 
 @click.command(cls=Command)

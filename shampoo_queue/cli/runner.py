@@ -23,7 +23,7 @@ from shampoo_queue.cli.logs import LogHandler, log_by_default, log_options, log_
 from shampoo_queue.cli.options import caller_options, connect, current, require_extra
 from shampoo_queue.cli.output import ExitStatus, exit_now, is_interactive
 from shampoo_queue.cli.processes import Supervisor, open_supervisor_pipe, report_stats
-from shampoo_queue.client.maintenance import maintenance_thread
+from shampoo_queue.client.background import Maintenance
 from shampoo_queue.contract.errors import ConfigurationError, Unauthenticated
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker import RunningJob, Stats, Worker, WorkerFailed
@@ -117,7 +117,9 @@ class Runner:
         if holder and self.processes:
             holder += f"+{os.getpid()}"
         if not (self.no_maintenance or queue.remote):
-            stack.enter_context(maintenance_thread(queue))
+            maintenance = Maintenance(queue.profile)
+            maintenance.start(queue.execute)
+            stack.callback(maintenance.stop, wait_seconds=1)
 
         def stop(force: bool) -> None:
             if force and worker.stats().state in ("not running", "stopped"):  # in a startup or shutdown hook

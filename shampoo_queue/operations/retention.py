@@ -10,18 +10,17 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from shampoo_queue.contract import FailedAttempt
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import replay
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.failures import decode_errors
-from shampoo_queue.operations.queries import run_query
+from shampoo_queue.operations.queries import parse_row, run_query
 from shampoo_queue.operations.replay import FINISHED_STATES, Fields, StoredEvent
-from shampoo_queue.operations.settings import SETTINGS
+from shampoo_queue.operations.settings import Settings
 from shampoo_queue.operations.stats import measure_history
 from shampoo_queue.storage.codec import decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation
@@ -31,7 +30,9 @@ BATCH_SIZE = 200  # Small enough to process on an event loop without stalling it
 
 Totals = Counter[str]  # of jobs, job_bytes, events and event_bytes
 
-_ROW_FIELDS = tuple("last_event" if name == "event" else name for name in JobRecord.__annotations__)
+
+class CannotPrune(ShampooError):
+    """The stored data is inconsistent, so nothing more can be deleted safely."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,63 +53,29 @@ class Policy:
 
 
 @dataclass(frozen=True, slots=True)
-class Usage:
-    """How far retention has come, and how much the profile may keep.
-
-    Attributes:
-        seq: The ID of the newest event.
-        event_bytes: The mean size of recent events, from which the size of the history is estimated.
-        error: Set if ``pruned`` or ``checkpoint`` is corrupt, in which case nothing is deleted.
-    """
-
-    seq: int
-    pruned: int
-    checkpoint: int
-    event_bytes: int
-    job_policy: Policy
-    history_policy: Policy
-    error: str
-
-
-@dataclass(frozen=True, slots=True)
 class ScannedJob:
-    """A job and the ID of its last ``event``. Only a full scan fills in the attributes from ``fields`` on."""
+    """A job and the ID of its last ``event``. After a full scan, ``record`` has everything else, ready for JSON."""
 
     job_id: str
     event: int
     changed_at_ms: int
     bytes: int
-    fields: dict[str, str]
-    payload: str
-    errors: list[FailedAttempt]
-    result: str
-
-
-@dataclass(frozen=True, slots=True)
-class JobScan:
-    """One step of a job scan. While ``more`` is true, continue after the event ID ``upto``."""
-
-    jobs: tuple[ScannedJob, ...]
-    upto: int
-    more: bool
-    now_ms: int
+    record: dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Finished jobs or raw events selected for deletion, covering the event IDs in ``(after, upto]``.
+    """Jobs or raw events that cover the event IDs in ``(after, upto]``.
 
     Attributes:
         more: Another batch may follow.
-        error: Why nothing can be deleted safely, if that is the case.
-        remaining: The number of jobs or events that remain afterwards. ``remaining_bytes`` is the size of those jobs.
+        remaining: How many finished jobs or events remain without these. ``remaining_bytes`` is the size of those jobs.
         snapshots: The state of each affected entity after the events, keyed by ``type:id``.
     """
 
     after: int
     upto: int
-    more: bool = False
-    error: str = ""
+    more: bool
     jobs: Sequence[ScannedJob] = ()
     events: Sequence[Any] = ()
     remaining: int = 0
@@ -122,14 +89,10 @@ class Batch:
         return Totals(jobs=len(self.jobs), job_bytes=job_bytes, events=len(self.events), event_bytes=event_bytes)
 
 
-class Retention:
-    """The steps of a retention pass over one profile. Unfinished jobs are never deleted."""
+class Retention(Settings):
+    """The steps of a retention pass. Unfinished jobs are never deleted. Selecting a batch can raise `CannotPrune`."""
 
-    def __init__(self, operator: Operator, profile: str) -> None:
-        self._operator = operator
-        self._profile = profile
-
-    def acquire_lock(self, name: str, seconds: float) -> Operation[bool]:
+    def acquire_lock(self, name: str, seconds: float = 60) -> Operation[bool]:
         """Acquire or extend the maintenance lock. Return False if another name holds it."""
         _, acquired = yield from self._operator.run_script("maintenance_lock", name, str(round(seconds * 1000)))
         return bool(acquired)
@@ -137,24 +100,6 @@ class Retention:
     def release_lock(self, name: str, jobs: int = 0, events: int = 0) -> Operation[None]:
         """Release the maintenance lock, recording a ``profile.pruned`` event if anything was deleted."""
         yield from self._operator.run_script("maintenance_lock", name, "0", str(jobs), str(events))
-
-    def usage(self) -> Operation[Usage]:
-        """Return the profile's retention progress and policies."""
-        profile = build_key(self._profile, "profile")
-        pruned, checkpoint, *values = yield Command(("HMGET", profile, "pruned", "checkpoint", *SETTINGS))
-        history = yield from measure_history(self._profile)
-        newest = history["newest"]
-        limits = {name: SETTINGS[name].decode(value).value for name, value in zip(SETTINGS, values, strict=True)}
-        problem = bound_error("pruned", pruned, newest) or bound_error("checkpoint", checkpoint, newest)
-        return Usage(
-            seq=newest,
-            pruned=decode_int(decode_text(pruned)),
-            checkpoint=decode_int(decode_text(checkpoint)),
-            event_bytes=history["bytes"] // max(1, history["events"]),
-            job_policy=Policy(limits["keep_jobs_seconds"], limits["keep_jobs"], limits["keep_jobs_bytes"]),
-            history_policy=Policy(limits["keep_history_seconds"], limits["keep_history"], limits["keep_history_bytes"]),
-            error=problem and f"{problem}: run shampoo doctor",
-        )
 
     def count_finished(self) -> Operation[tuple[int, int]]:
         """Return the number of finished jobs in all projects, and the size of their payloads and errors."""
@@ -179,23 +124,19 @@ class Retention:
             previous: The batch before this one in the same pass. Without it, all projects are counted first.
             full: Include each job's fields and payload, for archiving.
         """
-        usage = yield from self.usage()
-        if usage.error:
-            return Batch(after=usage.pruned, upto=usage.pruned, error=usage.error)
-        if previous and previous.upto >= usage.pruned:
+        policy = yield from self._read_policy("keep_jobs")
+        pruned = yield from self._read_position("pruned")
+        if previous and previous.upto >= pruned:
             after, count, size = previous.upto, previous.remaining, previous.remaining_bytes
         else:
-            after, (count, size) = usage.pruned, (yield from self.count_finished())
-        scan = yield from scan_jobs(self._operator, after, finished_only=True, full=full)
-        upto, more = scan.upto, scan.more
-        jobs = []
-        for job in scan.jobs:
-            if not usage.job_policy.exceeded(scan.now_ms - job.changed_at_ms, count, size):
-                upto, more = job.event - 1, False
+            after, (count, size) = pruned, (yield from self.count_finished())
+        batch, now_ms = yield from scan_jobs(self._operator, after, finished_only=True, full=full)
+        for index, job in enumerate(batch.jobs):
+            if not policy.exceeded(now_ms - job.changed_at_ms, count, size):
+                batch = Batch(after, job.event - 1, more=False, jobs=batch.jobs[:index])
                 break
-            jobs.append(job)
             count, size = max(0, count - 1), max(0, size - job.bytes)
-        return Batch(jobs=tuple(jobs), after=after, upto=upto, remaining=count, remaining_bytes=size, more=more)
+        return replace(batch, remaining=count, remaining_bytes=size)
 
     def delete(self, batch: Batch) -> Operation[Totals]:
         """Delete a batch of either kind. The totals are empty if nothing was done."""
@@ -211,34 +152,32 @@ class Retention:
 
     def events_to_trim(self, previous: Batch | None = None) -> Operation[Batch]:
         """Select the next events that exceed the policy, as if ``previous`` were trimmed. The newest one is kept."""
-        usage = yield from self.usage()
-        after = max(usage.checkpoint, previous.upto if previous else 0)
-        empty = Batch(after=after, upto=after, error=usage.error)
-        if usage.error:
-            return empty
-        now_ms = (yield from scan_jobs(self._operator, usage.seq, limit=1)).now_ms
+        policy = yield from self._read_policy("keep_history")
+        checkpoint = yield from self._read_position("checkpoint")
+        history = yield from measure_history(self._profile)
+        after = max(checkpoint, previous.upto if previous else 0)
+        _, now_ms = yield from scan_jobs(self._operator, history["newest"], limit=1)
         key = build_key(self._profile, "history")
         entries = yield Command(("XRANGE", key, f"0-{after + 1}", "+", "COUNT", BATCH_SIZE + 1))
         events = []
         for number, event in enumerate(map(replay.parse_event, entries), after + 1):
             if event and event["number"] == str(number):
                 events.append(event)
-            elif (yield from self.usage()).checkpoint != usage.checkpoint:
-                return replace(empty, more=True)  # another process has trimmed these
+            elif (yield from self._read_position("checkpoint")) != checkpoint:
+                return Batch(after, after, more=True)  # another process has trimmed these
             else:
-                return replace(empty, error=f"event {number} is missing or malformed")
-        count = _count_excess_events(events[:-1], usage.seq - after, usage, now_ms)
-        snapshots = yield from self._build_snapshots(events[:count])
-        if snapshots is None:
-            return replace(empty, error="the checkpoint contains an unreadable entry")
-        upto, more = after + count, count == BATCH_SIZE
-        return Batch(after, upto, more, events=tuple(entries[:count]), remaining=usage.seq - upto, snapshots=snapshots)
+                raise CannotPrune(f"event {number} is missing or malformed")
+        total, mean_bytes = history["newest"] - after, history["bytes"] // max(1, history["events"])
+        count = _count_excess_events(events[:-1], total, mean_bytes, policy, now_ms)
+        snapshots = (yield from self._build_snapshots(events[:count])) if count else {}
+        more = count == BATCH_SIZE
+        return Batch(after, after + count, more, events=entries[:count], remaining=total - count, snapshots=snapshots)
 
     def trim_history(self, batch: Batch) -> Operation[bool]:
         """Replace a batch's events with its snapshots. Return False if it is empty or another process trimmed first."""
-        if not batch.events or batch.error:
+        if not batch.events:
             return False
-        pruned = (yield from self.usage()).pruned
+        pruned = yield from self._read_position("pruned")
         arguments = [str(batch.after), str(batch.upto)]
         for entity, snapshot in batch.snapshots.items():
             # The script drops the snapshot of a missing job only if pruning explains its absence.
@@ -246,22 +185,30 @@ class Retention:
             may_be_pruned = entity.startswith("job:") and finished and int(snapshot["last_event"]) <= pruned
             encoded = json.dumps(snapshot, ensure_ascii=False, separators=(",", ":"))
             arguments += (entity, snapshot["last_event"], encoded, "prunable" if may_be_pruned else "")
-        (effect,) = yield from self._operator.run_script("history_trim", *arguments)
-        return decode_text(effect) != "unchanged"
+        return (yield from self._change("history_trim", *arguments))
 
-    def _build_snapshots(self, events: Sequence[StoredEvent]) -> Operation[dict[str, Fields] | None]:
-        """Apply events to their entities' stored snapshots. Return None if one of those is corrupt."""
-        if not events:
-            return {}
+    def _read_policy(self, setting: str) -> Operation[Policy]:
+        settings = yield from self.settings()
+        return Policy(*(settings[name].value for name in (f"{setting}_seconds", setting, f"{setting}_bytes")))
+
+    def _read_position(self, name: str) -> Operation[int]:
+        """Return ``pruned`` or ``checkpoint``, after checking both."""
+        stored = yield from self._read_hash("profile")
+        history = yield from measure_history(self._profile)
+        for position in ("pruned", "checkpoint"):
+            if problem := bound_error(position, stored.get(position), history["newest"]):
+                raise CannotPrune(f"{problem}: run shampoo doctor")
+        return int(stored.get(name, 0))
+
+    def _build_snapshots(self, events: Sequence[StoredEvent]) -> Operation[dict[str, Fields]]:
+        """Apply events to their entities' stored snapshots."""
         entities = [f"{replay.family_of(event)}:{event['entity_id']}" for event in events]
-        unique = list(dict.fromkeys(entities))
-        reply = yield Command(("HMGET", build_key(self._profile, "checkpoint"), *unique))
-        stored = dict(zip(unique, reply, strict=True))
+        reply = yield Command(("HMGET", build_key(self._profile, "checkpoint"), *entities))
         snapshots: dict[str, Fields] = {}
-        for entity, event in zip(entities, events, strict=True):
-            before = snapshots.get(entity) or replay.parse_checkpoint(stored[entity])
-            if before is None and stored[entity] is not None:
-                return None
+        for entity, event, stored in zip(entities, events, reply, strict=True):
+            before = snapshots.get(entity) or replay.parse_checkpoint(stored)
+            if before is None and stored is not None:
+                raise CannotPrune("the checkpoint contains an unreadable entry")
             snapshots[entity] = replay.fold(before, event)
         return snapshots
 
@@ -276,37 +223,35 @@ def bound_error(name: str, stored: bytes | str | None, maximum: int) -> str:
 
 def scan_jobs(
     operator: Operator, after: int, *, finished_only: bool = False, full: bool = False, limit: int = BATCH_SIZE
-) -> Operation[JobScan]:
-    """Read jobs in the order of their last events, starting after the event ID ``after``.
+) -> Operation[tuple[Batch, int]]:
+    """Return the next jobs whose last events follow the event ID ``after``, and the server's time in milliseconds.
 
     A ``full`` scan includes all fields and payloads, and stops early at about 1 MiB.
     """
     options = "finished" if finished_only else "", "full" if full else ""
     now, upto, more, rows = yield from run_query(operator, "job_scan", *options, str(after), str(limit))
-    return JobScan(tuple(_parse_job(*row) for row in rows), int(upto), bool(more), int(now))
+    return Batch(after, int(upto), bool(more), jobs=tuple(_parse_job(*row) for row in rows)), int(now)
 
 
 def _parse_job(job_id: bytes, event: bytes, changed_at: bytes, size: bytes, *details: Any) -> ScannedJob:
-    row, payload, errors, result = details or ((), b"", (), b"")
-    return ScannedJob(
-        job_id=decode_text(job_id),
-        event=int(event),
-        changed_at_ms=decode_int(decode_text(changed_at)),
-        bytes=decode_int(decode_text(size)),
-        fields={name: decode_text(value) for name, value in zip(_ROW_FIELDS, row, strict=False) if value},
-        payload=decode_text(payload),
-        errors=decode_errors(errors),
-        result=decode_text(result),
-    )
+    record: dict[str, Any] = {}
+    if details:
+        row, payload, errors, result = details
+        fields = zip(parse_row(JobRecord, row).items(), row, strict=False)
+        record = {"last_event" if name == "event" else name: value for (name, value), stored in fields if stored}
+        optional = {"result": decode_text(result), "errors": [asdict(error) for error in decode_errors(errors)]}
+        record |= {name: value for name, value in optional.items() if value} | {"payload": decode_text(payload)}
+    changed_at_ms = decode_int(decode_text(changed_at))
+    return ScannedJob(decode_text(job_id), int(event), changed_at_ms, decode_int(decode_text(size)), record)
 
 
-def _count_excess_events(oldest: Sequence[StoredEvent], total: int, usage: Usage, now_ms: int) -> int:
+def _count_excess_events(oldest: list[StoredEvent], total: int, mean_bytes: int, policy: Policy, now_ms: int) -> int:
     """Return how many of the oldest events exceed the policy, in a history of ``total`` events."""
-    policy, count = usage.history_policy, 0
-    too_large = replace(policy, max_age_seconds=None).exceeded(0, total, total * usage.event_bytes)
+    count = 0
+    too_large = replace(policy, max_age_seconds=None).exceeded(0, total, total * mean_bytes)
     for event in oldest:
         remaining = total - count + too_large  # leaves room for the event that records this pass
-        if not policy.exceeded(now_ms - decode_int(event["at"]), remaining, remaining * usage.event_bytes):
+        if not policy.exceeded(now_ms - decode_int(event["at"]), remaining, remaining * mean_bytes):
             break
         count += 1
     # An idle profile would otherwise trim its last pruning event, record a new one, and repeat forever.

@@ -19,8 +19,7 @@ from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from shampoo_queue import systemd
-from shampoo_queue.client.maintenance import run_maintenance
-from shampoo_queue.client.scheduler import run_schedules
+from shampoo_queue.client.background import run_maintenance, run_schedules
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.server import api, health, ui

@@ -26,7 +26,7 @@ from typing import Any
 
 from shampoo_queue import systemd, trace
 from shampoo_queue.client import Shampoo
-from shampoo_queue.client.scheduler import Scheduler
+from shampoo_queue.client.background import Scheduler
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import ConfigurationError, Internal, ShampooError, ToolError, Unavailable

@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 
 from shampoo_queue import AttemptError, Shampoo, admin
-from shampoo_queue.client.maintenance import Maintenance
+from shampoo_queue.client.background import Maintenance
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage.commands import Operation
 from tests.admin.helpers import codes, corrupt, create_batch, prune, repair

@@ -109,7 +109,7 @@ def test_corrupt_history_is_reported_and_kept(cli: Cli) -> None:
     cli.queue.command("XDEL", cli.queue.key("history"), "0-5")
     result = cli.run("prune")
     assert result.status == 1
-    assert re.fullmatch(r"cannot trim history: .*; run 'shampoo verify' for details\n", result.err)
+    assert re.fullmatch(r"cannot prune: .*; run 'shampoo verify' for details\n", result.err)
     assert cli.queue.command("XLEN", cli.queue.key("history")) > 10
     cli.queue.command("DEL", *cli.queue.snapshot())  # the audit after the test would report the corruption
 

@@ -5,9 +5,10 @@ import asyncio
 import pytest
 
 from shampoo_queue import AsyncShampoo
-from shampoo_queue.client import maintenance
-from shampoo_queue.client.maintenance import Maintenance, maintenance_thread, run_maintenance
+from shampoo_queue.client import background
+from shampoo_queue.client.background import Maintenance, run_maintenance
 from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.storage.commands import Sleep
 from tests.operations.helpers import after_each_step
 from tests.support.queue import Queue
 from tests.support.retention import (
@@ -22,7 +23,7 @@ from tests.support.servers import wait_until
 @pytest.fixture(autouse=True)
 def _prunable_profile(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     """Finish ten jobs, of which the policy keeps two."""
-    monkeypatch.setattr(maintenance, "INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr(background, "INTERVAL_SECONDS", 0.01)
     JobFactory(queue).finish(10)
     set_retention(queue, keep_jobs=2, keep_history=10)
 
@@ -61,20 +62,26 @@ def test_overlapping_passes_record_each_deletion_once(queue: Queue) -> None:
 
 
 def test_stopped_pass_records_its_progress(queue: Queue) -> None:
-    queue.shampoo.execute(Maintenance(queue.profile).once(lambda: len(stored_job_ids(queue)) < 10))
+    maintenance = Maintenance(queue.profile)
+
+    def stop_after_pruning_jobs(_: int) -> None:
+        if len(stored_job_ids(queue)) < 10:
+            maintenance.stop()
+
+    queue.shampoo.execute(after_each_step(maintenance.once(), stop_after_pruning_jobs))
     assert_pruned(queue, events=0)
     assert not is_locked(queue)
 
 
-def test_cancelled_pass_records_its_progress(queue: Queue) -> None:
+def test_cancelled_pass_records_its_progress(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        def cancel_after_pruning_jobs() -> bool:
-            if len(stored_job_ids(queue)) < 10:
-                task.cancel()
-            return False
+        def cancel_in_the_first_pause(_: float) -> Sleep:
+            task.cancel()
+            return Sleep(60)
 
+        monkeypatch.setattr(background, "Sleep", cancel_in_the_first_pause)
         async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
-            task = asyncio.ensure_future(shampoo.execute(Maintenance(queue.profile).once(cancel_after_pruning_jobs)))
+            task = asyncio.ensure_future(shampoo.execute(Maintenance(queue.profile).once()))
             await asyncio.wait([task])
             assert task.cancelled()
 
@@ -85,15 +92,19 @@ def test_cancelled_pass_records_its_progress(queue: Queue) -> None:
 
 def test_thread_logs_a_repeated_failure_once_and_recovers(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     queue.command("LPUSH", queue.key("maintenance"), "wrong type")
-    with maintenance_thread(queue.shampoo):
+    maintenance = Maintenance(queue.profile)
+    maintenance.start(queue.shampoo.execute)
+    try:
         wait_until(lambda: caplog.text.count("WRONGTYPE") > 2, "several passes have failed")
         queue.command("DEL", queue.key("maintenance"))
         wait_for_pass(queue)
+    finally:
+        maintenance.stop(10)
     assert_pruned(queue)
     assert caplog.text.count("cannot prune profile") == 1
 
 
-def test_async_loop_survives_failures_to_list_profiles(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
+def test_async_loop_survives_failures_to_list_profiles(queue: Queue) -> None:
     failures = [Unavailable("down"), Unavailable("down")]
 
     async def main() -> None:
@@ -110,4 +121,3 @@ def test_async_loop_survives_failures_to_list_profiles(queue: Queue, caplog: pyt
 
     asyncio.run(main())
     assert_pruned(queue)
-    assert caplog.text.count("cannot list the profiles") == 1

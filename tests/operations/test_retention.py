@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from shampoo_queue import admin
-from shampoo_queue.client.maintenance import Maintenance
+from shampoo_queue.client.background import Maintenance
 from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.rates import read_rates
-from shampoo_queue.operations.retention import Batch, Retention, Totals
+from shampoo_queue.operations.retention import Batch, CannotPrune, Retention, Totals
 from shampoo_queue.operations.stats import measure_history
 from tests.operations.helpers import after_each_step, all_jobs
 from tests.support.queue import Clock, Queue
@@ -243,7 +243,7 @@ def test_script_keeps_the_newest_event(queue: Queue) -> None:
     assert pruner.trim_history(batch)
 
 
-@pytest.mark.parametrize("step", range(5))
+@pytest.mark.parametrize("step", range(8))
 def test_concurrent_trim_is_not_reported_as_corruption(
     queue: Queue, step: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -260,7 +260,6 @@ def test_concurrent_trim_is_not_reported_as_corruption(
     while batch is None or batch.more:
         operation = Retention(queue.shampoo.operator, queue.profile).events_to_trim(batch)
         batch = queue.shampoo.execute(after_each_step(operation, trim_once))
-        assert not batch.error
     assert batch.upto == max(stream(queue)) - 9
 
 
@@ -285,9 +284,8 @@ def test_damaged_history_is_not_trimmed(unaudited: Queue, damage: str) -> None:
     unaudited.command(command, unaudited.key("history"), *arguments)
     events = stream(unaudited)
     pruner = Pruner(unaudited.shampoo)
-    batch = pruner.events_to_trim()
-    assert "missing or malformed" in batch.error
-    assert not pruner.trim_history(batch)
+    with pytest.raises(CannotPrune, match="missing or malformed"):
+        pruner.events_to_trim()
     assert stream(unaudited) == events
 
 
@@ -295,8 +293,8 @@ def test_unreadable_snapshot_stops_trimming(unaudited: Queue) -> None:
     JobFactory(unaudited).finish()
     set_retention(unaudited, keep_history=1)
     unaudited.command("HSET", unaudited.key("checkpoint"), "principal:w", "{")
-    batch = Pruner(unaudited.shampoo).events_to_trim()
-    assert "unreadable" in batch.error and not batch.events
+    with pytest.raises(CannotPrune, match="unreadable"):
+        Pruner(unaudited.shampoo).events_to_trim()
 
 
 def test_checkpoint_keeps_a_lost_job_but_not_a_pruned_one(unaudited: Queue) -> None:
@@ -372,6 +370,6 @@ def test_corrupt_counter_stops_all_deletion(
     set_retention(unaudited, keep_jobs=0, keep_history=2)
     unaudited.command("HSET", unaudited.key("profile"), field, value)
     events = stream(unaudited)
-    unaudited.shampoo.execute(Maintenance(unaudited.profile).once())
+    Maintenance(unaudited.profile).poll(unaudited.shampoo.execute)
     assert re.search(f"{field}.*run shampoo doctor", caplog.messages[-1])
     assert (stored_job_ids(unaudited), stream(unaudited)) == (set(finished), events)

@@ -34,8 +34,8 @@ def test_long_poll_waits_under_the_callers_holder(server: RunningServer, queue: 
 
 @pytest.mark.integration
 def test_last_of_many_profiles_is_pruned(queue: Queue, conductor: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.client.maintenance.INTERVAL_SECONDS", 0.01)
-    monkeypatch.setattr("shampoo_queue.client.maintenance.MIN_PAUSE_SECONDS", 0)
+    monkeypatch.setattr("shampoo_queue.client.background.INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr("shampoo_queue.client.background.MIN_PAUSE_SECONDS", 0)
     clock, client = queue.stop_clock(), queue.shampoo.client("boss")
     job_id = client.job_create(kind="k").job_id
     client.complete(client.job_claim())

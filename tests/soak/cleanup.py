@@ -8,7 +8,8 @@ from pathlib import Path
 
 from shampoo_queue import JobOutcome, Shampoo, admin
 from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations.retention import Retention
+from shampoo_queue.operations.retention import CannotPrune, Retention
+from shampoo_queue.operations.stats import measure_history
 from tests.soak.journal import RecordingQueue
 from tests.soak.workload import BATCH_SIZE
 
@@ -68,14 +69,14 @@ def prune(queue: Shampoo) -> list[str]:
         more = jobs.more
     more = True
     while more:
-        events = queue.execute(retention.events_to_trim())
-        if events.error:
-            return [events.error]
+        try:
+            events = queue.execute(retention.events_to_trim())
+        except CannotPrune as error:
+            return [str(error)]
         queue.execute(retention.trim_history(events))
         more = events.more
-    usage = queue.execute(retention.usage())
     finished_jobs, _ = queue.execute(retention.count_finished())
-    retained_events = usage.seq - usage.checkpoint
+    retained_events = queue.execute(measure_history(queue.profile))["events"]
     if finished_jobs > KEEP_JOBS or retained_events > KEEP_EVENTS:
         return [f"{finished_jobs} finished jobs and {retained_events} events remain after pruning"]
     return []

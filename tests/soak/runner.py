@@ -16,7 +16,7 @@ from pathlib import Path
 from redis import ResponseError
 
 from shampoo_queue import Shampoo
-from shampoo_queue.operations.retention import Retention
+from shampoo_queue.operations.stats import measure_history
 from tests.soak import cleanup, clock
 from tests.soak.checker import CheckResult, Violation, check_history
 from tests.soak.faults import FaultInjector
@@ -108,7 +108,7 @@ def _describe_server(server: Server) -> tuple[str, str]:
 def _run_round(
     queue: Shampoo, config: RoundConfig, fleet: Fleet, injector: FaultInjector, seconds: float
 ) -> CheckResult:
-    last_event = queue.execute(Retention(queue.operator, queue.profile).usage()).seq
+    last_event = queue.execute(measure_history(queue.profile))["newest"]
     injector.reset_clock()
     queue.client("c1").add_schedule(**SCHEDULE)
     fleet.start_round(config)

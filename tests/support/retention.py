@@ -17,7 +17,6 @@ class Pruner(Namespace[SyncExecute], Blocking):
     def __init__(self, shampoo: Shampoo) -> None:
         super().__init__(shampoo.operator, shampoo.profile, shampoo.execute)
 
-    usage = Method(Retention.usage, Retention)
     count_finished = Method(Retention.count_finished, Retention)
     jobs_to_prune = Method(Retention.jobs_to_prune, Retention)
     prune_jobs = Method(Retention.prune_jobs, Retention)
@@ -71,7 +70,6 @@ def trim_history(queue: Queue) -> int:
     pruner, count, more = Pruner(queue.shampoo), 0, True
     while more:
         batch = pruner.events_to_trim()
-        assert not batch.error
         assert pruner.trim_history(batch) == bool(batch.events)
         count, more = count + len(batch.events), batch.more
     return count

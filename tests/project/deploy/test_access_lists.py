@@ -17,7 +17,7 @@ import pytest
 from redis.exceptions import ResponseError
 
 from shampoo_queue import Shampoo
-from shampoo_queue.client.maintenance import Maintenance
+from shampoo_queue.client.background import Maintenance
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import NotDurable, Unavailable
 from shampoo_queue.operations.registry import RegistryOperations

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.client.maintenance import Maintenance
+from shampoo_queue.client.background import Maintenance
 from shampoo_queue.contract.errors import Unavailable
 from tests.support.load import full_history
 from tests.support.retention import prune_jobs, set_retention, trim_history

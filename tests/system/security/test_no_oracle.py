@@ -45,7 +45,7 @@ LEAKS = {
 @pytest.fixture(autouse=True)
 def stop_the_servers_scheduler(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would fire the schedules of the two worlds at different steps."""
-    monkeypatch.setattr("shampoo_queue.client.scheduler.Scheduler.poll_async", AsyncMock(return_value=1))
+    monkeypatch.setattr("shampoo_queue.client.background.Scheduler.poll_async", AsyncMock(return_value=1))
 
 
 def compare_behavior(full: World, empty: World, steps: int, seed: str = "") -> None:
