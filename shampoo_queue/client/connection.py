@@ -10,7 +10,7 @@ from functools import cached_property
 from importlib.util import find_spec
 from itertools import zip_longest
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar
 
 from shampoo_queue.client.binding import Async, Blocking, Method
 from shampoo_queue.client.clients import AsyncClient, Client
@@ -33,13 +33,11 @@ from shampoo_queue.operations.registry import RegistryOperations
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Operation, RemoteCall, T
 from shampoo_queue.transport.async_io import AsyncTransport
+from shampoo_queue.transport.base import Transport, run_blocking
 from shampoo_queue.transport.durability import DurabilityLevel, defer_not_durable
+from shampoo_queue.transport.executor import RedisTransport
 from shampoo_queue.transport.rollback import Rollback
 from shampoo_queue.transport.sync_io import SyncTransport
-from shampoo_queue.transport.topology import resolve_route
-
-if TYPE_CHECKING:
-    from shampoo_queue.transport.http import AsyncHttpTransport, SyncHttpTransport
 
 RETRY_SECONDS = 10.0
 # The server keeps generated request IDs for 60 seconds. A retry after that could apply a write twice.
@@ -51,18 +49,10 @@ OpsT = TypeVar("OpsT")
 
 
 class Connection(Generic[ClientT, RegistryT, OpsT]):
-    """A connection to one profile of a queue.
+    """What `Shampoo` and `AsyncShampoo` have in common."""
 
-    Attributes:
-        profile: The name of the profile.
-        principal: The principal that `client()` acts as by default.
-        project: The default project.
-        operator: The identity recorded in the history for `registry` and `ops` calls.
-        retry_seconds: How long a call is retried while the server is unreachable.
-        remote: Whether calls go to `shampoo serve` over HTTP. The token then determines the principal and profile.
-    """
-
-    _transport: SyncTransport | AsyncTransport | SyncHttpTransport | AsyncHttpTransport
+    transport: RedisTransport
+    _transport: Transport
     _client_type: Callable[..., ClientT]
     _registry_type: Callable[..., RegistryT]
     _ops_type: Callable[..., OpsT]
@@ -85,22 +75,38 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         target = read_url() if target is None else target
         self.remote = isinstance(target, str) and target.lower().startswith(REMOTE_SCHEMES)
         self._needs_identity = self.remote
+        self.warnings: list[str] = []
+        self.rollbacks: list[Rollback] = []
         if self.remote:
-            if not (find_spec("httpx2") and find_spec("httptools")):
-                raise ConfigurationError("an HTTP URL needs an extra: pip install 'shampoo_queue[http]'")
-            if level.name != "memory":
-                raise ConfigurationError("over HTTP, the server decides durability: use `shampoo serve --durability`")
+            self._transport = self._create_http_transport(target)
             self.principal = environment.principal or ""  # until the server names it
         else:
-            self._route = resolve_route(target, profile)
-            self._url = self._route.name
-            self._has_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
-            self._local_grants: set[str] = set()
-        self._open(target, level)
+            transport_type = AsyncTransport if isinstance(self, Async) else SyncTransport
+            self._transport = self.transport = transport_type(target, profile, retry_seconds, level)
+            self.warnings, self.rollbacks = self.transport.warnings, self.transport.rollbacks
+        self.url = self._transport.url
+        self.in_memory = not self.remote and self.transport.route.in_memory
+        self._has_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
+        self._local_grants: set[str] = set()
+        if isinstance(self, Blocking):
+            run_blocking(self._start())
 
-    def _open(self, target: Any, level: DurabilityLevel) -> None:
-        """Create the transport."""
-        raise NotImplementedError
+    def _create_http_transport(self, url: str) -> Transport:
+        if not (find_spec("httpx2") and find_spec("httptools")):
+            raise ConfigurationError("an HTTP URL needs an extra: pip install 'shampoo_queue[http]'")
+        if self._environment.durability != "memory":
+            raise ConfigurationError("over HTTP, the server decides durability: use `shampoo serve --durability`")
+        from shampoo_queue.transport.http import AsyncHttpTransport, SyncHttpTransport
+
+        transport_type = AsyncHttpTransport if isinstance(self, Async) else SyncHttpTransport
+        return transport_type(url, self._environment.token, self.retry_seconds)
+
+    async def _start(self) -> None:
+        try:
+            await (self._transport.run(self._identify()) if self.remote else self.transport.start())
+        except BaseException:
+            await self._transport.close()
+            raise
 
     def _identify(self) -> Operation[None]:
         """Adopt the token's principal and profile."""
@@ -241,65 +247,35 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         error.message = f"{error.base_message}: {hint}"
         error.args = (error.message,)
 
-    @property
-    def url(self) -> str:
-        """The server's URL, without secrets."""
-        return self._url
-
-    @property
-    def in_memory(self) -> bool:
-        """Whether the queue runs on fakeredis, inside this process."""
-        return not self.remote and self._route.in_memory
-
-    @property
-    def warnings(self) -> list[str]:
-        """Unsafe server settings detected while connecting."""
-        return list(self._transport.warnings)
-
-    @property
-    def rollbacks(self) -> list[Rollback]:
-        """Losses of acknowledged writes detected after a reconnect, typically caused by a failover."""
-        return list(self._transport.rollbacks)
-
 
 class Shampoo(Connection[Client, Registry, Ops], Blocking):
     """One profile of a queue. Open it with `connect`, and close it with `close` or use it as a context manager.
 
     Threads may share it, and a forked child opens its own sockets.
+
+    Attributes:
+        url: The server's URL, without secrets.
+        profile: The name of the profile.
+        principal: The principal that `client()` acts as by default.
+        project: The default project.
+        operator: The identity recorded in the history for `registry` and `ops` calls.
+        retry_seconds: How long a call is retried while the server is unreachable.
+        remote: Whether calls go to `shampoo serve` over HTTP. The token then determines the principal and profile.
+        in_memory: Whether the queue runs on fakeredis, inside this process.
+        warnings: Unsafe server settings detected while connecting.
+        rollbacks: Losses of acknowledged writes detected after a reconnect, typically caused by a failover.
+        transport: The low-level transport to Redis. A remote connection has none.
     """
 
     _client_type, _registry_type, _ops_type = Client, Registry, Ops
-    _transport: SyncTransport | SyncHttpTransport
-
-    def _open(self, target: Any, level: DurabilityLevel) -> None:
-        if self.remote:
-            from shampoo_queue.transport.http import SyncHttpTransport  # optional dependency
-
-            self._transport = SyncHttpTransport(target, self._environment.token, self.retry_seconds)
-            self._url = self._transport.url
-        else:
-            self._transport = SyncTransport(self._route, self.profile, self.retry_seconds, level=level)
-        try:
-            if self.remote:
-                self.execute(self._identify())
-            else:
-                self.transport.start()
-        except BaseException:
-            self.close()
-            raise
-
-    @property
-    def transport(self) -> SyncTransport:
-        """The low-level transport of a connection to Redis."""
-        return cast(SyncTransport, self._transport)
 
     def execute(self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
-        return self._transport.run(operation)
+        return run_blocking(self._transport.run(operation))
 
     def close(self) -> None:
         """Close the sockets. An embedded server started by this process stops with its last connection here."""
-        self._transport.close()
+        run_blocking(self._transport.close())
 
     def __enter__(self) -> Self:
         return self
@@ -312,21 +288,7 @@ class AsyncShampoo(Connection[AsyncClient, AsyncRegistry, AsyncOps], Async):
     """`Shampoo` for asyncio. It connects lazily, once per event loop."""
 
     _client_type, _registry_type, _ops_type = AsyncClient, AsyncRegistry, AsyncOps
-    _transport: AsyncTransport | AsyncHttpTransport
-
-    def _open(self, target: Any, level: DurabilityLevel) -> None:
-        if self.remote:
-            from shampoo_queue.transport.http import AsyncHttpTransport  # optional dependency
-
-            self._transport = AsyncHttpTransport(target, self._environment.token, self.retry_seconds)
-            self._url = self._transport.url
-        else:
-            self._transport = AsyncTransport(self._route, self.profile, self.retry_seconds, level=level)
-
-    @property
-    def transport(self) -> AsyncTransport:
-        """The low-level transport of a connection to Redis."""
-        return cast(AsyncTransport, self._transport)
+    transport: AsyncTransport
 
     async def execute(self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
@@ -339,11 +301,7 @@ class AsyncShampoo(Connection[AsyncClient, AsyncRegistry, AsyncOps], Async):
         await self._transport.close()
 
     async def __aenter__(self) -> Self:
-        try:
-            await (self._transport.run(self._identify()) if self.remote else self.transport.start())
-        except BaseException:
-            await self.close()
-            raise
+        await self._start()
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:

@@ -11,7 +11,6 @@ from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
-from shampoo_queue.transport.topology import resolve_route
 
 
 class Backend:
@@ -23,9 +22,7 @@ class Backend:
         options: dict[str, Any] = {"durability": durability, "durability_seconds": durability_seconds}
         self._connect = partial(AsyncShampoo.connect, url, retry_seconds=retry_seconds, **options)
         level = DurabilityLevel.parse(durability, durability_seconds)
-        self.transport = AsyncTransport(
-            resolve_route(url, keys.GLOBAL_PROFILE), keys.GLOBAL_PROFILE, retry_seconds, level=level
-        )
+        self.transport = AsyncTransport(url, keys.GLOBAL_PROFILE, retry_seconds, level=level)
         # Only an operator can add a profile, by issuing a token, so callers cannot make this grow.
         self._queues: dict[str, AsyncShampoo] = {}
 

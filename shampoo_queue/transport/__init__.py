@@ -1,7 +1,8 @@
 """Send operations to Redis. This is the only package that uses redis-py.
 
+- `base` runs an operation on any transport, with blocking I/O or asyncio.
 - Where to connect: `urls`, `topology`, and `embedded` with its `supervisor`.
-- What to send, without I/O: `executor` runs the retry loop under the rules in `retry`. Each attempt is a `pipeline`,
+- What to send: `executor` runs the retry loop under the rules in `retry`. Each attempt is a `pipeline`,
   which adds the `durability` and `rollback` checks. `handshake` checks the server.
 - The Lua: `scripts` links it, and `scripting` chooses between FCALL and EVALSHA.
 - The I/O itself: `sync_io` and `async_io`.

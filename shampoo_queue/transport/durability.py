@@ -52,9 +52,6 @@ class DurabilityLevel:
         )
 
 
-MEMORY = DurabilityLevel("memory", 1.0)
-
-
 class DurabilityCheck:
     """The commands that confirm a level other than ``memory``, and the meaning of their replies.
 

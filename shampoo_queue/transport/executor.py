@@ -1,58 +1,50 @@
-"""The retry state machine. It turns an operation into actions, which `sync_io` and `async_io` perform."""
+"""The Redis transport: the handshake and the retry loop. `sync_io` and `async_io` add the connections."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass, replace
+import asyncio
+import logging
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from dataclasses import replace
 from itertools import chain
 from typing import Any
 
 from redis.exceptions import ConnectionError as RedisConnectionError
-from redis.exceptions import ResponseError
+from redis.exceptions import RedisError, ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable, log_internal_error
+from shampoo_queue.contract.errors import EngineError, Unavailable
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import (
     BlockingPop,
     Command,
-    Operation,
-    OperationCancelled,
     RedisRequest,
     RemoteCall,
     ScriptCall,
     Sleep,
+    Step,
     Stream,
     T,
     Watch,
     split_batches,
 )
 from shampoo_queue.trace import find_api, span
-from shampoo_queue.transport import scripts
-from shampoo_queue.transport.durability import MEMORY, DurabilityCheck, DurabilityLevel
+from shampoo_queue.transport.base import Transport
+from shampoo_queue.transport.durability import DurabilityCheck, DurabilityLevel
 from shampoo_queue.transport.handshake import DESCRIBE_SERVER, check_schema, check_server, decode_server, warn_once
-from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command, pack_command
+from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
 from shampoo_queue.transport.retry import Call, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.scripting import Scripting
-from shampoo_queue.transport.topology import Node, Route
+from shampoo_queue.transport.topology import resolve_route
+
+log = logging.getLogger("shampoo_queue")
 
 
-@dataclass(slots=True)
-class Recover:
-    """Pass an error to `Route.recover`, which may block."""
-
-    error: Exception
-
-
-Action = Pipeline | Sleep | Watch | Recover
-Plan = Generator[Action, None, T]
-
-
-class Executor:
-    """The I/O-free half of a transport, for one profile.
+class RedisTransport(Transport):
+    """Runs operations on one profile, at a URL or through a redis-py client.
 
     Attributes:
         warnings: Unsafe server settings found by the latest handshake.
@@ -60,78 +52,73 @@ class Executor:
         schema: The schema number that the latest handshake read, even if it was rejected; 0 for a new profile.
     """
 
-    def __init__(self, route: Route, profile: str, retry_seconds: float, level: DurabilityLevel = MEMORY) -> None:
-        self.route = route
+    def __init__(self, target: Any, profile: str, retry_seconds: float, level: DurabilityLevel) -> None:
+        self.route = route = resolve_route(target, profile, self.asynchronous)
+        self.url = route.name
         self.profile = profile
         self.retry_seconds = retry_seconds
         self.warnings: list[str] = []
         self.schema = 0
-        self.scripting = Scripting(route.in_memory)
+        self.scripting = Scripting(route, profile)
         # A blocking command must return before the socket times out.
         self._max_block_seconds = 0.8 * (route.socket_timeout or float("inf"))
         self._durability = None if level.name == "memory" else DurabilityCheck(level, profile, self._max_block_seconds)
         self._detector = RollbackDetector(profile, enabled=not route.in_memory)
         self.rollbacks = self._detector.rollbacks
-        script_keys = [keys.build_key(profile, "profile")]
-        if route.in_cluster:
-            # While a slot migrates key by key, its node rejects scripts that declare a missing key. Declaring one that
-            # never exists keeps every script from seeing half a profile.
-            script_keys.append(keys.build_key(profile, "job", "-"))
-        self._script_keys = (str(len(script_keys)), *script_keys)
 
-    def plan(self, operation: Operation[T], retry_seconds: float) -> Plan[T]:
-        """Yield the actions that run an operation, and return its result."""
-        resume: Callable[[Any], Any] = operation.send
-        reply: Any = None
-        while True:
-            try:
-                step = resume(reply)
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
-            resume = operation.send
-            try:
-                if isinstance(step, ScriptCall) and not find_api():
-                    reply = yield from self._send_one(step, retry_seconds)
-                elif isinstance(step, ScriptCall):
-                    with span(f"shampoo.script {step.script}", profile=self.profile):
-                        reply = yield from self._send_one(step, retry_seconds)
-                elif isinstance(step, Sleep | Watch):
-                    reply = yield step
-                elif isinstance(step, Stream):
-                    reply = yield from self._send_all([self._prepare(call, retry_seconds)] for call in step.calls)
-                elif isinstance(step, list):
-                    # Requests queued behind a BLPOP get no reply until it returns.
-                    seconds = retry_seconds + sum(map(self._block_seconds, step))
-                    reply = yield from self._send_all(split_calls(self._prepare(request, seconds) for request in step))
-                else:
-                    assert not isinstance(step, RemoteCall)
-                    reply = yield from self._send_one(step, retry_seconds + self._block_seconds(step))
-            except ShampooError as error:
-                resume, reply = operation.throw, error
-
-    def plan_handshake(self) -> Plan[None]:
-        """Yield the actions that check the server.
+    async def start(self) -> None:
+        """Connect to the server and check it.
 
         Raises:
-            EngineError: The server or the profile's schema is unsuitable.
-            RedisError: The server cannot be reached. May also be an `OSError`.
+            EngineError: The server is unreachable or unsuitable, or the profile has another schema.
         """
-        name = self.route.name
-        if self.route.in_memory:
-            if self._durability:
-                raise EngineError(f"{name} has neither disk nor replicas: use durability 'memory'")
-            return
+        try:
+            await self._call_route(self.route.start)
+            if not self.route.in_memory:
+                await self._handshake()
+            elif self._durability:
+                raise EngineError(f"{self.url} has neither disk nor replicas: use durability 'memory'")
+        except (RedisError, OSError) as error:
+            raise await self._call_route(self.route.explain, error) from None
+
+    async def recover(self, error: Exception) -> None:
+        """Try to locate or restart the server after a failed attempt."""
+        try:
+            await self._call_route(self.route.recover, error)
+        except (RedisError, OSError, EngineError) as failure:
+            log.debug("%s is still unreachable: %s", self.url, failure)
+
+    def create_pipeline(self, calls: list[Call]) -> Pipeline:
+        """Return one attempt at these calls."""
+        request = calls[0].request
+        node = self.route.global_node if isinstance(request, Command) and request.outside else self.route.node
+        return Pipeline(calls, node, self._durability, self._detector)
+
+    @abstractmethod
+    async def _exchange(self, pipeline: Pipeline) -> None:
+        """Run a pipeline on a connection of its own, so that each call has a reply or an error."""
+
+    @abstractmethod
+    async def _watch(self, step: Watch) -> None:
+        """Register a listener, and return after a notification or when it is time to poll."""
+
+    def _attempt(self, calls: list[Call]) -> Awaitable[None]:
+        return self._exchange(self.create_pipeline(calls))
+
+    async def _call_route(self, method: Callable[..., T], *arguments: Any) -> T:
+        return await asyncio.to_thread(method, *arguments) if self.asynchronous else method(*arguments)
+
+    async def _handshake(self) -> None:
         commands = [*DESCRIBE_SERVER, ("HMGET", keys.build_key(self.profile, "profile"), "schema")]
         if self._durability:
             commands.append(self._durability.probe)
         for retries_left in range(self.route.connect_retries, -1, -1):
             pipeline = self.create_pipeline([self._prepare(Command(command), 0) for command in commands])
             pipeline.handshake = True
-            yield pipeline
+            await self._exchange(pipeline)
             if not retries_left or not isinstance(error := pipeline.calls[-1].reply, RedisConnectionError):
                 break
-            yield Recover(error)
+            await self.recover(error)
         info, hello, config, schema, *_ = replies = [call.reply for call in pipeline.calls]
         for reply in replies:
             # Any command may be denied. INFO has no key, so another error from it concerns the whole server.
@@ -139,101 +126,99 @@ class Executor:
             if isinstance(reply, Exception) and not tolerated:
                 raise reply
         info = decode_server(info, hello)
-        warnings = check_server(name, info, decode_hash(config))
+        warnings = check_server(self.url, info, decode_hash(config))
         self.schema = decode_int(decode_text(schema[0])) if isinstance(schema, list) else 0
-        check_schema(name, self.profile, self.schema)
+        check_schema(self.url, self.profile, self.schema)
         if self._durability:
-            warnings += self._durability.check_server(name, info, replies[-1])
-        self.warnings = warnings
+            warnings += self._durability.check_server(self.url, info, replies[-1])
+        self.warnings[:] = warnings
         for warning in warnings:
             warn_once(warning)
 
-    def cancel(self, operation: Operation[Any]) -> Pipeline | None:
-        """Cancel an operation. Return its cleanup call, if it has one, to be sent once on a best-effort basis."""
-        with suppress(OperationCancelled, StopIteration):
-            cleanup = operation.throw(OperationCancelled())
-            if isinstance(cleanup, ScriptCall):
-                call = self._prepare(cleanup, 0)
-                call.load_script = not call.as_function  # there is no second try after NOSCRIPT
-                return self.create_pipeline([call])
-        return None
+    def _perform(self, step: Step) -> Awaitable[Any]:
+        seconds = self.retry_seconds
+        if isinstance(step, ScriptCall):
+            return self._send_traced(step) if find_api() else self._send_one(step, seconds)
+        if isinstance(step, list):
+            seconds += sum(map(self._block_seconds, step))  # requests behind a BLPOP get no reply until it returns
+            return self._send_all(split_calls(self._prepare(request, seconds) for request in step))
+        if isinstance(step, Stream):
+            return self._send_all([self._prepare(call, seconds)] for call in step.calls)
+        if isinstance(step, Sleep):
+            return self._sleep(step.seconds)
+        if isinstance(step, Watch):
+            return self._watch(step)
+        assert not isinstance(step, RemoteCall)
+        return self._send_one(step, seconds + self._block_seconds(step))
 
-    def create_pipeline(self, calls: list[Call]) -> Pipeline:
-        """Return one attempt at these calls."""
-        pipeline = Pipeline(calls, self._durability, self._detector)
-        pipeline.cli_profile = "" if self.route.in_memory else self.profile
-        return pipeline
+    async def _clean_up(self, step: Step) -> None:
+        if isinstance(step, ScriptCall):
+            call = self._prepare(step, 0)
+            call.load_script = not call.as_function  # there is no second try after NOSCRIPT
+            await self._exchange(self.create_pipeline([call]))
 
-    def find_node(self, pipeline: Pipeline) -> Node:
-        """Return the node that a pipeline must be sent to."""
-        request = pipeline.calls[0].request
-        return self.route.global_node if isinstance(request, Command) and request.outside else self.route.node
+    async def _send_traced(self, request: ScriptCall) -> Any:
+        with span(f"shampoo.script {request.script}", profile=self.profile):
+            return await self._send_one(request, self.retry_seconds)
 
-    def _send_one(self, request: RedisRequest, retry_seconds: float) -> Plan[Any]:
+    async def _send_one(self, request: RedisRequest, retry_seconds: float) -> Any:
         call = self._prepare(request, retry_seconds)
-        yield self.create_pipeline([call])
-        if isinstance(call.reply, Exception):
-            yield from self._retry([call])
+        await self._attempt([call])
+        if isinstance(call.reply, Exception) or self.scripting.cli_install:
+            await self._settle([call])
             if isinstance(call.reply, Exception):
                 raise call.reply
         return call.reply
 
-    def _send_all(self, batches: Iterator[list[Call]]) -> Plan[list[Any]]:
+    async def _send_all(self, batches: Iterator[list[Call]]) -> list[Any]:
         replies: list[Any] = []
         for batch in batches:
             pipeline = self.create_pipeline(batch)
             pipeline.more = batches
-            yield pipeline
-            if pipeline.has_errors:
-                yield from self._retry(pipeline.calls)
+            await self._exchange(pipeline)
+            in_time = await self._settle(pipeline.calls)
             replies += [call.reply for call in pipeline.calls]
-            if pipeline.has_errors and any(call.timed_out for call in pipeline.calls):
-                # Otherwise each remaining batch would wait out its own deadline.
+            if not in_time:  # Otherwise each remaining batch would wait out its own deadline.
                 replies += map(_skip, chain.from_iterable(batches))
         return replies
 
-    def _retry(self, calls: list[Call]) -> Plan[None]:
-        """Resend failed calls until each has a reply or a final error."""
+    async def _settle(self, calls: list[Call]) -> bool:
+        """Resend failed calls until each has a reply or a final error. Return False if any ran out of time."""
         while failed := [call for call in calls if call.unresolved]:
-            yield from self._back_off(failed)
+            await self._back_off(failed)
             for retries in split_calls(call for call in failed if call.unresolved and call.check_deadline()):
                 for call in retries:
                     if isinstance(call.request, BlockingPop):  # blocking again would delay the calls behind it
                         call.data = self._encode(replace(call.request, seconds=0.0))
-                yield self.create_pipeline(retries)
+                await self._attempt(retries)
+        if any(call.timed_out for call in calls):
+            return False
+        # Sent last and alone: on a slow link, a combined upload would time out and lose its second half.
+        if command := self.scripting.cli_install:
+            self.scripting.cli_install = None
+            await self._attempt([self._prepare(Command(command), 0)])
+        return True
 
-    def _back_off(self, failed: list[Call]) -> Plan[None]:
+    async def _back_off(self, failed: list[Call]) -> None:
         """Decide which failed calls to retry, then wait and look for the server again if it was unavailable."""
         outage, longest_delay = None, 0.0
         for call in failed:
-            if isinstance(call.request, ScriptCall) and (command := self.scripting.fall_back(call)):
-                call.as_function = call.load_script = call.load_denied = call.sent = False
-                call.data = self._encode_script(call.request, command)
+            if self.scripting.repair(call):
                 continue
             error = call.reply
-            delay = call.next_delay() or 0.0
+            delay = call.next_delay()
             longest_delay = max(longest_delay, delay)
             # A call with no time for any retry still updates the route, or the next call would fail the same way.
             if delay or (call.timed_out and call.failures == 1):
                 outage = error
         if outage:
-            yield Sleep(longest_delay)
-            yield Recover(outage)
+            await self._sleep(longest_delay)
+            await self.recover(outage)
 
     def _prepare(self, request: RedisRequest, retry_seconds: float) -> Call:
-        deadline = now() + retry_seconds
-        if not isinstance(request, ScriptCall):
-            return Call(request, None, self._encode(request), deadline)
-        script = scripts.script(request.script, scripts.folder_overrides.get(self.profile))
-        as_function = self.scripting.uses_functions
-        data = self._encode_script(request, ("FCALL", script.function) if as_function else ("EVALSHA", script.sha))
-        return Call(request, script, data, deadline, outcome_unknown=request.unanswered, as_function=as_function)
-
-    def _encode_script(self, request: ScriptCall, command: tuple[str, str]) -> bytes:
-        try:
-            return pack_command((*command, *self._script_keys, *request.arguments))
-        except (TypeError, UnicodeError) as error:
-            raise log_internal_error(request.script, str(error), request.request_id) from error
+        if isinstance(request, ScriptCall):
+            return self.scripting.prepare(request, now() + retry_seconds)
+        return Call(request, None, self._encode(request), now() + retry_seconds)
 
     def _encode(self, request: Command | BlockingPop) -> bytes:
         if isinstance(request, Command):

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import random
 import re
 import ssl
-import time
-from collections.abc import AsyncGenerator, Callable, Generator
-from contextlib import nullcontext, suppress
+from abc import abstractmethod
+from contextlib import nullcontext
 from functools import lru_cache
+from itertools import count
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 from urllib.request import getproxies
@@ -22,10 +21,10 @@ import orjson
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import CallError, ConfigurationError, ShampooError, Unavailable
 from shampoo_queue.contract.replies import decode_reply
-from shampoo_queue.storage.commands import Operation, OperationCancelled, RemoteCall, Sleep, T
-from shampoo_queue.transport.async_io import CLEANUP_SECONDS
+from shampoo_queue.storage.commands import RemoteCall, Sleep, Step
+from shampoo_queue.transport.base import CLEANUP_SECONDS, PerLoop, Transport
 from shampoo_queue.transport.http_pool import MAX_IDLE_CONNECTIONS, MAX_IDLE_SECONDS, ConnectionPool
-from shampoo_queue.transport.retry import FIRST_DELAY_SECONDS, MAX_DELAY_SECONDS
+from shampoo_queue.transport.retry import backoff_seconds
 from shampoo_queue.transport.urls import NEEDS_REDIS, is_loopback
 
 TIMEOUT_SECONDS = 7.0  # longer than a server retries Redis, but leaves time to try another server
@@ -39,20 +38,16 @@ _LIMITS = httpx2.Limits(
 )
 _parse_endpoint = lru_cache(httpx2.URL)
 
-_Plan = Generator[httpx2.Request | Sleep, Any, T]
-
 # httpx logs every request at INFO, which would flood the log of a worker.
 logging.getLogger("httpx2").addFilter(lambda record: "/v1/client/" not in record.getMessage())
 
 
-class HttpExecutor:
-    """The I/O-free half of an HTTP transport.
+class HttpTransport(Transport):
+    """Runs operations on a server, as the token's principal.
 
     Raises:
         ConfigurationError: The token or URL is malformed, or the token would cross the network unencrypted.
     """
-
-    warnings = rollbacks = ()
 
     def __init__(self, url: str, token: str | None, retry_seconds: float) -> None:
         token = (token or "").strip()
@@ -68,84 +63,60 @@ class HttpExecutor:
             raise ConfigurationError("ssl_ca_certs must be a readable PEM file, and socket_timeout a number") from None
         use_proxy = self.url.startswith("https:")  # over plain HTTP, a proxy would see the token
         self._options: dict[str, Any] = {"verify": verify, "trust_env": use_proxy, "limits": _LIMITS}
-        self._clients: dict[Any, Any] = {}
 
-    def _plan(self, operation: Operation[T]) -> _Plan[T]:
-        resume: Callable[[Any], Any] = operation.send
-        reply: Any = None
-        while True:
-            try:
-                step = resume(reply)
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
-            if not isinstance(step, RemoteCall | Sleep):
-                raise ConfigurationError(NEEDS_REDIS)
-            reply = (yield step) if isinstance(step, Sleep) else (yield from self._send(step))
-            resume = operation.throw if isinstance(reply, ShampooError) else operation.send
+    @abstractmethod
+    async def _send(self, request: httpx2.Request, may_queue: bool) -> httpx2.Response:
+        """Send a request. With ``may_queue``, it may first wait for other requests to finish."""
 
-    def _send(self, call: RemoteCall) -> _Plan[Any]:
-        started_at, waited, backoff = now(), None, FIRST_DELAY_SECONDS
-        while True:
-            request = self._build_request(call, self._timeout)
-            request.extensions["may_queue"] = waited is None and not call.wait_seconds  # A retry must not be late.
-            response = yield request
-            reply, retry_after = _classify(response) if isinstance(response, Exception) else _read(response)
-            call.unanswered |= isinstance(reply, CallError) and reply.outcome_unknown
-            if retry_after is None:
-                return reply
-            if waited is None:  # Time spent in a long poll is not part of the outage.
-                waited = min(now() - started_at, call.wait_seconds)
-            deadline, delay = started_at + waited + self._retry_seconds, retry_after + backoff * random.uniform(0.5, 1)
-            if now() + delay > deadline:
-                return reply
-            yield Sleep(delay)
-            if now() > deadline:  # After a suspension, the request ID may have been forgotten.
-                return reply
-            backoff = min(backoff * 2, MAX_DELAY_SECONDS)
+    async def _perform(self, step: Step) -> Any:
+        if isinstance(step, Sleep):
+            return await self._sleep(step.seconds)
+        if not isinstance(step, RemoteCall):
+            raise ConfigurationError(NEEDS_REDIS)
+        started_at = now()
+        reply, retry_after = await self._attempt(step, self._timeout, may_queue=not step.wait_seconds)
+        # Time spent in a long poll is not part of the outage.
+        deadline = min(now(), started_at + step.wait_seconds) + self._retry_seconds
+        for failures in count():
+            if retry_after is None or now() + (delay := retry_after + backoff_seconds(failures)) > deadline:
+                break
+            await self._sleep(delay)
+            if now() <= deadline:  # After a suspension, the request ID may have been forgotten.
+                reply, retry_after = await self._attempt(step, self._timeout)
+        if isinstance(reply, ShampooError):
+            raise reply
+        return reply
 
-    def _build_request(self, call: RemoteCall, timeout: float) -> httpx2.Request:
+    async def _clean_up(self, step: Step) -> None:
+        if isinstance(step, RemoteCall):
+            await self._attempt(step, CLEANUP_SECONDS)
+
+    async def _attempt(self, call: RemoteCall, timeout: float, may_queue: bool = False) -> tuple[Any, float | None]:
         extensions = {"timeout": httpx2.Timeout(timeout, read=timeout + call.wait_seconds).as_dict()}
         url = _parse_endpoint(f"{self.url}/v1/client/{call.operation}")
-        return httpx2.Request("POST", url, headers=self._headers, content=call.body, extensions=extensions)
+        request = httpx2.Request("POST", url, headers=self._headers, content=call.body, extensions=extensions)
+        try:
+            reply, retry_after = _read(await self._send(request, may_queue))
+        except (httpx2.RequestError, OSError) as error:
+            reply, retry_after = _classify(error)
+        call.unanswered |= isinstance(reply, CallError) and reply.outcome_unknown
+        return reply, retry_after
 
-    def _cancel(self, operation: Operation[Any]) -> httpx2.Request | None:
-        with suppress(OperationCancelled, StopIteration):
-            if isinstance(cleanup := operation.throw(OperationCancelled()), RemoteCall):
-                return self._build_request(cleanup, CLEANUP_SECONDS)
-        return None
 
-
-class SyncHttpTransport(HttpExecutor):
+class SyncHttpTransport(HttpTransport):
     """Run operations with blocking requests. Safe to share between threads and across a fork."""
 
-    def run(self, operation: Operation[T]) -> T:
-        """Run an operation and return its result."""
-        plan, response = self._plan(operation), None
-        try:
-            while True:
-                response = self._perform(plan.send(response))
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
-        except BaseException:
-            if cleanup := self._cancel(operation):
-                self._perform(cleanup)
-            raise
+    def __init__(self, url: str, token: str | None, retry_seconds: float) -> None:
+        super().__init__(url, token, retry_seconds)
+        self._clients: dict[int, httpx2.Client] = {}
 
-    def close(self) -> None:
-        """Close this process's connections."""
+    async def close(self) -> None:
         if client := self._clients.pop(os.getpid(), None):
             client.close()
 
-    def _perform(self, action: httpx2.Request | Sleep) -> Any:
-        if isinstance(action, Sleep):
-            return time.sleep(action.seconds)
+    async def _send(self, request: httpx2.Request, may_queue: bool) -> httpx2.Response:
         client = self._clients.get(os.getpid()) or self._clients.setdefault(os.getpid(), self._create_client())
-        try:
-            return client.send(action)
-        except (httpx2.RequestError, OSError) as error:
-            return error
+        return client.send(request)
 
     def _create_client(self) -> httpx2.Client:
         if self.url.startswith("http:"):
@@ -155,48 +126,25 @@ class SyncHttpTransport(HttpExecutor):
         return httpx2.Client(transport=ConnectionPool(httpx2.create_ssl_context(self._options["verify"])))
 
 
-class AsyncHttpTransport(HttpExecutor):
+class AsyncHttpTransport(HttpTransport):
     """Run operations with asyncio. Each event loop and each process gets its own connections."""
 
-    async def run(self, operation: Operation[T]) -> T:
-        """Run an operation and return its result."""
-        plan, response = self._plan(operation), None
-        try:
-            while True:
-                response = await self._perform(plan.send(response))
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
-        except asyncio.CancelledError:
-            if cleanup := self._cancel(operation):
-                await self._perform(cleanup)
-            raise
+    asynchronous = True
+
+    def __init__(self, url: str, token: str | None, retry_seconds: float) -> None:
+        super().__init__(url, token, retry_seconds)
+        self._clients = PerLoop(
+            create=lambda: (httpx2.AsyncClient(**self._options), asyncio.Semaphore(MAX_CONCURRENT_CALLS)),
+            close=lambda pair: pair[0].aclose(),
+        )
 
     async def close(self) -> None:
-        """Close this event loop's connections."""
-        if lifetime := self._clients.get((os.getpid(), asyncio.get_running_loop())):
-            await lifetime.aclose()
+        await self._clients.close()
 
-    async def _perform(self, action: httpx2.Request | Sleep) -> Any:
-        if isinstance(action, Sleep):
-            return await asyncio.sleep(action.seconds)
-        key = (os.getpid(), asyncio.get_running_loop())
-        client, slots = await anext(self._clients.get(key) or self._clients.setdefault(key, self._provide_client(key)))
-        try:
-            async with slots if action.extensions.get("may_queue") else nullcontext():
-                return await client.send(action)
-        except (httpx2.RequestError, OSError) as error:
-            return error
-
-    async def _provide_client(self, key: object) -> AsyncGenerator[tuple[httpx2.AsyncClient, asyncio.Semaphore], None]:
-        """An event loop has no shutdown hook, but it closes suspended async generators before it ends."""
-        client, slots = httpx2.AsyncClient(**self._options), asyncio.Semaphore(MAX_CONCURRENT_CALLS)
-        try:
-            while True:
-                yield client, slots
-        finally:
-            del self._clients[key]
-            await client.aclose()
+    async def _send(self, request: httpx2.Request, may_queue: bool) -> httpx2.Response:
+        client, slots = self._clients.get() or await self._clients.open()
+        async with slots if may_queue else nullcontext():
+            return await client.send(request)
 
 
 def _parse_url(url: str) -> tuple[str, dict[str, str]]:

@@ -5,6 +5,7 @@ A retry sends the same arguments, and so the same request ID, which lets the scr
 
 from __future__ import annotations
 
+import asyncio
 import random
 import re
 from dataclasses import dataclass
@@ -84,6 +85,11 @@ _CODES_BY_MESSAGE = re.compile(
 )
 
 
+def backoff_seconds(failures: int) -> float:
+    """Return the delay before a retry, with jitter, given the number of earlier failures."""
+    return random.uniform(0.5, 1.0) * min(MAX_DELAY_SECONDS, FIRST_DELAY_SECONDS * 2.0**failures)
+
+
 def error_code(error: BaseException) -> str:
     """Return the code of a Redis error, which is usually its first word, such as ``OOM``."""
     if match := _CODES_BY_MESSAGE.match(str(error)):
@@ -120,6 +126,7 @@ class Call:
         failures: The number of attempts that failed because the server was unavailable.
         timed_out: Whether the call failed for good because the deadline passed.
         cancelled: Whether the caller has stopped waiting, so that the call must not be sent.
+        replied: What the caller awaits while another task sends the call.
     """
 
     request: RedisRequest
@@ -135,6 +142,7 @@ class Call:
     failures: int = 0
     timed_out: bool = False
     cancelled: bool = False
+    replied: asyncio.Future[None] | None = None
 
     @property
     def unresolved(self) -> bool:
@@ -146,20 +154,23 @@ class Call:
         """Whether the request is a script that may write."""
         return self.script is not None and self.script.writes
 
-    def next_delay(self) -> float | None:
-        """Record a failed attempt. Return the seconds until the retry, or None after making the reply final."""
+    def resolve(self, reply: Any) -> None:
+        """End an attempt with a reply or an error. Its pipeline must not touch the call again."""
+        self.reply = reply
+        if self.replied and not self.replied.done():
+            self.replied.set_result(None)
+
+    def next_delay(self) -> float:
+        """Record a failed attempt. Return the seconds until the retry, or 0 after making the reply final."""
         if isinstance(self.request, Command) and self.request.optional and is_rejection(self.reply):
             self.reply = None
-            return None
+            return 0.0
         code = error_code(self.reply)
         sent, self.sent = self.sent, False
-        if code in ("NOSCRIPT", "NOFUNCTION") and not self.load_script:
-            self.load_script = True
-            return 0.0
         if code not in _REASONS:
             if isinstance(self.reply, ResponseError) or not isinstance(self.reply, RedisError | OSError):
                 self._reject()
-                return None
+                return 0.0
             self.outcome_unknown |= sent
             # The script may have arrived. On a slow link, uploading it again would make every retry time out.
             self.load_script = False
@@ -167,10 +178,10 @@ class Call:
                 self.request.unanswered = True
         if code in PERSISTENT_ERRORS:
             self._give_up()
-            return None
-        delay = random.uniform(0.5, 1.0) * min(MAX_DELAY_SECONDS, FIRST_DELAY_SECONDS * 2.0**self.failures)
+            return 0.0
+        delay = backoff_seconds(self.failures)
         self.failures += 1
-        return delay if self.check_deadline(delay) else None
+        return delay if self.check_deadline(delay) else 0.0
 
     def check_deadline(self, delay: float = 0.0) -> bool:
         """Return whether the call may be sent after ``delay`` seconds. If not, make its last error final."""

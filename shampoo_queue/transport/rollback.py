@@ -12,7 +12,7 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Callable, Generator
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -22,7 +22,7 @@ from shampoo_queue.transport.retry import error_code
 
 log = logging.getLogger("shampoo_queue")
 
-RoundTrip = Callable[[list[tuple[str, ...]]], Generator[bytes | None, None, list[Any]]]
+RoundTrip = Callable[[list[tuple[str, ...]]], Awaitable[list[Any]]]
 
 _lock = threading.RLock()
 if hasattr(os, "register_at_fork"):  # a child must not inherit the lock while another thread holds it
@@ -79,12 +79,12 @@ class RollbackDetector:
         """Return whether a connection has not been checked since it last connected."""
         return self._enabled and connection not in self._checked
 
-    def check(self, connection: Any, round_trip: RoundTrip) -> Generator[bytes | None, None, None]:
-        """Yield the pipeline steps that check a connection. An inconclusive check is repeated before its next write."""
+    async def check(self, connection: Any, round_trip: RoundTrip) -> None:
+        """Check a connection. An inconclusive check is repeated before its next write."""
         # Compare only with this position: other threads or tasks may learn a newer one while replies are in transit.
         known = self.position
         entry_id = f"0-{known.sequence}"
-        newest_entry, known_entry, info, hello = yield from round_trip(
+        newest_entry, known_entry, info, hello = await round_trip(
             [self.read_newest, ("XRANGE", self._history, entry_id, entry_id), ("INFO", "replication"), ("HELLO",)]
         )
         if errors := [reply for reply in (newest_entry, known_entry) if isinstance(reply, Exception)]:
@@ -109,7 +109,10 @@ class RollbackDetector:
                     self.position = current
                 return
             self.position = replace(current, generation=known.generation + 1)
-        self._report(known, current)
+        lost = known.sequence - current.sequence if current.sequence < known.sequence else None
+        loss = Rollback(self._profile, known.sequence, current.sequence, lost, known.epoch, current.epoch, time.time())
+        self.rollbacks.append(loss)
+        log.warning("rollback detected, a failover or restore lost acknowledged writes: %s", loss)
 
     def advance(self, known: Position, reply: Any) -> None:
         """Record the reply to `read_newest`. ``known`` is the position before that command was sent."""
@@ -120,12 +123,6 @@ class RollbackDetector:
 
     def _forget(self, connection: Any) -> None:
         self._checked.discard(connection)
-
-    def _report(self, before: Position, after: Position) -> None:
-        lost = before.sequence - after.sequence if after.sequence < before.sequence else None
-        loss = Rollback(self._profile, before.sequence, after.sequence, lost, before.epoch, after.epoch, time.time())
-        self.rollbacks.append(loss)
-        log.warning("rollback detected, a failover or restore lost acknowledged writes: %s", loss)
 
 
 def _decode_entry(reply: Any) -> tuple[int, list[bytes] | None]:

@@ -13,8 +13,13 @@ import math
 import os
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.contract.errors import ConfigurationError, log_internal_error
+from shampoo_queue.storage import keys
+from shampoo_queue.storage.commands import ScriptCall
+from shampoo_queue.transport import scripts
+from shampoo_queue.transport.pipeline import pack_command
 from shampoo_queue.transport.retry import Call, error_code
+from shampoo_queue.transport.topology import Route
 
 log = logging.getLogger("shampoo_queue")
 
@@ -23,31 +28,70 @@ FALLBACK_SECONDS = 60.0
 
 
 class Scripting:
-    """Tracks whether a client uses FCALL or EVALSHA. Safe to share between threads."""
+    """Encodes the script calls of one client. Safe to share between threads.
 
-    def __init__(self, in_memory: bool) -> None:
+    Attributes:
+        cli_install: The command that installs the redis-cli commands, while they seem to be missing or outdated.
+    """
+
+    def __init__(self, route: Route, profile: str) -> None:
         mode = os.environ.get("SHAMPOO_SCRIPTING") or "auto"
         if mode not in MODES:
             raise ConfigurationError(f"SHAMPOO_SCRIPTING must be one of {', '.join(MODES)}")
-        self._mode = "functions" if in_memory else mode  # fakeredis rejects standalone scripts that have flags
+        self._mode = "functions" if route.in_memory else mode  # fakeredis rejects standalone scripts that have flags
         self._evalsha_until = math.inf if self._mode == "evalsha" else -math.inf
+        self._route, self._profile = route, profile
+        self.cli_install: tuple[str, ...] | None = None
+        # While a slot migrates key by key, its node rejects scripts that declare a missing key. Declaring one that
+        # never exists keeps every script from seeing half a profile.
+        key, missing_key = keys.build_key(profile, "profile"), keys.build_key(profile, "job", "-")
+        self._keys = ("2", key, missing_key) if route.in_cluster else ("1", key)
 
     @property
     def uses_functions(self) -> bool:
         """Whether new calls are sent with FCALL."""
         return now() >= self._evalsha_until
 
-    def fall_back(self, call: Call) -> tuple[str, str] | None:
-        """Return the command and first argument to resend a failed call with, if its own command is unusable."""
+    def prepare(self, request: ScriptCall, deadline: float) -> Call:
+        """Encode a request in the current mode."""
+        script = scripts.script(request.script, scripts.folder_overrides.get(self._profile))
+        as_function = self.uses_functions
+        data = self._encode(request, ("FCALL", script.function) if as_function else ("EVALSHA", script.sha))
+        return Call(request, script, data, deadline, outcome_unknown=request.unanswered, as_function=as_function)
+
+    def repair(self, call: Call) -> bool:
+        """If a call failed for lack of its script or command, prepare it for an immediate retry and return True."""
+        if not (call.script and isinstance(call.request, ScriptCall)):
+            return False
         code = error_code(call.reply)
-        if call.script and code == "NOSCRIPT" and call.load_denied:
-            return "EVAL", call.script.text
-        unusable = code == "NOFCALL" or (code == "NOFUNCTION" and call.load_script)
-        if not (call.script and unusable and self._mode == "auto"):
-            return None
-        if self.uses_functions:
-            reason = "FCALL is unknown or denied" if code == "NOFCALL" else "the function library could not be loaded"
-            log.info("using EVALSHA, because %s", reason)
-        # A failed load is worth another try: memory may be freed, or a user with more rights may load the library.
-        self._evalsha_until = math.inf if code == "NOFCALL" else now() + FALLBACK_SECONDS
-        return "EVALSHA", call.script.sha
+        if code in ("NOSCRIPT", "NOFUNCTION") and not call.load_script:
+            call.load_script, call.sent = True, False
+            if call.as_function or call.writes:
+                self._request_cli(call.as_function)
+            return True
+        if code == "NOSCRIPT" and call.load_denied:
+            call.data = self._encode(call.request, ("EVAL", call.script.text))
+        elif code in ("NOFCALL", "NOFUNCTION") and self._mode == "auto":
+            if self.uses_functions:
+                reason = "FCALL is unknown or denied" if code == "NOFCALL" else "the library could not be loaded"
+                log.info("using EVALSHA, because %s", reason)
+            # A failed load is worth another try: memory may be freed, or a user with more rights may load the library.
+            self._evalsha_until = math.inf if code == "NOFCALL" else now() + FALLBACK_SECONDS
+            call.data = self._encode(call.request, ("EVALSHA", call.script.sha))
+        else:
+            return False
+        call.as_function = call.load_script = call.load_denied = call.sent = False
+        return True
+
+    def _encode(self, request: ScriptCall, command: tuple[str, str]) -> bytes:
+        # Profiles share the script cache, so a new one may never see NOSCRIPT. But it always needs a principal.
+        if request.script == "principal_add" and command[0] == "EVALSHA":
+            self._request_cli(as_function=False)
+        try:
+            return pack_command((*command, *self._keys, *request.arguments))
+        except (TypeError, UnicodeError) as error:
+            raise log_internal_error(request.script, str(error), request.request_id) from error
+
+    def _request_cli(self, as_function: bool) -> None:
+        if not self._route.in_memory and (as_function or self._profile != keys.GLOBAL_PROFILE):
+            self.cli_install = scripts.cli_install_command(self._profile, as_function)

@@ -1,144 +1,73 @@
-"""Perform the executor's actions with blocking I/O."""
+"""The Redis transport with blocking I/O."""
 
 from __future__ import annotations
 
 import os
-import time
+from collections import defaultdict
 from typing import Any
 
 from redis.exceptions import RedisError
 
-from shampoo_queue.storage.commands import BlockingPop, Operation, Sleep, T, Watch, run_step
-from shampoo_queue.transport.durability import MEMORY, DurabilityLevel
-from shampoo_queue.transport.executor import Executor, Plan
-from shampoo_queue.transport.pipeline import READ, Pipeline
-from shampoo_queue.transport.retry import ERROR_REPLIES
-from shampoo_queue.transport.topology import Node, Route
+from shampoo_queue.storage.commands import BlockingPop, Watch
+from shampoo_queue.transport.durability import DurabilityLevel
+from shampoo_queue.transport.executor import RedisTransport
+from shampoo_queue.transport.pipeline import Pipeline
+from shampoo_queue.transport.topology import Node, Pools
 
 
-class SyncTransport(Executor):
+class SyncTransport(RedisTransport):
     """Run operations on blocking connections. Safe to share between threads and across a fork."""
 
-    def __init__(self, route: Route, profile: str, retry_seconds: float, level: DurabilityLevel = MEMORY) -> None:
-        super().__init__(route, profile, retry_seconds, level)
-        self._caches: dict[Node, _ConnectionCache] = {}
+    def __init__(self, target: Any, profile: str, retry_seconds: float, level: DurabilityLevel) -> None:
+        super().__init__(target, profile, retry_seconds, level)
+        self._pools = Pools(self.route)
+        self._pid = os.getpid()
+        # Idle connections stay checked out of their pool, to skip its locking and bookkeeping on every call.
+        self._idle: defaultdict[Node, list[Any]] = defaultdict(list)
 
-    def start(self) -> None:
-        """Connect to the server and check it.
-
-        Raises:
-            EngineError: The server is unreachable or unsuitable.
-        """
-        try:
-            self.route.start()
-            self._get_cache(self.route.node)
-            self._perform(self.plan_handshake())
-        except (RedisError, OSError) as error:
-            raise self.route.explain(error) from None
-
-    def run(self, operation: Operation[T]) -> T:
-        """Run an operation and return its result."""
-        try:
-            return self._perform(self.plan(operation, self.retry_seconds))
-        except BaseException:
-            if cleanup := self.cancel(operation):
-                self._exchange(cleanup)
-            raise
-
-    def close(self) -> None:
-        """Close the connections, unless they belong to the caller's own redis-py client."""
-        for cache in list(self._caches.values()):
-            for pool in self.route.owned_pools(cache.pool):
-                pool.disconnect()
+    async def close(self) -> None:
+        for pool in self._pools.owned():
+            pool.disconnect()
         self.route.close()
 
-    def _perform(self, plan: Plan[T]) -> T:
-        try:
-            while True:
-                action = next(plan)
-                if isinstance(action, Pipeline):
-                    self._exchange(action)
-                elif isinstance(action, Sleep):
-                    time.sleep(action.seconds)
-                elif isinstance(action, Watch):
-                    if (seconds := self.run(action.register(action.listener))) > 0:
-                        self.run(run_step(BlockingPop("wake", action.listener, seconds)))
-                else:
-                    self.route.recover(action.error)
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
-        finally:
-            plan.close()
+    async def _watch(self, step: Watch) -> None:
+        if (seconds := await self.run(step.register(step.listener))) > 0:
+            await self._perform(BlockingPop("wake", step.listener, seconds))
 
-    def _exchange(self, pipeline: Pipeline) -> None:
-        cache = self._get_cache(self.find_node(pipeline))
+    async def _exchange(self, pipeline: Pipeline) -> None:
+        async def write(data: bytes) -> None:
+            connection.send_packed_command([data], check_health=False)
+
+        async def read() -> Any:
+            return connection.read_response(disable_decoding=True, disconnect_on_error=False)
+
+        if self._pid != os.getpid():  # the inherited sockets belong to the parent
+            self._idle, self._pid = defaultdict(list), os.getpid()
+        pool, idle = self._pools[pipeline.node], self._idle[pipeline.node]
+        connection: Any = None
         try:
-            connection = cache.acquire()
+            connection = _take_idle(idle, pool) or pool.get_connection()
+            connection.check_health()
+            await pipeline.run(connection, write, read)
         except Exception as error:
             pipeline.fail(error)
-            return
-        try:
-            for index, step in enumerate(pipeline.steps(connection)):
-                try:
-                    if step is READ:
-                        pipeline.receive(_read_reply(connection))
-                    else:
-                        # A health check in mid-pipeline would consume another command's reply.
-                        connection.send_packed_command([step], check_health=index == 0)
-                except Exception as error:
-                    pipeline.fail(error)
-                    break
         finally:
-            if not pipeline.reusable:
-                connection.disconnect()
-            cache.release(connection)
-
-    def _get_cache(self, node: Node) -> _ConnectionCache:
-        if node not in self._caches:
-            pool = self.route.create_pool(node, asynchronous=False)
-            self._caches.setdefault(node, _ConnectionCache(pool, self.route.may_cache_connections))
-        return self._caches[node]
+            if connection:
+                if not pipeline.reusable:
+                    connection.disconnect()
+                release = idle.append if self.route.may_cache_connections else pool.release
+                release(connection)
 
 
-def _read_reply(connection: Any) -> Any:
+def _take_idle(idle: list[Any], pool: Any) -> Any:
+    """Return an idle connection if it is alive and has no unread data. Otherwise leave it to the pool to reconnect."""
+    connection, usable = None, False
     try:
-        return connection.read_response(disable_decoding=True, disconnect_on_error=False)
-    except ERROR_REPLIES as error:
-        return error
-
-
-class _ConnectionCache:
-    """Keep idle connections checked out of a redis-py pool, to skip its locking and bookkeeping on every call."""
-
-    def __init__(self, pool: Any, enabled: bool) -> None:
-        self.pool = pool
-        self._enabled = enabled
-        self._pid = os.getpid()
-        self._idle: list[Any] = []  # append and pop are atomic
-
-    def acquire(self) -> Any:
-        """Return a live connection with no unread data."""
-        if self._pid != os.getpid():  # the inherited sockets belong to the parent
-            self._idle, self._pid = [], os.getpid()
-        try:
-            connection = self._idle.pop()
-        except IndexError:
-            return self.pool.get_connection()
-        try:
-            if not connection.can_read():
-                return connection
-        except (RedisError, OSError):
-            pass  # the server closed it
-        except BaseException:
-            self.pool.release(connection)
-            raise
-        self.pool.release(connection)
-        return self.pool.get_connection()
-
-    def release(self, connection: Any) -> None:
-        """Take back a connection that has no unread data."""
-        if self._enabled and connection.pid == os.getpid() == self._pid:
-            self._idle.append(connection)
-        else:
-            self.pool.release(connection)
+        connection = idle.pop()  # atomic, like append
+        usable = not connection.can_read()
+    except (IndexError, RedisError, OSError):
+        pass
+    finally:
+        if connection and not usable:
+            pool.release(connection)
+    return connection if usable else None

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import logging
 import re
-from collections.abc import Mapping
 from typing import Any
 from urllib.parse import unquote
 
@@ -26,8 +24,6 @@ from shampoo_queue.transport.urls import (
     split_scheme,
 )
 
-log = logging.getLogger("shampoo_queue")
-
 Node = Address | None  # None except in a cluster
 
 memory_servers: dict[str, Any] = {}
@@ -41,43 +37,55 @@ _DEFAULT_OPTIONS = {
 }
 
 
-def resolve_route(target: Any, profile: str) -> Route:
-    """Return a route, which locates the server that stores a profile. This does not connect.
-
-    Args:
-        target: A URL (see `urls`) or a redis-py client.
-        profile: The profile, which selects the node in a cluster.
+def resolve_route(target: Any, profile: str, asynchronous: bool = False) -> Route:
+    """Return the route to a profile's server, given a URL (see `urls`) or a redis-py client. This does not connect.
 
     Raises:
         ConfigurationError: The target is invalid.
     """
+    library = redis.asyncio if asynchronous else redis
     if isinstance(target, redis.RedisCluster | redis.asyncio.RedisCluster):
-        return ClusterRoute.from_client(target, profile)
-    if isinstance(target, redis.Redis | redis.asyncio.Redis):
+        return ClusterRoute(library, type(target).__name__, *_read_cluster_client(target), profile)
+    if isinstance(target, library.Redis):
         return ClientRoute(target)
+    if isinstance(target, redis.Redis | redis.asyncio.Redis):
+        raise ConfigurationError(f"pass this redis-py client to {'' if asynchronous else 'Async'}Shampoo.connect")
     if not isinstance(target, str):
         raise ConfigurationError("connect takes a URL or a redis-py client")
     try:
-        return _route_from_url(target, profile)
+        return _route_from_url(library, target, profile)
     except (ValueError, TypeError, UnboundLocalError) as error:  # redis-py 6.2 raises the last for a bad protocol
         # redis-py's message may quote part of the password, so pass on only the name of an option.
-        option = re.search(r"unexpected keyword argument '(\w+)'", str(error))
-        reason = f"there is no option {option[1]!r}" if option else "invalid host, port or option"
+        if option := re.search(r"unexpected keyword argument '(\w+)'", str(error)):
+            reason = f"there is no option {option[1]!r} in {library.__name__} {redis.__version__}"
+        else:
+            reason = "invalid host, port or option"
         hint = "percent-encode reserved characters in the user name and password: / as %2F, : as %3A"
         raise ConfigurationError(f"{redacted(target)}: {reason} ({hint})") from None
 
 
-def _route_from_url(url: str, profile: str) -> Route:
+def _route_from_url(library: Any, url: str, profile: str) -> Route:
     scheme, rest = split_scheme(url)
     if scheme == "embedded":
-        return EmbeddedRoute(unquote(rest))
+        return EmbeddedRoute(library, unquote(rest))
     if scheme == "memory":
-        return MemoryRoute(rest)
+        return MemoryRoute(library, rest)
     if scheme.endswith("+sentinel"):
-        return SentinelRoute(url)
+        return SentinelRoute(library, url)
     if scheme.endswith("+cluster"):
-        return ClusterRoute(url, *parse_multi_host(url, 6379), profile)
-    return Route(url)
+        return ClusterRoute(library, url, *parse_multi_host(url, 6379), profile)
+    return Route(library, url)
+
+
+def _read_cluster_client(client: Any) -> tuple[list[Address], dict[str, Any]]:
+    """Return the nodes and options of a redis-py cluster client. Its own routing is unusable: it follows ASK."""
+    nodes = client.get_nodes() or client.nodes_manager.startup_nodes.values()
+    settings = getattr(client, "connection_kwargs", None) or client.nodes_manager.connection_kwargs
+    copied = ("username", "password", "socket_timeout", "socket_connect", "protocol", "credential_provider", "ssl")
+    options = {name: value for name, value in settings.items() if name.startswith(copied) and value is not None}
+    if "SSL" in getattr(settings.get("connection_class"), "__name__", ""):
+        options["ssl"] = True
+    return [(node.host, node.port) for node in nodes], options
 
 
 class Route:
@@ -98,14 +106,17 @@ class Route:
     node: Node = None
     global_node: Node = None
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, library: Any, url: str, /, **options: Any) -> None:
+        self._library = library  # `redis` or `redis.asyncio`
         self._url = url
+        self._options = _with_defaults(library, options)
         self.name = redacted(url)
-        self.socket_timeout = self._read_socket_timeout()
+        # Building a connection also makes an invalid option fail now, and not on first use.
+        self.socket_timeout = self.create_pool(self.node).make_connection().socket_timeout
 
-    def create_pool(self, node: Node, *, asynchronous: bool) -> Any:
+    def create_pool(self, node: Node) -> Any:
         """Return a redis-py connection pool for a node, without connecting."""
-        return _library(asynchronous).ConnectionPool.from_url(self._url, **_with_defaults(asynchronous))
+        return self._library.ConnectionPool.from_url(self._url, **self._options)
 
     def owned_pools(self, pool: Any) -> list[Any]:
         """Return the pools to disconnect when a pool from `create_pool` is no longer needed."""
@@ -119,10 +130,6 @@ class Route:
 
     def recover(self, error: Exception) -> None:
         """Try to locate or restart the server after a failed attempt."""
-        try:
-            self._recover(error)
-        except (RedisError, OSError, EngineError) as failure:
-            log.debug("%s is still unreachable: %s", self.name, failure)
 
     def explain(self, error: Exception) -> EngineError:
         """Describe a failure to connect in one line, without secrets."""
@@ -132,21 +139,25 @@ class Route:
             return EngineError(f"{self.name} rejected the user name or password ({text}): correct it in the URL")
         return EngineError(f"cannot reach {self.name}: {text}")
 
-    def _recover(self, error: Exception) -> None:
-        return
 
-    def _read_socket_timeout(self) -> Any:
-        # Building a connection also makes an invalid option fail now, and not on first use.
-        return self.create_pool(self.node, asynchronous=False).make_connection().socket_timeout
+class Pools:
+    """A route's connection pools by node, created on first use."""
+
+    def __init__(self, route: Route) -> None:
+        self._route = route
+        self._pools: dict[Node, Any] = {}
+
+    def __getitem__(self, node: Node) -> Any:
+        return self._pools.get(node) or self._pools.setdefault(node, self._route.create_pool(node))
+
+    def owned(self) -> list[Any]:
+        """Return the pools to disconnect when the client closes."""
+        return [owned for pool in list(self._pools.values()) for owned in self._route.owned_pools(pool)]
 
 
-def _library(asynchronous: bool) -> Any:
-    return redis.asyncio if asynchronous else redis
-
-
-def _with_defaults(asynchronous: bool, /, **options: Any) -> dict[str, Any]:
+def _with_defaults(library: Any, options: dict[str, Any]) -> dict[str, Any]:
     # redis-py must not retry: it cannot distinguish "never sent" from "outcome unknown".
-    return {**_DEFAULT_OPTIONS, **options, "retry": _library(asynchronous).retry.Retry(NoBackoff(), 0)}
+    return {**_DEFAULT_OPTIONS, **options, "retry": library.retry.Retry(NoBackoff(), 0)}
 
 
 class EmbeddedRoute(Route):
@@ -154,15 +165,10 @@ class EmbeddedRoute(Route):
 
     connect_retries = 5  # the process that started the server may exit just as this one connects
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, library: Any, path: str) -> None:
         self._server = EmbeddedServer(path or default_path())
-        super().__init__("embedded://")
-        self.name += str(self._server.path)  # a path has no secrets, even if it contains @ or ?
-
-    def create_pool(self, node: Node, *, asynchronous: bool) -> Any:
-        library = _library(asynchronous)
-        options = _with_defaults(asynchronous, path=self._server.socket_path)
-        return library.ConnectionPool(connection_class=library.UnixDomainSocketConnection, **options)
+        super().__init__(library, "unix://", path=self._server.socket_path)
+        self.name = f"embedded://{self._server.path}"  # a path has no secrets, even if it contains @ or ?
 
     def start(self) -> None:
         self._server.ensure()
@@ -170,7 +176,7 @@ class EmbeddedRoute(Route):
     def close(self) -> None:
         self._server.close()
 
-    def _recover(self, error: Exception) -> None:
+    def recover(self, error: Exception) -> None:
         if isinstance(error, redis.ConnectionError | OSError):
             self._server.ensure()
 
@@ -181,17 +187,17 @@ class MemoryRoute(Route):
     in_memory = True
     may_cache_connections = False
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, library: Any, name: str) -> None:
         try:
             import fakeredis
         except ImportError:
             raise ConfigurationError("memory:// needs fakeredis: pip install 'shampoo_queue[memory]'") from None
-        self._client_classes: dict[bool, Any] = {True: fakeredis.FakeAsyncRedis, False: fakeredis.FakeRedis}
+        self._client_class: Any = fakeredis.FakeRedis if library is redis else fakeredis.FakeAsyncRedis
         self._server = memory_servers.get(name) or memory_servers.setdefault(name, fakeredis.FakeServer())
-        super().__init__(f"memory://{name}")
+        super().__init__(library, f"memory://{name}")
 
-    def create_pool(self, node: Node, *, asynchronous: bool) -> Any:
-        return self._client_classes[asynchronous](server=self._server, protocol=2).connection_pool
+    def create_pool(self, node: Node) -> Any:
+        return self._client_class(server=self._server, protocol=2).connection_pool
 
 
 class ClientRoute(Route):
@@ -201,23 +207,16 @@ class ClientRoute(Route):
 
     def __init__(self, client: redis.Redis | redis.asyncio.Redis) -> None:
         self._pool: Any = client.connection_pool
-        self._asynchronous = isinstance(client, redis.asyncio.Redis)
         self.in_memory = self._pool.connection_class.__module__.startswith("fakeredis")
-        super().__init__(type(client).__name__)
+        self.name = self._url = type(client).__name__
+        # Recent versions of redis-py apply a timeout even when the option is absent.
+        self.socket_timeout = self._pool.connection_kwargs.get("socket_timeout", _DEFAULT_OPTIONS["socket_timeout"])
 
-    def create_pool(self, node: Node, *, asynchronous: bool) -> Any:
-        if asynchronous != self._asynchronous:
-            raise ConfigurationError(
-                f"pass this redis-py client to {'Shampoo' if asynchronous else 'AsyncShampoo'}.connect"
-            )
+    def create_pool(self, node: Node) -> Any:
         return self._pool
 
     def owned_pools(self, pool: Any) -> list[Any]:
         return []
-
-    def _read_socket_timeout(self) -> Any:
-        # Recent versions of redis-py apply a timeout even when the option is absent.
-        return self._pool.connection_kwargs.get("socket_timeout", _DEFAULT_OPTIONS["socket_timeout"])
 
 
 class SentinelRoute(Route):
@@ -225,23 +224,23 @@ class SentinelRoute(Route):
 
     may_cache_connections = False  # the pool drops its idle connections when the primary changes
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, library: Any, url: str) -> None:
         self._hosts, options = parse_multi_host(url, 26379)
         self._service, _, database = unquote(split_multi_host(url).path).strip("/").partition("/")
         if not self._service or (database and not database.isdigit()):
             raise ConfigurationError("a Sentinel URL must end with /SERVICE or /SERVICE/DB")
-        self._options = options | {"db": int(database or 0)}
+        options["db"] = int(database or 0)
         shared = ("username", "password", "ssl", "socket_")
-        self._sentinel_options = {name: value for name, value in self._options.items() if name.startswith(shared)}
+        self._sentinel_options = {name: value for name, value in options.items() if name.startswith(shared)}
         for name in ("username", "password"):
-            if f"sentinel_{name}" in self._options:
-                self._sentinel_options[name] = self._options.pop(f"sentinel_{name}")
-        super().__init__(url)
+            if f"sentinel_{name}" in options:
+                self._sentinel_options[name] = options.pop(f"sentinel_{name}")
+        super().__init__(library, url, **options)
 
-    def create_pool(self, node: Node, *, asynchronous: bool) -> Any:
-        library = _library(asynchronous)
-        manager = library.Sentinel(self._hosts, sentinel_kwargs=_with_defaults(asynchronous, **self._sentinel_options))
-        return library.SentinelConnectionPool(self._service, manager, **_with_defaults(asynchronous, **self._options))
+    def create_pool(self, node: Node) -> Any:
+        options = _with_defaults(self._library, self._sentinel_options)
+        manager = self._library.Sentinel(self._hosts, sentinel_kwargs=options)
+        return self._library.SentinelConnectionPool(self._service, manager, **self._options)
 
     def owned_pools(self, pool: Any) -> list[Any]:
         return [pool, *(sentinel.connection_pool for sentinel in pool.sentinel_manager.sentinels)]
@@ -249,9 +248,9 @@ class SentinelRoute(Route):
     def explain(self, error: Exception) -> EngineError:
         # "No master found" hides why the sentinels did not reply, so ask each of them again.
         if isinstance(error, redis.sentinel.MasterNotFoundError | redis.asyncio.sentinel.MasterNotFoundError):
-            for sentinel in self.create_pool(None, asynchronous=False).sentinel_manager.sentinels:
+            for host, port in self._hosts:
                 try:
-                    with sentinel:
+                    with redis.Redis(host, port, **_with_defaults(redis, self._sentinel_options)) as sentinel:
                         sentinel.sentinel_masters()
                 except (RedisError, OSError) as cause:
                     return super().explain(cause)
@@ -267,31 +266,18 @@ class ClusterRoute(Route):
     in_cluster = True
     node: Address
 
-    def __init__(self, url: str, seeds: list[Address], options: Mapping[str, Any], profile: str) -> None:
+    def __init__(self, library: Any, url: str, seeds: list[Address], options: dict[str, Any], profile: str) -> None:
         self._seeds = list(seeds)
-        self._options = dict(options)
         self._slot = key_slot(keys.prefix(profile).encode())
         self.node = self.global_node = seeds[0]
-        super().__init__(url)
+        super().__init__(library, url, **options)
 
-    @classmethod
-    def from_client(cls, client: Any, profile: str) -> ClusterRoute:
-        """Copy the nodes and options of a redis-py cluster client. Its own routing is unusable: it follows ASK."""
-        nodes = client.get_nodes() or client.nodes_manager.startup_nodes.values()
-        settings = getattr(client, "connection_kwargs", None) or client.nodes_manager.connection_kwargs
-        copied = ("username", "password", "socket_timeout", "socket_connect", "protocol", "credential_provider", "ssl")
-        options = {name: value for name, value in settings.items() if name.startswith(copied) and value is not None}
-        if "SSL" in getattr(settings.get("connection_class"), "__name__", ""):
-            options["ssl"] = True
-        return cls(type(client).__name__, [(node.host, node.port) for node in nodes], options, profile)
-
-    def create_pool(self, node: Node, *, asynchronous: bool) -> Any:
-        library = _library(asynchronous)
+    def create_pool(self, node: Node) -> Any:
         host, port = node or self.node
-        options = _with_defaults(asynchronous, host=host, port=port, **self._options)
+        options = dict(self._options)
         if options.pop("ssl", False):
-            options["connection_class"] = library.SSLConnection
-        return library.ConnectionPool(**options)
+            options["connection_class"] = self._library.SSLConnection
+        return self._library.ConnectionPool(host=host, port=port, **options)
 
     def start(self) -> None:
         failure: Exception = EngineError(f"{self.name}: no node owns slot {self._slot} of this profile")
@@ -303,7 +289,7 @@ class ClusterRoute(Route):
                 failure = error
         raise failure
 
-    def _recover(self, error: Exception) -> None:
+    def recover(self, error: Exception) -> None:
         if isinstance(error, MovedError):
             self._assign_slots(error.slot_id, error.slot_id, (error.host or self.node[0], error.port))
         elif isinstance(error, ClusterDownError) or not isinstance(error, ResponseError):
@@ -313,7 +299,7 @@ class ClusterRoute(Route):
 
     def _read_slots(self, host: str, port: int) -> bool:
         """Learn the cluster's layout from one node. Return whether the profile's slot has an owner."""
-        with redis.Redis(host=host, port=port, **_with_defaults(False, **self._options)) as client:
+        with redis.Redis(host=host, port=port, **_with_defaults(redis, self._options)) as client:
             ranges = client.execute_command("CLUSTER SLOTS", NEVER_DECODE=True)
         for first, last, *nodes in ranges:
             addresses = [(node_host.decode() or host, node_port) for node_host, node_port, *_ in nodes]

@@ -89,7 +89,7 @@ class Queue:
     def connection_options(self) -> dict[str, Any]:
         """The redis-py options of a connection to this profile's server: ``host`` and ``port``, or ``path``."""
         route = self.shampoo.transport.route
-        return dict(route.create_pool(route.node, asynchronous=False).connection_kwargs)
+        return dict(route.create_pool(route.node).connection_kwargs)
 
     def stop_clock(self, now: int = 1_800_000_000_000) -> Clock:
         self.use_scripts(_clock_folders[-1])

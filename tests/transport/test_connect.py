@@ -15,7 +15,7 @@ import pytest
 import redis
 import redis.asyncio
 
-from shampoo_queue import ConfigurationError, EngineError, Shampoo
+from shampoo_queue import AsyncShampoo, ConfigurationError, EngineError, Shampoo
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable
 from tests.support.client_modes import ClientMode
 from tests.support.servers import HOST
@@ -69,6 +69,11 @@ def test_invalid_target_is_a_configuration_error(target: Any) -> None:
         Shampoo.connect(target)
     assert not isinstance(raised.value, EngineError)
     assert_safe_one_liner(raised.value)
+
+
+def test_option_that_only_the_blocking_client_has_is_a_configuration_error() -> None:
+    with pytest.raises(ConfigurationError, match=r"no option 'ssl_validate_ocsp' in redis\.asyncio"):
+        AsyncShampoo.connect("rediss://h?ssl_validate_ocsp=true")
 
 
 def test_unknown_scheme_lists_the_supported_ones() -> None:

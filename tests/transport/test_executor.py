@@ -5,15 +5,18 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import patch
 
 import hiredis
 import pytest
 from redis import exceptions
 
 from shampoo_queue.contract.errors import Internal, JobNotFound, NotDurable, Unavailable
-from shampoo_queue.storage.commands import BlockingPop, Effect, ScriptCall, Sleep, Step, Stream, run_step
-from shampoo_queue.transport import executor, pipeline, retry, topology
+from shampoo_queue.storage.commands import BlockingPop, Effect, ScriptCall, Step, Stream, run_step
+from shampoo_queue.transport import executor, pipeline, retry
+from shampoo_queue.transport.base import run_blocking
 from shampoo_queue.transport.durability import DurabilityLevel
+from shampoo_queue.transport.sync_io import SyncTransport
 
 OK = [b"written"]
 NEWEST_EVENT = [[b"0-1", []]]
@@ -23,7 +26,7 @@ NOT_LOADED = exceptions.ResponseError("Function not found")
 
 
 class Simulator:
-    """A driver without I/O. Its last canned reply repeats forever."""
+    """A server without I/O. Its last canned reply repeats forever."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -39,37 +42,36 @@ class Simulator:
     def run(self, step: Step, *replies: Any, retry_seconds: float = 10, durability: str = "memory") -> Any:
         self._replies = deque(replies)
         level = DurabilityLevel.parse(durability, 1)
-        machine = executor.Executor(topology.resolve_route("memory://simulated", "p"), "p", retry_seconds, level)
-        plan = machine.plan(run_step(step), retry_seconds)
-        while True:
-            try:
-                action = next(plan)
-            except StopIteration as stop:
-                return stop.value
-            if isinstance(action, Sleep):
-                self.now += action.seconds
-            elif isinstance(action, executor.Recover):
-                self.recoveries += 1
-            elif not isinstance(action, pipeline.Pipeline):
-                pytest.fail(f"cannot simulate {action}")
-            elif self.reachable:
-                self._exchange(action)
-            else:
-                action.fail(LOST)
+        transport = SyncTransport("memory://simulated", "p", retry_seconds, level)
+        with patch.multiple(transport, _exchange=self._exchange, _sleep=self._sleep, recover=self._recover):
+            return run_blocking(transport.run(run_step(step)))
 
-    def _exchange(self, attempt: pipeline.Pipeline) -> None:
+    async def _sleep(self, seconds: float) -> None:
+        self.now += seconds
+
+    async def _recover(self, _error: Exception) -> None:
+        self.recoveries += 1
+
+    async def _exchange(self, attempt: pipeline.Pipeline) -> None:
         self.now += self.connect_seconds
+        if not self.reachable:
+            attempt.fail(LOST)
+            return
+        try:
+            await attempt.run(self, self._write, self._read)
+        except Exception as error:
+            attempt.fail(error)
+
+    async def _write(self, data: bytes) -> None:
         reader = hiredis.Reader(encoding="utf-8")
-        for step in attempt.steps(self):
-            if step is not pipeline.READ:
-                reader.feed(step)
-                self.commands += iter(reader.gets, False)
-                continue
-            reply = self._replies.popleft() if len(self._replies) > 1 else self._replies[0]
-            if reply is LOST:
-                attempt.fail(reply)
-                return
-            attempt.receive(reply)
+        reader.feed(data)
+        self.commands += iter(reader.gets, False)
+
+    async def _read(self) -> Any:
+        reply = self._replies.popleft() if len(self._replies) > 1 else self._replies[0]
+        if isinstance(reply, Exception):
+            raise reply
+        return reply
 
 
 @pytest.fixture
@@ -163,6 +165,11 @@ def test_stream_sends_each_call_before_producing_the_next(simulator: Simulator) 
 
     replies = [[number] for number in range(250)]
     assert simulator.run(Stream(calls()), *replies) == replies
+
+
+def test_stream_that_raises_does_not_return_fewer_replies(simulator: Simulator) -> None:
+    with pytest.raises(Internal):
+        simulator.run(Stream(map(write, ["a", "\ud800", "c"])), OK)
 
 
 def test_stream_resumes_after_a_dropped_connection(simulator: Simulator) -> None:

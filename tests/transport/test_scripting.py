@@ -14,6 +14,7 @@ from shampoo_queue.transport import scripting, scripts
 from tests.conftest import program
 from tests.support.cli import Cli
 from tests.support.client_modes import ClientMode
+from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Engine, Queue
 from tests.support.servers import HOST, Server, free_port
 from tests.transport.helpers import StartServer, count_commands, run_one_job
@@ -46,6 +47,14 @@ def test_library_is_reloaded_after_a_restart_or_flush(server: Server, shampoo: S
     assert (count_commands(server, "function|load"), count_commands(server, "evalsha")) == (4, 0)
 
 
+def test_cli_commands_are_installed_after_an_interrupted_upload(server: Server, proxy: Proxy) -> None:
+    with Shampoo.connect(proxy.url) as shampoo:
+        upload = proxy.plan(Kind.LOSE_REPLY, command="FUNCTION")
+        run_one_job(shampoo)
+    assert upload.triggered.is_set()
+    assert server.call("FUNCTION", "LIST", "LIBRARYNAME", "shampoo_cli")
+
+
 @pytest.mark.parametrize("command", ["FCALL", "FUNCTION"])
 def test_fallback_if_a_command_is_missing(start_server: StartServer, binary: str, command: str) -> None:
     server = start_server("--rename-command", command, "", binary=binary)
@@ -57,7 +66,7 @@ def test_fallback_if_a_command_is_missing(start_server: StartServer, binary: str
 def test_fallback_if_a_command_is_denied(server: Server, mode: ClientMode, rule: str) -> None:
     server.call("ACL", "SETUSER", "default", rule)
     run_one_job(mode.connect(server.url, retry_seconds=0))
-    assert server.call("INFO", "errorstats")["errorstat_NOPERM"] == {"count": 1 if rule == "-fcall" else 2}
+    assert server.call("INFO", "errorstats")["errorstat_NOPERM"] == {"count": 1}
 
 
 def test_eval_caches_a_script_that_cannot_be_loaded(server: Server, mode: ClientMode) -> None:
