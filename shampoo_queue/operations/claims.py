@@ -21,7 +21,6 @@ def job_claim(
     Args:
         kind: Claim only jobs of this kind.
         lease_seconds: The lease duration, from 1 to 3,600. Defaults to 300.
-        request_id: The idempotency key.
 
     Returns:
         The claim, which is falsy if no job was available.
@@ -44,10 +43,8 @@ def job_complete(
     same outcome succeeds with `idempotent` set.
 
     Args:
-        job_id: The claimed job.
         outcome: `"completed"` or `"failed"`.
         result_ref: An opaque reference to the job's output, up to 2,048 bytes of UTF-8.
-        request_id: The idempotency key.
         fence: The claim's fencing token. It stops a late call from affecting a newer claim.
 
     Raises:
@@ -66,8 +63,6 @@ def job_release(
     """Return a claimed job to the queue, as its owner or a conductor. The attempt still counts.
 
     Args:
-        job_id: The claimed job.
-        request_id: The idempotency key.
         fence: The claim's fencing token. It stops a late call from affecting a newer claim.
 
     Raises:
@@ -82,7 +77,6 @@ def renew(caller: Caller, claim: JobClaimResult, *, lease_seconds: int | None = 
     """Restart the lease of a claim that has not expired. No event is recorded. Errors are as for `job_complete`.
 
     Args:
-        claim: The caller's current claim.
         lease_seconds: The duration from now, from 1 to 3,600. Defaults to the claim's original duration.
     """
     fence = require_fence(claim)
@@ -94,7 +88,6 @@ def progress(caller: Caller, claim: JobClaimResult, fraction: float, message: st
     """Store an attempt's progress, which `job` returns. No event is recorded. Errors are as for `renew`.
 
     Args:
-        claim: The caller's current claim.
         fraction: How much is done, from 0 to 1.
         message: The current step, truncated to 512 characters.
     """
@@ -109,7 +102,6 @@ def complete(
     """Mark a job as completed by calling `job_complete` with the claim's fence. A repeat keeps the first result.
 
     Args:
-        claim: The caller's current claim.
         result: The job's output, as JSON text of up to 1 MiB.
         result_ref: An opaque reference to output that is stored elsewhere.
 
@@ -130,7 +122,6 @@ def fail(
     """Mark a job as failed by calling `job_complete` with the claim's fence. To retry it, use `release` instead.
 
     Args:
-        claim: The caller's current claim.
         reason: Stored with the job, truncated to 512 characters.
         result_ref: An opaque reference to the job's output.
         error: What went wrong in this attempt. `job` returns it in `errors`.
@@ -149,7 +140,6 @@ def release(
     """Return a job to the queue by calling `job_release` with the claim's fence.
 
     Args:
-        claim: The caller's current claim.
         delay_seconds: How long until the job is claimable again, up to a year. Rounded up to a millisecond.
         reason: Recorded in the history, truncated to 512 characters.
         error: What went wrong in this attempt. `job` returns it in `errors`.
@@ -172,7 +162,6 @@ def defer(
     Errors are as for `job_complete`.
 
     Args:
-        claim: The caller's current claim.
         delay_seconds: How long until the job is claimable again, up to a year.
         group: Moves the job to this concurrency group (see `enqueue`). By default it keeps its group and limit.
         group_limit: The limit for `group`. Defaults to 1.

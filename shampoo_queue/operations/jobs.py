@@ -308,7 +308,6 @@ def job_create(
         lane_id: The lane the job belongs to. The job inherits the lane's project.
         payload: Opaque text for the executor, up to 1 MiB of UTF-8.
         project: The job's project. Without a project or a lane, the job is untagged.
-        request_id: The idempotency key.
         delay_seconds: How long until the job becomes claimable, up to a year.
 
     Raises:
@@ -341,7 +340,6 @@ def enqueue(
         project: The job's project. Defaults to the lane's, or else the client's `project`. `""` means untagged.
         payload: Text for the executor, or a dict or list to send as JSON. Up to 1 MiB of UTF-8.
         lane_id: The lane the job belongs to.
-        request_id: The idempotency key.
         **options: Any of `JobOptions`, such as `priority`, `delay_seconds` or `unique_key`.
     """
     if project is None and lane_id is None:

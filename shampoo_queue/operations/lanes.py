@@ -109,7 +109,6 @@ def lane_create(
         repo: The Git repository.
         task_id: The task the lane works on.
         worktree: The path of the Git worktree.
-        request_id: The idempotency key.
 
     Raises:
         Denied: The caller is not a conductor or has no explicit grant for the project.
@@ -172,9 +171,7 @@ def lane_review(
     """Submit a lane for review, or decide a pending review.
 
     Args:
-        lane_id: The lane.
         decision: `"submit"` (assignee or conductor), `"approve"` or `"request-changes"` (conductor only).
-        request_id: The idempotency key.
 
     Raises:
         Denied: The caller may not make this decision.
@@ -191,11 +188,9 @@ def lane_merge(
     """Record the outcome of merging a lane. This does not run Git.
 
     Args:
-        lane_id: The lane.
         outcome: `"merged"` (the lane must be done and approved), `"conflicted"` (in progress or done) or
             `"skipped"` (not done).
         result_commit: The resulting commit. Required for `"merged"`.
-        request_id: The idempotency key.
 
     Raises:
         Denied: The caller is not a conductor.

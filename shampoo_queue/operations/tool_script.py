@@ -66,7 +66,6 @@ class ToolScript(Generic[R]):
         """Call the tool and return its result.
 
         Args:
-            caller: The calling principal.
             arguments: The tool's arguments, not yet validated.
             request_id: The idempotency key. Generated if omitted.
             fence: The claim's fencing token. `encode` finds it among the arguments.

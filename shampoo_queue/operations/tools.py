@@ -35,7 +35,6 @@ def call_tool(
     Args:
         name: The tool's name, such as `"job_claim"`.
         arguments: The tool's arguments. A value of `None` counts as omitted.
-        request_id: The idempotency key.
         fence: The claim's fencing token, for a tool that acts on a claim.
         holder: Overrides the client's holder for this call.
 
