@@ -121,7 +121,7 @@ class ToolScript(Generic[R]):
             raise
         if reservation and call.unanswered:
             yield from settle_call(call, reservation)
-        elif reservation:
+        elif reservation:  # the same, without the cost of a generator
             reservation.release()
         return self.build_result(fields, reply, request_id)
 

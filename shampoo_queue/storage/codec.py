@@ -10,7 +10,7 @@ from typing import Any
 def format_timestamp(milliseconds: int) -> str:
     """Format Unix milliseconds as ISO 8601 in UTC, such as ``2027-01-15T08:00:00.000Z``."""
     seconds, rest = divmod(milliseconds, 1000)
-    return f"{_format_seconds(seconds)}.{rest:03d}Z"
+    return f"{_format_seconds(seconds)}.{str(rest).zfill(3)}Z"  # faster than a format specification
 
 
 @lru_cache(maxsize=16)
