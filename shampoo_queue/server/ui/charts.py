@@ -6,46 +6,40 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 from statistics import fmean
-from typing import Any, NamedTuple
-
-from shampoo_queue.server.ui.filters import format_count, format_milliseconds
+from typing import Any
 
 WIDTH, HEIGHT = 600, 120  # viewBox units
 _MINUTES_PER_ROW = 5
-_COUNTERS = ("created", "completed", "failed")
+_COUNTERS = ("created", "claimed", "completed", "failed")
 _SAMPLE_COUNTERS = {"wait_ms": ("claimed",), "run_ms": ("completed", "failed")}  # the events behind each duration
 _AXIS_STEPS = (10, 12, 15, 20, 25, 30, 40, 50, 60, 80, 100)
 
 Minutes = Sequence[Mapping[str, Any]]
 
 
-class Bar(NamedTuple):
-    """One minute's failed jobs stacked on its completed jobs."""
-
-    x: float
-    width: float
-    completed_y: float
-    completed_height: float
-    failed_y: float
-    failed_height: float
-
-
-class ThroughputChart:
-    """Bars for finished jobs and a polyline for created jobs. ``exact`` is false if events were sampled."""
+class Summary:
+    """The job counts and mean durations of some minutes. ``exact`` is false if events were sampled."""
 
     def __init__(self, minutes: Minutes) -> None:
-        self.totals = {name: sum(minute[name] for minute in minutes) for name in (*_COUNTERS, "claimed")}
+        self.totals = {name: sum(minute[name] for minute in minutes) for name in _COUNTERS}
+        self.means = {field: _average(minutes, field) for field in _SAMPLE_COUNTERS}
+        self.exact = all(minute["sampled"] == minute["events"] for minute in minutes)
+
+
+class ThroughputChart(Summary):
+    """A polyline for ``created`` jobs, and SVG paths for bars of ``failed`` jobs stacked on ``completed`` ones."""
+
+    def __init__(self, minutes: Minutes) -> None:
+        super().__init__(minutes)
         self.empty = not any(self.totals.values())
-        self.exact = _is_exact(minutes)
         self.axis_max = _choose_axis_max([max(each["created"], each["completed"] + each["failed"]) for each in minutes])
         self.created = "".join(_plot_lines(minutes, "created", self.axis_max))
-        self.bars: list[Bar] = []
-        step = WIDTH / max(1, len(minutes))
+        self.completed = self.failed = ""
         for index, minute in enumerate(minutes):
+            left, right = index * WIDTH // len(minutes) + 1, (index + 1) * WIDTH // len(minutes) - 1
             completed, failed = (minute[name] / self.axis_max * HEIGHT for name in ("completed", "failed"))
-            if completed or failed:
-                shape = (index * step + 1, step - 2, HEIGHT - completed, completed, HEIGHT - completed - failed, failed)
-                self.bars.append(Bar(*(round(value, 1) for value in shape)))
+            self.completed += f"M{left} {HEIGHT}H{right}v-{completed:.1f}H{left}z"
+            self.failed += f"M{left} {HEIGHT - completed:.1f}H{right}v-{failed:.1f}H{left}z"
 
 
 class DurationChart:
@@ -54,27 +48,16 @@ class DurationChart:
     def __init__(self, minutes: Minutes, field: str) -> None:
         values = [minute[field] for minute in minutes if minute[field] is not None]
         self.empty = not values
-        self.exact = _is_exact(minutes)
         self.axis_max_ms = _choose_axis_max(values)
         self.last_ms = values[-1] if values else None
         self.mean_ms = _average(minutes, field)
         self.lines = list(_plot_lines(minutes, field, self.axis_max_ms))
 
 
-def tabulate(minutes: Minutes) -> list[dict[str, str]]:
-    """Return the charts' data as formatted table rows of five minutes each."""
-    rows = []
-    for start in range(0, len(minutes), _MINUTES_PER_ROW):
-        group = minutes[start : start + _MINUTES_PER_ROW]
-        exact = _is_exact(group)
-        counts = {name: format_count(sum(minute[name] for minute in group), exact) for name in _COUNTERS}
-        durations = {field: format_milliseconds(_average(group, field), exact) for field in _SAMPLE_COUNTERS}
-        rows.append({"at": group[0]["at"], **counts, **durations})
-    return rows
-
-
-def _is_exact(minutes: Minutes) -> bool:
-    return all(minute["sampled"] == minute["events"] for minute in minutes)
+def tabulate(minutes: Minutes) -> dict[str, Summary]:
+    """Return the charts' data as table rows of five minutes each, by start time."""
+    starts = range(0, len(minutes), _MINUTES_PER_ROW)
+    return {minutes[start]["at"]: Summary(minutes[start : start + _MINUTES_PER_ROW]) for start in starts}
 
 
 def _average(minutes: Minutes, field: str) -> float | None:
@@ -99,7 +82,5 @@ def _choose_axis_max(values: list[float]) -> int:
     peak = max([1, *values])
     if peak <= 10:
         return math.ceil(peak)
-    scale = 1
-    while peak > 100 * scale:
-        scale *= 10
+    scale: int = 10 ** int(math.log10(peak) - 1)
     return next(step * scale for step in _AXIS_STEPS if step * scale >= peak)

@@ -17,9 +17,8 @@ def minute(**overrides: Any) -> dict[str, Any]:
 
 def test_bars_are_stacked_on_the_baseline() -> None:
     chart = charts.ThroughputChart([minute(completed=3.0, failed=1.0), minute(), minute(created=13.0)])
-    (bar,) = chart.bars
-    assert bar.completed_y + bar.completed_height == charts.HEIGHT
-    assert bar.failed_y + bar.failed_height == pytest.approx(bar.completed_y, abs=0.11)
+    assert chart.completed.startswith("M1 120H199v-24.0H1z")
+    assert chart.failed.startswith("M1 96.0H199v-8.0H1z")
     assert chart.axis_max == 15
     assert chart.created.count(",") == 3
     assert chart.totals == {"created": 13.0, "claimed": 0, "completed": 3.0, "failed": 1.0}
@@ -36,9 +35,9 @@ def test_minutes_without_data_are_gaps() -> None:
 
 
 def test_no_minutes_plot_nothing() -> None:
-    assert charts.ThroughputChart([]).bars == []
+    assert charts.ThroughputChart([]).completed == ""
     assert charts.DurationChart([], "wait_ms").lines == []
-    assert charts.tabulate([]) == []
+    assert charts.tabulate([]) == {}
 
 
 @pytest.mark.parametrize(
@@ -59,9 +58,9 @@ def test_sampled_figures_are_marked_as_estimates() -> None:
     exact, sampled = minute(completed=1_234.0, events=9, sampled=9), minute(completed=1_000.0, events=9, sampled=3)
     chart = charts.ThroughputChart([exact, sampled])
     assert filters.format_count(chart.totals["completed"], chart.exact) == "about 2,200"
-    assert [row["completed"] for row in charts.tabulate([exact, *[minute()] * 4, sampled])] == ["1,234", "about 1,000"]
-    assert [row["completed"] for row in charts.tabulate([exact, sampled])] == ["about 2,200"]
-    assert charts.tabulate([minute(events=2_000, sampled=1_000, run_ms=1_234.0)])[0]["run_ms"] == "about 1.2 s"
+    rows = charts.tabulate([exact, *[minute()] * 4, sampled | {"at": "2026-11-30T18:05:00.000Z"}]).values()
+    assert [filters.format_count(row.totals["completed"], row.exact) for row in rows] == ["1,234", "about 1,000"]
+    assert filters.format_milliseconds(1_234.0, False) == "about 1.2 s"
     assert filters.format_milliseconds(None, False) == "–"
 
 
