@@ -14,7 +14,7 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.options import Command, Group, SharedOption, caller_options, connect, current, parse_int
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
-from shampoo_queue.contract.schemas import non_null_schema
+from shampoo_queue.contract.schemas import describe_limits, non_null_schema
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
 
 # The potentially large arguments, for which "-" means stdin.
@@ -75,19 +75,8 @@ def _describe_as_text(tool: contract.Tool) -> dict[str, Any]:
 
 
 def _describe_argument(tool: contract.Tool, name: str) -> str:
-    schema = non_null_schema(tool, name)
-    parts = ["required" if name in tool.required else "optional"]
-    if "enum" in schema:
-        parts.append(" or ".join(schema["enum"]))
-    elif "minimum" in schema:
-        parts.append(f"{schema['minimum']} to {schema['maximum']:,}")
-    elif name in STDIN_ARGUMENTS:
-        parts.append(f"at most {contract.limit(name):,} UTF-8 bytes")
-    elif "maxLength" in schema:
-        parts.append(f"at most {schema['maxLength']:,} characters")
-    if description := tool.arguments.model_fields[name].description:
-        parts.append(description)
-    return "; ".join(parts)
+    limits, field = describe_limits(name, non_null_schema(tool, name)), tool.arguments.model_fields[name]
+    return "; ".join(filter(None, ["required" if name in tool.required else "optional", limits, field.description]))
 
 
 class ToolGroup(Group):

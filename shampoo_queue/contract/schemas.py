@@ -7,6 +7,7 @@ from typing import Any
 
 from pydantic import BaseModel
 
+from shampoo_queue.contract.limits import LIMITS
 from shampoo_queue.contract.results import JobClaimResult, JobCompleteResult
 from shampoo_queue.contract.tools import BY_NAME, Tool
 
@@ -25,6 +26,17 @@ def non_null_schema(tool: Tool, name: str) -> dict[str, Any]:
 def result_schema(tool: Tool | str) -> dict[str, Any]:
     """Return the schema of a tool's result."""
     return _build_schema((BY_NAME[tool] if isinstance(tool, str) else tool).result)
+
+
+def describe_limits(name: str, schema: dict[str, Any]) -> str:
+    """Describe the values that a field's schema allows, or return an empty string if it has no limits."""
+    if "enum" in schema:
+        return " or ".join(schema["enum"])
+    if "minimum" in schema:
+        return f"{schema['minimum']} to {schema['maximum']:,}"
+    if name in LIMITS and "bytes" in LIMITS[name].unit:
+        return f"at most {LIMITS[name].value:,} {LIMITS[name].unit}"
+    return f"at most {schema['maxLength']:,} characters" if "maxLength" in schema else ""
 
 
 @cache

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import Response
 
-from shampoo_queue.contract import COMMON_ERRORS, LIMITS, TOOLS, LaneEntry, Tool, limit, result_schema
+from shampoo_queue.contract import COMMON_ERRORS, TOOLS, LaneEntry, Tool, result_schema
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
-from shampoo_queue.contract.schemas import non_null_schema
+from shampoo_queue.contract.schemas import describe_limits, non_null_schema
 from shampoo_queue.server.ui.rendering import render
 
 _MAX_QUERY_LENGTH = 200
@@ -53,7 +53,7 @@ async def show_catalogue(request: Request) -> Response:
 
 def _describe_argument(tool: Tool, name: str) -> FieldRow:
     schema, description = non_null_schema(tool, name), tool.arguments.model_fields[name].description
-    return FieldRow(name, schema["type"], _describe_limits(name, schema), description or "")
+    return FieldRow(name, schema["type"], describe_limits(name, schema), description or "")
 
 
 def _describe_results(tool: Tool) -> Iterator[FieldRow]:
@@ -64,20 +64,7 @@ def _describe_results(tool: Tool) -> Iterator[FieldRow]:
         description = "replays only" if "const" in field and name not in schema["required"] else ""
         if json_type == "array":
             description = "objects with " + ", ".join(LaneEntry.model_fields)
-        yield FieldRow(name, json_type, _describe_limits("", field), description)
-
-
-def _describe_limits(name: str, schema: dict[str, Any]) -> str:
-    if "enum" in schema:
-        return " · ".join(schema["enum"])
-    if "minimum" in schema:
-        return f"{schema['minimum']:,} to {schema['maximum']:,}"
-    if name in LIMITS and LIMITS[name].unit == "UTF-8 bytes":
-        return f"at most {limit(name):,} UTF-8 bytes"
-    if name == "limit":
-        return f"any, clamped to 1..{limit('list_max')}"
-    prefix = "1 to" if schema.get("minLength") else "at most"
-    return f"{prefix} {schema['maxLength']:,} characters" if "maxLength" in schema else ""
+        yield FieldRow(name, json_type, describe_limits("", field), description)
 
 
 def _describe_errors(codes: Iterable[str]) -> dict[type[CallError], str]:
