@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
 from collections.abc import Iterable
 from functools import partial
 from typing import BinaryIO
@@ -15,7 +14,7 @@ import anyio.to_thread
 import orjson
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 from mcp.shared.message import ServerMessageMetadata, SessionMessage
-from mcp_types import INVALID_REQUEST, JSONRPCNotification, JSONRPCRequest
+from mcp_types import JSONRPCNotification, JSONRPCRequest
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.connection import MAX_RETRY_SECONDS
@@ -23,13 +22,11 @@ from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract import ALL_TOOLS, TOOLS, Tool
 from shampoo_queue.operations.caller import default_holder
 from shampoo_queue.server.auth import Identity
-from shampoo_queue.server.http import MAX_BODY_BYTES
 from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
 from shampoo_queue.server.mcp.tools import CallTool, create_server
 from shampoo_queue.server.service import ToolService
 
 DRAIN_SECONDS = 10.0  # for calls still running at end of input
-_MAX_LINE_BYTES = MAX_BODY_BYTES + 1  # including the newline
 
 
 async def serve_local(
@@ -62,18 +59,9 @@ async def _serve(extensions: bool, call_tool: CallTool, holder: str | None) -> N
     # Exit immediately: a thread blocked on stdin cannot be interrupted, and all state is in Redis.
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, os._exit, 128 + number)
-    await StdioTransport(call_tool, *_take_standard_streams()).serve(ALL_TOOLS if extensions else TOOLS)
-
-
-def _take_standard_streams() -> tuple[BinaryIO, BinaryIO]:
-    """Reserve stdin and stdout for the protocol. Stray prints go to stderr from now on."""
-    sys.stdout.flush()
-    streams = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
-    devnull = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(devnull, 0)
-    os.close(devnull)
-    os.dup2(2, 1)
-    return streams
+    reader, writer = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)  # stray prints go to stderr, so that they cannot corrupt the protocol
+    await StdioTransport(call_tool, reader, writer).serve(ALL_TOOLS if extensions else TOOLS)
 
 
 class StdioTransport:
@@ -100,30 +88,19 @@ class StdioTransport:
 
     async def _read_messages(self, to_server: MemoryObjectSendStream[SessionMessage | Exception]) -> None:
         async with to_server:
-            while line := await anyio.to_thread.run_sync(self._read_line, abandon_on_cancel=True):
+            while line := await anyio.to_thread.run_sync(self._reader.readline, abandon_on_cancel=True):
                 try:
-                    if message := self._parse_line(line):
-                        self._pending += isinstance(message.message, JSONRPCRequest)
-                        await to_server.send(message)
+                    if line.strip():
+                        await to_server.send(self._accept(line))
                 except MalformedMessage as error:
                     await anyio.to_thread.run_sync(self._write_line, orjson.dumps(error.response))
             with anyio.move_on_after(DRAIN_SECONDS):
                 while self._pending > 0:
                     await anyio.sleep(0.01)
 
-    def _read_line(self) -> bytes:
-        """Read a line. An oversized one is truncated just past the limit and its remainder is discarded."""
-        line = chunk = self._reader.readline(_MAX_LINE_BYTES + 1)
-        while len(chunk) > _MAX_LINE_BYTES and not chunk.endswith(b"\n"):
-            chunk = self._reader.readline(_MAX_LINE_BYTES + 1)
-        return line
-
-    def _parse_line(self, line: bytes) -> SessionMessage | None:
-        if len(line) > _MAX_LINE_BYTES:
-            raise MalformedMessage(INVALID_REQUEST, f"the message exceeds {MAX_BODY_BYTES:,} bytes")
-        if not line.strip():
-            return None
+    def _accept(self, line: bytes) -> SessionMessage:
         message = parse_message(line)
+        self._pending += isinstance(message.envelope, JSONRPCRequest)
         call = self._call_tool, message
         # A request that the client cancels gets no response, but is no longer pending.
         metadata = ServerMessageMetadata(request_context=call, on_request_unanswered=self._finish_request)

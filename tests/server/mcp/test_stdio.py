@@ -65,7 +65,7 @@ def test_malformed_lines_do_not_end_the_session() -> None:
     call_tool, payload = AsyncMock(side_effect=errors.Denied), "\ud800" + "\0" * 1024 * 1024
     lines = b'\n  \nnot json\n\xff\n{"id":1.5}\n' + b"x" * (MAX_BODY_BYTES + 10) + b"\n"
     *rejected, last = exchange(call_tool, lines + encode_create(1, payload))
-    assert [response["error"]["code"] for response in rejected] == [-32700, -32700, -32600, -32600]
+    assert [response["error"]["code"] for response in rejected] == [-32700, -32700, -32600, -32700]
     assert last["id"] == 1
     call_tool.assert_awaited_once_with("job_create", {"kind": "k", "payload": payload})
 
