@@ -109,7 +109,7 @@ class RequestContext:
         """Run an operation as the caller. If it fails before a script checks the token, a bad token still wins."""
         try:
             return await self.execute(op(self.caller, *args, **kwargs))
-        except errors.InvalidArgument:
+        except (errors.InvalidArgument, errors.UnknownTool):
             await self.verify()
             raise
         except errors.Unavailable as error:

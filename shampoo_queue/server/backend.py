@@ -7,7 +7,6 @@ from typing import Any
 
 from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
@@ -37,11 +36,6 @@ class Backend:
         if profile not in self._queues:
             self._queues[profile] = self._connect(profile=profile)
         return self._queues[profile]
-
-    async def list_profiles(self) -> set[str]:
-        """Return the profiles in which a token has been issued."""
-        members = await self.send_command("SMEMBERS", keys.build_key(keys.GLOBAL_PROFILE, "profiles"))
-        return {name for name in map(decode_text, members) if keys.PROFILE.fullmatch(name)}
 
     async def send_command(self, *command: str | bytes | int) -> Any:
         """Run a Redis command on the shared keys and return its reply."""

@@ -97,8 +97,8 @@ class Metrics:
     async def _read(self, profile: str, queue: AsyncShampoo) -> _Snapshot | None:
         with suppress(KeyError):
             return self._cache[profile]
-        if profile not in self._updates:
-            self._updates[profile] = asyncio.create_task(self._update_totals(profile, queue))
+        if profile not in self._updates or self._updates[profile].done():
+            self._updates[profile] = asyncio.create_task(self._update_totals(queue))
         await asyncio.wait([self._updates[profile]], timeout=_UPDATE_WAIT_SECONDS)
         snapshot = None
         with suppress(ShampooError, TimeoutError):
@@ -109,14 +109,10 @@ class Metrics:
         self._cache[profile] = snapshot
         return snapshot
 
-    async def _update_totals(self, profile: str, queue: AsyncShampoo) -> None:
-        try:
+    async def _update_totals(self, queue: AsyncShampoo) -> None:
+        with suppress(ShampooError):  # shampoo_job_metrics_timestamp_seconds shows that the totals are stale
             async with self._update_slots:
                 await queue.execute(update_totals(Operator("metrics")))
-        except ShampooError:
-            pass  # shampoo_job_metrics_timestamp_seconds shows that the totals are stale
-        finally:
-            del self._updates[profile]
 
 
 class _QueueCollector(Collector):

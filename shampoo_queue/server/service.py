@@ -14,8 +14,8 @@ from limits.strategies import FixedWindowRateLimiter
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.clock import now
-from shampoo_queue.contract import BY_NAME, Result, ToolResult, safe_name, validate_arguments
-from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable, UnknownTool
+from shampoo_queue.contract import BY_NAME, Result, ToolResult, validate_arguments
+from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.remote import AnyOperation, find_all
 from shampoo_queue.operations.tools import call_tool
@@ -24,6 +24,8 @@ from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
 from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.metrics import Interface, Metrics
+from shampoo_queue.storage import keys
+from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.trace import span
 
 _MIN_BACKOFF_SECONDS = 0.01
@@ -81,7 +83,8 @@ class ToolService:
 
     async def list_queues(self) -> dict[str, AsyncShampoo]:
         """Return a client for each profile that a credential can name."""
-        profiles = await self.backend.list_profiles()
+        members = await self.backend.send_command("SMEMBERS", keys.build_key(keys.GLOBAL_PROFILE, "profiles"))
+        profiles = {name for name in map(decode_text, members) if keys.PROFILE.fullmatch(name)}
         if self.auth.verifier:
             profiles.add(self.auth.verifier.profile)
         return {profile: self.backend.get_queue(profile) for profile in sorted(profiles)}
@@ -153,9 +156,6 @@ class ToolService:
             bucket = "renewals" if name == "job_renew" else "calls"  # other calls must not cost a worker its leases
             if not self._limiter.hit(self._call_limit, bucket, context.identity.profile, context.identity.client_id):
                 raise RateLimited("too many calls by this principal")
-        if tool is None:
-            await context.verify()
-            raise UnknownTool(f"there is no tool {safe_name(name)}")
 
     async def _run_operation(self, context: RequestContext, operation: AnyOperation, arguments: dict[str, Any]) -> Any:
         if "timeout" not in arguments:

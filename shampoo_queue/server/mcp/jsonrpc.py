@@ -53,14 +53,9 @@ def parse_message(raw: bytes) -> ParsedMessage:
             options = {name: meta.pop(f"shampoo/{name}") for name in _OPTIONS if f"shampoo/{name}" in meta}
     try:
         encoded = json.dumps(body, ensure_ascii=False, separators=(",", ":")).encode()
+        message = jsonrpc_message_adapter.validate_python(body, by_name=False)
     except UnicodeEncodeError:
         raise MalformedMessage(INVALID_REQUEST, "the message contains a lone surrogate") from None
-    return ParsedMessage(_validate(body), encoded, arguments, options)
-
-
-def _validate(body: dict[str, Any]) -> JSONRPCMessage:
-    try:
-        message = jsonrpc_message_adapter.validate_python(body, by_name=False)
     except ValidationError:
         raise MalformedMessage(INVALID_REQUEST, "expected a single JSON-RPC message") from None
     if isinstance(message, JSONRPCRequest | JSONRPCNotification) and len(message.method) > _MAX_METHOD_LENGTH:
@@ -68,4 +63,4 @@ def _validate(body: dict[str, Any]) -> JSONRPCMessage:
     # A request with an invalid ID validates as a notification, and would never get a response.
     if isinstance(message, JSONRPCNotification) and "id" in body:
         raise MalformedMessage(INVALID_REQUEST, "id must be a string or an integer")
-    return message
+    return ParsedMessage(message, encoded, arguments, options)

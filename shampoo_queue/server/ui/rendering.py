@@ -6,7 +6,6 @@ import hashlib
 import hmac
 import re
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +39,16 @@ _FLASH_MESSAGES = {
     "already_revoked": "The token was already revoked.",
 }
 _TIMER_TEXT = re.compile(r"(<time [^>]*data-counts[^>]*>)[^<]*")
+_TEMPLATES = Environment(
+    loader=FileSystemLoader(Path(__file__).with_name("templates")),
+    autoescape=True,
+    undefined=StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+    auto_reload=False,
+)
+_TEMPLATES.filters.update(FILTERS)
+_TEMPLATES.globals |= {"macros": _TEMPLATES.get_template("_macros.html").module}
 _STATIC_FILES = StaticFiles(directory=Path(__file__).with_name("static"))
 
 
@@ -79,24 +88,9 @@ class Page:
         return hmac.new(self.csrf.encode(), f"{path} {code}".encode(), hashlib.sha256).hexdigest()[:20]
 
 
-@cache
-def _load_templates() -> Environment:
-    environment = Environment(
-        loader=FileSystemLoader(Path(__file__).with_name("templates")),
-        autoescape=True,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-        auto_reload=False,
-    )
-    environment.filters.update(FILTERS)
-    environment.globals |= {"macros": environment.get_template("_macros.html").module}
-    return environment
-
-
 def render(request: Request, name: str, error: CallError | None = None, **values: Any) -> Response:
     """Render a page with the status of ``error`` or, for ``?part=live``, only the blocks that live.js refreshes."""
-    template, status = _load_templates().get_template(name), error.http_status if error else 200
+    template, status = _TEMPLATES.get_template(name), error.http_status if error else 200
     values = {"user": None, "csrf": "", "flash": None, "now": "", "path": request.url.path, "error": error} | values
     if request.query_params.get("part") == "live" and not error:
         return _render_live_blocks(request, template, values)
