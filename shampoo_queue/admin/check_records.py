@@ -130,6 +130,8 @@ def _impossible_values(job: Fields, replayed: Fields) -> Iterator[str]:
     """Describe what no script would have written to the job's fields that events do not determine."""
     if "cancelled" in job and (job["cancelled"], replayed.get("state")) != ("1", "failed"):
         yield f"cancelled is {quote(job['cancelled'])}, but can only be 1, on a failed job"
+    if replayed.get("state") == "failed" and "owner" not in replayed and job.keys().isdisjoint(("cancelled", "after")):
+        yield "cancelled is unset, but it failed without a claim or a dependency"
     if "extended" in job and job.keys().isdisjoint(_EXTENDED_FIELDS):
         yield f"it is marked as extended, but has none of {', '.join(_EXTENDED_FIELDS)}"
     if job.get("lane_id") == "":

@@ -16,6 +16,7 @@ from tests.support.sample_profile import SampleProfile
 RECORD_DAMAGE = [
     ("record_altered", "HSET job:{claimed} owner x"),
     ("record_altered", "HDEL job:{cancelled} reason"),
+    ("record_altered", "HDEL job:{cancelled} cancelled"),
     ("record_altered", "HSET job:{cancelled} cancelled 2"),
     ("record_altered", "HSET job:{queued} cancelled 1"),
     ("record_altered", "HDEL job:{blocked} group priority"),
