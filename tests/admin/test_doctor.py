@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shampoo_queue import admin
+from shampoo_queue.contract.errors import JobNotFound
 from tests.admin.helpers import codes, corrupt, create_batch, prune, read_events, repair
-from tests.support.queue import Queue
+from tests.support.queue import Clock, Queue
 from tests.support.sample_profile import SampleProfile
 
 REPAIRABLE = {
@@ -194,6 +195,24 @@ def test_job_stays_quarantined_until_its_payload_is_restored(sample: SampleProfi
     assert codes(findings) == {"index_stale", "index_missing"}
     assert sample.queue.problems() == []
     assert sample.star.job_claim(kind=kind).job_id == job_id
+
+
+@pytest.mark.parametrize("field", ["project", "kind"])
+def test_job_without_project_or_kind_is_delivered_once_until_restored(queue: Queue, clock: Clock, field: str) -> None:
+    """A claim does not read these fields, so the damage shows only afterwards."""
+    client = queue.principal("boss", "x", conductor=True)
+    job_id = client.job_create(kind="x", project="x").job_id
+    queue.command("HDEL", queue.key("job", job_id), field)
+    assert client.job_claim(lease_seconds=1).job_id == job_id
+    with pytest.raises(JobNotFound):
+        client.job_complete(job_id=job_id, outcome="completed")
+    clock.advance(2)
+    assert not client.job_claim().claimed
+    assert f"{field} is missing" in [finding.message for finding in admin.doctor(queue.shampoo)]
+
+    queue.command("HSET", queue.key("job", job_id), field, "x")
+    admin.doctor(queue.shampoo, repair=True)
+    assert client.job_claim().job_id == job_id
 
 
 def test_repair_frees_the_group_slot_of_a_lost_job(sample: SampleProfile) -> None:

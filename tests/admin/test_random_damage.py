@@ -3,62 +3,80 @@
 from __future__ import annotations
 
 import random
+import re
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
 from shampoo_queue import admin
-from tests.admin.helpers import prune
+from shampoo_queue.contract.errors import JobNotFound
+from tests.admin.helpers import prune, read_events
 from tests.support.audit import LANE_LINKS, TEMPORARY_FAMILIES
 from tests.support.sample_profile import SampleProfile
 
 # These are stored only once, so a plausible edit cannot be detected.
 UNVERIFIABLE_FIELDS = {"result_ref", "result_commit", "expires_at", "pruned", "scope", "digest", "schema", *LANE_LINKS}
 
+Damage = tuple[Any, ...]
 
-def choose_damage(rng: random.Random, key: str, key_type: str, content: Any) -> tuple[Any, ...]:
-    """Return a command that corrupts the key."""
-    commands: list[tuple[Any, ...]] = [("DEL", key), ("SET", key, "garbage"), ("EXPIRE", key, 3600)]
+
+def stable_order(sample: SampleProfile) -> Callable[[str], str]:
+    """Return a sort key that replaces each random ID with an event number, which is the same in every run."""
+    numbers = {event["entity_id"]: event["number"] for event in read_events(sample)}
+    return lambda name: re.sub("[^:]+", lambda part: numbers.get(part[0], part[0]), name)
+
+
+def possible_damage(key: str, key_type: str, content: Any, order: Callable[[str], str]) -> Iterator[Damage]:
+    """Yield commands that corrupt the key."""
+    yield from (("DEL", key), ("SET", key, "garbage"), ("EXPIRE", key, 3600))
     if key_type == "hash":
-        field = rng.choice([name for name, value in content.items() if value and name not in UNVERIFIABLE_FIELDS])
-        value = content[field]
-        edited = int(value) + rng.choice((-1, 1, 1000)) if value.isdigit() else f"{value}x"
-        commands += [("HSET", key, field, new) for new in (edited, "", "garbage", "1e9", f"{value}\n")]
-        commands += [("HDEL", key, field)]
+        for field in sorted(content.keys() - UNVERIFIABLE_FIELDS, key=order):
+            if value := content[field]:
+                edits = [int(value) + change for change in (-1, 1, 1000)] if value.isdigit() else [f"{value}x"]
+                yield from (("HSET", key, field, new) for new in (*edits, "", "garbage", "1e9", f"{value}\n"))
+                yield ("HDEL", key, field)
     elif key_type == "zset":
-        member, score = rng.choice(content)
-        commands += [("ZREM", key, member), ("ZADD", key, int(score), f"{member}x")]
-        commands += [("ZINCRBY", key, change, member) for change in (-1, 100_000)]
+        for member, score in sorted(content, key=lambda entry: order(entry[0])):
+            yield from (("ZREM", key, member), ("ZADD", key, int(score), f"{member}x"))
+            yield from (("ZINCRBY", key, change, member) for change in (-1, 100_000))
     elif key_type == "stream":
-        commands += [("XDEL", key, rng.choice(content)[0]), ("XADD", key, "0-*", "event", "job.created")]
-    return rng.choice(commands)
+        yield from (("XDEL", key, entry[0]) for entry in content)
+        yield ("XADD", key, "0-*", "event", "job.created")
+
+
+def check_damage(sample: SampleProfile, damage: Damage) -> None:
+    sample.command(*damage)
+    findings = admin.doctor(sample.shampoo, repair=True)
+    assert all(finding.repaired or finding.advice for finding in findings), (damage, findings)
+    if all(finding.repaired for finding in findings):  # or the edit was harmless, like whitespace after JSON
+        assert sample.queue.problems() == [], damage
+    if damage[:2] in (("SET", sample.key("profile")), ("SET", sample.key("history"))):
+        return  # no script runs until the key is restored
+    client = sample.queue.principal("fresh", "*")
+    while claim := client.job_claim():
+        try:
+            client.job_complete(job_id=claim.job_id, outcome="completed")
+        except JobNotFound:  # a claim does not read these two fields
+            assert damage in [("HDEL", sample.key("job", claim.job_id), field) for field in ("project", "kind")]
+            assert ("record_invalid", f"job:{claim.job_id}") in [(finding.code, finding.key) for finding in findings]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("trimmed", [False, True])
 def test_random_damage(sample: SampleProfile, trimmed: bool) -> None:
+    order = stable_order(sample)
     if trimmed:
         prune(sample, keep_history=12, keep_jobs=1)
     backup, contents = sample.save(), sample.queue.contents()
-    families: dict[str, list[str]] = {}
-    for key in sorted(contents):
+    families: dict[str, list[Damage]] = {}
+    for key in sorted(contents, key=order):
         family = key.split(":")[2]
         if family not in TEMPORARY_FAMILIES:
-            families.setdefault(family, []).append(key)
+            key_type, content = contents[key]
+            families.setdefault(family, []).extend(possible_damage(key, key_type, content, order))
     rng = random.Random(trimmed)
-    for keys in [*families.values()] * 2:
-        sample.load(backup)
-        key = rng.choice(keys)
-        damage = choose_damage(rng, key, *contents[key])
-        sample.command(*damage)
-        findings = admin.doctor(sample.shampoo, repair=True)
-        if not findings:  # trailing whitespace in a checkpoint entry, for example
-            assert sample.queue.problems() == [], damage
-        assert all(finding.repaired or finding.advice for finding in findings), (damage, findings)
-        if all(finding.repaired for finding in findings):
-            assert sample.queue.problems() == [], damage
-        if damage[0] == "SET" and key in (sample.key("profile"), sample.key("history")):
-            continue  # no script runs until the key is restored
-        client = sample.queue.principal("fresh", "*")
-        while claim := client.job_claim():
-            client.job_complete(job_id=claim.job_id, outcome="completed")
+    for damages in families.values():
+        for damage in rng.sample(damages, 2):
+            sample.load(backup)
+            check_damage(sample, damage)
