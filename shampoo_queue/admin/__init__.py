@@ -3,9 +3,9 @@
 Every function is synchronous, works in bounded steps, and is safe to run on a live queue.
 """
 
-from shampoo_queue.admin.export import ExportPage, export_pages
+from shampoo_queue.admin.export import export_pages
 from shampoo_queue.admin.findings import CODES, Finding
 from shampoo_queue.admin.run import ScanPage, doctor, scan_pages, verify
 from shampoo_queue.admin.state import ScanState
 
-__all__ = ["CODES", "ExportPage", "Finding", "ScanPage", "ScanState", "doctor", "export_pages", "scan_pages", "verify"]
+__all__ = ["CODES", "Finding", "ScanPage", "ScanState", "doctor", "export_pages", "scan_pages", "verify"]

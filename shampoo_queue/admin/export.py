@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue.client import Shampoo
@@ -24,15 +23,7 @@ _CURSOR = re.compile(r"(jobs|history|schedules):([0-9]{1,18})")
 Line = dict[str, Any]
 
 
-@dataclass(frozen=True, slots=True)
-class ExportPage:
-    """A page of lines, and the event number that the export has reached."""
-
-    lines: list[Line]
-    position: int
-
-
-def export_pages(queue: Shampoo, cursor: str) -> Iterator[ExportPage]:
+def export_pages(queue: Shampoo, cursor: str) -> Iterator[list[Line]]:
     """Yield jobs, events or schedules after a cursor, in pages of at most 200 jobs (about 1 MiB) or 500 events.
 
     Jobs are ordered by their last event. A job that changes during the export appears again; use its last line.
@@ -49,20 +40,20 @@ def export_pages(queue: Shampoo, cursor: str) -> Iterator[ExportPage]:
     return {"jobs": _job_pages, "history": _event_pages, "schedules": _schedule_pages}[part](queue, position)
 
 
-def _schedule_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
+def _schedule_pages(queue: Shampoo, position: int) -> Iterator[list[Line]]:
     for number, schedule in enumerate(queue.execute(list_schedules(queue.operator))[position:], position + 1):
-        yield ExportPage([{"cursor": f"schedules:{number}", **schedule}], number)
+        yield [{"cursor": f"schedules:{number}", **schedule}]
 
 
-def _job_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
+def _job_pages(queue: Shampoo, position: int) -> Iterator[list[Line]]:
     more = True
     while more:
         scan, _ = queue.execute(scan_jobs(queue.operator, position, full=True))
         position, more = scan.upto, scan.more
-        yield ExportPage([job_line(job) for job in scan.jobs], position)
+        yield [job_line(job) for job in scan.jobs]
 
 
-def _event_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
+def _event_pages(queue: Shampoo, position: int) -> Iterator[list[Line]]:
     history = keys.build_key(queue.profile, "history")
     more = True
     while more:
@@ -70,12 +61,12 @@ def _event_pages(queue: Shampoo, position: int) -> Iterator[ExportPage]:
         entries = queue.execute(run_step(read_page))
         position = event_id(entries[-1]) if entries else position
         more = len(entries) == _EVENTS_PER_PAGE
-        yield ExportPage([event_line(entry) for entry in entries], position)
+        yield [event_line(entry) for entry in entries]
 
 
-def parse_cursor(cursor: Any) -> tuple[str, int]:
+def parse_cursor(cursor: str) -> tuple[str, int]:
     """Split a cursor into its part and event number. Raise `InvalidArgument` if it is invalid."""
-    match = _CURSOR.fullmatch(cursor) if isinstance(cursor, str) else None
+    match = _CURSOR.fullmatch(cursor)
     if not match:
         raise InvalidArgument(f"invalid cursor {safe_name(cursor)}: pass the cursor of an exported line")
     return match[1], int(match[2])

@@ -125,9 +125,10 @@ def export(part: str, out: str | None, resume: str | None, after: str | None) ->
     with file as (write, last_cursor), progress() as report:
         for name, start in _remaining_parts(part, last_cursor or after):
             end = queue.execute(measure_history(queue.profile))["newest"]
-            for page in admin.export_pages(queue, f"{name}:{start}"):
-                write(page.lines)
-                report(name, page.position - start, end - start)
+            for lines in filter(None, admin.export_pages(queue, f"{name}:{start}")):
+                write(lines)
+                _, position = parse_cursor(lines[-1]["cursor"])
+                report(name, position - start, end - start)
 
 
 def _remaining_parts(part: str, cursor: str | None) -> list[tuple[str, int]]:

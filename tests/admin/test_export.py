@@ -44,8 +44,8 @@ def test_part_and_after_select_lines(sample: SampleProfile) -> None:
 def test_job_that_changes_is_exported_again(sample: SampleProfile) -> None:
     *_, page = admin.export_pages(sample.shampoo, "jobs:0")
     sample.worker.job_claim(kind="queued")
-    (later,) = admin.export_pages(sample.shampoo, f"jobs:{page.position}")
-    assert [(line["job_id"], line["state"]) for line in later.lines] == [(sample.ids["queued"], "claimed")]
+    (later,) = admin.export_pages(sample.shampoo, page[-1]["cursor"])
+    assert [(line["job_id"], line["state"]) for line in later] == [(sample.ids["queued"], "claimed")]
 
 
 def test_resume_completes_a_file_cut_at_any_point(sample: SampleProfile, tmp_path: Path) -> None:

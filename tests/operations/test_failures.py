@@ -41,7 +41,7 @@ def test_each_attempt_stores_its_error_once(queue: Queue, clock: Clock, client: 
         FailedAttempt("Timeout", "", attempt=2, at=format_timestamp(clock.now)),
     ]
     assert client.job(job_id).errors == expected
-    assert next(export_pages(queue.shampoo, "jobs:0")).lines[0]["errors"] == list(map(asdict, expected))
+    assert next(export_pages(queue.shampoo, "jobs:0"))[0]["errors"] == list(map(asdict, expected))
 
 
 def test_only_the_latest_errors_are_kept(queue: Queue, client: Client, job_id: str) -> None:

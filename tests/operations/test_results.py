@@ -42,7 +42,7 @@ def test_large_results_are_written_and_exported_one_at_a_time(queue: Queue, clie
     client.create_many([{"kind": "k", "project": "p"}] * 2)
     replies = client.finish_many(JobOutcome(claim, "completed", result=LARGEST) for claim in client.claim_many(2))
     assert len({reply.request_id for reply in replies}) == 2
-    assert [line["result"] for line in next(export_pages(queue.shampoo, "jobs:0")).lines] == [LARGEST]
+    assert [line["result"] for line in next(export_pages(queue.shampoo, "jobs:0"))] == [LARGEST]
     assert admin.doctor(queue.shampoo) == []
 
 
