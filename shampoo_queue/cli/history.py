@@ -47,7 +47,7 @@ def history(
     if since is not None:
         after = queue.ops.event_before(since)
     elif follow and after is None and not from_start:
-        newest = queue.execute(list_events(queue.operator, limit=1)).events
+        newest = queue.execute(list_events(queue.operator, limit=1)).entries
         after = str(newest[0].id) if newest else None
     events = iter_events(queue, entity_id, after, follow=follow)
     if follow:

@@ -227,7 +227,7 @@ def lane_list(**options: Any) -> None:
 def lane_show(lane_id: str) -> None:
     """Show a lane."""
     queue = connect()
-    record = queue.execute(get_lane(queue.operator, lane_id)).lane
+    record = queue.execute(get_lane(queue.operator, lane_id))
     emit(record, _describe_record(record))
 
 

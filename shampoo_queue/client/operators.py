@@ -38,8 +38,7 @@ class _Queries(ProfileOperations):
 
     def lane(self, lane_id: str) -> Operation[dict[str, str] | None]:
         """Return a lane, or `None` if it does not exist."""
-        detail = yield from queries.or_none(queries.get_lane(self._operator, lane_id))
-        return detail.lane if detail else None
+        return queries.or_none(queries.get_lane(self._operator, lane_id))
 
     def profile_exists(self) -> Operation[bool]:
         """Return whether the profile has ever recorded an event."""

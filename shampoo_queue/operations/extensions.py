@@ -142,7 +142,7 @@ def _list_jobs(caller: Caller, limit: int = limit("list_default"), **filters: An
 
 def _read_history(caller: Caller, limit: int = limit("list_default"), **arguments: Any) -> Operation[Fields]:
     page = yield from history.job_history(caller, limit=limit, **arguments)
-    return {"events": list(page.events), "cursor": page.cursor, "now": page.now}
+    return {"events": list(page.entries), "cursor": page.cursor, "now": page.now}
 
 
 # A query takes the caller and the validated arguments as keywords, and returns the result or its fields.

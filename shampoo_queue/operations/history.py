@@ -11,7 +11,6 @@ import math
 import re
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
@@ -21,7 +20,7 @@ from shampoo_queue.contract.events import INTERNAL_FIELDS
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import encode_id, is_unicode
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import Scope, check_filters, clamp, encode_cursor, parse_time, run_query
+from shampoo_queue.operations.queries import Page, Scope, check_filters, clamp, encode_cursor, parse_time, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
@@ -55,16 +54,6 @@ class Event(dict[str, Any]):
         if name in contract.EVENT_FIELDS or name == "id":
             return self.get(name)
         raise AttributeError(name)
-
-
-@dataclass(frozen=True, slots=True)
-class EventPage:
-    """One page of events. While ``more`` is true, pass ``cursor`` to read the next page."""
-
-    events: tuple[Event, ...]
-    cursor: str
-    more: bool
-    now: str
 
 
 def decode_event(entry: Any) -> dict[str, str]:
@@ -101,25 +90,22 @@ def read_event(entry: Any) -> Event:
 def list_events(
     scope: Scope,
     *,
-    newest_first: bool = True,
     cursor: str | None = None,
     limit: int = 100,
     event: str | None = None,
     project: str | None = None,
     actor: str | None = None,
-) -> Operation[EventPage]:
-    """Return one page of the profile's events. Registry events need a scope that covers all projects.
+) -> Operation[Page[Event]]:
+    """Return one page of the profile's events, newest first. Registry events need a scope of all projects.
 
-    ``event`` matches the start of the event name, such as ``job.``. ``limit`` is clamped to 1..1,000. When reading
-    oldest first, the last cursor can be used again later to get new events.
+    ``event`` matches the start of the event name, such as ``job.``. ``limit`` is clamped to 1..1,000.
     """
-    direction = "back" if newest_first else ""
     filters = json.dumps(check_filters(event=event, project=project, actor=actor))
     limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
-    return _read_events(scope, "event_list", cursor, limit, direction, filters, seconds=queries.PAGE_SECONDS)
+    return _read_events(scope, "event_list", cursor, limit, "back", filters, seconds=queries.PAGE_SECONDS)
 
 
-def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[EventPage]:
+def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[Page[Event]]:
     """Return one page of a job's events, newest first. ``limit`` is clamped to 1..1,000.
 
     Raises:
@@ -129,7 +115,7 @@ def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: 
     return _read_events(scope, "event_chain", encode_cursor(cursor), limit, "job", encode_id(job_id), "")
 
 
-def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[EventPage]:
+def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[Page[Event]]:
     """Return one page of a lane's events, newest first. ``limit`` is clamped to 1..1,000.
 
     Raises:
@@ -141,7 +127,7 @@ def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit
 
 def _read_events(
     scope: Scope, script: str, cursor: str, limit: int, *arguments: str, seconds: float = math.inf
-) -> Operation[EventPage]:
+) -> Operation[Page[Event]]:
     """Call a script until the page is full, the events end or the time is up."""
     deadline = clock.now() + seconds
     events: list[Event] = []
@@ -150,7 +136,7 @@ def _read_events(
         events += map(read_event, entries)
         cursor = decode_text(position)
         if not more or len(events) == limit or clock.now() >= deadline:
-            return EventPage(tuple(events), cursor, bool(more), parse_time(now))
+            return Page(tuple(events), cursor if more else "", parse_time(now))
 
 
 def events_after(
@@ -169,7 +155,7 @@ def events_after(
         page = yield from _read_events(operator, "event_list", encode_cursor(start), limit, "", "{}")
     else:  # Chains only lead backwards, so the oldest events come last.
         page = yield from _read_events(operator, "event_chain", "", sys.maxsize, "", entity_id, start)
-    return sorted(page.events, key=lambda event: event["id"])[:limit]
+    return sorted(page.entries, key=lambda event: event["id"])[:limit]
 
 
 def event_before(operator: Operator, since: str) -> Operation[str]:

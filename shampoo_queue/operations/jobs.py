@@ -383,9 +383,9 @@ def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
     job: Fields = {**detail.job, "errors": detail.errors, "progress": detail.progress, "result": detail.result}
     if job["state"] not in JOB_STATES:
         raise Internal("the job's record is corrupt")
-    found = (yield from queries.or_none(queries.get_lane(caller, job["lane_id"], job_id))) if job["lane_id"] else None
+    lane = (yield from queries.or_none(queries.get_lane(caller, job["lane_id"], job_id))) if job["lane_id"] else None
     fields = {name: job[name] for name in JobInfo.model_fields if name in job}
-    return JobInfo.model_validate({**fields, "lane": found.lane if found else None})
+    return JobInfo.model_validate({**fields, "lane": lane})
 
 
 def require_fence(claim: Any) -> int:

@@ -209,11 +209,11 @@ def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
         UnknownLane: The lane is missing, or the caller neither sees it nor holds a live lease on one of its jobs.
     """
     counts = Counter(dict.fromkeys(queries.STATUSES, 0))
-    detail, cursor = None, b"0"
+    lane, cursor = None, b"0"
     while cursor:
         statuses, held, cursor = yield from queries.run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
         counts.update(map(decode_text, statuses))
-        if held and not detail:  # a lease gives the caller access to the lane
-            detail = yield from queries.or_none(queries.get_lane(caller, lane_id, held.decode()))
-    detail = detail or (yield from queries.get_lane(caller, lane_id))
-    return LaneInfo.model_validate({**detail.lane, "jobs": counts})
+        if held and not lane:  # a lease gives the caller access to the lane
+            lane = yield from queries.or_none(queries.get_lane(caller, lane_id, held.decode()))
+    lane = lane or (yield from queries.get_lane(caller, lane_id))
+    return LaneInfo.model_validate({**lane, "jobs": counts})

@@ -80,14 +80,6 @@ class JobDetail:
 
 
 @dataclass(frozen=True, slots=True)
-class LaneDetail:
-    """A lane and the time it was read."""
-
-    lane: dict[str, str]
-    now: str
-
-
-@dataclass(frozen=True, slots=True)
 class ClaimList:
     """Claimed jobs, earliest lease expiry first. ``more`` means the list may be incomplete."""
 
@@ -255,15 +247,15 @@ def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None)
 # Lanes
 
 
-def get_lane(scope: Scope, lane_id: str, job_id: str = "") -> Operation[LaneDetail]:
+def get_lane(scope: Scope, lane_id: str, job_id: str = "") -> Operation[dict[str, str]]:
     """Return a lane. A live lease on its job ``job_id`` gives access to a caller who is not in its quorum.
 
     Raises:
         UnknownLane: The lane is missing or outside the scope.
     """
     _, *fields = LaneRecord.model_fields
-    now, row = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, *fields)
-    return LaneDetail(parse_row(LaneRecord, (lane_id, *row)), parse_time(now))
+    _now, row = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, *fields)
+    return dict(parse_row(LaneRecord, (lane_id, *row)))
 
 
 def list_lanes(

@@ -1,6 +1,5 @@
 """Reading the event stream and the events of one entity."""
 
-from functools import partial
 from typing import Any
 
 import pytest
@@ -21,8 +20,8 @@ def all_events(queue: Queue, **options: Any) -> list[Event]:
     cursor, more = None, True
     while more:
         page = queue.shampoo.execute(list_events(WILDCARD, cursor=cursor, **options))
-        events += page.events
-        cursor, more = page.cursor, page.more
+        events += page.entries
+        cursor, more = page.cursor, bool(page.cursor)
     return events
 
 
@@ -30,7 +29,7 @@ def test_events_are_paged_in_both_directions(queue: Queue) -> None:
     add_principals(queue)["boss"].create_many([{"kind": "k", "project": "a"}] * 250)
     expected = list(range(1, queue.command("XLEN", queue.key("history")) + 1))
     for size in (37, 1_000):
-        assert [event.id for event in all_events(queue, newest_first=False, limit=size)] == expected
+        assert [event.id for event in queue.shampoo.history(after=1, limit=size)] == expected[1 : size + 1]
         assert [event.id for event in all_events(queue, limit=size)] == expected[::-1]
 
 
@@ -44,17 +43,11 @@ def test_event_filters(queue: Queue, clock: Clock) -> None:
     assert all_events(queue, event="none.") == all_events(queue, actor="nobody") == []
 
 
-def test_last_cursor_returns_only_new_visible_events(queue: Queue) -> None:
-    conductor, run = add_principals(queue)["boss"], queue.shampoo.execute
-    follow = partial(list_events, PROJECT_A, newest_first=False)
-    page = run(follow())
-    assert (page.events, page.more) == ((), False)
-    assert run(follow(cursor=page.cursor)).cursor == page.cursor
+def test_only_visible_events_are_listed(queue: Queue) -> None:
+    conductor = add_principals(queue)["boss"]
     queue.create(conductor, project="b")
     visible = queue.create(conductor, project="a")
-    page = run(follow(cursor=page.cursor))
-    assert [event.entity_id for event in page.events] == visible
-    assert run(follow(cursor=page.cursor)).events == ()
+    assert [event.entity_id for event in queue.shampoo.execute(list_events(PROJECT_A)).entries] == visible
 
 
 def test_job_history_is_paged_newest_first(queue: Queue) -> None:
@@ -63,8 +56,8 @@ def test_job_history_is_paged_newest_first(queue: Queue) -> None:
     clients["a"].release(clients["a"].job_claim())
     first = queue.shampoo.execute(job_history(PROJECT_A, job_id, limit=2))
     last = queue.shampoo.execute(job_history(PROJECT_A, job_id, limit=1, cursor=first.cursor))
-    assert [event.event for event in first.events + last.events] == ["job.released", "job.claimed", "job.created"]
-    assert (first.more, last.more, last.cursor) == (True, False, "")
+    assert [event.event for event in first.entries + last.entries] == ["job.released", "job.claimed", "job.created"]
+    assert first.cursor != last.cursor == ""
 
 
 def test_entities_that_share_a_name_are_merged_in_order(queue: Queue) -> None:

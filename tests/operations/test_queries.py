@@ -286,8 +286,8 @@ def test_cursor_outside_the_history_is_not_an_error(queue: Queue, cursor: str, e
     assert len(ops.jobs(cursor=cursor).entries) == expected
     assert len(ops.jobs(cursor=cursor, lane_id=lane_id).entries) == expected
     assert len(ops.lanes(cursor=cursor).entries) == expected
-    assert len(run(list_events(PROJECT_A, cursor=cursor)).events) == expected
-    assert len(run(job_history(PROJECT_A, job_id, cursor=cursor)).events) == (0 if cursor else 1)
+    assert len(run(list_events(PROJECT_A, cursor=cursor)).entries) == expected
+    assert len(run(job_history(PROJECT_A, job_id, cursor=cursor)).entries) == (0 if cursor else 1)
 
 
 # Claims

@@ -93,8 +93,8 @@ def test_principal_sees_exactly_its_projects(queue: Queue, clock: Clock) -> None
     assert all_jobs(queue, PROJECT_A, project="b") == all_jobs(queue, PROJECT_A, owner="one-b") == []
     claims = run(list_claims(WILDCARD)).claims
     assert run(list_claims(PROJECT_A)).claims == tuple(job for job in claims if job["project"] == "a")
-    events = run(list_events(WILDCARD, event="job.", project="a", limit=1_000)).events
-    assert run(list_events(PROJECT_A, limit=1_000)).events == events != ()
+    events = run(list_events(WILDCARD, event="job.", project="a", limit=1_000)).entries
+    assert run(list_events(PROJECT_A, limit=1_000)).entries == events != ()
 
 
 def test_hidden_jobs_do_not_affect_results(queue: Queue, clock: Clock) -> None:
@@ -145,7 +145,7 @@ def test_forged_history_cursor_does_not_reach_another_job(queue: Queue) -> None:
     conductor = add_principals(queue)["boss"]
     hidden, own = (queue.create(conductor, project=project)[0] for project in "ba")
     (event,) = queue.shampoo.history(hidden)
-    assert queue.shampoo.execute(job_history(PROJECT_A, own, cursor=str(event.id))).events == ()
+    assert queue.shampoo.execute(job_history(PROJECT_A, own, cursor=str(event.id))).entries == ()
 
 
 def test_lane_queries_follow_lane_list_visibility(queue: Queue) -> None:
@@ -157,12 +157,12 @@ def test_lane_queries_follow_lane_list_visibility(queue: Queue) -> None:
     lane_id = conductor.lane_create(quorum_id=quorum_id, repo="r").lane_id
     conductor.lane_set_state(lane_id=lane_id, state="in_progress")
     for caller in map(Caller, ("boss", "star", "participant", "ungranted-conductor")):
-        lane = run(get_lane(caller, lane_id)).lane
+        lane = run(get_lane(caller, lane_id))
         assert (lane["lane_id"], lane["state"], lane["repo"]) == (lane_id, "in_progress", "r")
         for page in (run(lane_history(caller, lane_id)), run(list_events(caller, event="lane."))):
-            assert [event.event for event in page.events] == ["lane.state_changed", "lane.created"]
+            assert [event.event for event in page.entries] == ["lane.state_changed", "lane.created"]
     for caller in map(Caller, ("a", "all", "ungranted-participant")):
-        assert run(list_events(caller, event="lane.")).events == ()
+        assert run(list_events(caller, event="lane.")).entries == ()
         for query in (get_lane, lane_history):
             with pytest.raises(UnknownLane) as error:
                 run(query(caller, lane_id))

@@ -161,22 +161,23 @@ class LaneBoard:
         key = user.identity.profile, lane["lane_id"]
         if key not in self._names:
             detail = await user.run(queries.get_lane, lane["lane_id"])
-            self._names[key] = {"repo": detail.lane["repo"], "branch": detail.lane["branch"]}
+            self._names[key] = {"repo": detail["repo"], "branch": detail["branch"]}
         return {**lane, **self._names[key]}
 
 
 async def show_lane(page: Page, lane_id: str) -> Response:
     """Show a lane's states, fields, jobs and history."""
     before = page.get("before")
-    detail = await page.user.run(queries.get_lane, lane_id)
+    lane = await page.user.run(queries.get_lane, lane_id)
+    jobs = await page.user.run(queries.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE)
     return page.render(
         "lane.html",
-        now=detail.now,
-        lane=detail.lane,
-        jobs=await page.user.run(queries.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE),
+        now=jobs.now,
+        lane=lane,
+        jobs=jobs,
         events=await page.user.run(history.lane_history, lane_id, cursor=before),
         before=before,
-        choices=actions.list_lane_choices(page.user, await page.user.verify(), detail.lane),
+        choices=actions.list_lane_choices(page.user, await page.user.verify(), lane),
     )
 
 
@@ -190,8 +191,8 @@ async def show_history(page: Page) -> Response:
     """Show one page of events, newest first."""
     filters = page.read_filters("event", "project", "actor")
     listing = await page.user.run(history.list_events, limit=_PAGE_SIZE, cursor=page.get("cursor"), **filters)
-    paging = _describe_paging(page, filters, listing.cursor if listing.more else None)
-    return page.render("history.html", now=listing.now, events=listing.events, prefixes=_EVENT_PREFIXES, **paging)
+    paging = _describe_paging(page, filters, listing.cursor)
+    return page.render("history.html", now=listing.now, events=listing.entries, prefixes=_EVENT_PREFIXES, **paging)
 
 
 async def show_principals(page: Page) -> Response:
