@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import NamedTuple, TypedDict
+from typing import TypedDict
 
-from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations.arguments import check_name, is_unicode
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.queries import Scope, list_claims, parse_time, run_query
@@ -47,13 +46,6 @@ class Workers:
     now: str
 
 
-class _Heartbeat(NamedTuple):
-    at: str
-    concurrency: int
-    running: int
-    kinds: list[str]
-
-
 @remote("job_claim", kinds=list)
 def send_heartbeat(
     caller: Caller, worker_id: str, kinds: Iterable[str], concurrency: int, running: int
@@ -80,30 +72,27 @@ def list_workers(scope: Scope) -> Operation[Workers]:
         more, page, cursor = yield from run_query(scope, "worker_list", decode_text(cursor))
         rows += page
     scan = yield from list_claims(scope, limit=_MAX_CLAIMS)
-    heartbeats: dict[tuple[str, str], list[_Heartbeat]] = defaultdict(list)
-    claims: dict[tuple[str, str], list[JobRecord]] = defaultdict(list)
+    found: dict[tuple[str, str], WorkerSummary] = {}
+
+    def add(client_id: str, holder: str, kinds: list[str], seen_at: str) -> WorkerSummary:
+        empty = WorkerSummary(
+            client_id=client_id, holder=holder, kinds=[], concurrency=None, running=0, expired=0, last_seen=""
+        )
+        worker = found.setdefault((client_id, holder), empty)
+        worker["kinds"] = sorted({*worker["kinds"], *kinds})
+        worker["last_seen"] = max(worker["last_seen"], seen_at)
+        return worker
+
+    for job in scan.claims:
+        worker = add(job["owner"], job["holder"], [job["kind"]], job["changed_at"])
+        worker["running" if job["status"] == "claimed" else "expired"] += 1
+    reported = Counter[tuple[bytes, str]]()
     for client_id, entry in rows:
         at, holder, concurrency, running, *kinds = json.loads(decode_text(entry))
-        heartbeat = _Heartbeat(parse_time(at), decode_int(concurrency), decode_int(running), kinds)
-        heartbeats[decode_text(client_id), holder].append(heartbeat)
-    for job in scan.claims:
-        claims[job["owner"], job["holder"]].append(job)
-    workers = [_summarize(*key, heartbeats[key], claims[key], partial=scan.more) for key in {*heartbeats, *claims}]
-    workers.sort(key=lambda row: (-row["running"], row["client_id"], row["holder"]))
-    return Workers(tuple(workers), bool(more or cursor) or scan.more, scan.now)
-
-
-def _summarize(
-    client_id: str, holder: str, heartbeats: list[_Heartbeat], jobs: list[JobRecord], *, partial: bool
-) -> WorkerSummary:
-    live = sum(job["status"] == "claimed" for job in jobs)
-    return WorkerSummary(
-        client_id=client_id,
-        holder=holder,
-        kinds=sorted({job["kind"] for job in jobs}.union(*(beat.kinds for beat in heartbeats))),
-        concurrency=sum(beat.concurrency for beat in heartbeats) or None,
-        # A heartbeat is seconds old, so its count only stands in for leases that were not read.
-        running=max(live, sum(beat.running for beat in heartbeats)) if partial else live,
-        expired=len(jobs) - live,
-        last_seen=max([beat.at for beat in heartbeats] + [job["changed_at"] for job in jobs]),
-    )
+        worker = add(decode_text(client_id), holder, kinds, parse_time(at))
+        worker["concurrency"] = (worker["concurrency"] or 0) + decode_int(concurrency)
+        if scan.more:  # A heartbeat is seconds old, so its count only stands in for leases that were not read.
+            reported[client_id, holder] += decode_int(running)
+            worker["running"] = max(worker["running"], reported[client_id, holder])
+    workers = sorted(found.values(), key=lambda row: (-row["running"], row["client_id"], row["holder"]))
+    return Workers(tuple(workers), bool(more) or scan.more, scan.now)
