@@ -50,7 +50,7 @@ class _Queries(ProfileOperations):
         Args:
             thorough: Count all combinations of project and kind instead of the first 5,000.
         """
-        return stats.read_status(self._operator, self._profile, scripts.digest(), thorough=thorough)
+        return stats.read_status(self._operator, self._profile, scripts.library().digest, thorough=thorough)
 
 
 class Namespace(Generic[Execute]):

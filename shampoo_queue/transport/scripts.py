@@ -51,29 +51,11 @@ class LinkError(Exception):
     """The Lua sources cannot be linked."""
 
 
-@dataclass(frozen=True)
-class Module:
-    """A Lua file, named as in ``require``."""
-
-    name: str
-    text: str
-
-    @cached_property
-    def code(self) -> dict[int, str]:
-        """The lines by number, without blank lines and comment lines."""
-        lines = enumerate(map(str.strip, self.text.splitlines()), 1)
-        return {number: line for number, line in lines if line and not line.startswith("--")}
-
-    @cached_property
-    def requires(self) -> list[str]:
-        """The names of the modules that this one requires directly."""
-        return _REQUIRE.findall("\n".join(self.code.values()))
-
-
 class Library:
     """All scripts in a folder, as a Redis Function library.
 
     Attributes:
+        modules: The lines of code in each file by line number, under the name that ``require`` takes.
         scripts: The scripts by name, which is the stem of their file.
         digest: A hash of the code. It is part of every name on the server, so that versions can run side by side.
         name: The library's name on the server.
@@ -82,34 +64,42 @@ class Library:
 
     def __init__(self, source: Path) -> None:
         limits = ", ".join(f"{name} = {limit.value}" for name, limit in LIMITS.items())
-        self.modules = {"limits": Module("limits", f"return {{ schema = {keys.SCHEMA}, {limits} }}")}
+        self.modules = {"limits": {1: f"return {{ schema = {keys.SCHEMA}, {limits} }}"}}
         self.scripts: dict[str, Script] = {}
         for path in sorted(source.glob("*/*.lua")):
-            module = Module(f"{path.parent.name}.{path.stem}", path.read_text("utf-8"))
-            self.modules[module.name] = module
+            module, text = f"{path.parent.name}.{path.stem}", path.read_text("utf-8")
+            lines = enumerate(map(str.strip, text.splitlines()), 1)
+            self.modules[module] = {number: line for number, line in lines if line and not line.startswith("--")}
             if path.parent.name not in _MODULE_FOLDERS:
-                self._add_script(path.stem, module)
+                self._add_script(path.stem, module, text)
         self.resolve(self.modules)
-        self.digest = _sha1(self._link(""))[:12]
+        self.digest = _sha1(self._link_functions(""))[:12]
         self.name = f"shampoo_{self.digest}"
-        self.text = self._link(self.digest)
+        self.text = self._link_functions(self.digest)
 
-    def resolve(self, roots: Iterable[str]) -> list[Module]:
+    def link(self, shebang: str, modules: Iterable[str], footer: list[str]) -> str:
+        """Return a Lua program that defines the named modules and then runs ``footer``."""
+        lines = [shebang, _DEFINE_REQUIRE]
+        for name in modules:
+            lines += [f"sources['{name}'] = function()", *self.modules[name].values(), "end"]
+        return "\n".join([*lines, *footer, ""])
+
+    def resolve(self, roots: Iterable[str]) -> list[str]:
         """Return the named modules and all their dependencies. Raise `LinkError` for a cycle or a missing module."""
-        resolved: dict[str, Module] = {}
+        resolved: list[str] = []
 
         def visit(name: str, path: tuple[str, ...]) -> None:
             if name in path or name not in self.modules:
                 problem = "require cycle" if name in path else "missing module"
                 raise LinkError(f"{problem}: {' -> '.join((*path, name))}")
             if name not in resolved:
-                for dependency in self.modules[name].requires:
+                for dependency in _REQUIRE.findall("\n".join(self.modules[name].values())):
                     visit(dependency, (*path, name))
-                resolved[name] = self.modules[name]
+                resolved.append(name)
 
         for root in roots:
             visit(root, ())
-        return list(resolved.values())
+        return resolved
 
     @cached_property
     def cli_library(self) -> str:
@@ -120,31 +110,31 @@ class Library:
             for flag, commands in _CLI_COMMANDS.items()
             for name in commands
         ]
-        return _link("#!lua name=shampoo_cli", self.resolve(["cli.commands"]), footer)
+        return self.link("#!lua name=shampoo_cli", self.resolve(["cli.commands"]), footer)
 
     @cached_property
     def cli_script(self) -> str:
         """The redis-cli commands as one script, whose first argument is the command."""
-        return _link("", self.resolve(["cli.commands"]), ["return require('cli.commands')(KEYS, unpack(ARGV))"])
+        return self.link("", self.resolve(["cli.commands"]), ["return require('cli.commands')(KEYS, unpack(ARGV))"])
 
     def with_clock_ahead(self, milliseconds: int) -> str:
         """Return `text` with a clock that runs ahead of the server's, to skip delays in tests."""
         return self.text.replace("call('TIME')", f"call('TIME') time[2] = time[2] + {milliseconds * 1000}")
 
-    def _add_script(self, name: str, module: Module) -> None:
-        header = _FLAGS.search(module.text)
+    def _add_script(self, name: str, module: str, text: str) -> None:
+        header = _FLAGS.search(text)
         if not header:
-            raise LinkError(f"{module.name} needs a header line '-- Flags: none', 'allow-oom' or 'no-writes'")
+            raise LinkError(f"{module} needs a header line '-- Flags: none', 'allow-oom' or 'no-writes'")
         if name in self.scripts:
             raise LinkError(f"two scripts are named {name}")
-        self.scripts[name] = Script(name, module.name, "" if header[1] == "none" else header[1], self)
+        self.scripts[name] = Script(name, module, "" if header[1] == "none" else header[1], self)
 
-    def _link(self, digest: str) -> str:
+    def _link_functions(self, digest: str) -> str:
         footer = [_DEFINE_REGISTER]
         for entry in self.scripts.values():
             flags = f"'{entry.flags}'" if entry.flags else ""
             footer.append(f"register('{entry.name}_{digest}', '{entry.module}', {{{flags}}})")
-        return _link(f"#!lua name=shampoo_{digest}", self.modules.values(), footer)
+        return self.link(f"#!lua name=shampoo_{digest}", self.modules, footer)
 
 
 @dataclass(frozen=True)
@@ -167,15 +157,11 @@ class Script:
         return self.flags != "no-writes"
 
     @cached_property
-    def modules(self) -> list[Module]:
-        """The script's own module and all its dependencies."""
-        return self.library.resolve([self.module])
-
-    @cached_property
     def text(self) -> str:
         """The argument of SCRIPT LOAD."""
         shebang = f"#!lua flags={self.flags}" if self.flags else "#!lua"
-        return _link(shebang, self.modules, [f"return require('{self.module}')(KEYS, ARGV)"])
+        modules = self.library.resolve([self.module])
+        return self.library.link(shebang, modules, [f"return require('{self.module}')(KEYS, ARGV)"])
 
     @cached_property
     def sha(self) -> str:
@@ -185,12 +171,13 @@ class Script:
     def locate(self, message: str) -> str:
         """Map the line number in a Lua error to ``file:line``. Fall back to the script's file."""
         if match := re.search(r"user_(script|function):(\d+)", message):
-            index = int(match[2]) - len(_link("", [], []).splitlines()) - 1
-            for module in self.modules if match[1] == "script" else self.library.modules.values():
-                if 1 <= index <= len(module.code):
-                    return f"{_file_name(module.name)}:{list(module.code)[index - 1]}"
-                index -= len(_wrap(module))
-        return _file_name(self.module)
+            text = self.text if match[1] == "script" else self.library.text
+            # Find the last module that starts before that line, and count the lines since.
+            before = "\n".join(text.split("\n")[: int(match[2]) - 1])
+            module, _, rest = before.rpartition("\nsources['")[2].partition("'")
+            if numbers := list(self.library.modules.get(module, ()))[rest.count("\n") :]:
+                return f"{module.replace('.', '/')}.lua:{numbers[0]}"
+        return f"{self.module.replace('.', '/')}.lua"
 
 
 def folder() -> Path:
@@ -210,28 +197,11 @@ def script(name: str, source: Path | None = None) -> Script:
     return library(source).scripts[name]
 
 
-def digest() -> str:
-    """Return a short digest of all scripts, to check whether two clients run the same Lua."""
-    return library().digest
-
-
 def cli_install_command(profile: str, as_function: bool) -> tuple[str, ...]:
     """Return the Redis command that installs the redis-cli commands, as functions or in a key of the profile."""
     if as_function:
         return "FUNCTION", "LOAD", "REPLACE", library().cli_library
     return "SET", keys.build_key(profile, "cli"), library().cli_script
-
-
-def _link(shebang: str, modules: Iterable[Module], footer: list[str]) -> str:
-    return "\n".join([shebang, _DEFINE_REQUIRE, *(line for module in modules for line in _wrap(module)), *footer, ""])
-
-
-def _wrap(module: Module) -> list[str]:
-    return [f"sources['{module.name}'] = function()", *module.code.values(), "end"]
-
-
-def _file_name(module: str) -> str:
-    return module.replace(".", "/") + ".lua"
 
 
 def _sha1(text: str) -> str:

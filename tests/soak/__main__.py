@@ -49,7 +49,7 @@ def main(argv: list[str]) -> int:
 
     directory = Path(tempfile.mkdtemp(prefix="soak-"))
     report, started = Report(), time.monotonic()
-    run = {"commit": _find_commit(), "script_digest": scripts.digest(), "seed": args.seed}
+    run = {"commit": _find_commit(), "script_digest": scripts.library().digest, "seed": args.seed}
     try:
         for report in run_soak(directory, binary, args.minutes * 60, args.seed, args.faults):
             print(f"after round {report.rounds}: {_format_counts(report.counts)}", flush=True)

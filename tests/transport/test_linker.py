@@ -65,4 +65,4 @@ def test_two_versions_run_side_by_side(queue: Queue, tmp_path: Path) -> None:
 def test_every_module_is_used() -> None:
     library = scripts.library()
     roots = ["cli.commands", *(script.module for script in library.scripts.values())]
-    assert {module.name for module in library.resolve(roots)} == set(library.modules)
+    assert set(library.resolve(roots)) == set(library.modules)
