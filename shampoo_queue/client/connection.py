@@ -222,16 +222,14 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         return result
 
     def _grant_locally(self, grants: set[str]) -> Operation[None]:
+        missing = grants
         with suppress(NotDurable, InvalidArgument):  # the operation that follows reports these itself
-            yield from defer_not_durable(self._add_missing_grants(grants))
+            with suppress(Unauthenticated):  # Reading first also works while the profile is paused or full.
+                missing = grants - set((yield from list_grants(Caller(self.principal))))
+            if missing:
+                ensure = RegistryOperations(self.operator, self.profile).ensure_principal
+                yield from defer_not_durable(ensure(self.principal, conductor=True, grants=sorted(missing)))
         self._local_grants |= grants
-
-    def _add_missing_grants(self, grants: set[str]) -> Operation[None]:
-        with suppress(Unauthenticated):  # Reading first also works while the profile is paused or full.
-            grants = grants - set((yield from list_grants(Caller(self.principal))))
-        if grants:
-            registry = RegistryOperations(self.operator, self.profile)
-            yield from registry.ensure_principal(self.principal, conductor=True, grants=sorted(grants))
 
     def _suggest_init(self, error: Unauthenticated | Denied, project: object) -> None:
         if not isinstance(project, str):

@@ -188,9 +188,6 @@ def _prepare_link(link: Path, folder: Path) -> None:
     status = link.parent.lstat()
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
         raise EngineError(f"{link.parent} must be a directory of this user with mode 0700: remove it or set TMPDIR.")
-    with suppress(OSError):
-        if os.readlink(link) == str(folder):
-            return
     temporary = link.with_name(f"{link.name}.{os.getpid()}.{threading.get_ident()}")
     temporary.unlink(missing_ok=True)
     temporary.symlink_to(folder)

@@ -33,7 +33,7 @@ from shampoo_queue.storage.commands import (
 from shampoo_queue.trace import find_api, span
 from shampoo_queue.transport.base import Transport
 from shampoo_queue.transport.durability import DurabilityCheck, DurabilityLevel
-from shampoo_queue.transport.handshake import DESCRIBE_SERVER, check_schema, check_server, decode_server, warn_once
+from shampoo_queue.transport.handshake import DESCRIBE_SERVER, check_server, decode_server, warn_once
 from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
 from shampoo_queue.transport.retry import Call, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
@@ -128,7 +128,11 @@ class RedisTransport(Transport):
         info = decode_server(info, hello)
         warnings = check_server(self.url, info, decode_hash(config))
         self.schema = decode_int(decode_text(schema[0])) if isinstance(schema, list) else 0
-        check_schema(self.url, self.profile, self.schema)
+        if self.schema not in (0, keys.SCHEMA):
+            raise EngineError(
+                f"{self.url}: profile {self.profile} has schema {self.schema}, but this version of shampoo_queue "
+                f"supports only schema {keys.SCHEMA}: install the version that wrote it, or use another profile"
+            )
         if self._durability:
             warnings += self._durability.check_server(self.url, info, replies[-1])
         self.warnings[:] = warnings

@@ -9,7 +9,6 @@ from functools import lru_cache
 from typing import Any
 
 from shampoo_queue.contract.errors import EngineError
-from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_info
 
 DESCRIBE_SERVER: list[tuple[str, ...]] = [("INFO",), ("HELLO",), ("CONFIG", "GET", "maxmemory-policy", "save")]
@@ -32,10 +31,7 @@ def warn_once(warning: str) -> None:
 def check_server(name: str, info: Mapping[str, str], settings: Mapping[str, str]) -> list[str]:
     """Return warnings about unsafe settings, or raise `EngineError` if the server is too old.
 
-    Args:
-        name: The server's name in messages.
-        info: The result of `decode_server`.
-        settings: Its reply to CONFIG GET; empty if it rejected the command.
+    ``info`` comes from `decode_server`. ``settings`` is the reply to CONFIG GET, and empty if that was denied.
     """
     product, version, minimum = "Redis", info.get("redis_version", ""), (7, 0)
     if "valkey_version" in info:
@@ -59,12 +55,3 @@ def check_server(name: str, info: Mapping[str, str], settings: Mapping[str, str]
     if info.get("role") in ("slave", "replica"):
         warnings.append(f"{name} is a replica and takes no writes: connect to its primary, or through Sentinel")
     return warnings
-
-
-def check_schema(name: str, profile: str, stored: int) -> None:
-    """Raise `EngineError` unless the profile is new (``stored`` is 0) or has this version's schema."""
-    if stored and stored != keys.SCHEMA:
-        raise EngineError(
-            f"{name}: profile {profile} has schema {stored}, but this version of shampoo_queue supports only schema "
-            f"{keys.SCHEMA}: install the version that wrote it, or use another profile"
-        )
