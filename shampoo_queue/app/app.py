@@ -6,7 +6,7 @@ import atexit
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Protocol, TypedDict, Unpack, overload
+from typing import Any, Protocol, Unpack, overload
 from uuid import UUID
 
 from shampoo_queue.app.connection import LazyConnection
@@ -14,21 +14,8 @@ from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, P, R,
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.worker import Stats, Worker
-from shampoo_queue.worker.handlers import RunsIn
+from shampoo_queue.worker.handlers import HandlerOptions
 from shampoo_queue.worker.inline import InlineWorker
-
-
-class HandlerOptions(TypedDict, total=False):
-    """The options of `Worker.handles`."""
-
-    runs_in: RunsIn
-    concurrency: int
-    lease_seconds: int
-    time_limit: float | None
-    attempts: int
-    backoff: Sequence[float]
-    max_jobs_per_child: int | None
-    max_memory_mb: int | None
 
 
 class JobSettings(HandlerOptions, EnqueueOptions, total=False):
@@ -94,7 +81,7 @@ class App:
 
         Args:
             function: Its annotations define the payload and the result.
-            **settings: `kind` (by default the function's name), the options of `Worker.handles`, and defaults for
+            **settings: `kind` (by default the function's name), `HandlerOptions`, and defaults for
                 `JobFunction.options`. With `cron` and optionally `timezone`, workers also run it on that schedule.
 
         Raises:

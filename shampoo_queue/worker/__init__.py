@@ -10,6 +10,7 @@ Start it with ``shampoo work MODULE:worker --as CLIENT`` or ``worker.run(shampoo
 ``shampoo_queue.worker``. For the internals, start with `shampoo_queue.worker.dispatcher`.
 """
 
+from shampoo_queue.worker.handlers import HandlerOptions
 from shampoo_queue.worker.hooks import JobResult, WorkerFailed
 from shampoo_queue.worker.invoke import current_job
 from shampoo_queue.worker.job import Defer, Fail, Job, Lost, Release, Result
@@ -19,6 +20,7 @@ from shampoo_queue.worker.worker import Worker
 __all__ = [
     "Defer",
     "Fail",
+    "HandlerOptions",
     "Job",
     "JobResult",
     "Lost",

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from random import uniform
-from typing import Any, Literal
+from typing import Any, Literal, TypedDict
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
@@ -22,23 +22,52 @@ JITTER = 0.2
 MAX_BACKOFF_SECONDS = round(contract.limit("delay") / (1 + JITTER))
 
 
-@dataclass(slots=True, eq=False)
-class Handler:
-    """A handler function and its options; see `Worker.handles`. Raises `ConfigurationError` if any is invalid."""
+class HandlerOptions(TypedDict, total=False):
+    """How a worker runs the jobs of one kind.
 
-    kind: str
-    function: Callable[..., Any]
-    runs_in: RunsIn
+    Attributes:
+        runs_in: ``"async"`` (the default for ``async def``), ``"thread"`` (the default for ``def``) or
+            ``"process"``, a child process that is killed if the job is lost.
+        concurrency: Maximum number of running jobs of this kind. Defaults to 8.
+        lease_seconds: Lease duration, by default 300. The lease is renewed for as long as the handler runs.
+        time_limit: Seconds after which the handler counts as having raised, and is cancelled or killed. A thread,
+            or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
+        attempts: How often a job may start, counting crashes and `Release`: by default and at most 5. An attempt
+            that a shutdown interrupts is refunded, unless this is 1: then the job fails.
+        backoff: Seconds before each retry, by default 1, 2, 4 and 8, with 20% jitter. The last value repeats.
+        max_jobs_per_child: Replace a child process after this many jobs.
+        max_memory_mb: Replace a child process whose resident memory exceeds this many MiB after a job.
+    """
+
+    runs_in: RunsIn | None
     concurrency: int
     lease_seconds: int
     time_limit: float | None
     attempts: int
     backoff: Sequence[float]
+    max_jobs_per_child: int | None
+    max_memory_mb: int | None
+
+
+@dataclass(slots=True, eq=False)
+class Handler:
+    """A handler function and its `HandlerOptions`. Raises `ConfigurationError` if any is invalid."""
+
+    kind: str
+    function: Callable[..., Any]
+    runs_in: RunsIn | None = None
+    concurrency: int = 8
+    lease_seconds: int = contract.limit("lease_default")
+    time_limit: float | None = None
+    attempts: int = contract.limit("attempts")
+    backoff: Sequence[float] = DEFAULT_BACKOFF
     max_jobs_per_child: int | None = None
     max_memory_mb: int | None = None
     usable_lease_seconds: float = field(init=False)
 
     def __post_init__(self) -> None:
+        if self.runs_in is None:
+            self.runs_in = "async" if inspect.iscoroutinefunction(self.function) else "thread"
         try:
             self._check_options()
             self._check_function()

@@ -10,15 +10,15 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any, TypeVar, Unpack
 
 from shampoo_queue.client import Shampoo
-from shampoo_queue.contract import limit, safe_name
+from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations import schedules
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
-from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RunsIn, is_importable
+from shampoo_queue.worker.handlers import Handler, HandlerOptions, is_importable
 from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
 from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.job import Job
@@ -59,58 +59,18 @@ class Worker:
         self._lock = threading.RLock()  # reentrant, because a signal handler may call `stop`
         self._stop_pending = False
 
-    def handles(
-        self,
-        kind: str,
-        *,
-        runs_in: RunsIn | None = None,
-        concurrency: int = 8,
-        lease_seconds: int = limit("lease_default"),
-        time_limit: float | None = None,
-        attempts: int = limit("attempts"),
-        backoff: Sequence[float] = DEFAULT_BACKOFF,
-        max_jobs_per_child: int | None = None,
-        max_memory_mb: int | None = None,
-    ) -> Callable[[HandlerFunction], HandlerFunction]:
+    def handles(self, kind: str, **options: Unpack[HandlerOptions]) -> Callable[[HandlerFunction], HandlerFunction]:
         """Return a decorator that registers a function, unchanged, as the handler for a job kind.
 
         The handler receives a `Job`. Returning None, a string (the ``result_ref``, at most 2,048 UTF-8 bytes) or
         JSON data completes the job. `Fail` fails it, `Release` requeues it, and any other exception schedules a retry.
-
-        Args:
-            kind: The job kind.
-            runs_in: ``"async"`` (the default for ``async def``), ``"thread"`` (the default for ``def``) or
-                ``"process"``, a child process that is killed if the job is lost.
-            concurrency: Maximum number of running jobs of this kind.
-            lease_seconds: Lease duration. The lease is renewed for as long as the handler runs.
-            time_limit: Seconds after which the handler counts as having raised, and is cancelled or killed. A thread,
-                or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
-            attempts: How often a job may start, counting crashes and `Release`. An attempt that a shutdown
-                interrupts is refunded, unless this is 1: then the job fails.
-            backoff: Seconds before each retry, with 20% jitter. The last value repeats.
-            max_jobs_per_child: Replace a child process after this many jobs.
-            max_memory_mb: Replace a child process whose resident memory exceeds this many MiB after a job.
 
         Raises:
             ConfigurationError: An argument is invalid, or the kind already has a handler.
         """
 
         def register(function: HandlerFunction) -> HandlerFunction:
-            pool = runs_in
-            if pool is None:
-                pool = "async" if inspect.iscoroutinefunction(function) else "thread"
-            handler = Handler(
-                kind,
-                function,
-                pool,
-                concurrency,
-                lease_seconds,
-                time_limit,
-                attempts,
-                backoff,
-                max_jobs_per_child,
-                max_memory_mb,
-            )
+            handler = Handler(kind, function, **options)
             if kind in self._handlers:
                 raise ConfigurationError(f"kind {safe_name(kind)} already has a handler")
             self._handlers[kind] = handler
