@@ -103,7 +103,7 @@ class App:
             job = job.options(max_attempts=settings.setdefault("max_attempts", handler_options["attempts"]))
         if cron is not None:
             try:
-                job.build_job("", (), {})
+                job.build_job((), {})
             except InvalidArgument as error:
                 raise ConfigurationError(f"every parameter of a cron job needs a default: {error.message}") from None
             self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **settings)
@@ -113,12 +113,12 @@ class App:
     @property
     def queue(self) -> Shampoo:
         """The underlying queue."""
-        return self.connection.open()[0]
+        return self.connection.open(Shampoo)[0]
 
     @property
     def client(self) -> Client:
         """The underlying client."""
-        return self.connection.open()[1]
+        return self.connection.client
 
     def handle(self, job_id: str | UUID) -> JobHandle[Any]:
         """Return a handle for a job of any kind. Its result is plain JSON; `JobFunction.handle` gives a typed one."""

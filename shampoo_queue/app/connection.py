@@ -5,13 +5,15 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.transport.topology import memory_servers
 from shampoo_queue.worker import Worker
 from shampoo_queue.worker.inline import InlineWorker
+
+Queue = TypeVar("Queue", bound=Shampoo | AsyncShampoo)
 
 
 class LazyConnection:
@@ -27,18 +29,23 @@ class LazyConnection:
         self.url = url
         self.settings = settings
         self.inline: InlineWorker | None = None
-        self._opened: dict[type, tuple[Any, Any]] = {}
+        self._opened: dict[type, tuple[Any, Any]] = {}  # each queue, with its default client
 
-    def open(self) -> tuple[Shampoo, Client]:
-        """Return the blocking queue and its default client."""
-        return self._opened.get(Shampoo) or self._connect(Shampoo, Environment.read(**self.settings))
+    @property
+    def client(self) -> Client:
+        """The blocking client."""
+        return cast(Client, self.open(Shampoo)[1])
 
-    def open_async(self) -> tuple[AsyncShampoo, AsyncClient]:
-        """Return the asyncio queue and its default client, without waiting for the server."""
-        return self._opened.get(AsyncShampoo) or self._connect(AsyncShampoo, Environment.read(**self.settings))
+    @property
+    def async_client(self) -> AsyncClient:
+        """The asyncio client. Creating it does not wait for the server."""
+        return cast(AsyncClient, self.open(AsyncShampoo)[1])
 
-    def _connect(self, factory: type, environment: Environment) -> tuple[Any, Any]:
-        queue = factory(self.url, environment)
+    def open(self, factory: type[Queue], environment: Environment | None = None) -> tuple[Queue, Any]:
+        """Return the queue of this class and its default client."""
+        if opened := self._opened.get(factory):
+            return opened
+        queue = factory(self.url, environment or Environment.read(**self.settings))
         # Threads may race here, and the first one wins. A lock could be inherited by a fork while it is held.
         opened = self._opened.setdefault(factory, (queue, queue.client()))
         if opened[0] is not queue:
@@ -58,8 +65,8 @@ class LazyConnection:
         saved = self._opened, self.inline, self.url
         self._opened, self.url = {}, f"memory://{name}"
         try:
-            self._connect(AsyncShampoo, environment)
-            self.inline = worker.inline(self._connect(Shampoo, environment)[0])
+            self.open(AsyncShampoo, environment)
+            self.inline = worker.inline(self.open(Shampoo, environment)[0])
             yield self.inline
         finally:
             self.close()

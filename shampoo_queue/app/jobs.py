@@ -48,35 +48,30 @@ class JobHandle(Generic[R]):
             JobFailed: The job failed, ran out of attempts or was cancelled.
             TimeoutError: It did not end within `timeout` seconds. The job itself is unaffected.
         """
-        _, client = self._connection.open()
         if inline := self._connection.inline:
             inline.drain(until=self.job_id)
             timeout = 0
-        return self._decode(json.dumps(client.result(self.job_id, timeout=timeout)))
+        return self._decode(json.dumps(self._connection.client.result(self.job_id, timeout=timeout)))
 
     async def aresult(self, timeout: float | None = None) -> R:
         """Like `result`, for asyncio."""
-        _, client = self._connection.open_async()
         if inline := self._connection.inline:
             await inline.adrain(until=self.job_id)
             timeout = 0
-        return self._decode(json.dumps(await client.result(self.job_id, timeout=timeout)))
+        return self._decode(json.dumps(await self._connection.async_client.result(self.job_id, timeout=timeout)))
 
     def info(self) -> JobInfo:
         """Return the job's current `status`, `progress`, `attempts` and `errors`."""
-        _, client = self._connection.open()
-        return client.job(self.job_id)
+        return self._connection.client.job(self.job_id)
 
     async def ainfo(self) -> JobInfo:
         """Like `info`, for asyncio."""
-        _, client = self._connection.open_async()
-        return await client.job(self.job_id)
+        return await self._connection.async_client.job(self.job_id)
 
     def cancel(self, reason: str = "cancelled") -> bool:
         """Cancel the job, even while it runs. Return false if it had already finished."""
-        _, client = self._connection.open()
         try:
-            client.cancel(self.job_id, reason=reason)
+            self._connection.client.cancel(self.job_id, reason=reason)
         except JobAlreadyTerminal:
             return False
         return True
@@ -128,13 +123,11 @@ class JobFunction(Generic[P, T, R]):
             InvalidArgument: The arguments do not match the signature. Nothing is created.
             ToolError: As for `Client.enqueue`.
         """
-        queue, client = self._connection.open()
-        return self.handle(client.enqueue(**self.build_job(queue.project, args, kwargs)).job_id)
+        return self.handle(self._connection.client.enqueue(**self.build_job(args, kwargs)).job_id)
 
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Like `enqueue`, for asyncio."""
-        queue, client = self._connection.open_async()
-        return self.handle((await client.enqueue(**self.build_job(queue.project, args, kwargs))).job_id)
+        return self.handle((await self._connection.async_client.enqueue(**self.build_job(args, kwargs))).job_id)
 
     def enqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
         """Create a job for each tuple of arguments or mapping of named arguments, in few round trips.
@@ -143,28 +136,24 @@ class JobFunction(Generic[P, T, R]):
             InvalidArgument: A call does not match the signature. Nothing is created.
             ToolError: The queue rejected a job. `error.result` has a handle or an error for each call.
         """
-        queue, client = self._connection.open()
-        return self._to_handles(client.create_many(self._build_call(queue.project, call) for call in calls))
+        return self._to_handles(self._connection.client.create_many(map(self._build_call, calls)))
 
     async def aenqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for asyncio."""
-        queue, client = self._connection.open_async()
-        return self._to_handles(await client.create_many(self._build_call(queue.project, call) for call in calls))
+        return self._to_handles(await self._connection.async_client.create_many(map(self._build_call, calls)))
 
     def handle(self, job_id: str | UUID) -> JobHandle[R]:
         """Return the handle for one of this function's jobs."""
         return JobHandle(str(job_id), self._connection, self._codec.decode_result)
 
-    def build_job(self, default_project: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    def build_job(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Validate a call, and return it as the arguments of `Client.enqueue`."""
-        payload = self._codec.encode_arguments(args, kwargs)
-        project = None if "lane_id" in self._options else default_project
-        return {"kind": self.kind, "payload": payload, "project": project, **self._options}
+        return {"kind": self.kind, "payload": self._codec.encode_arguments(args, kwargs), **self._options}
 
-    def _build_call(self, project: str, call: object) -> dict[str, Any]:
+    def _build_call(self, call: object) -> dict[str, Any]:
         if not isinstance(call, tuple | Mapping):
             raise InvalidArgument("each call must be a tuple of arguments, such as (value,), or a mapping")
-        return self.build_job(project, call, {}) if isinstance(call, tuple) else self.build_job(project, (), call)
+        return self.build_job(call, {}) if isinstance(call, tuple) else self.build_job((), call)
 
     def _to_handles(self, results: list[JobCreateResult | ToolError]) -> list[JobHandle[R]]:
         handles: list[Any] = [item if isinstance(item, ToolError) else self.handle(item.job_id) for item in results]
