@@ -8,7 +8,6 @@ import os
 import stat
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
@@ -47,8 +46,7 @@ class Signer:
         self._webhooks = _parse_secrets(secrets)
         self._path: str | None = None
         self._checked_at = -RELOAD_SECONDS
-        self._version: tuple[int, ...] = ()  # of the file, at the last check
-        self._retry_read = False
+        self._last_read: bytes | None = None  # None if the file was unreadable
 
     @classmethod
     def none(cls) -> Signer:
@@ -64,10 +62,10 @@ class Signer:
         Raises:
             ConfigurationError: The file is unreadable or invalid.
         """
-        version = _file_version(path)  # before the read, so that a concurrent write triggers a reload
-        signer = cls(_read_file(path))
-        if version:
-            signer._path, signer._version = path, version
+        content, mode = _read_file(path)
+        signer = cls(_parse_file(content, mode))
+        if stat.S_ISREG(mode):
+            signer._path, signer._last_read = path, content
         return signer
 
     @property
@@ -91,45 +89,39 @@ class Signer:
 
     def _reload(self, path: str) -> None:
         self._checked_at = time.monotonic()
-        previous, self._version = self._version, _file_version(path)
-        if previous and not self._version:
-            log.warning("the secrets file is missing; keeping the previous secrets")
-        if not self._version or (self._version == previous and not self._retry_read):
+        previous, self._last_read = self._last_read, None
+        if not os.path.isfile(path):  # reading a pipe could block
+            if previous is not None:
+                log.warning("the secrets file is missing; keeping the previous secrets")
             return
         try:
-            self._webhooks = _parse_secrets(_read_file(path))
+            self._last_read, mode = _read_file(path)
+            if self._last_read != previous:
+                self._webhooks = _parse_secrets(_parse_file(self._last_read, mode))
+                lifecycle_log.info("reloaded the secrets file")
         except ConfigurationError as error:
-            self._retry_read = isinstance(error.__context__, OSError)
-            if self._version != previous:
+            if self._last_read != previous:
                 log.warning("%s; keeping the previous secrets", error)
-        else:
-            self._retry_read = False
-            lifecycle_log.info("reloaded the secrets file")
 
 
-def _file_version(path: str) -> tuple[int, ...]:
-    """Return a value that changes with the file; empty if it is not a regular file, since a pipe could block."""
-    with suppress(OSError):
-        status = os.stat(path)
-        if stat.S_ISREG(status.st_mode):
-            return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
-    return ()
-
-
-def _read_file(path: str) -> dict[str, Any]:
-    """Return the file's JSON object without validating the secrets. Raises `ConfigurationError`."""
+def _read_file(path: str) -> tuple[bytes, int]:
+    """Return the secrets file's content and mode."""
     try:
         with open(path, "rb") as file:
-            secrets = parse_json_object(file.read().decode())
-            if os.fstat(file.fileno()).st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-                log.warning("the secrets file is accessible to other users: chmod 600 it")
+            return file.read(), os.fstat(file.fileno()).st_mode
     except OSError as error:
         raise ConfigurationError(f"the secrets file cannot be read: {error.strerror}") from None
+
+
+def _parse_file(content: bytes, mode: int) -> dict[str, Any]:
+    if mode & (stat.S_IRWXG | stat.S_IRWXO):
+        log.warning("the secrets file is accessible to other users: chmod 600 it")
+    try:
+        return parse_json_object(content.decode())
     except UnicodeDecodeError:
         raise ConfigurationError("invalid secrets file: not UTF-8") from None
     except BadPayload as error:
         raise ConfigurationError(f"invalid secrets file: {error}") from None
-    return secrets
 
 
 def _parse_secrets(secrets: Mapping[str, Any]) -> dict[str, tuple[Webhook, ...]]:
