@@ -16,9 +16,7 @@ from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.pools import OnFinished, Pool, exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
 
-JOIN_SECONDS = 15.0  # an idle thread may wait for the shutdown hooks of its child process
-
-Runner = Callable[[Lease], HandlerResult]
+JOIN_SECONDS = 1.0
 
 
 class ThreadPool(Pool):
@@ -83,14 +81,11 @@ class ThreadPool(Pool):
         self._wakeup_pending = False  # cleared first, so a job that this pass misses wakes a thread again
 
     def _serve(self) -> None:
-        self._run_jobs(self._run)
-
-    def _run_jobs(self, run: Runner) -> None:
         while wake := self._wakeups.get():
             wake()
-            self._drain_backlog(run)
+            self._drain_backlog()
 
-    def _drain_backlog(self, run: Runner) -> None:
+    def _drain_backlog(self) -> None:
         while self._backlog:
             try:
                 lease = self._backlog.popleft()
@@ -99,7 +94,7 @@ class ThreadPool(Pool):
             if self._backlog and not self._wakeup_pending:
                 self._wake_one()
             try:
-                result = Context().run(run, lease)
+                result = Context().run(self._run, lease)
             except BaseException as error:  # even SystemExit must not end the thread
                 result = HandlerResult.from_error(error)
             exit_if_forked(self._pid)
