@@ -15,7 +15,7 @@ import asyncio
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -30,7 +30,6 @@ from shampoo_queue.client.background import Scheduler
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import ConfigurationError, Internal, ShampooError, ToolError, Unavailable
-from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.operations.stats import has_due_jobs
 from shampoo_queue.operations.workers import remove_worker, send_heartbeat
 from shampoo_queue.worker.fetcher import Fetcher, Kinds
@@ -46,7 +45,7 @@ from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.results import DRAINED, HandlerResult, ResultSender, require_claims
 from shampoo_queue.worker.slots import KindState, Slots
 from shampoo_queue.worker.stuck import StuckMonitor, format_stack
-from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log_start, start_span
+from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log_start, start_span, use_span
 
 log = logging.getLogger("shampoo_queue.worker")
 
@@ -84,7 +83,7 @@ class Dispatcher:
     def __init__(
         self,
         shampoo: Shampoo,
-        handlers: Iterable[Handler],
+        handlers: Collection[Handler],
         hooks: Hooks,
         options: RunOptions,
         loop: asyncio.AbstractEventLoop | None,
@@ -105,7 +104,7 @@ class Dispatcher:
         self._recovery_seconds = limit("replay_library") / 1000 - shampoo.retry_seconds - 1
         self._next_claim_at = -inf
         self._iterated_at = now()
-        self._ready = self._warmed_up = False
+        self._ready = False
         self._stopping = self._forced = False
         self._interrupt_at = self._abandon_at = self._give_up_at = inf  # the deadlines of a shutdown
 
@@ -116,7 +115,7 @@ class Dispatcher:
         self._outage = OutageBackoff(on_recovery=lambda: self._post(self._clear_backoff))
         self._results = ResultSender(self._client, self._outage, self._hooks)
         self._fetcher = Fetcher(self._client, self._on_wakeup, self._on_unconfirmed, self._outage)
-        self._leases = LeaseKeeper(self._client, self._outage, self._on_lost, self._on_timeout)
+        self._leases = LeaseKeeper(self._client, self._outage, handlers, self._on_lost, self._on_timeout)
         kinds = [KindState(handler, self._create_pool(handler, hooks, loop)) for handler in handlers]
         self._slots = Slots(kinds, options.concurrency)
         self._last_started: KindState | None = None
@@ -130,9 +129,10 @@ class Dispatcher:
         on_finished = partial(self._post, self._finish)
         if handler.runs_in == "async":
             assert loop is not None
-            return TaskPool(handler, hooks, on_finished, loop)
-        pool_class = ProcessPool if handler.runs_in == "process" else ThreadPool
-        return pool_class(handler, hooks, on_finished)
+            return TaskPool(handler, on_finished, loop)
+        if handler.runs_in == "process":
+            return ProcessPool(handler, hooks, on_finished)
+        return ThreadPool(handler, on_finished)
 
     # Called from any thread
 
@@ -203,8 +203,8 @@ class Dispatcher:
         kind = self._slots.kinds[claim.kind]
         lease = Lease(claim, kind.handler, sent_at, self._leases)
         usable = claim.attempts <= kind.handler.attempts and lease.expires_at > now()
-        if not (usable and self._warmed_up and self._free_slots(kind) > 0):
-            self._post(self._accept_claims, kind, [claim], sent_at)
+        if not (usable and self._free_slots(kind) > 0):
+            self._post(self._start_jobs, [claim], sent_at)
             return
         self._inbox.append((self._adopt_prefetched, (lease, kind)))  # ahead of the handler's result
         self._launch(kind, [lease])
@@ -213,12 +213,14 @@ class Dispatcher:
         return 0 if self._stopping else self._slots.available(kind)
 
     def _create_jobs(self, leases: Sequence[Lease]) -> None:
-        tracing = trace.find_api()
+        tracing, hooks = trace.find_api(), self._hooks.registered
         for lease in leases:
-            lease.job = Job.from_claim(lease.claim, lease)
-            if tracing:
-                lease.span = start_span(tracing, lease.claim)
-            for hook in self._hooks.registered.on_claim:
+            claim = lease.claim
+            lease.job, lease.middleware = Job.from_claim(claim, lease), hooks.middleware
+            if tracing or claim.meta.trace:
+                lease.span = tracing and start_span(tracing, claim)
+                lease.middleware = [partial(use_span, lease.span, claim.meta.trace), *hooks.middleware]
+            for hook in hooks.on_claim:
                 self._hooks.submit(hook, lease.job)
 
     def _launch(self, kind: KindState, batch: Sequence[Lease]) -> None:
@@ -296,25 +298,28 @@ class Dispatcher:
 
     def _idle_seconds(self) -> float:
         """Return how long the loop may sleep if nothing is posted."""
-        wake_at = min(now() + TICK_SECONDS, self._interrupt_at if self._abandon_at == inf else self._abandon_at)
+        wake_at = self._interrupt_at if self._abandon_at == inf else self._abandon_at
         if self._results:
             wake_at = min(wake_at, self._results.retry_at)
-        if not self._stopping and self._slots.can_claim_any():
+        if not self._stopping and self._slots.claimable():
             wake_at = min(wake_at, self._next_claim_at)
-        return max(0.0, wake_at - now())
+        return TICK_SECONDS if wake_at == inf else min(TICK_SECONDS, max(0.0, wake_at - now()))
 
     def _clear_backoff(self) -> None:
         self._next_claim_at = self._results.retry_at = -inf
 
     def _finish(self, lease: Lease, result: HandlerResult) -> None:
         """Free a handler's slot, and queue its result unless the job was lost or timed out."""
-        kind = self._slots.kinds[lease.handler.kind]
-        if result.group or lease.claim.meta.group:  # the outcome itself can make a job claimable
-            kind.empty = False
-        if not self._slots.release(lease):
+        if not (kind := self._slots.release(lease)):
             self._stuck.abandoned.discard(lease)
-        elif self._leases.settle(lease):
-            if lease.started or lease.draining:
+            return
+        if kind.empty and (result.group or lease.claim.meta.group):  # the outcome itself can make a job claimable
+            kind.empty = False
+        if self._options.burst and not self._slots.running:  # the handlers may have created jobs of any kind
+            for other in self._slots.kinds.values():
+                other.empty = False
+        if self._leases.settle(lease):
+            if lease.thread_id or lease.draining:
                 kind.failed_starts = 0
                 self._results.add(lease, result)
             else:
@@ -339,7 +344,7 @@ class Dispatcher:
         for kind, count in self._slots.plan_claims():
             if not self._may_claim():
                 return
-            self._claim(kind, min(count, MAX_JOBS_PER_SCRIPT))
+            self._claim(kind, count)
 
     def _update_fetcher(self) -> None:
         if self._may_claim():
@@ -368,7 +373,7 @@ class Dispatcher:
         if len(claims) < count:
             self._slots.record_empty(kind, now() - sent_at)
         if claims:
-            self._accept_claims(kind, claims, sent_at)
+            self._start_jobs(claims, sent_at)
 
     def _recover_claims(self) -> None:
         """Resend claims whose reply was lost. Their jobs would otherwise sit idle until the leases expire."""
@@ -390,18 +395,10 @@ class Dispatcher:
                     log.warning("could not recover unconfirmed claims; their leases will expire: %s", error.message)
             self._unconfirmed.popleft()
 
-    def _accept_claims(self, kind: KindState, claims: Sequence[JobClaimResult], sent_at: float) -> None:
-        self._slots.record_claim(kind, claims[-1])
-        if not self._warmed_up:
-            # Load the renewal script now, before handlers compete for the GIL.
-            self._warmed_up = True
-            with suppress(ToolError):
-                self._client.renew(claims[0])
-        self._start_jobs(claims, sent_at)
-
     def _start_jobs(self, claims: Sequence[JobClaimResult], sent_at: float) -> None:
         """Pass claims of one kind to its pool. Fail those without attempts left, and defer those that cannot start."""
         kind = self._slots.kinds[claims[0].kind]
+        self._slots.record_claim(kind, claims[-1])
         free_slots, checked_at = self._free_slots(kind), now()
         batch: list[Lease] = []
         for claim in claims:
@@ -428,12 +425,7 @@ class Dispatcher:
         if self._slots.running:
             return False
         if not self._stopping:
-            return (
-                self._options.burst
-                and not self._results
-                and self._slots.confirm_drained()
-                and not self._has_blocked_jobs()
-            )
+            return self._options.burst and not (self._results or self._slots.claimable() or self._has_blocked_jobs())
         if self._results or self._unconfirmed:
             self._give_up_at = min(self._give_up_at, now() + FLUSH_SECONDS)
             return self._outage.active and (self._forced or now() >= self._give_up_at)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from math import inf
 from random import uniform
@@ -21,6 +21,7 @@ from shampoo_queue.contract import JobClaimResult, Progress
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
 from shampoo_queue.operations.jobs import report_progress
 from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, Lost, WorkerLink
 from shampoo_queue.worker.outage import OutageBackoff
 
@@ -45,6 +46,7 @@ class Lease(WorkerLink):
         renew_at: When the next renewal is due.
         timeout_at: When the handler exceeds its time limit.
         job: The handler's view of the claim. None if the job was never started, and again once it is done.
+        middleware: What to wrap the handler in.
         thread_id: The thread that started the handler, or 0 if it has not started.
         task: The task of an async handler, while it runs.
         stop_reason: Why the handler must stop. Empty while it may continue.
@@ -59,6 +61,7 @@ class Lease(WorkerLink):
         self.claim = claim
         self.handler = handler
         self.job: Job | None = None
+        self.middleware: Sequence[Middleware] = ()
         self.progress: Progress | None = None
         self.sent_progress: Progress | None = None
         self.span: Any = None
@@ -69,10 +72,10 @@ class Lease(WorkerLink):
         self.draining = False
         self.outcome_unknown = False
         self.timeout_at = inf
-        self.expires_at = self.renew_at = -inf
+        self.expires_at = sent_at + handler.usable_lease_seconds
+        self.renew_at = sent_at + handler.lease_seconds / 3
         self._keeper = keeper
-        self._started_at = now()
-        self.extend(sent_at)
+        self._started_at = inf
 
     @property
     def started(self) -> bool:
@@ -82,27 +85,25 @@ class Lease(WorkerLink):
     @property
     def elapsed_seconds(self) -> float:
         """The handler's running time, up to the moment the lease was settled."""
-        return (self.settled_at or now()) - self._started_at
+        return max(0.0, (self.settled_at or now()) - self._started_at)
 
     def extend(self, sent_at: float) -> None:
         """Restart the lease from when the claim or renewal was *sent*: the server's lease cannot start earlier."""
-        seconds = self.handler.lease_seconds
-        if (expires_at := sent_at + self.handler.usable_lease_seconds) > self.expires_at:
-            self.expires_at = expires_at
-        self.renew_at = sent_at + seconds / 3
+        self.expires_at = max(self.expires_at, sent_at + self.handler.usable_lease_seconds)
+        self.renew_at = sent_at + self.handler.lease_seconds / 3
 
-    def begin(self) -> bool:
-        """Start the attempt and its time limit. Returns False if the handler must not be called any more."""
+    def begin(self) -> Job:
+        """Start the attempt and its time limit, or raise `Lost` if the handler must not be called any more."""
         # Set before the check: a thread that interrupts this lease and finds it unstarted may safely defer the job.
         self.thread_id = threading.get_ident()
-        if self.stop_reason:
+        if (job := self.job) is None or self.stop_reason:
             self.thread_id = 0
-            return False
+            raise Lost(self.stop_reason)
         self._started_at = now()
         if self.handler.time_limit is not None:
             self.timeout_at = self._started_at + self.handler.time_limit
             self._keeper.deadlines.schedule(self.timeout_at)
-        return True
+        return job
 
     @property
     def client(self) -> Client:
@@ -160,7 +161,7 @@ class Timer(threading.Thread):
         """Tick no later than the given time."""
         if wake_at < self._wake_at:  # otherwise an earlier tick will see the caller's change
             with self._condition:
-                self._wake_at = min(self._wake_at, wake_at)
+                self._wake_at = min(self._wake_at, max(wake_at, now()))
                 self._condition.notify()
 
     def close(self) -> None:
@@ -191,6 +192,7 @@ class LeaseKeeper:
         self,
         client: Client,
         outage: OutageBackoff,
+        handlers: Iterable[Handler],
         on_lost: Callable[[Lease, str], None],
         on_timeout: Callable[[Lease], None],
     ) -> None:
@@ -198,17 +200,17 @@ class LeaseKeeper:
         self.on_lost = on_lost
         self._on_timeout = on_timeout
         self._outage = outage
-        self._open: dict[Lease, bool] = {}  # needs no lock, because update, pop and copy are atomic
-        self._warned_at = self._check_at = -inf
-        self._shortest_lease = inf  # since the last renewals, so it includes leases that have expired meanwhile
+        self._open: dict[Lease, bool] = {}  # needs no lock, because assignment, pop and copy are atomic
+        self._warn_at = self._check_at = -inf
+        self._shortest_lease = min(handler.lease_seconds for handler in handlers)
         self._renewals = Timer("renewals", self._renew_due)
         self.deadlines = Timer("deadlines", self._enforce_deadlines)
         self.timers = [self._renewals, self.deadlines, Timer("progress", self._report_progress)]
 
     def add(self, batch: Sequence[Lease]) -> None:
         """Keep leases that were claimed together, and so share their deadlines."""
-        self._open.update(dict.fromkeys(batch, True))
-        self._shortest_lease = min(self._shortest_lease, batch[0].handler.lease_seconds)
+        for lease in batch:
+            self._open[lease] = True
         self._renewals.schedule(batch[0].renew_at)
         self.deadlines.schedule(batch[0].expires_at)
 
@@ -233,14 +235,10 @@ class LeaseKeeper:
         """Renew each lease after a third of its duration. A rejection loses the job; an outage is retried."""
         started_at = now()
         due = [lease for lease in self._open.copy() if lease.renew_at <= started_at]
-        shortest = min([self._shortest_lease, *(lease.handler.lease_seconds for lease in due)])
         for start in range(0, len(due), RENEWAL_BATCH_SIZE):
             self._renew(due[start : start + RENEWAL_BATCH_SIZE])
-        if not self._outage.active:
-            self._warn_if_starved(now() - self._renewals.due_at, shortest)
-        remaining = self._open.copy()
-        self._shortest_lease = min((lease.handler.lease_seconds for lease in remaining), default=inf)
-        return min((lease.renew_at for lease in remaining), default=inf)
+        self._warn_if_starved(now() - self._renewals.due_at)
+        return min((lease.renew_at for lease in self._open.copy()), default=inf)
 
     def _renew(self, leases: list[Lease]) -> None:
         sent_at = now()
@@ -261,9 +259,9 @@ class LeaseKeeper:
                     self._outage.record_success()
                     lease.extend(sent_at)
 
-    def _warn_if_starved(self, late_seconds: float, lease_seconds: float) -> None:
-        if late_seconds > lease_seconds / 3 and now() > self._warned_at + WARNING_INTERVAL_SECONDS:
-            self._warned_at = now()
+    def _warn_if_starved(self, late_seconds: float) -> None:
+        if late_seconds > self._shortest_lease / 3 and not self._outage.active and now() > self._warn_at:
+            self._warn_at = now() + WARNING_INTERVAL_SECONDS
             log.warning(
                 "lease renewals are %.1f s late: the process was suspended or handlers are holding the GIL; "
                 "use runs_in='process' or a longer lease",
@@ -276,7 +274,7 @@ class LeaseKeeper:
         due = {lease for lease in leases if lease.progress != lease.sent_progress}
         if now() >= self._check_at:
             self._check_at = now() + CHECK_SECONDS
-            due.update(lease for lease in leases if lease.elapsed_seconds >= CHECK_SECONDS / 2)
+            due.update(lease for lease in leases if not lease.started or lease.elapsed_seconds >= CHECK_SECONDS / 2)
         reports = [(lease, lease.progress) for lease in due]
         with suppress(ToolError):  # renewals deal with outages
             for start in range(0, len(reports), RENEWAL_BATCH_SIZE):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import traceback
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
@@ -186,7 +186,7 @@ class ResultSender:
         self._client = client
         self._outage = outage
         self._hooks = hooks
-        self._pending: deque[PendingResult] = deque()
+        self._pending: list[PendingResult] = []
         self.counts: dict[str, Any] = defaultdict(int)
         self.retry_at = -inf
 
@@ -198,6 +198,9 @@ class ResultSender:
 
         An exception after a shutdown interrupt defers the job, unless it has started and may start only once.
         """
+        if result is _COMPLETE:  # the usual case
+            self._pending.append((lease, JobOutcome(lease.claim, "completed")))
+            return
         if lease.draining and result.action == "retry":
             if not lease.started or min(lease.handler.attempts, lease.claim.meta.max_attempts) > 1:
                 self.defer(lease, DRAINED)
@@ -258,16 +261,14 @@ class ResultSender:
 
     def _take_batch(self, max_size: int) -> list[PendingResult]:
         """Remove and return the oldest outcomes, dropping handler results whose lease may have expired."""
-        batch: list[PendingResult] = []
         checked_at = now()
         if checked_at < self.retry_at:
-            return batch
-        while self._pending and len(batch) < max_size:
-            lease, outcome = self._pending.popleft()
+            return []
+        batch, self._pending = self._pending[:max_size], self._pending[max_size:]
+        for lease, outcome in batch.copy():
             if lease.job and lease.expires_at <= checked_at:
+                batch.remove((lease, outcome))
                 self.report_lost(lease, "the lease expired before the result could be sent")
-            else:
-                batch.append((lease, outcome))
         return batch
 
     def _handle_replies(self, batch: Sequence[PendingResult], replies: Sequence[Reply]) -> None:
@@ -303,7 +304,8 @@ class ResultSender:
     def _report_done(self, lease: Lease, outcome: JobOutcome) -> None:
         if lease.job is not None:
             self.counts[outcome.outcome] += 1
-            record_job_end(lease, outcome.outcome, logging.DEBUG if outcome.outcome == "deferred" else logging.INFO)
+            if lease.span or log.isEnabledFor(logging.INFO):
+                record_job_end(lease, outcome.outcome, logging.DEBUG if outcome.outcome == "deferred" else logging.INFO)
             for hook in self._hooks.registered.on_done:
                 result = JobResult(outcome.outcome, lease.elapsed_seconds, outcome.result_ref, outcome.reason)
                 self._hooks.submit(hook, lease.job, result)

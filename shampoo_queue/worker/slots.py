@@ -9,6 +9,7 @@ from math import ceil
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.worker.fetcher import Kinds
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.leases import Lease
@@ -37,61 +38,59 @@ class Slots:
     """Tracks running jobs against the per-kind and worker-wide limits. Only the dispatcher thread modifies it."""
 
     def __init__(self, kinds: Iterable[KindState], max_running: int | None) -> None:
-        self.kinds = {kind.handler.kind: kind for kind in kinds}
+        self._round_robin = list(kinds)
+        self.kinds = {kind.handler.kind: kind for kind in sorted(self._round_robin, key=lambda kind: kind.handler.kind)}
         self.running: dict[Lease, KindState] = {}
         self.empty_wakeups = 0  # since the last successful claim
         self._max_running = max_running or sys.maxsize
         self.total = min(self._max_running, sum(kind.handler.concurrency for kind in self.kinds.values()))
-        self._round_robin = list(self.kinds.values())
-        self._needs_recheck = True
 
     def available(self, kind: KindState) -> int:
         """Return how many more jobs of a kind may start."""
-        return min(kind.handler.concurrency - kind.busy, self._max_running - len(self.running))
+        for_kind, in_total = kind.handler.concurrency - kind.busy, self._max_running - len(self.running)
+        return for_kind if for_kind < in_total else in_total
 
     def acquire(self, kind: KindState, leases: Sequence[Lease]) -> None:
         """Count jobs as running."""
         self.running.update(dict.fromkeys(leases, kind))
         kind.busy += len(leases)
 
-    def release(self, lease: Lease) -> bool:
-        """Free a job's slot. Returns False if it was already freed because the handler was abandoned."""
+    def release(self, lease: Lease) -> KindState | None:
+        """Free a job's slot and return its kind, or None if the handler was abandoned and has no slot."""
         kind = self.running.pop(lease, None)
         if kind is None:
-            return False
+            return None
         if len(self.running) + 1 == self._max_running:  # the worker was full, so jobs may have arrived unnoticed
             for other in self._round_robin:
                 other.empty = other.empty and now() < other.recheck_at
         kind.busy -= 1
-        self._needs_recheck = True
-        return True
+        return kind
 
     def plan_claims(self) -> Iterator[tuple[KindState, int]]:
         """Yield each kind to claim next, longest waiting first, with its share of the free slots."""
         for _ in range(2 * len(self.kinds)):  # the second round hands out the shares that the first left unused
-            waiting = list(filter(self._can_claim, self._round_robin))
-            if not waiting:
+            if not (waiting := self.claimable()):
                 return
             kind = waiting[0]
             self._round_robin.remove(kind)
             self._round_robin.append(kind)
             share = ceil((self._max_running - len(self.running)) / len(waiting))
-            yield kind, min(self.available(kind), share)
+            yield kind, min(self.available(kind), share, MAX_JOBS_PER_SCRIPT)
 
-    def can_claim_any(self) -> bool:
-        """Return whether any kind has a free slot and may have jobs."""
-        return any(map(self._can_claim, self._round_robin))
+    def claimable(self) -> list[KindState]:
+        """Return the kinds that have free slots and may have jobs, longest waiting first."""
+        return [kind for kind in self._round_robin if not kind.empty and self.available(kind) > 0]
 
     def idle_kinds(self) -> Kinds:
         """Return the kinds that have free slots but no jobs."""
-        return tuple(sorted(name for name, kind in self.kinds.items() if kind.empty and self.available(kind) > 0))
+        return tuple([name for name, kind in self.kinds.items() if kind.empty and self.available(kind) > 0])
 
     def prefetch_lease_seconds(self, kinds: Kinds) -> int | None:
         """Return the lease with which the fetcher may claim one job of these kinds, or None if it must not.
 
         The kinds must share one lease duration, and the dispatcher must not be about to fill the slot itself.
         """
-        if not kinds or self.can_claim_any():
+        if not kinds or self.claimable():
             return None
         seconds, *others = {self.kinds[name].handler.lease_seconds for name in kinds}
         return seconds if seconds >= MIN_PREFETCH_LEASE_SECONDS and not others else None
@@ -101,7 +100,6 @@ class Slots:
         if claim.meta.more:
             kind.empty = False
         self.empty_wakeups = 0
-        self._needs_recheck = True
 
     def record_empty(self, kind: KindState, round_trip_seconds: float) -> None:
         """Record that a claim got fewer jobs than it asked for."""
@@ -113,20 +111,3 @@ class Slots:
         self.empty_wakeups += 1
         for name in kinds:
             self.kinds[name].empty = False
-
-    def confirm_drained(self) -> bool:
-        """Return whether a burst run is finished.
-
-        A handler may have created jobs of any kind, so after any activity all kinds are claimed once more first.
-        """
-        if self.running or not all(kind.empty for kind in self._round_robin):
-            return False
-        if not self._needs_recheck:
-            return True
-        self._needs_recheck = False
-        for kind in self._round_robin:
-            kind.empty = False
-        return False
-
-    def _can_claim(self, kind: KindState) -> bool:
-        return not kind.empty and self.available(kind) > 0

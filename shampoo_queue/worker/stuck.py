@@ -49,7 +49,8 @@ class StuckMonitor:
                 count = sum(other.handler is lease.handler for other in self.abandoned)
                 if count > max(lease.handler.concurrency, MIN_STUCK_LIMIT):
                     self._fail(WorkerFailed(f"{count} handlers of kind {lease.handler.kind!r} are stuck"))
-        self._check_loop()
+        if self._loop:
+            self._check_loop(self._loop)
         self._warn_if_stalled()
 
     def abandon(self, lease: Lease) -> None:
@@ -59,17 +60,16 @@ class StuckMonitor:
         self._slots.release(lease)
         self.abandoned.add(lease)
 
-    def _check_loop(self) -> None:
+    def _check_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         tasks = [lease for lease in (*self._slots.running, *self.abandoned) if lease.handler.runs_in == "async"]
-        if self._loop is None or not tasks:
-            return
+        self._unanswered_pings = self._unanswered_pings + 1 if tasks else 0
         if self._unanswered_pings == BLOCKED_LOOP_CHECKS:
             stack = _format_thread(max(tasks, key=lambda lease: lease.started))
             log.warning("the event loop is blocked, so no async handler can run\n%s", stack)
         if self._unanswered_pings >= BLOCKED_LOOP_CHECKS and self.abandoned.intersection(tasks):
             self._fail(WorkerFailed("a stuck handler is blocking the event loop"))
-        self._unanswered_pings += 1
-        self._loop.call_soon_threadsafe(setattr, self, "_unanswered_pings", 0)
+        # An idle loop is pinged too: until it wakes, it holds on to its last cancelled timer, and so to a job.
+        loop.call_soon_threadsafe(setattr, self, "_unanswered_pings", 0)
 
     def _warn_if_stalled(self) -> None:
         if now() < self._warned_at + STALLED_SECONDS:

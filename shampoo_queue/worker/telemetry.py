@@ -135,8 +135,8 @@ def start_span(api: Any, claim: JobClaimResult) -> Any:
         return api.get_tracer("shampoo_queue").start_span(f"shampoo.job {claim.kind}", attributes=attributes)
 
 
-def use_span(lease: Lease) -> Iterator[None]:
+def use_span(span: Any, trace: str, _job: object = None) -> Iterator[None]:
     """Middleware that restores the context in which the job was created, and makes the job's span the current one."""
-    span = lease.span and find_api().use_span(lease.span, record_exception=False, set_status_on_exception=False)
-    with attach_context(lease.claim.meta.trace), span or nullcontext():
+    current = span and find_api().use_span(span, record_exception=False, set_status_on_exception=False)
+    with attach_context(trace), current or nullcontext():
         yield

@@ -8,10 +8,8 @@ from collections.abc import Callable, Sequence
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.hooks import Hooks, Middleware
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.results import HandlerResult
-from shampoo_queue.worker.telemetry import use_span
 
 OnFinished = Callable[[Lease, HandlerResult], None]
 
@@ -19,9 +17,8 @@ OnFinished = Callable[[Lease, HandlerResult], None]
 class Pool:
     """Runs jobs and calls ``on_finished`` exactly once for each. The dispatcher limits concurrency."""
 
-    def __init__(self, handler: Handler, hooks: Hooks, on_finished: OnFinished) -> None:
+    def __init__(self, handler: Handler, on_finished: OnFinished) -> None:
         self._handler = handler
-        self._hooks = hooks
         self._on_finished = on_finished
         self._pid = os.getpid()
 
@@ -34,11 +31,6 @@ class Pool:
 
     def close(self) -> None:
         """Shut down idle threads and processes."""
-
-    def _middleware_for(self, lease: Lease) -> Sequence[Middleware]:
-        if lease.span is None and not lease.claim.meta.trace:
-            return self._hooks.middleware
-        return [lambda _job: use_span(lease), *self._hooks.middleware]
 
 
 def require_native_threads() -> None:

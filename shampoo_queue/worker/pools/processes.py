@@ -44,7 +44,8 @@ class ProcessPool(ThreadPool):
     """A thread pool that passes each job on to a child process. Leases are renewed in the parent."""
 
     def __init__(self, handler: Handler, hooks: Hooks, on_finished: OnFinished) -> None:
-        super().__init__(handler, hooks, on_finished)
+        super().__init__(handler, on_finished)
+        self._hooks = hooks
         self._idle: list[_Child] = []
         self._busy: dict[Lease, _Child] = {}
 
@@ -106,10 +107,9 @@ class _Child:
             self.reap()
             return import_failure
         self._jobs += 1
-        if not lease.begin():  # interrupted before there was a process to kill
-            return HandlerResult("retry", reason=lease.stop_reason)
+        lease.begin()
         self._expires_at.value = lease.expires_at
-        with contextmanager(use_span)(lease):
+        with contextmanager(use_span)(lease.span, lease.claim.meta.trace):
             trace = export_context() or lease.claim.meta.trace
         self._pipe.send((Job.from_claim(lease.claim), trace))
         while not isinstance(message := self._receive(lease), HandlerResult):

@@ -5,14 +5,11 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import Context
-from functools import partial
 
 from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke_async
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.pools import OnFinished, Pool, exit_if_forked
@@ -25,10 +22,8 @@ CATCH_UP_SECONDS = 0.1
 class TaskPool(Pool):
     """Runs one task per job on an event loop that belongs to another thread."""
 
-    def __init__(
-        self, handler: Handler, hooks: Hooks, on_finished: OnFinished, loop: asyncio.AbstractEventLoop
-    ) -> None:
-        super().__init__(handler, hooks, on_finished)
+    def __init__(self, handler: Handler, on_finished: OnFinished, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(handler, on_finished)
         self._loop = loop
 
     def start(self, leases: Sequence[Lease]) -> None:
@@ -40,50 +35,30 @@ class TaskPool(Pool):
             started.wait(CATCH_UP_SECONDS)
 
     def interrupt(self, lease: Lease) -> None:
-        with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._cancel, lease)
+        if lease.started and (task := lease.task):  # otherwise `Lease.begin` stops it
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(task.cancel)
 
     def _create_tasks(self, leases: Sequence[Lease]) -> None:
         for lease in leases:
             lease.task = self._loop.create_task(self._run(lease), context=Context())
-        self._loop.call_soon(self._collect, leases)
 
-    def _collect(self, leases: Sequence[Lease]) -> None:
-        """Report the tasks that ended in their first step, which saves them a callback each."""
-        for lease in leases:
-            assert lease.task is not None
-            if lease.task.done():
-                self._on_task_done(lease, lease.task)
-            else:
-                lease.task.add_done_callback(partial(self._on_task_done, lease))
-
-    def _cancel(self, lease: Lease) -> None:
-        if task := lease.task:
-            task.cancel()
-
-    async def _run(self, lease: Lease) -> HandlerResult:
-        if (job := lease.job) is None or not lease.begin():
-            return HandlerResult("retry", reason=lease.stop_reason)
+    async def _run(self, lease: Lease) -> None:
         try:
-            value = await invoke_async(self._handler.function, self._middleware_for(lease), job)
-            return HandlerResult.from_value(value)
+            value = await invoke_async(self._handler.function, lease.middleware, lease.begin())
+            result = HandlerResult.from_value(value)
         except BaseException as error:
-            return HandlerResult.from_error(error)
-        finally:
-            exit_if_forked(self._pid)
-
-    def _on_task_done(self, lease: Lease, task: asyncio.Task[HandlerResult]) -> None:
+            result = HandlerResult.from_error(error)
+        exit_if_forked(self._pid)
         lease.task = None
-        # A task cancelled before its first step never enters `_run`.
-        result = HandlerResult.from_error(asyncio.CancelledError()) if task.cancelled() else task.result()
         self._on_finished(lease, result)
+        del result  # its traceback refers to this frame, a cycle that would keep the handler's locals alive
 
 
 @contextmanager
 def event_loop() -> Iterator[asyncio.AbstractEventLoop]:
     """Yield a new event loop. Unlike with `asyncio.run`, stuck tasks and executor threads do not block its cleanup."""
     loop = asyncio.new_event_loop()
-    loop.set_default_executor(ThreadPoolExecutor(thread_name_prefix="shampoo-asyncio"))
     try:
         asyncio.set_event_loop(loop)
         yield loop

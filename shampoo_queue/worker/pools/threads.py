@@ -10,7 +10,6 @@ from functools import partial
 from queue import SimpleQueue
 
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.pools import OnFinished, Pool, exit_if_forked
@@ -26,8 +25,8 @@ class ThreadPool(Pool):
     and a slow one does not block the jobs behind it.
     """
 
-    def __init__(self, handler: Handler, hooks: Hooks, on_finished: OnFinished) -> None:
-        super().__init__(handler, hooks, on_finished)
+    def __init__(self, handler: Handler, on_finished: OnFinished) -> None:
+        super().__init__(handler, on_finished)
         self._backlog: deque[Lease] = deque()
         self._wakeups: SimpleQueue[Callable[[], None] | None] = SimpleQueue()  # None makes a thread exit
         self._wakeup_pending = False
@@ -103,6 +102,4 @@ class ThreadPool(Pool):
             del result  # its traceback refers to this frame, a cycle that would keep the handler's locals alive
 
     def _run(self, lease: Lease) -> HandlerResult:
-        if (job := lease.job) is None or not lease.begin():
-            return HandlerResult("retry", reason=lease.stop_reason)
-        return HandlerResult.from_value(invoke(self._handler.function, self._middleware_for(lease), job))
+        return HandlerResult.from_value(invoke(self._handler.function, lease.middleware, lease.begin()))
