@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Annotated, Any, Literal, NamedTuple, Unpack
 from urllib.parse import unquote
@@ -52,6 +52,10 @@ NO_CLAIM = ("0",)  # Takes the place of `encode_claim` in a call that only recor
 _MAX_ATTEMPTS = limit("attempts")
 
 FinishResult = JobCompleteResult | JobReleaseResult
+
+# A worker builds both results for every job. Their validators are much cheaper to call than their constructors.
+_build_claim: Callable[[Fields], JobClaimResult] = JobClaimResult.__pydantic_validator__.validate_python
+_build_completion: Callable[[Fields], JobCompleteResult] = JobCompleteResult.__pydantic_validator__.validate_python
 
 
 class JobOutcome(NamedTuple):
@@ -105,16 +109,16 @@ def decode_claims(reply: Reply, request_id: str | None, lease_seconds: int) -> l
         more = more_left == 1 or entry is not entries[-1]
         group, group_limit = (unquote(options[3]), int(options[2])) if len(options) > 2 else (None, None)
         scope = unquote(project) if "%" in project else project, group, group_limit, trace
-        claim = JobClaimResult(
-            meta=Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, *scope),
-            claimed=True,
-            job_id=job_id,
-            kind=kind.decode("utf-8", "replace"),
-            payload=payload.decode("utf-8", "replace"),
-            lease_until=lease_until,
-            attempts=int(attempts),
-        )
-        claims.append(claim)
+        fields = {
+            "meta": Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, *scope),
+            "claimed": True,
+            "job_id": job_id,
+            "kind": kind.decode("utf-8", "replace"),
+            "payload": payload.decode("utf-8", "replace"),
+            "lease_until": lease_until,
+            "attempts": attempts,
+        }
+        claims.append(_build_claim(fields))
     return claims
 
 
@@ -159,12 +163,12 @@ def decode_created(_encoded: ScriptArgs, status: str, meta: Meta) -> JobCreateRe
 
 def decode_outcome(encoded: tuple[Any, ...], status: str, meta: Meta) -> FinishResult:
     """Return the result of an accepted outcome, given script arguments that start with its job ID and outcome."""
-    job_id, outcome = encoded[:2]
+    job_id, outcome = encoded[0], encoded[1]
     if outcome not in ("completed", "failed"):
         return JobReleaseResult(meta=meta, job_id=job_id, state="queued")
     if status == "idempotent":
         return JobCompleteResult(meta=meta._replace(replayed=True), job_id=job_id, state=outcome, idempotent=True)
-    return JobCompleteResult(meta=meta, job_id=job_id, state=outcome)
+    return _build_completion({"meta": meta, "job_id": job_id, "state": outcome})
 
 
 def check_result(text: Any) -> str:
