@@ -136,11 +136,11 @@ def test_fleet_merges_two_lanes_with_tokens_only(
     for job, merge in zip(jobs, merges, strict=True):
         lane = job.lane
         assert lane
-        assert (lane["state"], lane["review_state"], lane["merge_state"]) == ("done", "approved", "merged")
-        assert lane["result_commit"] == merge
+        assert (lane.state, lane.review_state, lane.merge_state) == ("done", "approved", "merged")
+        assert lane.result_commit == merge
         assert git("rev-parse", f"{merge}^2") == [shampoo.client("conductor-1").result(job.job_id)]
-        reviewers = [event.actor for event in shampoo.history(lane["lane_id"]) if event.event == "lane.reviewed"]
-        assert reviewers == [lane["assignee"], "conductor-1"]
+        reviewers = [event.actor for event in shampoo.history(lane.lane_id) if event.event == "lane.reviewed"]
+        assert reviewers == [lane.assignee, "conductor-1"]
     subjects = git("log", "--no-merges", "--format=%s", "main")
     assert sorted(subjects) == ["Initial commit", "Write docs (attempt 1)", "Write tests (attempt 2)"]
 
