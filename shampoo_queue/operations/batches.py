@@ -136,9 +136,11 @@ def finish_and_claim(
     check_integer("count", count, 0, MAX_JOBS_PER_SCRIPT)
     filters = jobs.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
     chunks, results = _split(caller, outcomes, jobs.simplify_outcome if caller.remote else jobs.encode_outcome)
-    requests = [_Request(caller, "finish_many", items) for items in chunks]
-    if requests and count:  # Only the last request claims, after every outcome has been recorded.
-        requests[-1] = _Request(caller, "finish_and_claim", requests[-1].items, count=count, **filters)
+    parts = list(chunks)
+    last = parts.pop() if parts and count else None
+    requests = [_Request(caller, "finish_many", items) for items in parts]
+    if last:  # Only the last request claims, after every outcome has been recorded.
+        requests.append(_Request(caller, "finish_and_claim", last, count=count, **filters))
     claim = partial(_claim, caller, "finish_and_claim", count, filters, requests[-1:])
     return _finish_and_claim(caller, requests, results, claim)
 
@@ -221,9 +223,10 @@ class _Request:
 
     def forward(self, previous: _Request | None) -> Operation[None]:
         """Have the server run the request, unless it was unavailable for the previous one."""
+        self.results, self.claims = [], []
         if previous and type(previous.error or previous.results[-1]) is Unavailable:
             reason = "not sent, because an earlier part of the batch failed"  # It would wait out its own deadline.
-            self.error, self.results = Unavailable(reason, outcome_unknown=self._remote.outcome_unknown), []
+            self.error = Unavailable(reason, outcome_unknown=self._remote.outcome_unknown)
             return
         try:
             self.error, reply = None, (yield from self._remote.send())
@@ -316,8 +319,8 @@ def _finish_and_claim(
 ) -> Operation[tuple[list[Any], list[JobClaimResult]]]:
     resume = partial(_finish_and_claim, caller, requests, results, claim)
     finished = yield from _send(caller, requests, results, resume)
-    if requests and not requests[-1].results:  # The outcomes report the error.
-        return finished, []
+    if requests and (requests[-1].claims or not requests[-1].results):  # If it failed, the outcomes report the error.
+        return finished, requests[-1].claims
     try:
         return finished, (yield from claim())
     except ToolError as error:
