@@ -40,40 +40,25 @@ class Lease(WorkerLink):
     """The worker's local state for one claim.
 
     The handler, its time limit and lease expiry race to decide the job's outcome. `LeaseKeeper.settle` picks one.
-
-    Attributes:
-        expires_at: When the job counts as lost unless it is renewed.
-        renew_at: When the next renewal is due.
-        timeout_at: When the handler exceeds its time limit.
-        job: The handler's view of the claim. None if the job was never started, and again once it is done.
-        middleware: What to wrap the handler in.
-        thread_id: The thread that started the handler, or 0 if it has not started.
-        task: The task of an async handler, while it runs.
-        stop_reason: Why the handler must stop. Empty while it may continue.
-        settled_at: When the outcome was decided. None while it is open.
-        draining: Whether shutdown interrupted the handler.
-        outcome_unknown: Whether the result was sent but no reply arrived.
-        progress: The handler's latest report.
-        sent_progress: The latest report that the server has.
     """
 
     def __init__(self, claim: JobClaimResult, handler: Handler, sent_at: float, keeper: LeaseKeeper) -> None:
         self.claim = claim
         self.handler = handler
-        self.job: Job | None = None
+        self.expires_at = sent_at + handler.usable_lease_seconds  # when the job counts as lost, unless renewed
+        self.renew_at = sent_at + handler.lease_seconds / 3
+        self.timeout_at = inf  # when the handler exceeds its time limit
+        self.settled_at: float | None = None  # when the outcome was decided
+        self.job: Job | None = None  # from when the worker accepts the job until it is done
         self.middleware: Sequence[Middleware] = ()
+        self.span: Any = None
+        self.thread_id = 0  # of the thread that started the handler
+        self.task: asyncio.Task[Any] | None = None  # while an async handler runs
         self.progress: Progress | None = None
         self.sent_progress: Progress | None = None
-        self.span: Any = None
-        self.thread_id = 0
-        self.task: asyncio.Task[Any] | None = None
-        self.stop_reason = ""
-        self.settled_at: float | None = None
-        self.draining = False
-        self.outcome_unknown = False
-        self.timeout_at = inf
-        self.expires_at = sent_at + handler.usable_lease_seconds
-        self.renew_at = sent_at + handler.lease_seconds / 3
+        self.stop_reason = ""  # why the handler must stop
+        self.draining = False  # whether a shutdown interrupted the handler
+        self.outcome_unknown = False  # whether the result was sent, but no reply arrived
         self._keeper = keeper
         self._started_at = inf
 
