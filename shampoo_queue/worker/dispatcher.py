@@ -118,6 +118,7 @@ class Dispatcher:
         self._leases = LeaseKeeper(self._client, self._outage, handlers, self._on_lost, self._on_timeout)
         kinds = [KindState(handler, self._create_pool(handler, hooks, loop)) for handler in handlers]
         self._slots = Slots(kinds, options.concurrency)
+        self._mixed_pools = len({handler.runs_in for handler in handlers}) > 1
         self._last_started: KindState | None = None
         self._stuck = StuckMonitor(self._slots, loop, self._fail)
         self._id = token_hex(8)
@@ -149,7 +150,7 @@ class Dispatcher:
         """Request a shutdown; ``force`` skips the grace period. Safe to call from a signal handler."""
         self._forced = self._forced or force
         self._stopping = True
-        self._post(lambda: None)
+        self._wake()
 
     def stats(self) -> Stats:
         """Return a snapshot of this run."""
@@ -169,6 +170,9 @@ class Dispatcher:
     def _post(self, callback: Callable[..., object], *arguments: object) -> None:
         """Have the dispatcher thread make a call. Takes no lock."""
         self._inbox.append((callback, arguments))
+        self._wake()
+
+    def _wake(self) -> None:
         if not self._wakeup_pending:
             self._wakeup_pending = True
             self._wakeups.put(None)
@@ -188,26 +192,26 @@ class Dispatcher:
     def _on_wakeup(self, kinds: Kinds, claim: JobClaimResult | None, sent_at: float) -> None:
         if claim is None:
             self._post(self._slots.record_wakeup, kinds)
+        elif self._start_prefetched(claim, sent_at):
+            return
         else:
-            try:
-                self._start_prefetched(claim, sent_at)
-            except Exception as error:  # otherwise the fetcher would die while the worker keeps running
-                self._post(self._abort, error)
+            self._post(self._start_jobs, [claim], sent_at)
         self._post(self._fetcher.acknowledge)
 
     def _on_unconfirmed(self, error: Unavailable) -> None:
         self._post(self._unconfirmed.append, (error, now()))
 
-    def _start_prefetched(self, claim: JobClaimResult, sent_at: float) -> None:
-        """Start a job directly from the fetcher's thread where possible, saving a thread switch."""
+    def _start_prefetched(self, claim: JobClaimResult, sent_at: float) -> bool:
+        """Start a job directly from the fetcher's thread, saving a thread switch. Returns False if it may not start."""
         kind = self._slots.kinds[claim.kind]
         lease = Lease(claim, kind.handler, sent_at, self._leases)
-        usable = claim.attempts <= kind.handler.attempts and lease.expires_at > now()
-        if not (usable and self._free_slots(kind) > 0):
-            self._post(self._start_jobs, [claim], sent_at)
-            return
+        if claim.attempts > kind.handler.attempts or lease.expires_at <= now() or self._free_slots(kind) <= 0:
+            return False
         self._inbox.append((self._adopt_prefetched, (lease, kind)))  # ahead of the handler's result
-        self._launch(kind, [lease])
+        self._launch(kind, [lease], self._wake)  # woken earlier, the dispatcher would compete for the GIL
+        if self._mixed_pools:  # the other kinds must not depend on the event loop
+            self._wake()
+        return True
 
     def _free_slots(self, kind: KindState) -> int:
         return 0 if self._stopping else self._slots.available(kind)
@@ -223,13 +227,13 @@ class Dispatcher:
             for hook in hooks.on_claim:
                 self._hooks.submit(hook, lease.job)
 
-    def _launch(self, kind: KindState, batch: Sequence[Lease]) -> None:
+    def _launch(self, kind: KindState, batch: Sequence[Lease], on_started: Callable[[], None] | None = None) -> None:
         self._leases.add(batch)  # first, because starting many threads can outlast a short lease
-        self._create_jobs(batch)
         self._last_started = kind
         try:
-            kind.pool.start(batch)
-        except RuntimeError as error:  # out of threads, or the event loop is closed
+            self._create_jobs(batch)
+            kind.pool.start(batch, on_started)
+        except Exception as error:  # usually out of threads, or the event loop is closed
             self._fail(WorkerFailed(f"cannot start handlers of kind {kind.handler.kind!r}: {error}"))
             for lease in batch:
                 self._post(self._finish, lease, HandlerResult.from_error(error))
@@ -418,6 +422,7 @@ class Dispatcher:
     def _adopt_prefetched(self, lease: Lease, kind: KindState) -> None:
         self._slots.acquire(kind, [lease])
         self._slots.record_claim(kind, lease.claim)
+        self._fetcher.acknowledge()
 
     # Shutting down
 

@@ -137,7 +137,7 @@ class Fetcher(threading.Thread):
                 self._condition.wait(retry_delay)
         if woken:
             # A replayed lease began at an unknown time. Treated as expired, its job is deferred and claimed again.
-            self._on_wakeup(kinds, claim, -inf if claim and claim.replayed else self._sent_at)
+            self._on_wakeup(kinds, claim, -inf if claim is not None and claim.meta.replayed else self._sent_at)
         with self._lock:
             self._fetching = False
             if self._kinds or self._closed:

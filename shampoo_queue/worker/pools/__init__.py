@@ -22,8 +22,8 @@ class Pool:
         self._on_finished = on_finished
         self._pid = os.getpid()
 
-    def start(self, leases: Sequence[Lease]) -> None:
-        """Start the handler for each job, without waiting for it."""
+    def start(self, leases: Sequence[Lease], on_started: Callable[[], None] | None) -> None:
+        """Start the handler for each job, without waiting for it. ``on_started`` is called as late as possible."""
         raise NotImplementedError
 
     def interrupt(self, lease: Lease) -> None:

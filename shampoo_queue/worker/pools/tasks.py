@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import Context
 
@@ -26,8 +26,8 @@ class TaskPool(Pool):
         super().__init__(handler, on_finished)
         self._loop = loop
 
-    def start(self, leases: Sequence[Lease]) -> None:
-        self._loop.call_soon_threadsafe(self._create_tasks, leases)
+    def start(self, leases: Sequence[Lease], on_started: Callable[[], None] | None) -> None:
+        self._loop.call_soon_threadsafe(self._create_tasks, leases, on_started)
         if len(leases) == MAX_JOBS_PER_SCRIPT:
             # Claims must not outrun the loop, because a crash costs each claimed job an attempt, started or not.
             started = threading.Event()
@@ -39,9 +39,11 @@ class TaskPool(Pool):
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(task.cancel)
 
-    def _create_tasks(self, leases: Sequence[Lease]) -> None:
+    def _create_tasks(self, leases: Sequence[Lease], on_started: Callable[[], None] | None) -> None:
         for lease in leases:
             lease.task = self._loop.create_task(self._run(lease), context=Context())
+        if on_started:
+            self._loop.call_soon(on_started)
 
     async def _run(self, lease: Lease) -> None:
         try:

@@ -34,7 +34,7 @@ class ThreadPool(Pool):
         self._fetches: dict[int, object] = {}  # by thread ID
         self._threads: list[threading.Thread] = []
 
-    def start(self, leases: Sequence[Lease]) -> None:
+    def start(self, leases: Sequence[Lease], on_started: Callable[[], None] | None) -> None:
         fetch = self._fetches.get(threading.get_ident())
         self._unfinished.update(leases)
         self._unfinished.discard(fetch)
@@ -42,6 +42,8 @@ class ThreadPool(Pool):
         self._backlog.extend(leases)
         if fetch is None:  # otherwise this thread takes the job next
             self._wake_one()
+        if on_started:
+            on_started()
 
     def lend_thread(self, fetch: Callable[[], None]) -> None:
         """Call ``fetch`` on an idle thread. If it calls `start`, the job runs there without a thread switch."""
