@@ -91,7 +91,7 @@ def _configure(target: App | Worker) -> Worker:
     return target.worker
 
 
-def _exit_stuck(_stats: Stats) -> None:
+def _exit_stuck() -> None:
     log.error("a handler is blocking the event loop; exiting without it")
     exit_now(ExitStatus.FAILED)
 

@@ -12,7 +12,6 @@ Each batch is whatever accumulated during the previous round trip. Only a remote
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -45,9 +44,7 @@ from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.results import DRAINED, HandlerResult, ResultSender, require_claims
 from shampoo_queue.worker.slots import KindState, Slots
 from shampoo_queue.worker.stuck import StuckMonitor, format_stack
-from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log_start, start_span, use_span
-
-log = logging.getLogger("shampoo_queue.worker")
+from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log, log_start, start_span, use_span
 
 TICK_SECONDS = 1.0
 JOIN_SECONDS = 1.0

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from shampoo_queue.worker.hooks import Middleware
+from shampoo_queue.worker.hooks import Middleware, log
 from shampoo_queue.worker.job import Job
-
-log = logging.getLogger("shampoo_queue.worker")
 
 _current_job: ContextVar[Job] = ContextVar("job")  # the pools run each job in a new context
 

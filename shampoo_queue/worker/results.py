@@ -34,9 +34,7 @@ from shampoo_queue.worker.hooks import HookRunner, JobResult
 from shampoo_queue.worker.job import Decision, Result
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.outage import OutageBackoff
-from shampoo_queue.worker.telemetry import enable_loggers, quote, record_job_end
-
-log = logging.getLogger("shampoo_queue.worker")
+from shampoo_queue.worker.telemetry import enable_loggers, log, quote, record_job_end
 
 DRAINED = "drained"  # the reason of a deferral caused by shutdown
 MAX_RESULTS_PER_CLAIM = 100

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import sys
 import traceback
 from collections.abc import Callable
@@ -13,8 +12,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.worker.hooks import WorkerFailed
 from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.slots import Slots
-
-log = logging.getLogger("shampoo_queue.worker")
+from shampoo_queue.worker.telemetry import log
 
 CHECK_SECONDS = 0.5
 STUCK_SECONDS = 2.0  # for an interrupted handler to return

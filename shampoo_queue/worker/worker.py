@@ -173,7 +173,7 @@ class Worker:
         burst: bool = False,
         grace_seconds: float | None = None,
         signals: bool = True,
-        on_stuck: Callable[[Stats], None] | None = None,
+        on_stuck: Callable[[], None] | None = None,
     ) -> Stats:
         """Process jobs until stopped, and return the final statistics.
 
@@ -255,7 +255,7 @@ class Worker:
         return dispatcher.stats() if dispatcher else self._last_stats
 
     async def _run_on_loop(
-        self, shampoo: Shampoo, options: RunOptions, signals: bool, on_stuck: Callable[[Stats], None] | None
+        self, shampoo: Shampoo, options: RunOptions, signals: bool, on_stuck: Callable[[], None] | None
     ) -> Stats:
         loop = asyncio.get_running_loop()
         exited = asyncio.Event()
@@ -265,8 +265,7 @@ class Worker:
             loop.call_soon_threadsafe(loop_responded.set)
             loop.call_soon_threadsafe(exited.set)
             if on_stuck and not loop_responded.wait(CLOSE_SECONDS):
-                stats = self.stats()
-                on_stuck(replace(stats, abandoned=max(1, stats.abandoned)))
+                on_stuck()
 
         with self._running(shampoo, options, signals, loop, on_exit) as dispatcher:
             try:
