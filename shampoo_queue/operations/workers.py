@@ -95,4 +95,4 @@ def list_workers(scope: Scope) -> Operation[Workers]:
             reported[client_id, holder] += decode_int(running)
             worker["running"] = max(worker["running"], reported[client_id, holder])
     workers = sorted(found.values(), key=lambda row: (-row["running"], row["client_id"], row["holder"]))
-    return Workers(tuple(workers), bool(more) or scan.more, scan.now)
+    return Workers(tuple(workers), bool(more or cursor or scan.more), scan.now)

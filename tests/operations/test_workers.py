@@ -108,3 +108,14 @@ def test_storage_per_principal_is_bounded(queue: Queue) -> None:
     for n in range(1_001):
         beat(client, str(n))
     assert listed(client, "concurrency") == [4_000]
+
+
+def test_truncated_listing_says_so(unaudited: Queue) -> None:
+    unaudited.stop_clock()
+    for name in "ab":
+        beat(unaudited.principal(name, "p"))
+    key = unaudited.key("heartbeats", "a")
+    (heartbeat,) = unaudited.command("HVALS", key)
+    unaudited.command("HSET", key, *(part for n in range(2_000) for part in (n, heartbeat)))
+    listing = unaudited.shampoo.ops.workers()
+    assert ([row["client_id"] for row in listing.workers], listing.more) == (["a"], True)
