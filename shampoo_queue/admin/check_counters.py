@@ -11,11 +11,11 @@ import re
 from collections.abc import Iterator
 from itertools import islice
 
-from shampoo_queue.admin.reads import NEWEST_EVENT, Check, event_read, first_number, key, split_key, to_int
+from shampoo_queue.admin.reads import NEWEST_EVENT, Check, event_read, first_number, key, split_key
 from shampoo_queue.admin.scan import CHECKS_PER_CALL, IndexCheck, Scanner
 from shampoo_queue.admin.state import JobCount
 from shampoo_queue.operations.replay import FINISHED_STATES, parse_event
-from shampoo_queue.storage.codec import decode_hash
+from shampoo_queue.storage.codec import decode_hash, decode_int
 
 # Changes with every prune, trim and repair. A recount is valid only while this stays the same.
 _GUARD = ("HMGET", "profile", "pruned", "checkpoint", "last_event")
@@ -62,13 +62,13 @@ def _count_job(count: JobCount, name: str) -> Check:
     """Add a job to the recount, in the state it had when its project's counters were read."""
     (job,) = yield [("HMGET", name, "state", "last_event", "project", "kind", "bytes")]
     state, last_event, project, kind, stored_size = (value or "" for value in job)
-    counters, number, size = key("counts", project), to_int(last_event), to_int(stored_size)
+    counters, number, size = key("counts", project), decode_int(last_event), decode_int(stored_size)
     while number > count.as_of.get(counters, count.start):  # undo the events written since the counters were read
         (entries,) = yield [event_read(number)]
         event = parse_event(entries[0]) if entries else None
-        if event is None or to_int(event["prev"]) >= number:
+        if event is None or decode_int(event["prev"]) >= number:
             break
-        state, number = event["from"] or state, to_int(event["prev"])
+        state, number = event["from"] or state, decode_int(event["prev"])
         size -= _to_signed(event["growth"])
     chunk, bit = divmod(number, _BITMAP_CHUNK)
     if number and not count.seen_jobs.get(chunk, 0) >> bit & 1:

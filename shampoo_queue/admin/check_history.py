@@ -6,11 +6,12 @@ from collections import defaultdict
 from typing import Any
 
 from shampoo_queue.admin.check_records import check_absent, check_events, check_trimmed
-from shampoo_queue.admin.reads import NEWEST_EVENT, Entity, decode, first_number, to_int
+from shampoo_queue.admin.reads import NEWEST_EVENT, Entity, decode, first_number
 from shampoo_queue.admin.scan import IndexCheck, Scanner
 from shampoo_queue.operations.history import event_id
 from shampoo_queue.operations.replay import FAMILIES, StoredEvent, parse_event
 from shampoo_queue.operations.retention import bound_error
+from shampoo_queue.storage.codec import decode_int
 
 EVENTS_PER_PAGE = 1_000
 CACHED_PER_FAMILY = 2_000
@@ -39,7 +40,7 @@ def find_bounds(scanner: Scanner) -> bool:
         scanner.report_damage("profile_mismatch", "profile", problem, advice=advice)
     if problem := bound_error("checkpoint", checkpoint, before_oldest):
         scanner.report_damage("profile_mismatch", "profile", problem, advice=f"set it to {before_oldest}")
-    history.start = history.position = history.trimmed_to = before_oldest if problem else to_int(checkpoint)
+    history.start = history.position = history.trimmed_to = before_oldest if problem else decode_int(checkpoint)
     if not (newest_id := decode(newest[0][0])).startswith("0-"):
         message = f"entry {newest_id} does not have an event ID, so every write fails"
         scanner.report_damage("event_malformed", "history", message)
@@ -56,7 +57,7 @@ def scan_events(scanner: Scanner) -> bool:
     entries = scanner.command("XRANGE", "history", start, end, "COUNT", EVENTS_PER_PAGE)
     if first_number(entries) != history.position + 1:
         oldest, checkpoint = scanner.read(_OLDEST_EVENT, ("HGET", "profile", "checkpoint"))
-        if history.position < to_int(checkpoint) < first_number(oldest):
+        if history.position < decode_int(checkpoint) < first_number(oldest):
             # Trimmed in the meantime. The checkpoint stage covers these entities.
             history.position = history.trimmed_to = int(checkpoint)
             scanner.replayed.clear()
@@ -65,7 +66,7 @@ def scan_events(scanner: Scanner) -> bool:
     for entry in entries:
         if event := _check_entry(scanner, entry):
             by_entity[Entity.of(event)].append(event)
-            history.without_record.discard(to_int(event["prev"]))
+            history.without_record.discard(decode_int(event["prev"]))
     scanner.state.scanned += len(entries)
     scanner.run(check_events(scanner, entity, events) for entity, events in by_entity.items())
     for cache in scanner.replayed.values():

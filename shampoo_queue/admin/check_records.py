@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from shampoo_queue.admin.findings import quote
-from shampoo_queue.admin.reads import Check, Entity, Reading, event_read, to_int
+from shampoo_queue.admin.reads import Check, Entity, Reading, event_read
 from shampoo_queue.admin.scan import Scanner
 from shampoo_queue.admin.state import HistoryState, ScanState
 from shampoo_queue.operations import replay
 from shampoo_queue.operations.replay import FINISHED_STATES, Fields, StoredEvent, fold, parse_checkpoint, parse_event
-from shampoo_queue.storage.codec import decode_hash
+from shampoo_queue.storage.codec import decode_hash, decode_int
 
 _LOST = "the record is missing and was not pruned"
 _EXTENDED_FIELDS = ("priority", "max_attempts", "group", "unique_key", "after", "has_dependents", "watchers")
@@ -47,8 +47,8 @@ def check_events(scanner: Scanner, entity: Entity, events: list[StoredEvent]) ->
         history.without_record.add(number)  # a later event may show that it finished and was pruned
 
     # Pruning a job also deletes the summary of its trimmed events.
-    pruned = entity.family == "job" and not snapshot.record and 0 < to_int(missing_event) <= snapshot.trimmed_to
-    if missing_event and not pruned and not history.in_gap(to_int(missing_event)):
+    pruned = entity.family == "job" and not snapshot.record and 0 < decode_int(missing_event) <= snapshot.trimmed_to
+    if missing_event and not pruned and not history.in_gap(decode_int(missing_event)):
         message = f"its events refer to event {quote(missing_event)}, which is not one of its earlier events"
         scanner.report_damage("previous_event_missing", entity.key, message)
 
@@ -95,7 +95,7 @@ def _apply(scanner: Scanner, entity: Entity, fields: Fields | None, events: list
     for event in events:
         if fields and int(fields["last_event"]) >= int(event["number"]):
             continue  # trimmed after the page was read, so the checkpoint already includes it
-        if scanner.state.history.in_gap(to_int(event["prev"])):
+        if scanner.state.history.in_gap(decode_int(event["prev"])):
             return None
         for problem in replay.contradictions(fields, event):
             message = f"event {event['number']} ({event['event']}) {problem}"
@@ -108,7 +108,7 @@ def _check_record(scanner: Scanner, entity: Entity, number: int, fields: Fields 
     """Compare a record with ``fields``, replayed up to event ``number``. Skip it if it has changed since."""
     last_event = snapshot.record.get("last_event")
     if last_event != str(number):
-        if to_int(last_event) <= number or not (yield from _has_event(entity, last_event, scanner.state)):
+        if decode_int(last_event) <= number or not (yield from _has_event(entity, last_event, scanner.state)):
             message = f"last_event is {quote(last_event)}, which is not its latest event"
             scanner.report_damage("record_altered", entity.key, message)
         return
@@ -143,7 +143,7 @@ def _replay_entity(entity: Entity, number: str, before: int) -> Reading[tuple[Fi
     events = []
     fields = None
     while number:
-        if not 0 < to_int(number) < before:  # a corrupt reference could form a cycle
+        if not 0 < decode_int(number) < before:  # a corrupt reference could form a cycle
             return None, number
         entries, checkpoint = yield [event_read(int(number)), entity.checkpoint_read]
         event = entity.parse_event(entries)
@@ -166,8 +166,8 @@ def _has_event(entity: Entity, last_event: str | None, state: ScanState) -> Read
     Also true if that cannot be decided, because the record has changed or the event was already reported as missing.
     """
     read_current = ("HGET", entity.key, "last_event")
-    current, entries, checkpoint = yield [read_current, event_read(to_int(last_event)), entity.checkpoint_read]
-    if current != last_event or entity.parse_event(entries) or state.history.in_gap(to_int(last_event)):
+    current, entries, checkpoint = yield [read_current, event_read(decode_int(last_event)), entity.checkpoint_read]
+    if current != last_event or entity.parse_event(entries) or state.history.in_gap(decode_int(last_event)):
         return True
     fields = parse_checkpoint(checkpoint)
     return fields is not None and fields["last_event"] == last_event
@@ -175,4 +175,6 @@ def _has_event(entity: Entity, last_event: str | None, state: ScanState) -> Read
 
 def _read_record(entity: Entity, history: HistoryState) -> Reading[_Snapshot]:
     record, (checkpoint, pruned) = yield [("HGETALL", entity.key), ("HMGET", "profile", "checkpoint", "pruned")]
-    return _Snapshot(decode_hash(record), to_int(checkpoint), to_int(pruned) if history.pruned_is_valid else None)
+    return _Snapshot(
+        decode_hash(record), decode_int(checkpoint), decode_int(pruned) if history.pruned_is_valid else None
+    )

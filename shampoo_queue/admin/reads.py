@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 from shampoo_queue.operations.history import event_id
 from shampoo_queue.operations.replay import StoredEvent, family_of, parse_event
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.storage.commands import T
 
 # A command from lua/admin/inspect.lua, a key without the profile's prefix, and the command's arguments.
@@ -82,8 +81,3 @@ def decode(reply: Any) -> Any:
     if isinstance(reply, bytes):
         return reply.decode("utf-8", "surrogateescape")
     return [decode(part) for part in reply] if isinstance(reply, list) else reply
-
-
-def to_int(value: str | None) -> int:
-    """Parse a stored integer. An unset or corrupt one counts as 0, as it does in the scripts."""
-    return decode_int(value or "")

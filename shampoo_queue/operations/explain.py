@@ -14,10 +14,10 @@ from shampoo_queue.contract.results import JobExplainResult, JobRecord
 from shampoo_queue.contract.states import JOB_REASONS
 from shampoo_queue.operations.arguments import check_name, encode_id
 from shampoo_queue.operations.caller import Caller, Operator
-from shampoo_queue.operations.queries import Scope, check_filters, parse_row, parse_time, run_query
+from shampoo_queue.operations.queries import Scope, check_filters, parse_row, run_query
 from shampoo_queue.operations.schedules import list_schedules
 from shampoo_queue.operations.stats import QueueCounts
-from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
 _MAX_PAIRS = 50
@@ -136,8 +136,8 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         **job,
         claimable=job["reason"] == "claimable",
         message=JOB_REASONS[job["reason"]],
-        until=parse_time(until),
-        since=parse_time(since),
+        until=decode_timestamp(until),
+        since=decode_timestamp(since),
         other_reasons=other_reasons,
         jobs_ahead=jobs_ahead,
         kind_limit=None if kind_limit < 0 else kind_limit,
@@ -145,7 +145,7 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         deferred=last_event == b"job.deferred",
         claimable_by=decode_text(claimable_by),
         partial=bool(partial),
-        now=parse_time(now),
+        now=decode_timestamp(now),
     )
 
 
@@ -163,7 +163,7 @@ def explain_claim(
     cursor = ""
     while True:
         reply = _ClaimReply(*(yield from run_query(operator, "claim_explain", *arguments, cursor)))
-        rows += [(QueueCounts.parse(row), decode_text(code), parse_time(end)) for row, code, end in reply.queues]
+        rows += [(QueueCounts.parse(row), decode_text(code), decode_timestamp(end)) for row, code, end in reply.queues]
         cursor = decode_text(reply.cursor)
         if reply.job_id or not cursor:
             break
@@ -194,7 +194,7 @@ def explain_claim(
         damaged=reply.damaged,
         pairs=tuple(pairs[:_MAX_PAIRS]),
         partial=bool(cursor),
-        now=parse_time(reply.now),
+        now=decode_timestamp(reply.now),
     )
 
 
@@ -202,7 +202,7 @@ def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanatio
     due, later = queue.queued + queue.expired, queue.delayed + queue.claimed
     if not due:
         reason = "none_due" if queue.delayed and queue.claimed else "all_delayed" if queue.delayed else "all_leased"
-        until = parse_time(queue.ready_at_ms or "")
+        until = decode_timestamp(queue.ready_at_ms or "")
     elif reason and reason not in CLAIM_REASONS:  # The job's own state contradicts the index.
         reason = "unindexed"
     return PairExplanation(project=queue.project, kind=queue.kind, due=due, later=later, reason=reason, until=until)

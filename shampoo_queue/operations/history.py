@@ -20,7 +20,7 @@ from shampoo_queue.contract.events import INTERNAL_FIELDS
 from shampoo_queue.operations import queries
 from shampoo_queue.operations.arguments import encode_id, is_unicode
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import Page, Scope, check_filters, clamp, encode_cursor, parse_time, run_query
+from shampoo_queue.operations.queries import Page, Scope, check_filters, clamp, encode_cursor, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
@@ -136,7 +136,7 @@ def _read_events(
         events += map(read_event, entries)
         cursor = decode_text(position)
         if not more or len(events) == limit or clock.now() >= deadline:
-            return Page(tuple(events), cursor if more else "", parse_time(now))
+            return Page(tuple(events), cursor if more else "", decode_timestamp(now))
 
 
 def events_after(

@@ -124,7 +124,7 @@ def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[J
         payload=payload.decode("utf-8", "ignore" if truncated else "replace"),  # A cut can split a character.
         payload_bytes=int(length),
         truncated=truncated,
-        now=parse_time(now),
+        now=decode_timestamp(now),
     )
 
 
@@ -182,7 +182,7 @@ def _fill_page(
         if len(found) > limit:
             cursor = list(found)[limit - 1]
         if not cursor or len(found) > limit or clock.now() >= deadline:
-            return Page(tuple(found.values())[:limit], cursor, parse_time(now))
+            return Page(tuple(found.values())[:limit], cursor, decode_timestamp(now))
 
 
 def _read_by_event(scope: Scope, filters: str, cursor: str, count: int) -> Operation[_Batch[JobRecord]]:
@@ -293,11 +293,6 @@ def or_none(query: Operation[T]) -> Operation[T | None]:
         return (yield from query)
     except (JobNotFound, UnknownLane):
         return None
-
-
-def parse_time(milliseconds: Any) -> str:
-    """Convert a raw reply value in epoch milliseconds to ISO 8601. An empty value stays empty."""
-    return decode_timestamp(decode_text(milliseconds))
 
 
 def parse_row(row_type: type, values: Iterable[Any]) -> Any:

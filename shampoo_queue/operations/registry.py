@@ -275,7 +275,7 @@ class RegistryOperations(ProfileOperations):
             if is_final(error):
                 yield Command(("DEL", lookup_key), outside=True)
             raise
-        return IssuedToken(token, credential.token_id, client_id, scope, decode_timestamp(decode_text(expires_at_ms)))
+        return IssuedToken(token, credential.token_id, client_id, scope, decode_timestamp(expires_at_ms))
 
     def _read_all(self, record_type: type[T]) -> Operation[list[T]]:
         records, cursor = yield from self.read_page(record_type)

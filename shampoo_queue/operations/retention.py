@@ -110,7 +110,7 @@ class Retention(Settings):
             for reply in (yield [Command(("HMGET", key, "finished", "finished_bytes")) for key in keys]):
                 if isinstance(reply, ShampooError):
                     raise reply
-                jobs, payload_bytes = (decode_int(decode_text(value)) for value in reply)
+                jobs, payload_bytes = (decode_int(value) for value in reply)
                 count, size = count + jobs, size + payload_bytes
             if len(names) < BATCH_SIZE:
                 break
@@ -215,7 +215,7 @@ class Retention(Settings):
 
 def bound_error(name: str, stored: bytes | str | None, maximum: int) -> str:
     """Describe why an event number in the profile hash is invalid. Return "" if it is valid or unset."""
-    value = decode_int(decode_text(stored))
+    value = decode_int(stored)
     if stored is not None and decode_text(stored) != str(value):
         return f"the profile's `{name}` is not a number"
     return f"the profile's `{name}` is above {maximum}" if value > maximum else ""
@@ -241,8 +241,7 @@ def _parse_job(job_id: bytes, event: bytes, changed_at: bytes, size: bytes, *det
         record = {"last_event" if name == "event" else name: value for (name, value), stored in fields if stored}
         optional = {"result": decode_text(result), "errors": [asdict(error) for error in decode_errors(errors)]}
         record |= {name: value for name, value in optional.items() if value} | {"payload": decode_text(payload)}
-    changed_at_ms = decode_int(decode_text(changed_at))
-    return ScannedJob(decode_text(job_id), int(event), changed_at_ms, decode_int(decode_text(size)), record)
+    return ScannedJob(decode_text(job_id), int(event), decode_int(changed_at), decode_int(size), record)
 
 
 def _count_excess_events(oldest: list[StoredEvent], total: int, mean_bytes: int, policy: Policy, now_ms: int) -> int:

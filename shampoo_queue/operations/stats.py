@@ -13,10 +13,17 @@ from shampoo_queue.contract.results import KindCounts, QueueStatusResult
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.history import event_id
-from shampoo_queue.operations.queries import Scope, list_jobs, parse_time, run_query
+from shampoo_queue.operations.queries import Scope, list_jobs, run_query
 from shampoo_queue.operations.rates import read_rates
 from shampoo_queue.operations.remote import remote
-from shampoo_queue.storage.codec import decode_hash, decode_info, decode_int, decode_text, format_timestamp
+from shampoo_queue.storage.codec import (
+    decode_hash,
+    decode_info,
+    decode_int,
+    decode_text,
+    decode_timestamp,
+    format_timestamp,
+)
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.version import __version__
@@ -124,7 +131,7 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
         total=_sum_counts([queue for queues in by_kind.values() for queue in queues], int(now)),
         partial=bool(cursor),
         damaged=None if damaged < 0 else damaged,
-        now=parse_time(now),
+        now=decode_timestamp(now),
     )
 
 

@@ -11,9 +11,9 @@ from typing import TypedDict
 
 from shampoo_queue.operations.arguments import check_name, is_unicode
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.queries import Scope, list_claims, parse_time, run_query
+from shampoo_queue.operations.queries import Scope, list_claims, run_query
 from shampoo_queue.operations.remote import remote
-from shampoo_queue.storage.codec import decode_int, decode_text
+from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
 _MAX_HEARTBEATS = 2_000
@@ -89,7 +89,7 @@ def list_workers(scope: Scope) -> Operation[Workers]:
     reported = Counter[tuple[bytes, str]]()
     for client_id, entry in rows:
         at, holder, concurrency, running, *kinds = json.loads(decode_text(entry))
-        worker = add(decode_text(client_id), holder, kinds, parse_time(at))
+        worker = add(decode_text(client_id), holder, kinds, decode_timestamp(at))
         worker["concurrency"] = (worker["concurrency"] or 0) + decode_int(concurrency)
         if scan.more:  # A heartbeat is seconds old, so its count only stands in for leases that were not read.
             reported[client_id, holder] += decode_int(running)

@@ -18,14 +18,16 @@ def _format_seconds(seconds: int) -> str:
     return datetime.fromtimestamp(seconds, UTC).isoformat()[:19]
 
 
-def decode_timestamp(milliseconds: str) -> str:
+def decode_timestamp(value: object) -> str:
     """Format a stored timestamp. Return an empty string if it is missing or corrupt."""
+    milliseconds = decode_text(value)
     readable = milliseconds.isascii() and milliseconds.isdigit() and len(milliseconds) < 15
     return format_timestamp(int(milliseconds)) if readable else ""
 
 
-def decode_int(digits: str) -> int:
+def decode_int(value: object) -> int:
     """Parse a stored non-negative integer. Return 0 if it is missing or corrupt."""
+    digits = decode_text(value)
     return int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 19 else 0
 
 

@@ -16,7 +16,7 @@ from redis.exceptions import RedisError, ResponseError
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import EngineError, Unavailable
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
+from shampoo_queue.storage.codec import decode_hash, decode_int
 from shampoo_queue.storage.commands import (
     BlockingPop,
     Command,
@@ -127,7 +127,7 @@ class RedisTransport(Transport):
                 raise reply
         info = decode_server(info, hello)
         warnings = check_server(self.url, info, decode_hash(config))
-        self.schema = decode_int(decode_text(schema[0])) if isinstance(schema, list) else 0
+        self.schema = decode_int(schema[0]) if isinstance(schema, list) else 0
         if self.schema not in (0, keys.SCHEMA):
             raise EngineError(
                 f"{self.url}: profile {self.profile} has schema {self.schema}, but this version of shampoo_queue "
