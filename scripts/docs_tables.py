@@ -95,7 +95,7 @@ def _render_events() -> str:
 
 
 def _render_keys(families: Iterable[keys.Key]) -> str:
-    rows = [(_quote(key.pattern()), key.type, key.meaning) for key in families]
+    rows = [(_quote(key.name + "".join(f":<{part}>" for part in key.parts)), key.type, key.meaning) for key in families]
     return _render_table(["Key", "Type", "Contents"], rows)
 
 

@@ -14,7 +14,8 @@ from itertools import islice
 from shampoo_queue.admin.reads import NEWEST_EVENT, Check, event_read, first_number, key, split_key
 from shampoo_queue.admin.scan import CHECKS_PER_CALL, IndexCheck, Scanner
 from shampoo_queue.admin.state import JobCount
-from shampoo_queue.operations.replay import FINISHED_STATES, parse_event
+from shampoo_queue.contract.states import FINISHED_STATES
+from shampoo_queue.operations.replay import parse_event
 from shampoo_queue.storage.codec import decode_hash, decode_int
 
 # Changes with every prune, trim and repair. A recount is valid only while this stays the same.

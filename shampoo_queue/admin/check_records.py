@@ -9,8 +9,9 @@ from shampoo_queue.admin.findings import quote
 from shampoo_queue.admin.reads import Check, Entity, Reading, event_read
 from shampoo_queue.admin.scan import Scanner
 from shampoo_queue.admin.state import HistoryState, ScanState
+from shampoo_queue.contract.states import FINISHED_STATES
 from shampoo_queue.operations import replay
-from shampoo_queue.operations.replay import FINISHED_STATES, Fields, StoredEvent, fold, parse_checkpoint, parse_event
+from shampoo_queue.operations.replay import Fields, StoredEvent, fold, parse_checkpoint, parse_event
 from shampoo_queue.storage.codec import decode_hash, decode_int
 
 _LOST = "the record is missing and was not pruned"

@@ -12,16 +12,16 @@ from shampoo_queue.admin.export import event_line, job_line
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.operations.retention import Batch, CannotPrune, Retention, Totals
+from shampoo_queue.operations.triage import Report
 from shampoo_queue.storage.commands import Operation
 
 WAIT_SECONDS = 30.0
 
-Progress = Callable[[str, int, int], None]
 Archive = Callable[[Iterable[Mapping[str, Any]]], None]
 
 
 def prune_profile(
-    queue: Shampoo, progress: Progress, *, only: str | None, archive: Archive | None, dry_run: bool
+    queue: Shampoo, progress: Report, *, only: str | None, archive: Archive | None, dry_run: bool
 ) -> tuple[Totals, str]:
     """Run a complete retention pass. Return what was deleted, and the inconsistency that stopped it, if any.
 

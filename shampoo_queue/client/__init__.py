@@ -2,18 +2,6 @@
 
 from shampoo_queue.client.clients import AsyncClient, Client
 from shampoo_queue.client.connection import AsyncShampoo, Shampoo
-from shampoo_queue.client.environment import DEFAULT_URL, DURABILITY_SECONDS
 from shampoo_queue.client.operators import AsyncOps, AsyncRegistry, Ops, Registry
 
-__all__ = [
-    "DEFAULT_URL",
-    "DURABILITY_SECONDS",
-    "AsyncClient",
-    "AsyncOps",
-    "AsyncRegistry",
-    "AsyncShampoo",
-    "Client",
-    "Ops",
-    "Registry",
-    "Shampoo",
-]
+__all__ = ["AsyncClient", "AsyncOps", "AsyncRegistry", "AsyncShampoo", "Client", "Ops", "Registry", "Shampoo"]

@@ -1,6 +1,5 @@
 """The public contract: tools, arguments, results, limits, errors and events. Nothing here touches Redis."""
 
-from shampoo_queue.contract.arguments import KIND as KIND
 from shampoo_queue.contract.arguments import Arguments as Arguments
 from shampoo_queue.contract.arguments import JobOptions as JobOptions
 from shampoo_queue.contract.events import EVENT_FIELDS as EVENT_FIELDS

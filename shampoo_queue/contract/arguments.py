@@ -16,7 +16,6 @@ from shampoo_queue.contract.states import JobStatus
 # Unicode category Cc (control characters).
 _CONTROLS = r"\x00-\x1f\x7f-\x9f"
 _NO_CONTROLS = rf"^[^{_CONTROLS}]*$"
-KIND = rf"[^{_CONTROLS}]{{1,{limit('kind')}}}"
 _NOT_STAR = rf"^([^*{_CONTROLS}]|[^{_CONTROLS}]{{2,}})?$"
 
 

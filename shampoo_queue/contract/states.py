@@ -4,6 +4,7 @@ from typing import Literal
 
 LANE_STATES = ("open", "in_progress", "done", "failed", "cancelled")
 JOB_STATES = ("queued", "claimed", "completed", "failed")
+FINISHED_STATES = ("completed", "failed")
 LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
 
 # A job's status is derived from its stored state, its attempts and the current time.

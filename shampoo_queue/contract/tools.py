@@ -42,11 +42,6 @@ class Tool:
     returns: Mapping[str, Any] = field(default_factory=dict)
 
     @cached_property
-    def extension(self) -> bool:
-        """Whether it is an addition to the nine tools of the specification."""
-        return self in EXTENSIONS
-
-    @cached_property
     def writes(self) -> bool:
         """Whether the tool can change stored data."""
         return self.access.startswith("Write")

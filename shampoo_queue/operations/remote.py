@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from functools import wraps
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, Unavailable
@@ -27,14 +27,7 @@ F = TypeVar("F", bound=AnyOperation)
 MAX_WAIT_SECONDS = 25.0  # below the idle timeout of common proxies
 
 
-class RemoteOperation(NamedTuple):
-    """An entry of the allowlist."""
-
-    function: AnyOperation
-    tool: str
-
-
-OPERATIONS: dict[str, RemoteOperation] = {}
+OPERATIONS: dict[str, tuple[AnyOperation, str]] = {}  # the allowlist: each function, and the tool that authorizes it
 
 
 def remote(tool: str, forward: bool = True, **converters: Callable[[Any], Any]) -> Callable[[F], F]:
@@ -48,7 +41,7 @@ def remote(tool: str, forward: bool = True, **converters: Callable[[Any], Any]) 
 
     def register(function: F) -> F:
         assert function.__name__ not in OPERATIONS
-        OPERATIONS[function.__name__] = RemoteOperation(function, tool)
+        OPERATIONS[function.__name__] = function, tool
         signature = inspect.signature(function)
 
         @wraps(function)

@@ -12,6 +12,7 @@ from typing import Any
 import orjson
 
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, LANE_TRANSITIONS
+from shampoo_queue.contract.states import FINISHED_STATES
 from shampoo_queue.operations.history import decode_event, event_id
 from shampoo_queue.operations.settings import SETTINGS
 from shampoo_queue.storage.codec import decode_int
@@ -23,7 +24,6 @@ StoredEvent = dict[str, str]
 FAMILIES = ("job", "lane", "principal", "quorum", "task", "token", "kind", "project", "holder", "profile")
 """Entity types. Each is both the prefix of its event names and the key family of its record."""
 
-FINISHED_STATES = ("completed", "failed")
 
 # The hash fields that events determine. Grants and participants add one prefixed field each.
 _REPLAYED_FIELDS = {

@@ -15,11 +15,12 @@ from typing import Any
 
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.contract.states import FINISHED_STATES
 from shampoo_queue.operations import replay
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.failures import decode_errors
 from shampoo_queue.operations.queries import parse_row, run_query
-from shampoo_queue.operations.replay import FINISHED_STATES, Fields, StoredEvent
+from shampoo_queue.operations.replay import Fields, StoredEvent
 from shampoo_queue.operations.settings import Settings
 from shampoo_queue.operations.stats import measure_history
 from shampoo_queue.storage.codec import decode_int, decode_text

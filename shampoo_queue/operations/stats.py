@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from shampoo_queue.contract.results import KindCounts, QueueStatusResult
+from shampoo_queue.contract.states import FINISHED_STATES
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.controls import Controls
 from shampoo_queue.operations.history import event_id
@@ -29,7 +30,6 @@ from shampoo_queue.storage.keys import build_key
 from shampoo_queue.version import __version__
 
 UNFINISHED_STATUSES = ("queued", "delayed", "blocked", "claimed", "expired", "exhausted")
-FINISHED_STATUSES = ("completed", "failed")
 
 MAX_QUEUE_PAGES = 20
 """Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
@@ -152,7 +152,7 @@ def _sum_counts(queues: Sequence[QueueCounts], now_ms: int, **fields: object) ->
     """Return the `Counts` of some queues, with extra fields."""
     oldest_ms = min((queue.ready_at_ms for queue in queues if 0 < queue.ready_at_ms <= now_ms), default=None)
     return fields | {
-        **{status: sum(map(attrgetter(status), queues)) for status in UNFINISHED_STATUSES + FINISHED_STATUSES},
+        **{status: sum(map(attrgetter(status), queues)) for status in UNFINISHED_STATUSES + FINISHED_STATES},
         "oldest_since": format_timestamp(oldest_ms) if oldest_ms else "",
         "oldest_seconds": (now_ms - oldest_ms) / 1000 if oldest_ms else 0.0,
     }
@@ -180,7 +180,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     return Status(
         profile=profile,
         jobs={
-            **{status: total[status] for status in (*UNFINISHED_STATUSES, *FINISHED_STATUSES)},
+            **{status: total[status] for status in (*UNFINISHED_STATUSES, *FINISHED_STATES)},
             "damaged": counts.damaged or 0,
             "finished": total["completed"] + total["failed"],
         },

@@ -66,7 +66,10 @@ class Delivery(NamedTuple):
 
 def parse(payload: str) -> Delivery:
     """Return the request that a payload describes, or raise `BadPayload`."""
-    fields = parse_json_object(payload)
+    try:
+        fields = load_object(payload, parse_int=len)  # No field is a number, and converting a huge one is slow.
+    except InvalidJson as error:
+        raise BadPayload(str(error)) from None
     if not isinstance(uri := fields.get("uri"), str):
         raise BadPayload("uri is missing" if uri is None else "uri must be a string")
     origin, target = _parse_uri(uri)
@@ -82,15 +85,6 @@ def parse(payload: str) -> Delivery:
         return Delivery(origin, target, method, headers, body.encode())
     except UnicodeEncodeError:
         raise BadPayload("body contains a lone surrogate and cannot be encoded as UTF-8") from None
-
-
-def parse_json_object(text: str) -> dict[str, Any]:
-    """Parse a JSON object strictly, replacing every integer with its length. Raises `BadPayload`."""
-    try:
-        # No caller uses numbers, and converting a huge one is slow or fails.
-        return load_object(text, parse_int=len)
-    except InvalidJson as error:
-        raise BadPayload(str(error)) from None
 
 
 @lru_cache(maxsize=32)  # few, because a URI can be as long as a payload

@@ -15,7 +15,7 @@ from standardwebhooks import Webhook
 
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.pump.payload import BadPayload, parse_json_object
+from shampoo_queue.contract.strict_json import InvalidJson, load_object
 from shampoo_queue.worker.telemetry import lifecycle_log
 
 WILDCARD = "*"
@@ -117,10 +117,10 @@ def _parse_file(content: bytes, mode: int) -> dict[str, Any]:
     if mode & (stat.S_IRWXG | stat.S_IRWXO):
         log.warning("the secrets file is accessible to other users: chmod 600 it")
     try:
-        return parse_json_object(content.decode())
+        return load_object(content.decode(), parse_int=len)
     except UnicodeDecodeError:
         raise ConfigurationError("invalid secrets file: not UTF-8") from None
-    except BadPayload as error:
+    except InvalidJson as error:
         raise ConfigurationError(f"invalid secrets file: {error}") from None
 
 

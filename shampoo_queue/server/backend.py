@@ -5,7 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from shampoo_queue.client import DURABILITY_SECONDS, AsyncShampoo
+from shampoo_queue.client import AsyncShampoo
+from shampoo_queue.client.environment import DURABILITY_SECONDS
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport.async_io import AsyncTransport

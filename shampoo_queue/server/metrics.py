@@ -23,9 +23,10 @@ from prometheus_client.registry import Collector
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.contract.results import QueueStatusResult
+from shampoo_queue.contract.states import FINISHED_STATES
 from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.metrics import BUCKETS_MS, OUTCOMES, JobTotals, read_totals, update_totals
-from shampoo_queue.operations.stats import FINISHED_STATUSES, UNFINISHED_STATUSES, count_jobs, read_info
+from shampoo_queue.operations.stats import UNFINISHED_STATUSES, count_jobs, read_info
 from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.version import __version__
 
@@ -140,7 +141,7 @@ class _QueueCollector(Collector):
             for kind, rows in rows_by_kind.items():
                 for status in UNFINISHED_STATUSES:
                     jobs.add_metric((profile, kind, status), sum(row[status] for row in rows))
-                for status in FINISHED_STATUSES:
+                for status in FINISHED_STATES:
                     finished.add_metric((profile, kind, status), sum(row[status] for row in rows))
                 oldest.add_metric((profile, kind), max(row["oldest_seconds"] for row in rows))
             damaged.add_metric((profile,), snapshot.counts.damaged or 0)

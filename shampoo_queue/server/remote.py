@@ -94,7 +94,7 @@ def _parse(name: str, body: bytes) -> tuple[_Envelope, dict[str, Any]]:
 @cache
 def _build_model(name: str) -> type[BaseModel]:
     """Return a model of an operation's parameters, other than the caller."""
-    function = OPERATIONS[name].function
+    function, _tool = OPERATIONS[name]
     hints = get_type_hints(function, include_extras=True)
     _caller, *parameters = inspect.signature(function).parameters.values()
     fields: dict[str, Any] = {

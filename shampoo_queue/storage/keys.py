@@ -26,10 +26,6 @@ class Key:
     parts: tuple[str, ...]
     meaning: str
 
-    def pattern(self) -> str:
-        """Return the family's pattern for documentation, such as ``job:<job_id>``."""
-        return ":".join((self.name, *(f"<{part}>" for part in self.parts)))
-
 
 _QUEUE = ("project", "kind")
 

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from shampoo_queue.contract import ALL_TOOLS
+from shampoo_queue.contract import ALL_TOOLS, EXTENSIONS
 from shampoo_queue.contract.errors import CallError, ToolError
 from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.tools import call_tool
@@ -48,7 +48,7 @@ def corrupt_and_use(sample: SampleProfile, rng: random.Random, family: str, fiel
     targets = {f"{noun}_id": ids[noun] for noun in ("job", "lane", "quorum")}
     for tool in rng.sample(ALL_TOOLS, len(ALL_TOOLS)):
         arguments = {name: targets.get(name, example) for name, example in tool.example.items()}
-        caller, fence = Caller(rng.choice(("worker", "boss", "star"))), 1 if tool.extension else None
+        caller, fence = Caller(rng.choice(("worker", "boss", "star"))), 1 if tool in EXTENSIONS else None
         try:
             sample.shampoo.execute(call_tool(caller, tool.name, arguments, fence=fence))
         except CallError as error:
