@@ -75,33 +75,26 @@ def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
 
 def _entry_check(index: str, member: str) -> IndexCheck:
     family, parts = split_key(index)
-    if request := _queue_request(family, parts, member):
-        return IndexCheck(request)
-    target, _, name = member.partition(":")
-    if family == "drained":
-        entity = Entity(target, name) if target in ("principal", "holder", "project") else Entity("holder", member)
-    else:
-        entity = Entity(_MEMBER_FAMILIES[family], member)
+    match family, parts:
+        case "ready", [project, kind] if member.startswith("@"):
+            return IndexCheck(("group", project, kind, member[1:]))
+        case "group_blocked", [project, group]:
+            return IndexCheck(("group", project, member, group))
+        case "unique", [project, kind]:
+            return IndexCheck(("unique", project, kind, member))
+        case "kinds", [project]:
+            return IndexCheck(("queue", project, member))
+        case "rotation" | "running", [kind]:
+            return IndexCheck(("running_total", kind) if member == "*" else ("queue", member, kind))
+        case "schedules", _:
+            return IndexCheck(("schedule", member))
+        case "queues", _:
+            return IndexCheck(("listed_queue", member))
+        case "drained", _:
+            target, _, name = member.partition(":")
+            entity = Entity(target, name) if target in ("principal", "holder", "project") else Entity("holder", member)
+        case _:
+            entity = Entity(_MEMBER_FAMILIES[family], member)
     # A slot is freed even if its job is lost, because it blocks other jobs.
     record = "" if family in ("group_leases", "group_slots") else entity.key
     return IndexCheck(("entry", *entity, index, expected_type(index), member), record)
-
-
-def _queue_request(family: str, parts: list[str], member: str) -> tuple[str, ...]:
-    """Return the check for an entry that refers to a queue, a group, a unique key or a schedule."""
-    match family, parts:
-        case "ready", [project, kind] if member.startswith("@"):
-            return ("group", project, kind, member[1:])
-        case "group_blocked", [project, group]:
-            return ("group", project, member, group)
-        case "unique", [project, kind]:
-            return ("unique", project, kind, member)
-        case "kinds", [project]:
-            return ("queue", project, member)
-        case "rotation" | "running", [kind]:
-            return ("running_total", kind) if member == "*" else ("queue", member, kind)
-        case "schedules", _:
-            return ("schedule", member)
-        case "queues", _:
-            return ("listed_queue", member)
-    return ()

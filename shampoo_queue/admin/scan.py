@@ -82,22 +82,19 @@ class Scanner:
         if holder == WRONG_TYPE:
             return  # no process can take the lock until that key is repaired
         if self.repair:
-            self._wait_for_lock(f"the maintenance lock is held by {quote(holder or 'another process')}")
+            problem, waited = f"the maintenance lock is held by {quote(holder or 'another process')}", 0
+            while not self.queue.execute(self._retention.acquire_lock(self.state.lock_name, LOCK_SECONDS)):
+                if not waited:
+                    log.warning("waiting: %s", problem)
+                if waited >= LOCK_WAIT_SECONDS:
+                    raise Unavailable(f"{problem}: try again in a minute")
+                time.sleep(1)
+                waited += 1
         elif paused is None and not self._lock_forbidden:
             try:
                 self.queue.execute(self._retention.acquire_lock(self.state.lock_name, LOCK_SECONDS))
             except CallError as error:
                 self._lock_forbidden = not error.retryable
-
-    def _wait_for_lock(self, problem: str) -> None:
-        waited = 0
-        while not self.queue.execute(self._retention.acquire_lock(self.state.lock_name, LOCK_SECONDS)):
-            if not waited:
-                log.warning("waiting: %s", problem)
-            if waited >= LOCK_WAIT_SECONDS:
-                raise Unavailable(f"{problem}: try again in a minute")
-            time.sleep(1)
-            waited += 1
 
     def release_lock(self) -> None:
         """Release the lock if this scan holds it. Errors are ignored, because the lock expires anyway."""

@@ -123,21 +123,17 @@ def export(part: str, out: str | None, resume: str | None, after: str | None) ->
     file = files.open_lines(path, exist_ok=bool(resume), sync=False) if path else nullcontext((files.print_lines, None))
     queue = connect()  # first, so that a failed connection leaves no empty file to block the next attempt
     with file as (write, last_cursor), progress() as report:
-        for name, start in _remaining_parts(part, last_cursor or after):
+        parts, cursor = PARTS if part == "all" else (part,), last_cursor or after
+        first, resume_at = (parts[0], 0) if cursor is None else parse_cursor(cursor)
+        if first not in parts:
+            raise InvalidArgument(f"the cursor belongs to {first}, which is not being exported")
+        for name in parts[parts.index(first) :]:
+            start = resume_at if name == first else 0
             end = queue.execute(measure_history(queue.profile))["newest"]
             for lines in filter(None, admin.export_pages(queue, f"{name}:{start}")):
                 write(lines)
                 _, position = parse_cursor(lines[-1]["cursor"])
                 report(name, position - start, end - start)
-
-
-def _remaining_parts(part: str, cursor: str | None) -> list[tuple[str, int]]:
-    """Return the parts left to export, each with the event number to start after."""
-    parts = PARTS if part == "all" else (part,)
-    first, position = (parts[0], 0) if cursor is None else parse_cursor(cursor)
-    if first not in parts:
-        raise InvalidArgument(f"the cursor belongs to {first}, which is not being exported")
-    return [(name, position if name == first else 0) for name in parts[parts.index(first) :]]
 
 
 @click.command(cls=Command)

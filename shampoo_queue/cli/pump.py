@@ -16,10 +16,6 @@ from shampoo_queue.worker import Stats, Worker
 GC_THRESHOLD = 50_000
 
 
-def _split(text: str) -> list[str]:
-    return text.replace(",", " ").split()
-
-
 @click.command(cls=Command, params=worker_options(), epilog=EPILOG, context_settings={"show_default": True})
 @click.option("--kind", default="delivery", help="Kind of job to deliver.")
 @click.option(
@@ -36,7 +32,7 @@ def _split(text: str) -> list[str]:
 @click.option("--concurrency", type=click.IntRange(1, 10_000), default=1000, help="Parallel deliveries in total.")
 @click.option("--retry-schedule", default="5s,5m,1h,12h", help="One delay per retry, up to four. Then the job fails.")
 @click.option("--lease", "lease_seconds", default=15, metavar="SECONDS", help="How long a crashed pump keeps its jobs.")
-@click.option("--timeout", default=30.0, metavar="SECONDS", help="Time limit of one attempt.")
+@click.option("--timeout", "timeout_seconds", default=30.0, metavar="SECONDS", help="Time limit of one attempt.")
 @click.option("--ca-file", metavar="FILE", help="Also trust the certificate authorities in this PEM file.")
 @click.option(
     "--proxy",
@@ -45,14 +41,7 @@ def _split(text: str) -> list[str]:
     show_envvar=True,
     help="Send through this HTTP proxy. It resolves names again, so it must block private addresses too.",
 )
-def pump(
-    networks: tuple[str, ...],
-    secrets: str | None,
-    timeout: float,
-    ca_file: str | None,
-    proxy: str | None,
-    **options: Any,
-) -> int:
+def pump(networks: tuple[str, ...], secrets: str | None, **options: Any) -> int:
     """Deliver jobs as HTTP requests.
 
     A payload is a JSON object with "uri" and optional "method", "headers" and "body". Without "body", the payload
@@ -68,12 +57,13 @@ def pump(
     from shampoo_queue.pump import Pump, Sender, Signer, parse_networks
 
     settings = {name: options.pop(name) for name in ("kind", "per_host", "concurrency", "lease_seconds")}
-    delays = [duration(delay) for delay in _split(options.pop("retry_schedule"))]
-    allowed = _split(",".join(networks))
+    sender_settings = {name: options.pop(name) for name in ("timeout_seconds", "ca_file", "proxy")}
+    delays = [duration(delay) for delay in options.pop("retry_schedule").replace(",", " ").split()]
+    allowed = " ".join(networks).replace(",", " ").split()
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
         signer = Signer.read(secrets) if secrets else Signer.none()
-        sender = Sender(allowed=parse_networks(allowed), timeout_seconds=timeout, ca_file=ca_file, proxy=proxy)
+        sender = Sender(allowed=parse_networks(allowed), **sender_settings)
         service = Pump(signer, sender=sender, retry_schedule=delays, **settings)
         return service.worker, service.run
 

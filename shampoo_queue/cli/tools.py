@@ -38,7 +38,9 @@ def tools(name: str | None, text: bool) -> None:
         from shampoo_queue.cli import render
 
         for tool in selected:
-            render.show(render.fields(_describe_as_text(tool)), "")
+            arguments = [f"{each}: {_describe_argument(tool, each)}" for each in (*tool.required, *tool.optional)]
+            summaries = {"arguments": arguments, "result": ", ".join(tool.result_keys)}  # in place of the schemas
+            render.show(render.fields(_describe_as_json(tool) | summaries), "")
     else:
         descriptions = [_describe_as_json(tool) for tool in selected]
         streams.write_json({"tools": descriptions} if name is None else descriptions[0])
@@ -63,14 +65,6 @@ def _describe_as_json(tool: contract.Tool) -> dict[str, Any]:
         "events": list(tool.events),
         "example": dict(tool.example),
         "example_result": dict(tool.example_result),
-    }
-
-
-def _describe_as_text(tool: contract.Tool) -> dict[str, Any]:
-    """Return the same description, with summaries in place of the schemas."""
-    return _describe_as_json(tool) | {
-        "arguments": [f"{name}: {_describe_argument(tool, name)}" for name in (*tool.required, *tool.optional)],
-        "result": ", ".join(tool.result_keys),
     }
 
 

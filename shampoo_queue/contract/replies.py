@@ -42,18 +42,14 @@ def decode_reply(document: Any) -> Any:
         case {"items": list(items)}:
             return [decode_reply(item) for item in items]
         case {"error": {"code": str(code), "message": str(message)}}:
-            return _decode_error(code, message, document)
+            if code not in ERRORS_BY_CODE:  # Callers need to handle only the errors of a direct connection.
+                return InvalidArgument(message) if code in ("bad_request", "too_large") else Unavailable(message)
+            error = NotDurable() if document.get("written") else ERRORS_BY_CODE[code]()
+            error.message, error.args, error.request_id = message, (message,), document.get("request_id")
+            error.outcome_unknown = document.get("outcome_unknown", error.http_status >= 500)
+            if isinstance(error, ToolError) and "result" in document:
+                error.result = decode_reply(document["result"])
+            return error
         case {"value": value}:
             return value
     raise ValueError("not a reply")
-
-
-def _decode_error(code: str, message: str, document: dict[str, Any]) -> CallError:
-    if code not in ERRORS_BY_CODE:  # Callers need to handle only the errors of a direct connection.
-        return InvalidArgument(message) if code in ("bad_request", "too_large") else Unavailable(message)
-    error = (NotDurable if document.get("written") else ERRORS_BY_CODE[code])(request_id=document.get("request_id"))
-    error.message, error.args = message, (message,)
-    error.outcome_unknown = document.get("outcome_unknown", error.http_status >= 500)
-    if isinstance(error, ToolError) and "result" in document:
-        error.result = decode_reply(document["result"])
-    return error

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, Result, limit
@@ -11,6 +12,7 @@ from shampoo_queue.contract.results import JobEnqueueResult, JobStateResult, Quo
 from shampoo_queue.operations import explain, history, jobs, lanes, queries, stats, waiting
 from shampoo_queue.operations.arguments import ScriptArgs, encode_id, encode_value, new_id
 from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.remote import AnyOperation
 from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.storage.commands import Operation
 
@@ -135,22 +137,17 @@ def quorum_set_participant(
     return SET_PARTICIPANT.run(caller, arguments)
 
 
-def _list_jobs(caller: Caller, limit: int = limit("list_default"), **filters: Any) -> Operation[Fields]:
-    page = yield from queries.list_jobs(caller, limit=limit, **filters)
-    return {"jobs": list(page.entries), "cursor": page.cursor, "now": page.now}
-
-
-def _read_history(caller: Caller, limit: int = limit("list_default"), **arguments: Any) -> Operation[Fields]:
-    page = yield from history.job_history(caller, limit=limit, **arguments)
-    return {"events": list(page.entries), "cursor": page.cursor, "now": page.now}
+def _read_page(field: str, query: AnyOperation, caller: Caller, **arguments: Any) -> Operation[Fields]:
+    page = yield from query(caller, **{"limit": limit("list_default"), **arguments})
+    return {field: list(page.entries), "cursor": page.cursor, "now": page.now}
 
 
 # A query takes the caller and the validated arguments as keywords, and returns the result or its fields.
 QUERIES: dict[str, Callable[..., Operation[Result | Fields]]] = {
     "job_get": lambda caller, job_id, wait_seconds=0: waiting.watch_job(caller, job_id, wait_seconds),
     "lane_get": lanes.get_lane,
-    "job_list": _list_jobs,
-    "job_history": _read_history,
+    "job_list": partial(_read_page, "jobs", queries.list_jobs),
+    "job_history": partial(_read_page, "events", history.job_history),
     "queue_status": stats.count_jobs,
     "job_explain": explain.explain_job,
 }

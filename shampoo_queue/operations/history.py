@@ -10,7 +10,6 @@ import json
 import math
 import re
 import sys
-from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
@@ -164,18 +163,13 @@ def event_before(operator: Operator, since: str) -> Operation[str]:
     ``since`` is a duration before the server's current time (``90s``, ``15m``, ``2h``, ``7d``), an ISO 8601 timestamp
     (UTC by default), or ``0`` for the start of the history.
     """
-    return str((yield from run_query(operator, "event_before", *_encode_since(since))))
-
-
-def _encode_since(since: object) -> tuple[str, str]:
-    """Return ``ago`` or ``at``, and a value in milliseconds."""
-    if since == "0":
-        return "at", "0"
-    if isinstance(since, str):
+    try:
         if duration := _DURATION.fullmatch(since):
-            return "ago", str(round(float(duration["amount"]) * _UNIT_SECONDS[duration["unit"]] * 1000))
-        with suppress(ValueError, OverflowError):
-            parsed = datetime.fromisoformat(since)
-            seconds = parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp()
-            return "at", str(max(0, round(seconds * 1000)))
-    raise InvalidArgument("since must be a duration such as 90s, 2h or 7d, or a timestamp such as 2027-01-31T09:00Z")
+            mode, seconds = "ago", float(duration["amount"]) * _UNIT_SECONDS[duration["unit"]]
+        else:
+            parsed = datetime.fromisoformat("1970-01-01" if since == "0" else since)
+            mode, seconds = "at", parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp()
+    except (TypeError, ValueError, OverflowError):
+        message = "since must be a duration such as 90s, 2h or 7d, or a timestamp such as 2027-01-31T09:00Z"
+        raise InvalidArgument(message) from None
+    return str((yield from run_query(operator, "event_before", mode, str(max(0, round(seconds * 1000))))))

@@ -15,6 +15,7 @@ import math
 import re
 import sys
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar, get_args
@@ -112,28 +113,24 @@ def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[J
         JobNotFound: The job is missing or outside the scope.
     """
     size = clamp("payload_bytes", payload_bytes, contract.limit("payload"), minimum=0)
-    now, row, progress, payload, length, errors, result = yield from run_query(
+    now, row, report, payload, length, errors, result = yield from run_query(
         scope, "job_get", encode_id(job_id), str(size)
     )
+    progress = None
+    with suppress(ValueError, InvalidArgument):  # unset or corrupt
+        fraction, _, message = decode_text(report).partition(" ")
+        progress = check_progress(float(fraction), message)
     truncated = len(payload) < int(length)
     return JobDetail(
         job=parse_row(JobRecord, row),
         errors=decode_errors(errors),
-        progress=_decode_progress(progress),
+        progress=progress,
         result=decode_text(result),
         payload=payload.decode("utf-8", "ignore" if truncated else "replace"),  # A cut can split a character.
         payload_bytes=int(length),
         truncated=truncated,
         now=decode_timestamp(now),
     )
-
-
-def _decode_progress(stored: bytes) -> contract.Progress | None:
-    fraction, _, message = decode_text(stored).partition(" ")
-    try:
-        return check_progress(float(fraction), message)
-    except (ValueError, InvalidArgument):  # unset or corrupt
-        return None
 
 
 def list_jobs(

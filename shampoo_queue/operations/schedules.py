@@ -197,7 +197,9 @@ def fire_schedules(
         record = records.get(key)
         # The last active time counts, so that a tick during a deployment is kept even if the expression changes.
         since_ms = max(record["declared_at"], record["last_at"]) if record else 0
-        if replace or record is None or _should_declare(record, definition, now_ms):
+        # Confirm our own definition regularly, but leave another one in place while its workers are running.
+        interval_ms = _CONFIRM_MS if record and _matches(record, definition) else limit("schedule_declared")
+        if replace or record is None or now_ms > record["declared_at"] + interval_ms:
             assert isinstance(scope, Caller)
             writes[key] = _store(scope, key[1], definition, since_ms or now_ms)
             yield Sleep(0)
@@ -219,12 +221,6 @@ def fire_schedules(
 
 def _matches(record: Record, definition: Record) -> bool:
     return all(record[field] == definition.get(field) for field in _DEFINITION)
-
-
-def _should_declare(record: Record, definition: Record, now_ms: int) -> bool:
-    """Confirm our own definition regularly, but leave another one in place while its workers are running."""
-    interval_ms = _CONFIRM_MS if _matches(record, definition) else limit("schedule_declared")
-    return bool(now_ms > record["declared_at"] + interval_ms)
 
 
 def _store(caller: Caller, name: str, definition: Record, after_ms: int) -> Operation[Any]:

@@ -60,7 +60,12 @@ def claim_wait(
     Returns:
         The claim, which is falsy after a timeout.
     """
-    kinds = _parse_kinds(kind)
+    if kind is None or isinstance(kind, str):
+        kinds: Sequence[str] = () if kind is None else (kind,)
+    elif isinstance(kind, Sequence) and (kinds := tuple(kind)):
+        _check_kinds(kinds)
+    else:
+        raise InvalidArgument("kind must be a string, a non-empty list of strings, or None for any kind")
     deadline = _deadline_after(timeout)
     waiter = new_waiter()
     backoff = 0.0
@@ -274,17 +279,6 @@ def _deadline_after(timeout: Any) -> float:
     if not is_number(timeout):
         raise InvalidArgument("timeout must be a number of seconds")
     return time.monotonic() + timeout
-
-
-def _parse_kinds(kind: Any) -> tuple[str, ...]:
-    if kind is None:
-        return ()
-    if isinstance(kind, str):
-        return (kind,)
-    if not isinstance(kind, Sequence) or not kind:
-        raise InvalidArgument("kind must be a string, a non-empty list of strings, or None for any kind")
-    _check_kinds(kind)
-    return tuple(kind)
 
 
 def _check_kinds(kinds: Sequence[Any]) -> None:

@@ -80,7 +80,11 @@ def parse_networks(texts: Iterable[str]) -> tuple[Network, ...]:
 
 def blocked_reason(address: Address, allowed: tuple[Network, ...] = ()) -> str | None:
     """Return why an address is blocked, or None if it is public or in an allowed network."""
-    address = _unwrap_ipv4(address)
+    if isinstance(address, ipaddress.IPv6Address):  # it may wrap an IPv4 address
+        if address.ipv4_mapped is not None:
+            address = address.ipv4_mapped
+        elif address in _NAT64 and not address.scope_id:
+            address = ipaddress.IPv4Address(int(address) & 0xFFFFFFFF)
     if getattr(address, "scope_id", None):
         return "link-local"
     if any(address in network for network in allowed):
@@ -89,16 +93,6 @@ def blocked_reason(address: Address, allowed: tuple[Network, ...] = ()) -> str |
         if address in network:
             return rule
     return None if address.version == 4 or address in _GLOBAL_UNICAST else "reserved"
-
-
-def _unwrap_ipv4(address: Address) -> Address:
-    """Return the IPv4 address inside an IPv4-mapped or NAT64 address, and any other address unchanged."""
-    if isinstance(address, ipaddress.IPv6Address):
-        if address.ipv4_mapped is not None:
-            return address.ipv4_mapped
-        if address in _NAT64 and not address.scope_id:
-            return ipaddress.IPv4Address(int(address) & 0xFFFFFFFF)
-    return address
 
 
 class SystemResolver:

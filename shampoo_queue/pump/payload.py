@@ -107,22 +107,18 @@ def _parse_origin(scheme: str, authority: str) -> Origin:
     if parts is None:
         raise BadPayload("uri has no valid host and port")
     # Certificates and virtual hosts omit the trailing dot of a fully qualified name.
-    host = _parse_ipv6(parts[1]) if parts[1].startswith("[") else parts[1].removesuffix(".").lower()
-    if ":" not in host and (len(host) > 253 or not _HOST.fullmatch(host)):
+    host = parts[1].removesuffix(".").strip("[]").lower()
+    if authority.startswith("["):
+        try:
+            ipaddress.IPv6Address(host)
+        except ValueError:
+            raise BadPayload("uri has no valid host") from None
+    elif len(host) > 253 or not _HOST.fullmatch(host):
         raise BadPayload("uri has no valid host")
     port = int(parts[2] or DEFAULT_PORTS[scheme])
     if not 0 < port < 65536:
         raise BadPayload("uri has no valid port")
     return Origin(scheme, host, port)
-
-
-def _parse_ipv6(bracketed: str) -> str:
-    text = bracketed.strip("[]").lower()
-    try:
-        ipaddress.IPv6Address(text)
-    except ValueError:
-        raise BadPayload("uri has no valid host") from None
-    return text
 
 
 def _parse_headers(headers: Any, content_type: str) -> tuple[tuple[str, str], ...]:

@@ -40,8 +40,14 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         _serve_document("/v1/openapi.json", partial(openapi.build_document, ALL_TOOLS)),
     ]
     if verifier := service.auth.verifier:
-        for path in (_OAUTH_METADATA_PATH, f"{_OAUTH_METADATA_PATH}/mcp"):
-            routes.append(_serve_document(path, partial(_build_oauth_metadata, verifier)))
+        metadata = {
+            "resource": verifier.audience,
+            "authorization_servers": [verifier.issuer],
+            "scopes_supported": list(SCOPES),
+            "bearer_methods_supported": ["header"],
+            "resource_name": "SHAMPOO work queue",
+        }
+        routes += [_serve_document(_OAUTH_METADATA_PATH + suffix, lambda: metadata) for suffix in ("", "/mcp")]
     return routes
 
 
@@ -142,14 +148,4 @@ def _describe_tool(tool: Tool) -> dict[str, Any]:
         "inputSchema": argument_schema(tool),
         "outputSchema": result_schema(tool),
         "errors": list(tool.error_codes),
-    }
-
-
-def _build_oauth_metadata(verifier: Verifier) -> dict[str, Any]:
-    return {
-        "resource": verifier.audience,
-        "authorization_servers": [verifier.issuer],
-        "scopes_supported": list(SCOPES),
-        "bearer_methods_supported": ["header"],
-        "resource_name": "SHAMPOO work queue",
     }

@@ -59,7 +59,9 @@ class Middleware:
             return await self._app(scope, receive, send)
         started_at, request = now(), Request(scope)
         state = request.state
-        state.request_id = _choose_request_id(request.headers)
+        state.request_id = request.headers.get("x-request-id", "")
+        if not _REQUEST_ID.fullmatch(state.request_id) or "shp_" in state.request_id:  # not safe to log
+            state.request_id = secrets.token_hex(8)  # a counter would reveal traffic
         state.address = request.client.host if request.client else ""
         state.token_id, state.status = "", 0
         if self._config.behind_proxy:
@@ -109,7 +111,11 @@ class Middleware:
                 raise
             response = ErrorResponse(Unavailable("the server shut down; the call may have been applied"))
         except HTTPException as error:
-            response = _convert_routing_error(error)
+            if error.status_code == 405:
+                methods = (error.headers or {}).get("Allow", "GET, HEAD").split(", ")
+                response = ErrorResponse(MethodNotAllowed(), allow=", ".join(sorted(methods)))
+            else:
+                response = ErrorResponse(NotFound() if error.status_code == 404 else BadRequest())
         except CallError as error:
             response = ErrorResponse(error)
         except Exception as error:
@@ -172,19 +178,6 @@ def _find_header_problem(headers: Headers) -> str | None:
     if "transfer-encoding" in headers and "content-length" in headers:  # a request smuggling vector
         return "send either Content-Length or Transfer-Encoding, not both"
     return None
-
-
-def _convert_routing_error(error: HTTPException) -> ErrorResponse:
-    if error.status_code == 405:
-        methods = (error.headers or {}).get("Allow", "GET, HEAD").split(", ")
-        return ErrorResponse(MethodNotAllowed(), allow=", ".join(sorted(methods)))
-    return ErrorResponse(NotFound() if error.status_code == 404 else BadRequest())
-
-
-def _choose_request_id(headers: Headers) -> str:
-    """Use the client's X-Request-Id if it is safe to log. Ours are random, because a counter would reveal traffic."""
-    request_id = headers.get("x-request-id", "")
-    return request_id if _REQUEST_ID.fullmatch(request_id) and "shp_" not in request_id else secrets.token_hex(8)
 
 
 def _get_last_hop(headers: Headers, name: str) -> str:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from limits import RateLimitItem, RateLimitItemPerSecond
+from limits import RateLimitItemPerSecond
 from limits.storage import MemoryStorage
 from limits.strategies import FixedWindowRateLimiter
 
@@ -68,7 +68,10 @@ class ToolService:
         self.open_requests = 0  # HTTP requests that a graceful shutdown waits for
         self.long_polls = asyncio.Semaphore(config.max_long_polls)
         self._limiter = FixedWindowRateLimiter(MemoryStorage())
-        self._call_limit = _build_rate_limit(config.calls_per_second) if config.calls_per_second else None
+        self._call_limit = None
+        if per_second := config.calls_per_second:  # rounded to whole calls per whole seconds
+            window_seconds = max(1, round(1 / per_second))
+            self._call_limit = RateLimitItemPerSecond(round(per_second * window_seconds), window_seconds)
 
     async def __aenter__(self) -> Self:
         try:
@@ -205,9 +208,3 @@ class ToolService:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
         return None if tasks[0].cancelled() else tasks[0].result()
-
-
-def _build_rate_limit(per_second: float) -> RateLimitItem:
-    """Round a rate to a whole number of calls per whole number of seconds."""
-    window_seconds = max(1, round(1 / per_second))
-    return RateLimitItemPerSecond(round(per_second * window_seconds), window_seconds)

@@ -93,29 +93,25 @@ class DurabilityCheck:
     def evaluate(self, call: Call, replies: list[Any]) -> Any:
         """Return a write's confirmed reply, `NotDurable`, or an error to retry, given the replies to `commands`."""
         error = next((reply for reply in replies if isinstance(reply, Exception)), None)
+        level, problem = self._level, ""
         if error is None:
-            problem = self._find_problem(replies[-1])
+            if level.replicas and replies[-1] < level.replicas:
+                problem = f"{replies[-1]} of {level.replicas} replicas have it after {level.seconds:g} seconds"
+            elif not level.replicas and not decode_hash(replies[-1]).items() >= _FSYNC_SETTINGS.items():
+                problem = "the server no longer fsyncs every write"
         elif not _is_denied(error):
             # The server is changing roles and may lose the write, so the outcome is unknown.
             return RedisConnectionError("the server changed during a durability check")
         else:
             problem = f"the server rejected the check ({str(error)[:200]})"
         if problem:
-            message = f"the write was applied but is not {self._level.name}: {problem}"
+            message = f"the write was applied but is not {level.name}: {problem}"
             not_durable = NotDurable(message, request_id=call.request.request_id)
             not_durable.result = call.reply
             return not_durable
         confirmed = DurableReply(call.reply)
-        confirmed.durability = self._level.name
+        confirmed.durability = level.name
         return confirmed
-
-    def _find_problem(self, reply: Any) -> str | None:
-        level = self._level
-        if level.replicas and reply < level.replicas:
-            return f"{reply} of {level.replicas} replicas have it after {level.seconds:g} seconds"
-        if not level.replicas and not decode_hash(reply).items() >= _FSYNC_SETTINGS.items():
-            return "the server no longer fsyncs every write"
-        return None
 
 
 def _is_denied(reply: Any) -> bool:

@@ -30,7 +30,10 @@ _REVIEW_DECISIONS = {"": ("submit",), "changes_requested": ("submit",), "pending
 
 async def update_job(service: ToolService, page: Page, form: Form, job_id: str, action: str) -> Response:
     """Release, fail, retry or cancel a job, or make it due now."""
-    fence = _parse_fence(form)
+    # The form has the fence that the page displayed, so that a stale page cannot affect a newer claim.
+    if not re.fullmatch("[0-9]{0,18}", form.get("fence", "")):
+        raise InvalidArgument("fence must be an integer")
+    fence = int(form["fence"]) if form.get("fence") else None
     if action == "release":
         change = service.call(page.user, "job_release", {"job_id": job_id}, fence=fence, interface="ui")
     elif action == "fail":
@@ -86,14 +89,6 @@ async def revoke_token(page: Page, _form: Form, token_id: str) -> Response:
     """Revoke a token."""
     registry = RegistryOperations(page.user.operator, page.user.identity.profile)
     return await _apply(page, page.user.execute(registry.revoke_token(token_id)), "/ui/principals", "revoke")
-
-
-def _parse_fence(form: Form) -> int | None:
-    """Return the fence that the page displayed, so that a stale page cannot affect a newer claim."""
-    fence = form.get("fence", "")
-    if not re.fullmatch("[0-9]{0,18}", fence):
-        raise InvalidArgument("fence must be an integer")
-    return int(fence) if fence else None
 
 
 async def _apply(page: Page, change: Awaitable[object], path: str, action: str) -> Response:
