@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shampoo_queue.admin.check_records import check_has_history
+from shampoo_queue.admin.check_history import check_has_history
 from shampoo_queue.admin.reads import Entity, key, split_key
 from shampoo_queue.admin.scan import IndexCheck, Scanner, expected_type
 from shampoo_queue.operations.replay import FAMILIES

@@ -6,9 +6,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from shampoo_queue.admin import check_counters, check_history, check_indexes
-from shampoo_queue.admin.findings import Finding
 from shampoo_queue.admin.scan import Scanner
-from shampoo_queue.admin.state import ScanState
+from shampoo_queue.admin.state import Finding, ScanState
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable
 

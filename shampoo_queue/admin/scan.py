@@ -12,9 +12,8 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any, NamedTuple
 
-from shampoo_queue.admin.findings import RESTORE, Finding, quote
 from shampoo_queue.admin.reads import WRONG_TYPE, Check, Read, decode
-from shampoo_queue.admin.state import ScanState
+from shampoo_queue.admin.state import RESTORE, Finding, ScanState, quote
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import CallError, ShampooError, Unavailable
 from shampoo_queue.operations.arguments import is_unicode

@@ -9,8 +9,7 @@ from functools import partial
 from typing import Any, Protocol, Unpack, overload
 from uuid import UUID
 
-from shampoo_queue.app.connection import LazyConnection
-from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, P, R, T
+from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, LazyConnection, P, R, T
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.worker import Stats, Worker

@@ -1,11 +1,13 @@
-"""A function that can be enqueued, and the handle of an enqueued job."""
+"""A function that can be enqueued, the handle of an enqueued job, and the connection that they share."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import uuid
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from functools import update_wrapper
@@ -13,17 +15,87 @@ from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 from uuid import UUID
 
 from shampoo_queue.app.codec import Codec
-from shampoo_queue.app.connection import LazyConnection
+from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
+from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
 from shampoo_queue.operations.arguments import encode_job_options
-from shampoo_queue.worker import Job
+from shampoo_queue.transport.topology import memory_servers
+from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.invoke import ensure_current_job
+
+Queue = TypeVar("Queue", bound=Shampoo | AsyncShampoo)
 
 P = ParamSpec("P")
 T = TypeVar("T")  # what a direct call returns
 R = TypeVar("R")  # the job's result, which differs from T for an async function
 Calls = Iterable[tuple[Any, ...] | Mapping[str, Any]]
+
+
+class LazyConnection:
+    """A blocking and an asyncio client for one queue.
+
+    Attributes:
+        url: The URL that the app was given, if any.
+        settings: The fields of `Environment` that the app was given.
+        inline: Runs the jobs during `App.testing`.
+    """
+
+    def __init__(self, url: str | None, **settings: str | None) -> None:
+        self.url = url
+        self.settings = settings
+        self.inline: InlineWorker | None = None
+        self._opened: dict[type, tuple[Any, Any]] = {}  # each queue, with its default client
+
+    @property
+    def client(self) -> Client:
+        """The blocking client."""
+        return cast(Client, self.open(Shampoo)[1])
+
+    @property
+    def async_client(self) -> AsyncClient:
+        """The asyncio client. Creating it does not wait for the server."""
+        return cast(AsyncClient, self.open(AsyncShampoo)[1])
+
+    def open(self, factory: type[Queue], environment: Environment | None = None) -> tuple[Queue, Any]:
+        """Return the queue of this class and its default client."""
+        if opened := self._opened.get(factory):
+            return opened
+        queue = factory(self.url, environment or Environment.read(**self.settings))
+        # Threads may race here, and the first one wins. A lock could be inherited by a fork while it is held.
+        opened = self._opened.setdefault(factory, (queue, queue.client()))
+        if opened[0] is not queue:
+            _close(queue)
+        return opened
+
+    def close(self) -> None:
+        """Disconnect until the next use."""
+        while self._opened:
+            _, (queue, _) = self._opened.popitem()
+            _close(queue)
+
+    @contextmanager
+    def use_memory(self, worker: Worker) -> Iterator[InlineWorker]:
+        """Implement `App.testing`. Of all settings, only the project applies."""
+        name, environment = uuid.uuid4().hex, Environment(project=Environment.read(**self.settings).project)
+        saved = self._opened, self.inline, self.url
+        self._opened, self.url = {}, f"memory://{name}"
+        try:
+            self.open(AsyncShampoo, environment)
+            self.inline = worker.inline(self.open(Shampoo, environment)[0])
+            yield self.inline
+        finally:
+            self.close()
+            self._opened, self.inline, self.url = saved
+            memory_servers.pop(name, None)
+
+
+def _close(queue: Shampoo | AsyncShampoo) -> None:
+    if isinstance(queue, Shampoo):
+        queue.close()
+    elif not queue.remote:
+        queue.transport.route.close()  # each event loop closes its own sockets when it ends
 
 
 class EnqueueOptions(JobOptions, total=False):

@@ -14,8 +14,8 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.options import Command, Group, SharedOption, caller_options, connect, current, parse_int
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
-from shampoo_queue.contract.schemas import describe_limits, non_null_schema
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
+from shampoo_queue.contract.validation import describe_limits, non_null_schema
 
 # The potentially large arguments, for which "-" means stdin.
 STDIN_ARGUMENTS = ("payload", "result", "result_ref")

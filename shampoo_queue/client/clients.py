@@ -1,14 +1,24 @@
-"""The methods that a principal can call. Each is documented at its operation."""
+"""The methods of a principal's client, of `registry` and of `ops`. Each is documented at its operation."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Generic, TypeVar
 
+from shampoo_queue import contract
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
-from shampoo_queue.operations import batches, claims, extensions, jobs, lanes, queries, schedules, tools, waiting
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.storage.commands import Operation, T
+from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.operations import batches, claims, extensions, jobs, lanes, queries, schedules, stats, tools, waiting
+from shampoo_queue.operations.caller import Caller, Operator
+from shampoo_queue.operations.controls import Controls, ProfileOperations
+from shampoo_queue.operations.explain import explain_claim, explain_job
+from shampoo_queue.operations.history import event_before
+from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.operations.settings import Settings
+from shampoo_queue.operations.workers import list_workers
+from shampoo_queue.storage.commands import Command, Operation, T
+from shampoo_queue.storage.keys import build_key
+from shampoo_queue.transport import scripts
 
 Execute = TypeVar("Execute")
 
@@ -116,3 +126,123 @@ class AsyncClient(_ClientMethods[AsyncExecute], Async):
     async def execute(self, operation: Operation[T], projects: Sequence[object] = ()) -> T:
         """Run a low-level operation, like `Client.execute`."""
         return await self._execute(self.caller.with_setup(operation, projects))
+
+
+class _Queries(ProfileOperations):
+    """The queries whose public form differs from their operation."""
+
+    def job(self, job_id: str) -> Operation[JobRecord | None]:
+        """Return a job without its payload, or `None` if it does not exist."""
+        detail = yield from queries.or_none(queries.get_job(self._operator, job_id))
+        return detail.job if detail else None
+
+    def payload(self, job_id: str) -> Operation[str]:
+        """Return a job's payload, or an empty string if the job has none or does not exist."""
+        query = queries.get_job(self._operator, job_id, payload_bytes=contract.limit("payload"))
+        detail = yield from queries.or_none(query)
+        return detail.payload if detail else ""
+
+    def lane(self, lane_id: str) -> Operation[dict[str, str] | None]:
+        """Return a lane, or `None` if it does not exist."""
+        return queries.or_none(queries.get_lane(self._operator, lane_id))
+
+    def profile_exists(self) -> Operation[bool]:
+        """Return whether the profile has ever recorded an event."""
+        return bool((yield Command(("EXISTS", build_key(self._profile, "history")))))
+
+    def status(self, *, thorough: bool = True) -> Operation[stats.Status]:
+        """Return job counts, throughput, active controls and server health.
+
+        Args:
+            thorough: Count all combinations of project and kind instead of the first 5,000.
+        """
+        return stats.read_status(self._operator, self._profile, scripts.library().digest, thorough=thorough)
+
+
+class Namespace(Generic[Execute]):
+    """A set of methods that run as one operator on one profile."""
+
+    def __init__(self, operator: Operator, profile: str, execute: Execute) -> None:
+        self.operator = self._identity = operator
+        self.profile = profile
+        self.execute = execute
+
+
+class _RegistryMethods(Namespace[Execute]):
+    add_principal = Method(RegistryOperations.add_principal, RegistryOperations)
+    ensure_principal = Method(RegistryOperations.ensure_principal, RegistryOperations)
+    grant = Method(RegistryOperations.grant, RegistryOperations)
+    revoke = Method(RegistryOperations.revoke, RegistryOperations)
+    set_conductor = Method(RegistryOperations.set_conductor, RegistryOperations)
+    disable_principal = Method(RegistryOperations.disable_principal, RegistryOperations)
+    enable_principal = Method(RegistryOperations.enable_principal, RegistryOperations)
+    principals = Method(RegistryOperations.principals, RegistryOperations)
+    open_quorum = Method(RegistryOperations.open_quorum, RegistryOperations)
+    close_quorum = Method(RegistryOperations.close_quorum, RegistryOperations)
+    add_participant = Method(RegistryOperations.add_participant, RegistryOperations)
+    remove_participant = Method(RegistryOperations.remove_participant, RegistryOperations)
+    quorums = Method(RegistryOperations.quorums, RegistryOperations)
+    add_task = Method(RegistryOperations.add_task, RegistryOperations)
+    close_task = Method(RegistryOperations.close_task, RegistryOperations)
+    tasks = Method(RegistryOperations.tasks, RegistryOperations)
+    issue_token = Method(RegistryOperations.issue_token, RegistryOperations)
+    rotate_token = Method(RegistryOperations.rotate_token, RegistryOperations)
+    revoke_token = Method(RegistryOperations.revoke_token, RegistryOperations)
+    tokens = Method(RegistryOperations.tokens, RegistryOperations)
+
+
+class _OpsMethods(Namespace[Execute]):
+    job = Method(_Queries.job, _Queries)
+    payload = Method(_Queries.payload, _Queries)
+    lane = Method(_Queries.lane, _Queries)
+    jobs = Method(queries.list_jobs)
+    lanes = Method(queries.list_lanes)
+    workers = Method(list_workers)
+    explain = Method(explain_job)
+    explain_claim = Method(explain_claim)
+    event_before = Method(event_before)
+    profile_exists = Method(_Queries.profile_exists, _Queries)
+    status = Method(_Queries.status, _Queries)
+
+    requeue = Method(Controls.requeue, Controls)
+    cancel = Method(Controls.cancel, Controls)
+    run_now = Method(Controls.run_now, Controls)
+    expire = Method(Controls.expire, Controls)
+
+    requeue_many = Method(Controls.requeue_many, Controls)
+    cancel_many = Method(Controls.cancel_many, Controls)
+
+    limit_kind = Method(Controls.limit_kind, Controls)
+    controls = Method(Controls.controls, Controls)
+    rate_limit_kind = Method(Controls.rate_limit_kind, Controls)
+    pause_kind = Method(Controls.pause_kind, Controls)
+    resume_kind = Method(Controls.resume_kind, Controls)
+    pause_profile = Method(Controls.pause_profile, Controls)
+    resume_profile = Method(Controls.resume_profile, Controls)
+    drain = Method(Controls.drain, Controls)
+    resume = Method(Controls.resume, Controls)
+    held_by = Method(Controls.held_by, Controls)
+    release = Method(Controls.release, Controls)
+
+    settings = Method(Settings.settings, Settings)
+    change_setting = Method(Settings.change_setting, Settings)
+    reset_setting = Method(Settings.reset_setting, Settings)
+
+
+class Registry(_RegistryMethods[SyncExecute], Blocking):
+    """Manages principals, tokens, quorums and tasks. Changes take effect on the next call.
+
+    Any method can raise `OperatorError`, `InvalidArgument` or `Unavailable`.
+    """
+
+
+class AsyncRegistry(_RegistryMethods[AsyncExecute], Async):
+    """The methods of `Registry`, as coroutines."""
+
+
+class Ops(_OpsMethods[SyncExecute], Blocking):
+    """Queries and controls for operators. They cover the whole profile, regardless of grants."""
+
+
+class AsyncOps(_OpsMethods[AsyncExecute], Async):
+    """The methods of `Ops`, as coroutines."""

@@ -13,9 +13,8 @@ from types import EllipsisType
 from typing import Any, Generic, Self, TypeVar
 
 from shampoo_queue.client.binding import Async, Blocking, Method
-from shampoo_queue.client.clients import AsyncClient, Client
+from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, Client, Ops, Registry
 from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, Environment, read_url
-from shampoo_queue.client.operators import AsyncOps, AsyncRegistry, Ops, Registry
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import (
     ConfigurationError,

@@ -24,8 +24,6 @@ from shampoo_queue.contract.results import Meta as Meta
 from shampoo_queue.contract.results import Progress as Progress
 from shampoo_queue.contract.results import Result as Result
 from shampoo_queue.contract.results import ToolResult as ToolResult
-from shampoo_queue.contract.schemas import argument_schema as argument_schema
-from shampoo_queue.contract.schemas import result_schema as result_schema
 from shampoo_queue.contract.states import JOB_STATES as JOB_STATES
 from shampoo_queue.contract.states import LANE_STATES as LANE_STATES
 from shampoo_queue.contract.states import LANE_TRANSITIONS as LANE_TRANSITIONS
@@ -35,5 +33,7 @@ from shampoo_queue.contract.tools import COMMON_ERRORS as COMMON_ERRORS
 from shampoo_queue.contract.tools import EXTENSIONS as EXTENSIONS
 from shampoo_queue.contract.tools import TOOLS as TOOLS
 from shampoo_queue.contract.tools import Tool as Tool
+from shampoo_queue.contract.validation import argument_schema as argument_schema
+from shampoo_queue.contract.validation import result_schema as result_schema
 from shampoo_queue.contract.validation import safe_name as safe_name
 from shampoo_queue.contract.validation import validate_arguments as validate_arguments

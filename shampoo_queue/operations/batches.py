@@ -27,10 +27,9 @@ from shampoo_queue.operations.arguments import JOB_OPTIONS, ScriptArgs, check_in
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.claims import renew
 from shampoo_queue.operations.jobs import FinishResult, JobOutcome
-from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.remote import RemoteRequest, dump_json, find_all, remote
 from shampoo_queue.operations.request_ids import is_final
-from shampoo_queue.operations.tool_script import Fields, Reply, decode_meta
+from shampoo_queue.operations.tool_script import Fields, Reply, decode_meta, gather
 from shampoo_queue.storage.commands import Operation, ScriptCall, Stream, split_batches
 
 MAX_JOBS_PER_SCRIPT = limit("batch_jobs")

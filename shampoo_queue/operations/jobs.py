@@ -32,6 +32,7 @@ from shampoo_queue.operations.arguments import (
     ScriptArgs,
     check_progress,
     encode_delay,
+    encode_error,
     encode_id,
     encode_job_options,
     encode_payload,
@@ -39,7 +40,6 @@ from shampoo_queue.operations.arguments import (
     new_id,
 )
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.failures import encode_error
 from shampoo_queue.operations.remote import remote
 from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.storage.codec import decode_text, format_timestamp

@@ -1,29 +1,35 @@
-"""Per-minute throughput and latency, computed from the event history.
+"""Throughput and latency, computed from the event history so that they cover every executor.
 
-Events never change, so totals are cached and each query reads only new events. A minute with too many unread events
-is estimated from a sample until later queries have caught up.
+`read_rates` reports by minute. Events never change, so it caches its sums and reads only new events. A minute with too
+many unread events is estimated from a sample until later queries have caught up. The totals by kind are kept in Redis.
 """
 
 from __future__ import annotations
 
+import json
 import math
 import threading
 from collections import Counter
 from collections.abc import Hashable
 from itertools import pairwise
-from typing import TypedDict
+from typing import NamedTuple, TypedDict
 
 from cachetools import LRUCache
 
 from shampoo_queue.contract.errors import Denied
+from shampoo_queue.operations.caller import Operator
 from shampoo_queue.operations.queries import Scope, clamp, run_query
-from shampoo_queue.storage.codec import format_timestamp
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.codec import decode_hash, decode_int, format_timestamp
+from shampoo_queue.storage.commands import Command, Operation
+from shampoo_queue.storage.keys import build_key
 
 _MINUTE_MS = 60_000
 _BATCH_SIZE = 500  # The most events that event_count reads.
 _SAMPLE_SIZE = 2 * _BATCH_SIZE
 _TOTALS = ("events", "created", "claimed", "completed", "failed", "waits", "wait_ms", "runs", "run_ms")
+
+OUTCOMES = ("completed", "failed", "released", "expired", "deferred", "cancelled")
+BUCKETS_MS = (5, 25, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 60_000, 300_000, 900_000, 3_600_000)
 
 
 class MinuteRates(TypedDict):
@@ -111,3 +117,28 @@ def _extrapolate(minute: int, events: int, totals: Counter[str]) -> MinuteRates:
         wait_ms=totals["wait_ms"] / totals["waits"] if totals["waits"] else None,
         run_ms=totals["run_ms"] / totals["runs"] if totals["runs"] else None,
     )
+
+
+class JobTotals(NamedTuple):
+    """Each kind's totals, named as in ``metrics_update.lua``, and the time up to which they are complete."""
+
+    kinds: dict[str, Counter[str]]
+    counted_until_ms: int
+
+
+def update_totals(operator: Operator) -> Operation[None]:
+    """Count all new events, in short steps."""
+    more = True
+    while more:
+        _, more = yield from run_query(operator, "metrics_update", *map(str, BUCKETS_MS))
+
+
+def read_totals(profile: str) -> Operation[JobTotals]:
+    """Return the totals of the events counted so far."""
+    fields = decode_hash((yield Command(("HGETALL", build_key(profile, "metrics")))))
+    kinds = {
+        field.removeprefix("kind:"): Counter(json.loads(totals))
+        for field, totals in fields.items()
+        if field.startswith("kind:")
+    }
+    return JobTotals(kinds, decode_int(fields.get("counted_until", "")))

@@ -17,8 +17,8 @@ from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.contract.states import FINISHED_STATES
 from shampoo_queue.operations import replay
+from shampoo_queue.operations.arguments import decode_errors
 from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.failures import decode_errors
 from shampoo_queue.operations.queries import parse_row, run_query
 from shampoo_queue.operations.replay import Fields, StoredEvent
 from shampoo_queue.operations.settings import Settings

@@ -18,9 +18,9 @@ from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, Unavailable
 from shampoo_queue.operations.arguments import check_name, encode_job_options, encode_payload, is_unicode, new_id
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.queries import Scope, run_query
 from shampoo_queue.operations.remote import remote
+from shampoo_queue.operations.tool_script import gather
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.commands import Operation, Sleep
 

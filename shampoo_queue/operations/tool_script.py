@@ -1,13 +1,21 @@
-"""The steps that the tools share: validate, add a request ID, run the script, decode its reply."""
+"""What the tools share: validate, add a request ID, run the script alone or pipelined, decode its reply."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 from shampoo_queue.contract import BY_NAME, Meta, Result, validate_arguments
-from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, NotDurable, ToolError, Unavailable
+from shampoo_queue.contract.errors import (
+    CallError,
+    Internal,
+    InvalidArgument,
+    NotDurable,
+    ShampooError,
+    ToolError,
+    Unavailable,
+)
 from shampoo_queue.operations.arguments import ScriptArgs, check_fence, check_holder
 from shampoo_queue.operations.caller import Caller, settle_call
 from shampoo_queue.operations.remote import RemoteRequest
@@ -141,3 +149,25 @@ def convert_result(run: Callable[[], Operation[Any]], convert: Callable[[Any], T
 def decode_meta(reply: Reply, request_id: str | None) -> Meta:
     """Return the metadata of a write."""
     return Meta(request_id, reply[0] == b"replayed", getattr(reply, "durability", "memory"))
+
+
+def gather(operations: Iterable[Operation[T]]) -> Operation[list[T | ToolError]]:
+    """Advance operations in lockstep, one pipeline per step, and return each result or error in order."""
+    running = list(enumerate(operations))
+    results: list[Any] = [None] * len(running)
+    replies = results.copy()
+    while True:
+        waiting, requests = [], []
+        for (index, operation), reply in zip(running, replies, strict=True):
+            try:
+                request: Any = operation.throw(reply) if isinstance(reply, ShampooError) else operation.send(reply)
+            except StopIteration as stop:
+                results[index] = stop.value
+            except ToolError as error:
+                results[index] = error
+            else:
+                waiting.append((index, operation))
+                requests.append(request)
+        if not waiting:
+            return results
+        running, replies = waiting, (yield requests)

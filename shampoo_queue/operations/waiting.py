@@ -21,8 +21,8 @@ from shampoo_queue.contract.errors import InvalidArgument, JobFailed, ToolError,
 from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import is_number, is_unicode
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.pipelining import gather
 from shampoo_queue.operations.remote import MAX_WAIT_SECONDS, RemoteRequest, remote
+from shampoo_queue.operations.tool_script import gather
 from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 
 # Blocks for at most the given seconds. Returns a claim or a notification, or None if there was neither.

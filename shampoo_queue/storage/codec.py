@@ -48,3 +48,11 @@ def decode_info(reply: Any) -> dict[str, str]:
     """Decode the reply to INFO into its fields. An error or None has no fields."""
     lines = decode_text(reply).splitlines() if isinstance(reply, bytes | str) else []
     return dict(line.split(":", 1) for line in lines if ":" in line)
+
+
+def decode_server(info: Any, hello: Any) -> dict[str, str]:
+    """Return the fields of INFO or, if that was denied, the version and role from HELLO, which no ACL can deny."""
+    if fields := decode_info(info):
+        return fields
+    greeting = decode_hash(hello)
+    return {f"{greeting.get('server')}_version": greeting.get("version", ""), "role": greeting.get("role", "")}

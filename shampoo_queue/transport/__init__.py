@@ -2,8 +2,8 @@
 
 - `base` runs an operation on any transport, with blocking I/O or asyncio.
 - Where to connect: `urls`, `topology`, and `embedded` with its `supervisor`.
-- What to send: `executor` runs the retry loop under the rules in `retry`. Each attempt is a `pipeline`,
-  which adds the `durability` and `rollback` checks. `handshake` checks the server.
+- What to send: `executor` checks the server and runs the retry loop under the rules in `retry`. Each attempt is a
+  `pipeline`, which adds the `durability` and `rollback` checks.
 - The Lua: `scripts` links it, and `scripting` chooses between FCALL and EVALSHA.
 - The I/O itself: `sync_io` and `async_io`.
 - Without Redis access: `http` sends operations to ``shampoo serve`` instead.

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from functools import lru_cache
 from itertools import chain
 from typing import Any
 
@@ -16,7 +18,7 @@ from redis.exceptions import RedisError, ResponseError
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import EngineError, Unavailable
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_hash, decode_int
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_server
 from shampoo_queue.storage.commands import (
     BlockingPop,
     Command,
@@ -33,7 +35,6 @@ from shampoo_queue.storage.commands import (
 from shampoo_queue.trace import find_api, span
 from shampoo_queue.transport.base import Transport
 from shampoo_queue.transport.durability import DurabilityCheck, DurabilityLevel
-from shampoo_queue.transport.handshake import DESCRIBE_SERVER, check_server, decode_server, warn_once
 from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
 from shampoo_queue.transport.retry import Call, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
@@ -41,6 +42,8 @@ from shampoo_queue.transport.scripting import Scripting
 from shampoo_queue.transport.topology import resolve_route
 
 log = logging.getLogger("shampoo_queue")
+
+DESCRIBE_SERVER: list[tuple[str, ...]] = [("INFO",), ("HELLO",), ("CONFIG", "GET", "maxmemory-policy", "save")]
 
 
 class RedisTransport(Transport):
@@ -242,3 +245,38 @@ def split_calls(calls: Iterable[Call]) -> Iterator[list[Call]]:
 def _skip(call: Call) -> Unavailable:
     reason = "not sent, because an earlier part of the batch failed"
     return Unavailable(reason, request_id=call.request.request_id, outcome_unknown=call.outcome_unknown)
+
+
+@lru_cache(maxsize=256)
+def warn_once(warning: str) -> None:
+    """Log a warning once per process, however many clients connect to the server."""
+    log.warning(warning)
+
+
+def check_server(name: str, info: Mapping[str, str], settings: Mapping[str, str]) -> list[str]:
+    """Return warnings about unsafe settings, or raise `EngineError` if the server is too old.
+
+    ``info`` comes from `decode_server`. ``settings`` is the reply to CONFIG GET, and empty if that was denied.
+    """
+    product, version, minimum = "Redis", info.get("redis_version", ""), (7, 0)
+    if "valkey_version" in info:
+        product, version, minimum = "Valkey", info["valkey_version"], (8, 0)
+    if version and tuple(int(part) for part in re.findall(r"\d+", version)[:2]) < minimum:
+        raise EngineError(f"{name} is {product} {version}, too old: Redis 7.0 or Valkey 8 is needed")
+    warnings = []
+    policy = info.get("maxmemory_policy") or settings.get("maxmemory-policy")
+    if not policy:
+        warnings.append(
+            f"cannot check the eviction policy of {name}, because neither INFO nor CONFIG GET reveals it: "
+            "make sure that maxmemory-policy is noeviction, or jobs can vanish"
+        )
+    elif policy != "noeviction":
+        warnings.append(
+            f"{name} evicts keys when memory is full (maxmemory-policy {policy}), so jobs can vanish: "
+            "set maxmemory-policy noeviction, with CONFIG SET or in your provider's settings"
+        )
+    if info.get("aof_enabled") == "0" and settings.get("save") == "":
+        warnings.append(f"{name} keeps nothing on disk, so a restart loses every job: CONFIG SET appendonly yes")
+    if info.get("role") in ("slave", "replica"):
+        warnings.append(f"{name} is a replica and takes no writes: connect to its primary, or through Sentinel")
+    return warnings

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from shampoo_queue.storage import keys
-from shampoo_queue.transport.handshake import decode_server
+from shampoo_queue.storage.codec import decode_server
 from shampoo_queue.transport.retry import error_code
 
 log = logging.getLogger("shampoo_queue")

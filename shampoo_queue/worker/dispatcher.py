@@ -42,8 +42,7 @@ from shampoo_queue.worker.pools.processes import ProcessPool
 from shampoo_queue.worker.pools.tasks import TaskPool
 from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.results import DRAINED, HandlerResult, ResultSender, require_claims
-from shampoo_queue.worker.slots import KindState, Slots
-from shampoo_queue.worker.stuck import StuckMonitor, format_stack
+from shampoo_queue.worker.slots import KindState, Slots, StuckMonitor, format_stack
 from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log, log_start, start_span, use_span
 
 TICK_SECONDS = 1.0

@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue import EngineError, Shampoo
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.transport.handshake import check_server
+from shampoo_queue.transport.executor import check_server
 from tests.support.client_modes import ClientMode
 from tests.support.programs import require
 from tests.support.servers import HOST, Server, valkey, wait_until

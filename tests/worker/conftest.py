@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.worker import dispatcher, fetcher, leases, results, stuck, telemetry
+from shampoo_queue.worker import dispatcher, fetcher, leases, results, telemetry
+from shampoo_queue.worker import slots as stuck
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.worker.handlers import Gate

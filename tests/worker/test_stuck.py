@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.worker import WorkerFailed, dispatcher, stuck
+from shampoo_queue.worker import WorkerFailed, dispatcher
+from shampoo_queue.worker import slots as stuck
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, WorkerClock, make_worker

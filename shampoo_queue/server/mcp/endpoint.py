@@ -13,8 +13,7 @@ from starlette.types import Message, Receive, Scope, Send
 from shampoo_queue.contract import ALL_TOOLS, TOOLS
 from shampoo_queue.contract.errors import CallError, Unauthenticated
 from shampoo_queue.server.http import MAX_BODY_BYTES, JsonResponse, read_json_body
-from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
-from shampoo_queue.server.mcp.tools import create_server
+from shampoo_queue.server.mcp.tools import MalformedMessage, create_server, parse_message
 from shampoo_queue.server.service import ToolService
 
 

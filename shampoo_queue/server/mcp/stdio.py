@@ -22,8 +22,7 @@ from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract import ALL_TOOLS, TOOLS, Tool
 from shampoo_queue.operations.caller import default_holder
 from shampoo_queue.server.auth import Identity
-from shampoo_queue.server.mcp.jsonrpc import MalformedMessage, parse_message
-from shampoo_queue.server.mcp.tools import CallTool, create_server
+from shampoo_queue.server.mcp.tools import CallTool, MalformedMessage, create_server, parse_message
 from shampoo_queue.server.service import ToolService
 
 DRAIN_SECONDS = 10.0  # for calls still running at end of input

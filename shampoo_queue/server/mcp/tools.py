@@ -1,10 +1,12 @@
-"""Describe the tools to MCP clients and convert their results."""
+"""What both MCP transports share: parse messages, describe the tools and convert their results."""
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -13,14 +15,17 @@ import orjson
 from mcp.server.caching import CacheHint
 from mcp.server.lowlevel import Server
 from mcp.shared.exceptions import MCPError
+from mcp_types import INVALID_REQUEST, PARSE_ERROR, JSONRPCMessage, JSONRPCNotification, JSONRPCRequest
+from mcp_types.jsonrpc import jsonrpc_message_adapter
+from pydantic import ValidationError
 from starlette.requests import Request
 
 from shampoo_queue.contract import BY_NAME, COMMON_ERRORS, Tool, ToolResult, argument_schema, limit, result_schema
-from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, UnknownTool
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, BadRequest, CallError, InvalidArgument, UnknownTool
+from shampoo_queue.contract.strict_json import parse_object
 from shampoo_queue.operations.request_ids import check_request_id
 from shampoo_queue.server.http import format_error
 from shampoo_queue.server.logs import report_internal_error
-from shampoo_queue.server.mcp.jsonrpc import ParsedMessage
 from shampoo_queue.version import __version__
 
 _INTRODUCTION = f"""\
@@ -59,6 +64,9 @@ _IDEMPOTENT = ("job_complete", "quorum_close", "quorum_set_participant")
 
 # Takes a tool name, its arguments, and the call options as keywords.
 CallTool = Callable[..., Awaitable[ToolResult]]
+
+_OPTIONS = ("request_id", "fence", "holder")
+_MAX_METHOD_LENGTH = 128  # the SDK echoes unknown method names
 
 
 def create_server(tools: Iterable[Tool]) -> Server[Any]:
@@ -152,3 +160,52 @@ def _convert_error(error: CallError) -> mcp_types.CallToolResult:
 
 def _build_meta(**fields: Any) -> dict[str, Any] | None:
     return {f"shampoo/{name}": value for name, value in fields.items() if value is not None} or None
+
+
+class MalformedMessage(Exception):
+    """The input is not a JSON-RPC message. ``response`` is the error to send back; it never quotes the input."""
+
+    def __init__(self, code: int, message: str) -> None:
+        super().__init__(message)
+        self.response = {"jsonrpc": "2.0", "id": None, "error": {"code": code, "message": message}}
+
+
+@dataclass(slots=True)
+class ParsedMessage:
+    """The envelope for the SDK, as a model and as bytes, and the parts that were removed from it."""
+
+    envelope: JSONRPCMessage
+    encoded: bytes
+    arguments: Any
+    options: dict[str, Any]
+    dispatched: bool = False  # set when a tool call reaches the queue
+    error: CallError | None = None  # set when that call fails
+
+
+def parse_message(raw: bytes) -> ParsedMessage:
+    """Parse one message, keeping tool arguments and call options away from the SDK. Raises `MalformedMessage`.
+
+    The SDK's parser rejects some input, such as lone surrogates, that the contract must report as ``invalid_argument``.
+    """
+    try:
+        body = parse_object(raw)
+    except BadRequest as error:
+        raise MalformedMessage(PARSE_ERROR, error.message) from None
+    arguments, options = None, {}
+    if body.get("method") == "tools/call" and isinstance(params := body.get("params"), dict):
+        arguments = params.pop("arguments", None)
+        if isinstance(meta := params.get("_meta"), dict):
+            options = {name: meta.pop(f"shampoo/{name}") for name in _OPTIONS if f"shampoo/{name}" in meta}
+    try:
+        encoded = json.dumps(body, ensure_ascii=False, separators=(",", ":")).encode()
+        message = jsonrpc_message_adapter.validate_python(body, by_name=False)
+    except UnicodeEncodeError:
+        raise MalformedMessage(INVALID_REQUEST, "the message contains a lone surrogate") from None
+    except ValidationError:
+        raise MalformedMessage(INVALID_REQUEST, "expected a single JSON-RPC message") from None
+    if isinstance(message, JSONRPCRequest | JSONRPCNotification) and len(message.method) > _MAX_METHOD_LENGTH:
+        raise MalformedMessage(INVALID_REQUEST, f"the method name exceeds {_MAX_METHOD_LENGTH} characters")
+    # A request with an invalid ID validates as a notification, and would never get a response.
+    if isinstance(message, JSONRPCNotification) and "id" in body:
+        raise MalformedMessage(INVALID_REQUEST, "id must be a string or an integer")
+    return ParsedMessage(message, encoded, arguments, options)

@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from shampoo_queue.contract import COMMON_ERRORS, TOOLS, LaneEntry, Tool, result_schema
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
-from shampoo_queue.contract.schemas import describe_limits, non_null_schema
+from shampoo_queue.contract.validation import describe_limits, non_null_schema
 from shampoo_queue.server.ui.rendering import render
 
 _MAX_QUERY_LENGTH = 200

@@ -15,7 +15,7 @@ from shampoo_queue.operations.history import read_event
 from shampoo_queue.pump import payload
 from shampoo_queue.pump.network import parse_networks
 from shampoo_queue.server.jwt import JwtVerifier
-from shampoo_queue.server.mcp import jsonrpc
+from shampoo_queue.server.mcp import tools
 from shampoo_queue.transport.topology import resolve_route
 
 
@@ -60,8 +60,8 @@ PARSERS = {
         strict_json.parse_object, (BadRequest,), b'{"kind":"k","payload":"\\u00e9\\ud800","n":[1.5e3,null]}'
     ),
     "mcp-message": Parser(
-        jsonrpc.parse_message,
-        (jsonrpc.MalformedMessage,),
+        tools.parse_message,
+        (tools.MalformedMessage,),
         b'{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"job_claim","arguments":{},'
         b'"_meta":{"shampoo/fence":1}}}',
     ),
