@@ -34,18 +34,12 @@ Calls = Iterable[tuple[Any, ...] | Mapping[str, Any]]
 
 
 class LazyConnection:
-    """A blocking and an asyncio client for one queue.
-
-    Attributes:
-        url: The URL that the app was given, if any.
-        settings: The fields of `Environment` that the app was given.
-        inline: Runs the jobs during `App.testing`.
-    """
+    """A blocking and an asyncio client for one queue."""
 
     def __init__(self, url: str | None, **settings: str | None) -> None:
-        self.url = url
-        self.settings = settings
-        self.inline: InlineWorker | None = None
+        self.url = url  # the URL that the app was given, if any
+        self.settings = settings  # the fields of `Environment` that the app was given
+        self.inline: InlineWorker | None = None  # runs the jobs during `App.testing`
         self._opened: dict[type, tuple[Any, Any]] = {}  # each queue, with its default client
 
     @property

@@ -35,18 +35,13 @@ log = logging.getLogger(__name__)
 
 
 class PeriodicTask(ABC):
-    """Repeats an operation, and logs each problem once for as long as it lasts.
-
-    Attributes:
-        wait_seconds: The time until the next pass.
-        caught_up: A pass has ended without one of the ``quiet_errors``, which are not logged.
-    """
+    """Repeats an operation, and logs each problem once for as long as it lasts."""
 
     quiet_errors: tuple[type[Exception], ...] = ()
 
     def __init__(self, action: str, interval_seconds: float, *, start_now: bool = False) -> None:
-        self.wait_seconds = 0 if start_now else interval_seconds
-        self.caught_up = False
+        self.wait_seconds = 0 if start_now else interval_seconds  # the time until the next pass
+        self.caught_up = False  # a pass has ended without one of the `quiet_errors`, which are not logged
         self._action = action
         self._interval_seconds = interval_seconds
         self._problems: set[str] = set()

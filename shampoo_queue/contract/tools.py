@@ -17,29 +17,19 @@ COMMON_ERRORS = ("unauthenticated", "invalid_argument", "unavailable", "internal
 
 @dataclass(frozen=True, kw_only=True)
 class Tool:
-    """The definition of a tool. MCP agents read `summary`, `boundaries` and `lifecycle` as its description.
-
-    Attributes:
-        access: The specification's access label, such as "Write · Conductor only".
-        boundaries: Who may call the tool, and on which records.
-        lifecycle: The state changes it makes.
-        errors: The error codes that do not follow from `access`, in the order they are checked.
-        events: The events it can record.
-        example: The arguments of an example call.
-        returns: The notable fields of that call's result, at any depth.
-    """
+    """The definition of a tool. MCP agents read `summary`, `boundaries` and `lifecycle` as its description."""
 
     name: str
-    access: str
+    access: str  # the specification's access label, such as "Write · Conductor only"
     summary: str
     arguments: type[Arguments]
     result: type[Result]
-    boundaries: str
-    lifecycle: str = "Read-only; no event is recorded."
-    errors: tuple[str, ...] = ()
-    events: tuple[str, ...] = ()
-    example: Mapping[str, Any]
-    returns: Mapping[str, Any] = field(default_factory=dict)
+    boundaries: str  # who may call the tool, and on which records
+    lifecycle: str = "Read-only; no event is recorded."  # the state changes it makes
+    errors: tuple[str, ...] = ()  # the error codes that do not follow from `access`, in the order they are checked
+    events: tuple[str, ...] = ()  # the events it can record
+    example: Mapping[str, Any]  # the arguments of an example call
+    returns: Mapping[str, Any] = field(default_factory=dict)  # the notable fields of that call's result, at any depth
 
     @cached_property
     def writes(self) -> bool:

@@ -145,15 +145,7 @@ def finish_and_claim(
 
 
 class _Request:
-    """The part of a batch that one script call or HTTP request handles, and its latest reply.
-
-    Attributes:
-        results: A result or error per item. Empty if the request failed as a whole.
-        claims: The jobs that it claimed.
-        cursor: Where another request can continue claiming, or None if nothing is left.
-        error: Why it failed. After a durability timeout it has results and claims too.
-        done: False until it is sent, and after a failure that sending it again may resolve.
-    """
+    """The part of a batch that one script call or HTTP request handles, and its latest reply."""
 
     def __init__(self, caller: Caller, operation: str, items: Sequence[_Item] = (), **arguments: Any) -> None:
         self._caller = caller
@@ -161,11 +153,11 @@ class _Request:
         self._arguments = arguments
         self._unsettled = False
         self.items = items
-        self.results: list[Any] = []
+        self.results: list[Any] = []  # A result or error per item. Empty if the request failed as a whole.
         self.claims: list[JobClaimResult] = []
-        self.cursor: str | None = None
-        self.error: ToolError | None = None
-        self.done = False
+        self.cursor: str | None = None  # where another request can continue claiming, or None if nothing is left
+        self.error: ToolError | None = None  # Why it failed. After a durability timeout it has results and claims too.
+        self.done = False  # false until it is sent, and after a failure that sending it again may resolve
         if caller.remote:
             values = {_ITEMS[operation]: [value for _, value in items]} if operation in _ITEMS else {}
             self._remote = RemoteRequest(caller, operation, **values, **arguments)

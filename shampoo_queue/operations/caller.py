@@ -40,18 +40,15 @@ class Caller:
         holder: The name of this process in the history. Defaults to `host/pid`.
         ids: A source of request IDs to share with other callers.
         remote: Whether a server runs the operations; see `operations.remote`.
-
-    Attributes:
-        project: The project for a new job that has neither a project nor a lane.
-        with_setup: Wraps an operation, given the projects that it creates in. The default client uses it to get grants
-            on a local queue and to explain missing rights.
     """
 
     def __init__(
         self, client_id: Any, holder: str | None = None, ids: RequestIds | None = None, remote: bool = False
     ) -> None:
         self.remote = remote
-        self.project: str | None = None
+        self.project: str | None = None  # the project for a new job that has neither a project nor a lane
+        # Wraps an operation, given the projects that it creates in. The default client uses it to get grants on a local
+        # queue and to explain missing rights.
         self.with_setup = _without_setup
         self.client_id = client_id
         self.request_ids = ids or RequestIds()

@@ -66,21 +66,17 @@ class ScannedJob:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Jobs or raw events that cover the event IDs in ``(after, upto]``.
-
-    Attributes:
-        more: Another batch may follow.
-        remaining: How many finished jobs or events remain without these. ``remaining_bytes`` is the size of those jobs.
-        snapshots: The state of each affected entity after the events, keyed by ``type:id``.
-    """
+    """Jobs or raw events that cover the event IDs in ``(after, upto]``."""
 
     after: int
     upto: int
-    more: bool
+    more: bool  # another batch may follow
     jobs: Sequence[ScannedJob] = ()
     events: Sequence[Any] = ()
+    # How many finished jobs or events remain without these. `remaining_bytes` is the size of those jobs.
     remaining: int = 0
     remaining_bytes: int = 0
+    # The state of each affected entity after the events, keyed by `type:id`.
     snapshots: Mapping[str, Fields] = field(default_factory=dict)
 
     def totals(self) -> Totals:

@@ -65,17 +65,12 @@ class Failures:
 
 @dataclass(slots=True)
 class Selection:
-    """The jobs that a bulk action will change once it is confirmed.
+    """The jobs that a bulk action will change once it is confirmed."""
 
-    Attributes:
-        events: For each job ID, the event that must still be the job's latest, or 0 if any change is acceptable.
-        sample: The first 20 jobs.
-        partial: The search stopped at a limit, so more jobs may match.
-    """
-
+    # For each job ID, the event that must still be the job's latest, or 0 if any change is acceptable.
     events: dict[str, int] = field(default_factory=dict)
-    sample: list[JobRecord] = field(default_factory=list)
-    partial: bool = False
+    sample: list[JobRecord] = field(default_factory=list)  # the first 20 jobs
+    partial: bool = False  # the search stopped at a limit, so more jobs may match
 
     def batches(self) -> Iterator[dict[str, int]]:
         """Split the jobs for ``requeue_many`` or ``cancel_many``, oldest first, so that retries keep their order."""

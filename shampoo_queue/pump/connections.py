@@ -16,24 +16,17 @@ MAX_IDLE_CONNECTIONS = 256  # deliveries to thousands of hosts must not use up t
 
 
 class Exchange(aiohttp.Payload):
-    """A request body that is written only while ``may_send`` returns True, and what became of the request.
-
-    Attributes:
-        guard: Watches the connection, once there is one.
-        reused: Whether the connection has carried an earlier request.
-        received_bytes: How much of the response has arrived.
-        lease_expired: Whether ``may_send`` stopped the request.
-    """
+    """A request body that is written only while ``may_send`` returns True, and what became of the request."""
 
     consumed = True  # or aiohttp would silently repeat a failed GET, PUT or DELETE
 
     def __init__(self, body: bytes, may_send: Callable[[], bool]) -> None:
         super().__init__(body)
         self._body, self._may_send = body, may_send
-        self.guard: _Guard | None = None
-        self.reused = False
-        self.received_bytes = 0
-        self.lease_expired = False
+        self.guard: _Guard | None = None  # watches the connection, once there is one
+        self.reused = False  # whether the connection has carried an earlier request
+        self.received_bytes = 0  # how much of the response has arrived
+        self.lease_expired = False  # whether `may_send` stopped the request
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
         """Return the body as text."""

@@ -50,22 +50,13 @@ _REASONS = {
 
 @dataclass(slots=True)
 class DeliveryResult:
-    """The result of one delivery attempt.
+    """The result of one delivery attempt."""
 
-    Attributes:
-        outcome: What to do with the job.
-        text: The ``result_ref`` if completed, otherwise the reason.
-        status: The HTTP status, or None if the receiver did not respond.
-        body: The first 1 KiB of the response body.
-        retry_after_seconds: The minimum delay requested by the receiver.
-        duration_ms: How long the attempt took.
-    """
-
-    outcome: Literal["completed", "failed", "retry"]
-    text: str
-    status: int | None = None
-    body: str = ""
-    retry_after_seconds: float = 0.0
+    outcome: Literal["completed", "failed", "retry"]  # what to do with the job
+    text: str  # the `result_ref` if completed, otherwise the reason
+    status: int | None = None  # the HTTP status, or None if the receiver did not respond
+    body: str = ""  # the first 1 KiB of the response body
+    retry_after_seconds: float = 0.0  # the minimum delay requested by the receiver
     duration_ms: int = 0
 
 

@@ -26,18 +26,12 @@ class Effect(Enum):
 
 @dataclass(slots=True)
 class ScriptCall:
-    """Run a Lua script on the profile.
-
-    Attributes:
-        script: The script's name.
-        arguments: Its ``ARGV``.
-        request_id: Reported in errors, so that the caller can retry.
-        unanswered: Set by the transport when an attempt got no reply. That copy may still reach the server later.
-    """
+    """Run a Lua script on the profile."""
 
     script: str
-    arguments: tuple[str | bytes, ...]
-    request_id: str | None = None
+    arguments: tuple[str | bytes, ...]  # its `ARGV`
+    request_id: str | None = None  # reported in errors, so that the caller can retry
+    # Set by the transport when an attempt got no reply. That copy may still reach the server later.
     unanswered: bool = False
 
 
@@ -87,16 +81,11 @@ class Sleep:
 
 @dataclass(slots=True)
 class Watch:
-    """Wait for a notification about a job. The wait may end early, so read the job afterwards.
-
-    Attributes:
-        job_id: The job.
-        listener: A random listener ID. The transport may substitute one that concurrent waits share.
-        register: Registers a listener ID with the job, and returns the longest time to wait in seconds.
-    """
+    """Wait for a notification about a job. The wait may end early, so read the job afterwards."""
 
     job_id: str
-    listener: str
+    listener: str  # A random listener ID. The transport may substitute one that concurrent waits share.
+    # Registers a listener ID with the job, and returns the longest time to wait in seconds.
     register: Callable[[str], Operation[float]]
 
 

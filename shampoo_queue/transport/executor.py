@@ -47,20 +47,15 @@ DESCRIBE_SERVER: list[tuple[str, ...]] = [("INFO",), ("HELLO",), ("CONFIG", "GET
 
 
 class RedisTransport(Transport):
-    """Runs operations on one profile, at a URL or through a redis-py client.
-
-    Attributes:
-        warnings: Unsafe server settings found by the latest handshake.
-        rollbacks: The rollbacks detected so far.
-        schema: The schema number that the latest handshake read, even if it was rejected; 0 for a new profile.
-    """
+    """Runs operations on one profile, at a URL or through a redis-py client."""
 
     def __init__(self, target: Any, profile: str, retry_seconds: float, level: DurabilityLevel) -> None:
         self.route = route = resolve_route(target, profile, self.asynchronous)
         self.url = route.name
         self.profile = profile
         self.retry_seconds = retry_seconds
-        self.warnings: list[str] = []
+        self.warnings: list[str] = []  # unsafe server settings found by the latest handshake
+        # The schema number that the latest handshake read, even if it was rejected; 0 for a new profile.
         self.schema = 0
         self.scripting = Scripting(route, profile)
         # A blocking command must return before the socket times out.

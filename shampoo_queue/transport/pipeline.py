@@ -32,24 +32,17 @@ def encode_command(arguments: Iterable[str | bytes | int]) -> bytes:
 
 
 class Pipeline:
-    """Get a reply or an error for every call, without retrying.
-
-    Attributes:
-        calls: The first batch, and every further batch taken so far.
-        node: The node to send them to.
-        more: Further batches, taken one by one while the server keeps accepting calls.
-        handshake: Whether to run the rollback check although no call writes.
-        reusable: Whether every reply was read and the connection still leads to a usable primary.
-    """
+    """Get a reply or an error for every call, without retrying."""
 
     def __init__(
         self, calls: list[Call], node: Node, durability: DurabilityCheck | None, detector: RollbackDetector
     ) -> None:
-        self.calls = calls
+        self.calls = calls  # the first batch, and every further batch taken so far
         self.node = node
+        # Further batches, taken one by one while the server keeps accepting calls.
         self.more: Iterator[list[Call]] | None = None
-        self.handshake = False
-        self.reusable = False
+        self.handshake = False  # whether to run the rollback check although no call writes
+        self.reusable = False  # whether every reply was read and the connection still leads to a usable primary
         self._durability = durability
         self._detector = detector
         self._awaiting: deque[Call] = deque(calls)

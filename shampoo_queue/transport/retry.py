@@ -110,39 +110,23 @@ def redis_error_code(error: Exception) -> str:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Call:
-    """A request and its retry state.
+    """A request and its retry state."""
 
-    Attributes:
-        request: The step that the operation yielded.
-        script: The script it runs, if any.
-        data: The encoded command.
-        deadline: No retry is sent after this time. The server might have forgotten the request ID and run it twice.
-        reply: The latest attempt's reply or error. Errors are final once they are a `ShampooError`.
-        sent: Whether the latest attempt may have reached the server.
-        outcome_unknown: Whether any attempt may have run without its reply being received.
-        as_function: Whether ``data`` is an FCALL.
-        load_script: Whether to send FUNCTION LOAD or SCRIPT LOAD first.
-        load_denied: Whether the server denied that command.
-        failures: The number of attempts that failed because the server was unavailable.
-        timed_out: Whether the call failed for good because the deadline passed.
-        cancelled: Whether the caller has stopped waiting, so that the call must not be sent.
-        replied: What the caller awaits while another task sends the call.
-    """
-
-    request: RedisRequest
-    script: Script | None
-    data: bytes
+    request: RedisRequest  # the step that the operation yielded
+    script: Script | None  # the script it runs, if any
+    data: bytes  # the encoded command
+    # No retry is sent after this time. The server might have forgotten the request ID and run it twice.
     deadline: float
-    reply: Any = None
-    sent: bool = False
-    outcome_unknown: bool = False
-    as_function: bool = False
-    load_script: bool = False
-    load_denied: bool = False
-    failures: int = 0
-    timed_out: bool = False
-    cancelled: bool = False
-    replied: asyncio.Future[None] | None = None
+    reply: Any = None  # The latest attempt's reply or error. Errors are final once they are a `ShampooError`.
+    sent: bool = False  # whether the latest attempt may have reached the server
+    outcome_unknown: bool = False  # whether any attempt may have run without its reply being received
+    as_function: bool = False  # whether `data` is an FCALL
+    load_script: bool = False  # whether to send FUNCTION LOAD or SCRIPT LOAD first
+    load_denied: bool = False  # whether the server denied that command
+    failures: int = 0  # the number of attempts that failed because the server was unavailable
+    timed_out: bool = False  # whether the call failed for good because the deadline passed
+    cancelled: bool = False  # whether the caller has stopped waiting, so that the call must not be sent
+    replied: asyncio.Future[None] | None = None  # what the caller awaits while another task sends the call
 
     @property
     def unresolved(self) -> bool:

@@ -28,11 +28,7 @@ FALLBACK_SECONDS = 60.0
 
 
 class Scripting:
-    """Encodes the script calls of one client. Safe to share between threads.
-
-    Attributes:
-        cli_install: The command that installs the redis-cli commands, while they seem to be missing or outdated.
-    """
+    """Encodes the script calls of one client. Safe to share between threads."""
 
     def __init__(self, route: Route, profile: str) -> None:
         mode = os.environ.get("SHAMPOO_SCRIPTING") or "auto"
@@ -41,6 +37,7 @@ class Scripting:
         self._mode = "functions" if route.in_memory else mode  # fakeredis rejects standalone scripts that have flags
         self._evalsha_until = math.inf if self._mode == "evalsha" else -math.inf
         self._route, self._profile = route, profile
+        # The command that installs the redis-cli commands, while they seem to be missing or outdated.
         self.cli_install: tuple[str, ...] | None = None
         # While a slot migrates key by key, its node rejects scripts that declare a missing key. Declaring one that
         # never exists keeps every script from seeing half a profile.

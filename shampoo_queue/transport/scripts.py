@@ -52,20 +52,13 @@ class LinkError(Exception):
 
 
 class Library:
-    """All scripts in a folder, as a Redis Function library.
-
-    Attributes:
-        modules: The lines of code in each file by line number, under the name that ``require`` takes.
-        scripts: The scripts by name, which is the stem of their file.
-        digest: A hash of the code. It is part of every name on the server, so that versions can run side by side.
-        name: The library's name on the server.
-        text: The argument of FUNCTION LOAD.
-    """
+    """All scripts in a folder, as a Redis Function library."""
 
     def __init__(self, source: Path) -> None:
         limits = ", ".join(f"{name} = {limit.value}" for name, limit in LIMITS.items())
+        # The lines of code in each file by line number, under the name that `require` takes.
         self.modules = {"limits": {1: f"return {{ schema = {keys.SCHEMA}, {limits} }}"}}
-        self.scripts: dict[str, Script] = {}
+        self.scripts: dict[str, Script] = {}  # the scripts by name, which is the stem of their file
         for path in sorted(source.glob("*/*.lua")):
             module, text = f"{path.parent.name}.{path.stem}", path.read_text("utf-8")
             lines = enumerate(map(str.strip, text.splitlines()), 1)
@@ -73,9 +66,10 @@ class Library:
             if path.parent.name not in _MODULE_FOLDERS:
                 self._add_script(path.stem, module, text)
         self.resolve(self.modules)
+        # A hash of the code. It is part of every name on the server, so that versions can run side by side.
         self.digest = _sha1(self._link_functions(""))[:12]
-        self.name = f"shampoo_{self.digest}"
-        self.text = self._link_functions(self.digest)
+        self.name = f"shampoo_{self.digest}"  # the library's name on the server
+        self.text = self._link_functions(self.digest)  # the argument of FUNCTION LOAD
 
     def link(self, shebang: str, modules: Iterable[str], footer: list[str]) -> str:
         """Return a Lua program that defines the named modules and then runs ``footer``."""

@@ -89,29 +89,22 @@ def _read_cluster_client(client: Any) -> tuple[list[Address], dict[str, Any]]:
 
 
 class Route:
-    """The way to a profile's server, by default at a fixed address. All but the pool methods may block.
-
-    Attributes:
-        name: The URL without secrets, for messages.
-        node: The node that stores the profile.
-        global_node: The node that stores the keys outside all profiles.
-        may_cache_connections: Whether idle connections may stay checked out of their pool.
-        socket_timeout: The connections' read timeout in seconds, if any.
-    """
+    """The way to a profile's server, by default at a fixed address. All but the pool methods may block."""
 
     connect_retries = 0
     in_cluster = False
     in_memory = False
-    may_cache_connections = True
-    node: Node = None
-    global_node: Node = None
+    may_cache_connections = True  # whether idle connections may stay checked out of their pool
+    node: Node = None  # the node that stores the profile
+    global_node: Node = None  # the node that stores the keys outside all profiles
 
     def __init__(self, library: Any, url: str, /, **options: Any) -> None:
         self._library = library  # `redis` or `redis.asyncio`
         self._url = url
         self._options = _with_defaults(library, options)
-        self.name = redacted(url)
+        self.name = redacted(url)  # the URL without secrets, for messages
         # Building a connection also makes an invalid option fail now, and not on first use.
+        # The connections' read timeout in seconds, if any.
         self.socket_timeout = self.create_pool(self.node).make_connection().socket_timeout
 
     def create_pool(self, node: Node) -> Any:

@@ -33,15 +33,13 @@ class Fetcher(threading.Thread):
     It can also prefetch: a claim pipelined behind the blocking read takes the first job without another round trip.
     If the reply to that claim is lost, it calls ``on_unconfirmed``.
     After a wake-up it stays idle until the dispatcher has called `acknowledge` and then `watch`.
-
-    Attributes:
-        pool: Where the next job will probably run. Prefetching on one of its threads saves a thread switch.
     """
 
     def __init__(
         self, client: Client, on_wakeup: OnWakeup, on_unconfirmed: Callable[[Unavailable], None], outage: OutageBackoff
     ) -> None:
         super().__init__(name="shampoo-fetcher", daemon=True)
+        # Where the next job will probably run. Prefetching on one of its threads saves a thread switch.
         self.pool: ThreadPool | None = None
         self._client = client
         self._on_wakeup = on_wakeup

@@ -173,20 +173,15 @@ def require_claims(replies: Sequence[Reply], claims: Sequence[JobClaimResult]) -
 
 
 class ResultSender:
-    """Buffers outcomes and resends each until Redis replies or its lease expires. Dispatcher thread only.
-
-    Attributes:
-        counts: Totals, keyed by `Stats` field.
-        retry_at: During an outage, nothing is sent before this time.
-    """
+    """Buffers outcomes and resends each until Redis replies or its lease expires. Dispatcher thread only."""
 
     def __init__(self, client: Client, outage: OutageBackoff, hooks: HookRunner) -> None:
         self._client = client
         self._outage = outage
         self._hooks = hooks
         self._pending: list[PendingResult] = []
-        self.counts: dict[str, Any] = defaultdict(int)
-        self.retry_at = -inf
+        self.counts: dict[str, Any] = defaultdict(int)  # totals, keyed by `Stats` field
+        self.retry_at = -inf  # during an outage, nothing is sent before this time
 
     def __len__(self) -> int:
         return len(self._pending)

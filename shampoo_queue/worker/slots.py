@@ -128,14 +128,10 @@ class Slots:
 
 
 class StuckMonitor:
-    """Frees the slots of stuck handlers, and calls ``fail`` once that no longer helps. Dispatcher thread only.
-
-    Attributes:
-        abandoned: The handlers that are still running, but no longer have a slot.
-    """
+    """Frees the slots of stuck handlers, and calls ``fail`` once that no longer helps. Dispatcher thread only."""
 
     def __init__(self, slots: Slots, loop: asyncio.AbstractEventLoop | None, fail: Callable[[Exception], None]) -> None:
-        self.abandoned: set[Lease] = set()
+        self.abandoned: set[Lease] = set()  # the handlers that are still running, but no longer have a slot
         self._slots = slots
         self._loop = loop
         self._fail = fail
