@@ -34,7 +34,7 @@ from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_bod
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.trace import forwarded_context
 
-_MAX_WAIT_SECONDS = 30
+_MAX_PREFER_SECONDS = 30
 _OAUTH_METADATA_PATH = "/.well-known/oauth-protected-resource"
 _SINGLE_HEADERS = ("Content-Encoding", "Content-Type", "Expect", "Idempotency-Key", "Shampoo-Fence", "Shampoo-Holder")
 _WAIT_PREFERENCE = re.compile(r'wait\s*=\s*("?)(?P<seconds>[0-9]+)\1', re.IGNORECASE)
@@ -124,7 +124,7 @@ def _parse_wait(headers: Headers) -> int | None:
     """Return the seconds of the first valid ``Prefer: wait=N``. RFC 7240 says to ignore anything else."""
     for preference in ",".join(headers.getlist("prefer")).split(","):
         if match := _WAIT_PREFERENCE.fullmatch(preference.partition(";")[0].strip()):
-            return min(int(match["seconds"][:9]), _MAX_WAIT_SECONDS)
+            return min(int(match["seconds"][:9]), _MAX_PREFER_SECONDS)
     return None
 
 
