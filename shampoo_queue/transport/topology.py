@@ -104,7 +104,6 @@ class Route:
         self._options = _with_defaults(library, options)
         self.name = redacted(url)  # the URL without secrets, for messages
         # Building a connection also makes an invalid option fail now, and not on first use.
-        # The connections' read timeout in seconds, if any.
         self.socket_timeout = self.create_pool(self.node).make_connection().socket_timeout
 
     def create_pool(self, node: Node) -> Any:
