@@ -24,7 +24,7 @@ from shampoo_queue.cli.options import caller_options, connect, current, require_
 from shampoo_queue.cli.output import ExitStatus, exit_now, is_interactive
 from shampoo_queue.cli.processes import Supervisor, open_supervisor_pipe, report_stats
 from shampoo_queue.client.background import Maintenance
-from shampoo_queue.contract.errors import ConfigurationError, Unauthenticated
+from shampoo_queue.contract.errors import ConfigurationError, EngineError, Unauthenticated
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker import RunningJob, Stats, Worker, WorkerFailed
 from shampoo_queue.worker.telemetry import enable_loggers, lifecycle_log, log
@@ -102,8 +102,9 @@ class Runner:
                 if live_view:
                     stack.enter_context(WorkerView(worker.stats, self.title).show(handler))
                 status = self._work(queue, worker, run, stack)
-            except (ConfigurationError, Unauthenticated):
-                if pipe:
+            except (ConfigurationError, Unauthenticated) as error:
+                # The supervisor has connected with the same settings, so a failure to connect is an outage.
+                if pipe and not isinstance(error, EngineError):
                     pipe.send(None)
                 raise
             stack.close()

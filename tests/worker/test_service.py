@@ -211,6 +211,19 @@ def test_crashed_process_is_restarted_until_the_burst_ends(harness: Harness, gat
     assert harness.job(jobs[1]).state == "completed"
 
 
+@pytest.mark.integration
+def test_process_that_cannot_reach_redis_is_restarted(harness: Harness, gate: Gate) -> None:
+    harness.create("wait", gate.path, kind="thread")
+    with (
+        Proxy(harness.queue.connection_options["path"]) as proxy,
+        service(harness, "--processes", "1", "--url", proxy.url) as process,
+    ):
+        pid = gate.await_arrival()[0]
+        proxy.close()
+        os.kill(pid, signal.SIGKILL)
+        assert await_line(process, "exited with 3; restarting")
+
+
 def test_configuration_error_is_not_retried(harness: Harness) -> None:
     cli = Cli(harness.queue)
     assert cli.run("work", "missing", "--as", "w", "--processes", "2").status == 2
