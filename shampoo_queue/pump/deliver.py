@@ -231,7 +231,7 @@ def _parse_proxy(text: str) -> URL:
         if url.scheme in ("http", "https") and has_address and ":" not in (url.user or ""):
             _credentials(url)  # raises if they cannot be encoded
             return url
-    raise ConfigurationError("the proxy must be http[s]://[user:password@]host:port, with percent-encoded credentials")
+    raise ConfigurationError("the proxy must be http[s]://host:port, and any credentials percent-encoded")
 
 
 def _credentials(proxy: URL) -> bytes:

@@ -107,6 +107,7 @@ def test_defaults_block_loopback_and_warn_about_missing_secrets(
         (["--ca-file", "/nowhere"], "configuration: cannot load PEM certificates from the CA file /nowhere"),
         (["--proxy", "socks5://me:MARKER-PAYLOAD@proxy:1080"], "configuration: the proxy must be http"),
         (["--proxy", "http://me:MARKER-PAYLOAD/@proxy"], "configuration: the proxy must be http"),
+        (["--proxy", "proxy:3128"], "configuration: the proxy must be http[s]://host:port"),
         (["--timeout", "0"], "configuration: the timeout must be a positive"),
         (["--retry-schedule", "1,soon"], "invalid_argument: expected a duration"),
         (["--retry-schedule", "1,2,3,4,5"], "configuration: invalid retry schedule: a job has 5 attempts"),
