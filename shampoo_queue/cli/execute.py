@@ -87,13 +87,13 @@ def _connect() -> Client:
 
 def _build_environment(job: Job) -> dict[str, str]:
     """Return the worker's environment without its settings and credentials, plus the fields of the job and lane."""
-    # A secret may also be there under another name, as with --url "$REDIS_URL".
-    url, token = os.environ.get("SHAMPOO_URL", ""), os.environ.get("SHAMPOO_TOKEN")
-    secrets = {token, url if "@" in url or "password=" in url else None} - {""}
+    # A secret may also be there in another variable, as with --url "$REDIS_URL" or "Bearer TOKEN".
+    url, token = os.environ.get("SHAMPOO_URL", ""), os.environ.get("SHAMPOO_TOKEN", "").strip()
+    secrets = {token, url if "@" in url or "password=" in url else ""} - {""}
     environment = {
         name: value
         for name, value in os.environ.items()
-        if not name.startswith(PRIVATE_PREFIXES) and value not in secrets
+        if not name.startswith(PRIVATE_PREFIXES) and not any(secret in value for secret in secrets)
     }
     fields = {"id": job.job_id, "kind": job.kind, "project": job.project, "attempt": job.attempts, "fence": job.fence}
     for entity, values in (("job", fields), ("lane", dict(_connect().job(job.job_id).lane or {}))):

@@ -78,10 +78,12 @@ def test_command_gets_its_job_and_lane_but_no_credentials(harness: Harness) -> N
     descriptors = enqueue(harness, "print([fd for fd in range(256) if os.path.exists(f'/dev/fd/{fd}')])")
     private = ("SHAMPOO_TOKEN", "SHAMPOO_PUMP_PROXY", "SHAMPOO_PUMP_SECRETS", "CREDENTIALS_DIRECTORY", "TOKEN_COPY")
     env = dict.fromkeys(private, "hunter2") | {"MODEL_KEY": "kept", "SHAMPOO_LANE_ID": "stale"}
+    env |= {"SHAMPOO_TOKEN": "hunter2\n", "AUTH_HEADER": "Bearer hunter2"}
     assert Cli(harness.queue).run(*WORK, "--burst", "--url", harness.queue.engine.url, env=env).status == 0
 
     seen = harness.conductor.result(plain, timeout=0)
     assert (seen["MODEL_KEY"], seen.keys() & private) == ("kept", set())
+    assert "AUTH_HEADER" not in seen
     assert int(seen.pop("SHAMPOO_JOB_FENCE")) > 0
     ours = {name.removeprefix("SHAMPOO_JOB_"): value for name, value in seen.items() if "SHAMPOO_" in name}
     assert ours == {"ID": plain, "KIND": "k", "PROJECT": "p", "ATTEMPT": "1"}
