@@ -98,7 +98,8 @@ def redact_urls(text: str) -> str:
     if "@" not in text and "?" not in text and "&" not in text:  # most log lines
         return text
     text = _URL_CREDENTIALS.sub("://***@", text)
-    return _URL_OPTION.sub(lambda match: match[0] if match[2] in PUBLIC_OPTIONS else f"{match[1]}{match[2]}=***", text)
+    public = {*PUBLIC_OPTIONS, "allow_http"}
+    return _URL_OPTION.sub(lambda match: match[0] if match[2] in public else f"{match[1]}{match[2]}=***", text)
 
 
 def write_stderr(text: str) -> None:
