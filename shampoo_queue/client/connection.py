@@ -180,6 +180,9 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         caller = Caller(self.principal if is_default else client_id, holder, remote=self.remote)
         caller.project = self.project if is_default else self._environment.project
         if is_default and not self.remote:
+            # A forgotten URL must not give a token's holder the rights of the default principal.
+            if self._environment.token and self._environment.principal is None and not self.in_memory:
+                raise ConfigurationError("a token needs the https:// URL of a `shampoo serve`: set SHAMPOO_URL to it")
             caller.with_setup = self._with_setup
         return self._client_type(caller, self.execute)
 

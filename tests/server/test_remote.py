@@ -159,8 +159,19 @@ def test_errors_tell_a_token_holder_what_to_change(server: RunningServer, queue:
     env = {"SHAMPOO_URL": server.url, "SHAMPOO_TOKEN": conductor}
     assert "`shampoo call`" in Cli(queue).run("lane", "list", env=env).err
     assert "name a project" in Cli(queue).run("call", "job_enqueue", "--kind", "k", env=env).err
+    assert "?allow_http=true" in Cli(queue).run("call", "job_claim", "--url", "http://queue.example", env=env).err
     env["SHAMPOO_TOKEN"] = issue_token(queue, "operator", scope="ops:write")
     assert "a token with the tools scope, not ops:write" in Cli(queue).run("call", "job_claim", env=env).err
+
+
+def test_token_without_an_http_url_never_acts_as_the_default_principal(queue: Queue, worker: str) -> None:
+    queue.shampoo.registry.add_principal("default", conductor=True, grants=["default"])
+    env = {"SHAMPOO_TOKEN": worker}
+    for command in ("call job_create --kind k", "work --burst --kind k --exec true"):
+        result = Cli(queue).run(*command.split(), env=env)
+        assert result.status == 2 and "a token needs the https:// URL" in result.err, command
+    assert Cli(queue).run("call", "job_claim", "--as", "default", env=env).status == 0
+    assert Cli(queue).run("token", "list", env=env).status == 0
 
 
 def test_identity_comes_from_the_token(server: RunningServer, queue: Queue, worker: str) -> None:
