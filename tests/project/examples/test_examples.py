@@ -55,7 +55,7 @@ class Terminals:
 def shampoo(tmp_path: Path) -> Iterator[Shampoo]:
     """A new queue, after the README's setup commands."""
     with Shampoo.connect(f"embedded://{tmp_path}/data") as queue:
-        for command in re.findall(r"^shampoo principal add .*", README.read_text("utf-8"), re.MULTILINE):
+        for command in re.findall(r"^shampoo init .*", README.read_text("utf-8"), re.MULTILINE):
             assert run([*shlex.split(command)[1:], "--url", queue.url]) == 0
         yield queue
 
