@@ -248,8 +248,8 @@ class LeaseKeeper:
         if late_seconds > self._shortest_lease / 3 and not self._outage.active and now() > self._warn_at:
             self._warn_at = now() + WARNING_INTERVAL_SECONDS
             log.warning(
-                "lease renewals are %.1f s late: the process was suspended or handlers are holding the GIL; "
-                "use runs_in='process' or a longer lease",
+                "lease renewals are %.1f s late: Redis was slow or unreachable, the process was suspended, "
+                "or handlers are holding the GIL; use a longer lease, or runs_in='process' for CPU-bound handlers",
                 late_seconds,
             )
 

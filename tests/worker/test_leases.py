@@ -105,6 +105,7 @@ def test_lease_expires_locally_while_its_renewal_hangs(
         gate.open()
         assert run.join().ended == 1
     assert "the lease expired before it could be renewed" in caplog.text
+    assert "Redis was slow or unreachable" in caplog.text
     assert harness.events(job_id) == ["created", "claimed"]
 
 
