@@ -85,7 +85,7 @@ class Denied(ToolError, code="denied", message="outside client scope", http=403)
         "role": "this needs the conductor role",
         "grant": (
             "this needs an explicit grant for the project; '*' allows reading and claiming, but not creating. "
-            "A new job must name a project unless you have a grant for the default one"
+            "A job that names no project needs the grant for untagged work"
         ),
         "assignee": "only the lane's assignee or a conductor can submit it",
     }
