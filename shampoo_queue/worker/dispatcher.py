@@ -100,7 +100,7 @@ class Dispatcher:
         self._recovery_seconds = limit("replay_library") / 1000 - shampoo.retry_seconds - 1
         self._next_claim_at = -inf
         self._iterated_at = now()
-        self._ready = False
+        self._ready = self._warmed_up = False
         self._stopping = self._forced = False
         self._interrupt_at = self._abandon_at = self._give_up_at = inf  # the deadlines of a shutdown
 
@@ -188,7 +188,7 @@ class Dispatcher:
     def _on_wakeup(self, kinds: Kinds, claim: JobClaimResult | None, sent_at: float) -> None:
         if claim is None:
             self._post(self._slots.record_wakeup, kinds)
-        elif self._start_prefetched(claim, sent_at):
+        elif self._warmed_up and self._start_prefetched(claim, sent_at):
             return
         else:
             self._post(self._start_jobs, [claim], sent_at)
@@ -399,6 +399,11 @@ class Dispatcher:
         """Pass claims of one kind to its pool. Fail those without attempts left, and defer those that cannot start."""
         kind = self._slots.kinds[claims[0].kind]
         self._slots.record_claim(kind, claims[-1])
+        if not self._warmed_up:
+            # Load the renewal script now, before handlers compete for the GIL.
+            self._warmed_up = True
+            with suppress(ToolError):
+                self._client.renew(claims[0])
         free_slots, checked_at = self._free_slots(kind), now()
         batch: list[Lease] = []
         for claim in claims:

@@ -142,8 +142,8 @@ def test_pump_runs_only_job_scripts_and_leaves_lanes_alone(queue: Queue, produce
     with patch.object(scripts, "script", wraps=scripts.script) as lookup, run_pump(queue) as pump:
         wait_until(lambda: pump.worker.stats().ended == 4, "all attempts are finished")
     used = {call.args[0] for call in lookup.call_args_list}
-    background = {"waiter_poll", "waiter_leave", "grant_list", "job_renew", "job_progress", "worker_heartbeat"}
-    assert used - background == {"finish_and_claim"}
+    background = {"waiter_poll", "waiter_leave", "grant_list", "job_progress", "worker_heartbeat"}
+    assert used - background == {"finish_and_claim", "job_renew"}
     assert queue.shampoo.ops.lane(lane_id) == lane
 
 

@@ -239,7 +239,7 @@ def test_failure_to_start_a_handler_thread_ends_the_run(
     worker = make_worker()
     worker.handles("other")(handle)
     with harness.run(worker) as run:
-        if prefetched:
+        if prefetched:  # the first job is always started by the dispatcher
             harness.wait(harness.create(kind="other"))
             harness.await_idle()
         job_id = harness.create()
