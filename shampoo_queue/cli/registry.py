@@ -128,7 +128,6 @@ _add_change(task, "close TASK_ID", Registry.close_task, "Close a task to new lan
 _add_list(task, Registry.tasks, "List tasks, oldest first.")
 
 _duration_option = partial(click.option, type=lambda text: ceil(duration(text)), metavar="DURATION", show_default=True)
-_expires_option = _duration_option("--expires", help="Token lifetime, such as 90d. Default: no expiry.")
 
 
 @click.group(cls=Group)
@@ -142,7 +141,7 @@ def token() -> None:
 @token.command("issue")
 @click.argument("client_id", metavar="CLIENT")
 @click.option("--scope", type=click.Choice(list(SCOPES)), default="tools", show_default=True, help="Access to allow.")
-@_expires_option
+@_duration_option("--expires", help="Token lifetime, such as 90d. Default: no expiry.")
 def token_issue(client_id: str, scope: str, expires: int | None) -> None:
     """Issue a token for a principal.
 
@@ -155,7 +154,7 @@ def token_issue(client_id: str, scope: str, expires: int | None) -> None:
 @token.command("rotate")
 @click.argument("token_id")
 @_duration_option("--overlap", default="24h", help="How long the old token stays valid.")
-@_expires_option
+@_duration_option("--expires", help="Lifetime of the new token. Default: that of the old one.")
 def token_rotate(token_id: str, overlap: int, expires: int | None) -> None:
     """Replace a valid token with a new one."""
     queue = connect()

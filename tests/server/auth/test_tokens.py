@@ -345,3 +345,13 @@ def test_invalid_token_options_are_rejected(queue: Queue) -> None:
     for token_id in token_ids:
         rejected(queue, "unknown_token", registry.revoke_token, token_id)
         rejected(queue, "unknown_token", registry.rotate_token, token_id)
+
+
+@pytest.mark.parametrize("lifetime", [None, 3_600])
+def test_rotation_keeps_the_lifetime_by_default(queue: Queue, clock: Clock, lifetime: int | None) -> None:
+    registry = queue.shampoo.registry
+    registry.add_principal("agent")
+    old = registry.issue_token("agent", expires_seconds=lifetime)
+    clock.advance(600)
+    fresh = registry.issue_token("agent", expires_seconds=lifetime)
+    assert registry.rotate_token(old.token_id).expires_at == fresh.expires_at
