@@ -72,7 +72,14 @@ def resume(whole_profile: bool, **candidates: str | None) -> None:
     )
     queue = connect()
     if target == "name":
-        target = _infer_target(queue, name) or target
+        if not name:
+            raise InvalidArgument("NAME must not be empty; use --project '' for untagged work")
+        controls = queue.ops.controls()
+        suspended = {"kinds": controls["paused_kinds"], **controls["drained"]}
+        matches = [group.removesuffix("s") for group, names in suspended.items() if name in names]
+        if len(matches) > 1:
+            raise InvalidArgument(f"the name is ambiguous: use --{' or --'.join(matches)}")
+        target = matches[0] if matches else target
     match target:
         case "name":
             result = {"changed": False}
@@ -83,17 +90,6 @@ def resume(whole_profile: bool, **candidates: str | None) -> None:
         case _:
             result = {"drained": False, "changed": queue.ops.resume(target, name)}
     emit({target: name, **result}, committed=True)
-
-
-def _infer_target(queue: Shampoo, name: str) -> str | None:
-    if not name:
-        raise InvalidArgument("NAME must not be empty; use --project '' for untagged work")
-    controls = queue.ops.controls()
-    suspended = {"kinds": controls["paused_kinds"], **controls["drained"]}
-    matches = [target.removesuffix("s") for target, names in suspended.items() if name in names]
-    if len(matches) > 1:
-        raise InvalidArgument(f"the name is ambiguous: use --{' or --'.join(matches)}")
-    return matches[0] if matches else None
 
 
 @click.command(cls=Command)
@@ -111,24 +107,19 @@ def drain(wait: bool, release: bool, **candidates: str | None) -> None:
     target, name = _select_target("CLIENT, --holder, --project", **candidates)
     queue = connect()
     result = {target: name, "drained": True, "changed": queue.ops.drain(target, name)}
-    result["released"] = _release_claims(queue, target, name) if release else 0
+    released = 0
+    while release and (claims := queue.ops.held_by(target, name)):
+        count = sum(queue.ops.release(claim["job_id"], claim["fence"], f"{target} drained") for claim in claims)
+        if not count:
+            break
+        released += count
+        streams.log(f"released {render.pluralize(released, 'job')}")
     if wait:
         _wait_for_leases(queue, target, name)
     held = queue.ops.held_by(target, name)
     live = sum(claim["status"] == "claimed" for claim in held)
-    result |= {"still_held": live, "expired": len(held) - live}
+    result |= {"released": released, "still_held": live, "expired": len(held) - live}
     emit(result, committed=True)
-
-
-def _release_claims(queue: Shampoo, target: str, name: str) -> int:
-    total = 0
-    while True:
-        claims = queue.ops.held_by(target, name)
-        released = sum(queue.ops.release(claim["job_id"], claim["fence"], f"{target} drained") for claim in claims)
-        if not released:
-            return total
-        total += released
-        streams.log(f"released {render.pluralize(total, 'job')}")
 
 
 def _wait_for_leases(queue: Shampoo, target: str, name: str) -> None:

@@ -159,7 +159,14 @@ class Controls(ProfileOperations):
         Raises:
             LimitReached: 50 kinds already have a rate limit.
         """
-        return self._set_kind(kind, "rate", "" if rate is None else _encode_rate(rate))
+        if rate is None:
+            return self._set_kind(kind, "rate", "")
+        match, most = isinstance(rate, str) and _RATE.fullmatch(rate), contract.limit("rate")
+        if not match or int(match[1]) > most:
+            message = f"rate must be 1 to {most:,} claims per s, m, h or d, such as '100/m' or '5/10s'"
+            raise errors.InvalidArgument(message)
+        count, units, unit = match.groups("")
+        return self._set_kind(kind, "rate", f"{count}/{units}{unit[0]}")
 
     def pause_kind(self, kind: str) -> Operation[bool]:
         """Stop new claims of a kind.
@@ -230,16 +237,6 @@ def _run_bulk(change: Callable[..., Operation[None]], jobs: Iterable[str] | Mapp
         else:
             rejected.append((job_id, error.code))
     return BulkResult(tuple(succeeded), tuple(rejected))
-
-
-def _encode_rate(rate: object) -> str:
-    match, maximum = isinstance(rate, str) and _RATE.fullmatch(rate), contract.limit("rate")
-    if not match or int(match[1]) > maximum:
-        raise errors.InvalidArgument(
-            f"rate must be 1 to {maximum:,} claims per s, m, h or d, such as '100/m' or '5/10s'"
-        )
-    count, units, unit = match.groups("")
-    return f"{count}/{units}{unit[0]}"
 
 
 def check_reason(reason: object, *, min_length: int = 0) -> str:

@@ -175,7 +175,8 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     controls = yield from Controls(operator, profile).controls()
     quotas = {name: decode_int(stored[name]) for name in _QUOTAS if stored.get(name, "").isdigit()}
     drained_projects = controls["drained"]["projects"]
-    rates = yield from read_rates(operator)
+    rates: Sequence[Mapping[str, Any]] = yield from read_rates(operator)
+    minutes = [{"at": row["at"], **{name: round(row[name]) for name in _THROUGHPUT_FIELDS}} for row in rates]
     server = yield from _inspect_server(operator, profile)
     return Status(
         profile=profile,
@@ -189,7 +190,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         oldest_seconds=counts.total["oldest_seconds"],
         kinds=tuple(counts.kinds[:_MAX_ROWS]),
         projects=tuple({**row, "drained": row["project"] in drained_projects} for row in counts.projects[:_MAX_ROWS]),
-        throughput=_describe_throughput(rates),
+        throughput={"minute": _sum_minutes(rates[-2:-1]), "hour": _sum_minutes(rates), "minutes": minutes},
         controls={"paused": stored.get("paused"), **controls, "quotas": quotas},
         history={**history, **{name: stored.get(name, "") for name in ("checkpoint", "pruned")}},
         **server,
@@ -258,14 +259,6 @@ def _inspect_server(operator: Operator, profile: str) -> Operation[dict[str, Any
             "replicas": numbers.get("connected_slaves"),
             "link": info.get("master_link_status"),
         },
-    }
-
-
-def _describe_throughput(minutes: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    return {
-        "minute": _sum_minutes(minutes[-2:-1]),
-        "hour": _sum_minutes(minutes),
-        "minutes": [{"at": row["at"], **{name: round(row[name]) for name in _THROUGHPUT_FIELDS}} for row in minutes],
     }
 
 

@@ -53,7 +53,14 @@ def create_app(service: ToolService) -> ASGIApp:
 
 def bind(config: ServerConfig) -> socket.socket:
     """Return a bound socket. Raises `ConfigurationError` if binding fails or tokens would travel unencrypted."""
-    _check_tls(config)
+    if bool(config.tls_cert) != bool(config.tls_key):
+        raise ConfigurationError("--tls-cert and --tls-key must be used together")
+    if config.tls_cert:
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(config.tls_cert, config.tls_key, password="")
+        except OSError as error:
+            reason = "they are invalid or do not match" if isinstance(error, ssl.SSLError) else error.strerror
+            raise ConfigurationError(f"cannot load the TLS certificate and key: {reason}") from None
     try:
         candidates = socket.getaddrinfo(config.host, config.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except (OSError, UnicodeError):
@@ -73,17 +80,6 @@ def bind(config: ServerConfig) -> socket.socket:
         raise ConfigurationError(f"cannot listen on port {config.port}: {error.strerror}") from None
     listener.setblocking(False)
     return listener
-
-
-def _check_tls(config: ServerConfig) -> None:
-    if bool(config.tls_cert) != bool(config.tls_key):
-        raise ConfigurationError("--tls-cert and --tls-key must be used together")
-    if config.tls_cert:
-        try:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(config.tls_cert, config.tls_key, password="")
-        except OSError as error:
-            reason = "they are invalid or do not match" if isinstance(error, ssl.SSLError) else error.strerror
-            raise ConfigurationError(f"cannot load the TLS certificate and key: {reason}") from None
 
 
 def format_url(config: ServerConfig, listener: socket.socket) -> str:

@@ -181,7 +181,11 @@ class RedisTransport(Transport):
             in_time = await self._settle(pipeline.calls)
             replies += [call.reply for call in pipeline.calls]
             if not in_time:  # Otherwise each remaining batch would wait out its own deadline.
-                replies += map(_skip, chain.from_iterable(batches))
+                reason = "not sent, because an earlier part of the batch failed"
+                replies += (
+                    Unavailable(reason, request_id=call.request.request_id, outcome_unknown=call.outcome_unknown)
+                    for call in chain.from_iterable(batches)
+                )
         return replies
 
     async def _settle(self, calls: list[Call]) -> bool:
@@ -235,11 +239,6 @@ class RedisTransport(Transport):
 def split_calls(calls: Iterable[Call]) -> Iterator[list[Call]]:
     """Split calls into batches that are small enough for one write."""
     return split_batches(calls, lambda call: len(call.data), MAX_CALLS)
-
-
-def _skip(call: Call) -> Unavailable:
-    reason = "not sent, because an earlier part of the batch failed"
-    return Unavailable(reason, request_id=call.request.request_id, outcome_unknown=call.outcome_unknown)
 
 
 @lru_cache(maxsize=256)

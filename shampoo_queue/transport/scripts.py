@@ -64,7 +64,11 @@ class Library:
             lines = enumerate(map(str.strip, text.splitlines()), 1)
             self.modules[module] = {number: line for number, line in lines if line and not line.startswith("--")}
             if path.parent.name not in _MODULE_FOLDERS:
-                self._add_script(path.stem, module, text)
+                if not (header := _FLAGS.search(text)):
+                    raise LinkError(f"{module} needs a header line '-- Flags: none', 'allow-oom' or 'no-writes'")
+                if path.stem in self.scripts:
+                    raise LinkError(f"two scripts are named {path.stem}")
+                self.scripts[path.stem] = Script(path.stem, module, "" if header[1] == "none" else header[1], self)
         self.resolve(self.modules)
         # A hash of the code. It is part of every name on the server, so that versions can run side by side.
         self.digest = _sha1(self._link_functions(""))[:12]
@@ -114,14 +118,6 @@ class Library:
     def with_clock_ahead(self, milliseconds: int) -> str:
         """Return `text` with a clock that runs ahead of the server's, to skip delays in tests."""
         return self.text.replace("call('TIME')", f"call('TIME') time[2] = time[2] + {milliseconds * 1000}")
-
-    def _add_script(self, name: str, module: str, text: str) -> None:
-        header = _FLAGS.search(text)
-        if not header:
-            raise LinkError(f"{module} needs a header line '-- Flags: none', 'allow-oom' or 'no-writes'")
-        if name in self.scripts:
-            raise LinkError(f"two scripts are named {name}")
-        self.scripts[name] = Script(name, module, "" if header[1] == "none" else header[1], self)
 
     def _link_functions(self, digest: str) -> str:
         footer = [_DEFINE_REGISTER]

@@ -16,6 +16,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError
+from shampoo_queue.worker.leases import Timer
 from shampoo_queue.worker.telemetry import Stats
 
 PROBE_SECONDS = 1.0
@@ -32,7 +33,6 @@ class HealthServer(ThreadingTCPServer):
         self.stats = stats
         self.reached_at = -inf
         self._client = client
-        self._closed = threading.Event()
         try:
             super().__init__((host, port), _RequestHandler)
         except OSError as error:
@@ -41,22 +41,22 @@ class HealthServer(ThreadingTCPServer):
     @contextmanager
     def running(self) -> Iterator[None]:
         """Serve in the background for the duration of the block."""
-        for target in (self._probe, lambda: self.serve_forever(poll_interval=0.1)):
-            threading.Thread(target=target, name="shampoo-health", daemon=True).start()
+        probe = Timer("probe", self._probe)
+        probe.start()
+        threading.Thread(target=lambda: self.serve_forever(0.1), name="shampoo-health", daemon=True).start()
         try:
             yield
         finally:
-            self._closed.set()
+            probe.close()
             self.shutdown()
             self.server_close()
 
-    def _probe(self) -> None:
+    def _probe(self) -> float:
         """Keep calling the queue, because a worker with long jobs may not notice an outage for minutes."""
-        while not self._closed.is_set():
-            with suppress(CallError, EngineError):
-                self._client.grants()
-                self.reached_at = now()
-            self._closed.wait(PROBE_SECONDS)
+        with suppress(CallError, EngineError):
+            self._client.grants()
+            self.reached_at = now()
+        return now() + PROBE_SECONDS
 
     def collect(self) -> list[Metric]:
         """Return the current metrics."""

@@ -32,7 +32,10 @@ class Entry:
 
     def __init__(self, tool: Tool) -> None:
         self.tool = tool
-        self.arguments = [_describe_argument(tool, name) for name in (*tool.required, *tool.optional)]
+        self.arguments = []
+        for name in (*tool.required, *tool.optional):
+            schema, description = non_null_schema(tool, name), tool.arguments.model_fields[name].description
+            self.arguments.append(FieldRow(name, schema["type"], describe_limits(name, schema), description or ""))
         self.results = list(_describe_results(tool))
         self.errors = _describe_errors(tool.error_codes)
         self.examples = _build_examples(tool)
@@ -49,11 +52,6 @@ async def show_catalogue(request: Request) -> Response:
     matches = {entry.tool.name for entry in entries if all(word in entry.search_text for word in words)}
     common_errors = _describe_errors(COMMON_ERRORS)
     return render(request, "catalogue.html", query=query, entries=entries, matches=matches, common_errors=common_errors)
-
-
-def _describe_argument(tool: Tool, name: str) -> FieldRow:
-    schema, description = non_null_schema(tool, name), tool.arguments.model_fields[name].description
-    return FieldRow(name, schema["type"], describe_limits(name, schema), description or "")
 
 
 def _describe_results(tool: Tool) -> Iterator[FieldRow]:
