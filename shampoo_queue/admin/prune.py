@@ -26,8 +26,6 @@ def prune_profile(
     """Run a complete retention pass. Return what was deleted, and the inconsistency that stopped it, if any.
 
     Args:
-        queue: The profile to prune.
-        progress: Called after each batch with a label, a count and the total.
         only: `jobs`, `history`, or None for both.
         archive: Receives each batch of records before it is deleted, and must store them durably.
         dry_run: Only count what would be deleted.

@@ -143,11 +143,7 @@ class ScanState:
 
     @classmethod
     def from_json(cls, text: str | bytes) -> ScanState:
-        """Restore a saved state.
-
-        Raises:
-            InvalidArgument: The text was not produced by `to_json`.
-        """
+        """Restore a state that `to_json` saved, or raise `InvalidArgument`."""
         try:
             return TypeAdapter(cls).validate_python(json.loads(text))
         except ValueError:

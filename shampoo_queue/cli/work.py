@@ -97,11 +97,7 @@ def _exit_stuck() -> None:
 
 
 def load_worker(target: str) -> App | Worker:
-    """Import the app or worker named by "module:attribute".
-
-    Raises:
-        ConfigurationError: The import failed, or the attribute has another type.
-    """
+    """Import the app or worker named by "module:attribute", or raise `ConfigurationError`."""
     module, _, attribute = target.partition(":")
     if "/" in module or module.startswith(".") or module.endswith(".py"):
         raise ConfigurationError(f"{safe_name(module)} is a path: use a module name, such as myapp.jobs:worker")

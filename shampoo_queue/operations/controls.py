@@ -169,11 +169,7 @@ class Controls(ProfileOperations):
         return self._set_kind(kind, "rate", f"{count}/{units}{unit[0]}")
 
     def pause_kind(self, kind: str) -> Operation[bool]:
-        """Stop new claims of a kind.
-
-        Raises:
-            LimitReached: 50 kinds are already limited or paused.
-        """
+        """Stop new claims of a kind. Errors are as for `limit_kind`."""
         return self._set_kind(kind, "paused", "1")
 
     def resume_kind(self, kind: str) -> Operation[bool]:

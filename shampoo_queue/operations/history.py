@@ -115,11 +115,7 @@ def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: 
 
 
 def lane_history(scope: Scope, lane_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[Page[Event]]:
-    """Return one page of a lane's events, newest first. ``limit`` is clamped to 1..1,000.
-
-    Raises:
-        UnknownLane: The lane is missing or outside the scope.
-    """
+    """Return one page of a lane's events, like `job_history`. A missing or hidden lane raises `UnknownLane`."""
     limit = clamp("limit", limit, _MAX_PAGE_SIZE)
     return _read_events(scope, "event_chain", encode_cursor(cursor), limit, "lane", encode_id(lane_id), "")
 

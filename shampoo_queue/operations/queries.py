@@ -221,7 +221,6 @@ def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None)
     """Return claimed jobs, whether their leases are live or expired.
 
     Args:
-        scope: The caller.
         limit: Return only the jobs whose leases end first, or all if None.
         filters: Values of `JobRecord` fields, such as ``kind``, ``project``, ``owner`` or ``holder``.
     """

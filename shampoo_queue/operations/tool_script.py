@@ -71,13 +71,11 @@ class ToolScript(Generic[R]):
         holder: str | None = None,
         extra: Fields | None = None,
     ) -> Operation[R]:
-        """Call the tool and return its result.
+        """Call the tool and return its result. `request_id` and `holder` are as for `Client.call`.
 
         Args:
             arguments: The tool's arguments, not yet validated.
-            request_id: The idempotency key. Generated if omitted.
             fence: The claim's fencing token. `encode` finds it among the arguments.
-            holder: Overrides the caller's holder.
             extra: Validated arguments that only the library offers.
 
         Raises:

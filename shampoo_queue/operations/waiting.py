@@ -122,9 +122,6 @@ def wait_and_claim(
     crashed holds at most one job.
 
     Args:
-        waiter: An ID from `operations.waiting.new_waiter`.
-        kinds: The kinds to wait for; empty for any.
-        timeout: The longest wait in seconds.
         lease_seconds: The lease duration, or `None` for the default.
         before_send: Called before each claim is sent. The lease starts after the last such call.
 

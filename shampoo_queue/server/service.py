@@ -103,12 +103,9 @@ class ToolService:
         operation: AnyOperation | None = None,
         **options: Any,
     ) -> Any:
-        """Call a tool and return its result.
+        """Call a tool, whose name and arguments are not yet validated, and return its result.
 
         Args:
-            context: The caller.
-            tool: The tool name, not yet validated.
-            arguments: The tool's arguments, not yet validated.
             interface: Where the call came from. The dashboard requires ``ops:write`` instead of a tools scope.
             wait_seconds: How long ``job_claim`` may wait for work.
             operation: An allowlisted operation to run in the tool's place.

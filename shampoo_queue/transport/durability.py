@@ -35,11 +35,7 @@ class DurabilityLevel:
 
     @classmethod
     def parse(cls, name: Any, seconds: Any) -> DurabilityLevel:
-        """Parse the ``durability`` and ``durability_seconds`` options.
-
-        Raises:
-            ConfigurationError: Either value is invalid.
-        """
+        """Parse the ``durability`` and ``durability_seconds`` options, or raise `ConfigurationError`."""
         if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0.001 <= seconds <= 60:
             raise ConfigurationError("durability_seconds must be from 0.001 to 60")
         if name in ("memory", "fsynced"):
@@ -53,11 +49,7 @@ class DurabilityLevel:
 
 
 class DurabilityCheck:
-    """The commands that confirm a level other than ``memory``, and the meaning of their replies.
-
-    Attributes:
-        probe: A command for the handshake, whose reply goes to `check_server`.
-    """
+    """Confirms a level other than ``memory``. The handshake sends ``probe``, for `check_server`."""
 
     def __init__(self, level: DurabilityLevel, profile: str, max_block_seconds: float) -> None:
         self._level = level
