@@ -21,7 +21,7 @@ from shampoo_queue.version import __version__
 # Help section -> module -> the commands that the module defines.
 SECTIONS = {
     "Use the queue": {"demo": ["demo"], "registry": ["init"], "tools": ["tools", "call"], "schedules": ["schedule"]},
-    "Run a service": {"work": ["work"], "pump": ["pump"], "serve": ["serve", "mcp"]},
+    "Run a service": {"work": ["work", "pump"], "serve": ["serve", "mcp"]},
     "Inspect": {
         "status": ["status", "top", "who"],
         "jobs": ["failures", "job", "lane", "explain"],

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 from shampoo_queue import contract
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations import batches, claims, extensions, jobs, lanes, queries, schedules, stats, tools, waiting
+from shampoo_queue.operations import batches, claims, jobs, lanes, queries, schedules, stats, tools, waiting
 from shampoo_queue.operations.caller import Caller, Operator
 from shampoo_queue.operations.controls import Controls, ProfileOperations
 from shampoo_queue.operations.explain import explain_claim, explain_job
@@ -63,14 +63,14 @@ class _ClientMethods(Generic[Execute]):
     job = Method(jobs.get_job)
     wait = Method(waiting.wait)
     result = Method(waiting.result)
-    cancel = Method(extensions.cancel)
-    retry = Method(extensions.retry)
+    cancel = Method(tools.cancel)
+    retry = Method(tools.retry)
 
     # Lanes and quorums
     lane_get = Method(lanes.get_lane)
-    quorum_open = Method(extensions.quorum_open)
-    quorum_close = Method(extensions.quorum_close)
-    quorum_set_participant = Method(extensions.quorum_set_participant)
+    quorum_open = Method(tools.quorum_open)
+    quorum_close = Method(tools.quorum_close)
+    quorum_set_participant = Method(tools.quorum_set_participant)
 
     # Claims
     claim_wait = Method(waiting.claim_wait)

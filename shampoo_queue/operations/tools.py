@@ -1,23 +1,172 @@
-"""Call a tool by name. The CLI, the HTTP API and the MCP server all go through here."""
+"""The extension tools, and `call_tool`, through which the CLI, the HTTP API and the MCP server call any tool.
+
+Each extension that writes is one script, like the nine tools; a query can take several.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
 from pydantic import SkipValidation
 
-from shampoo_queue.contract import BY_NAME, Meta, Result, ToolResult, safe_name, validate_arguments
+from shampoo_queue.contract import (
+    BY_NAME,
+    JobClaimResult,
+    Meta,
+    Result,
+    ToolResult,
+    limit,
+    safe_name,
+    validate_arguments,
+)
 from shampoo_queue.contract.errors import InvalidArgument, ToolError, UnknownTool
-from shampoo_queue.operations import extensions, jobs, lanes
+from shampoo_queue.contract.results import JobEnqueueResult, JobStateResult, QuorumResult
+from shampoo_queue.operations import explain, history, jobs, lanes, queries, stats, waiting
+from shampoo_queue.operations.arguments import ScriptArgs, encode_id, encode_value, new_id
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.remote import remote
+from shampoo_queue.operations.remote import AnyOperation, remote
 from shampoo_queue.operations.request_ids import check_request_id
-from shampoo_queue.operations.tool_script import convert_result
+from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, convert_result
 from shampoo_queue.storage.commands import Operation
 
-_SCRIPTS = {script.tool.name: script for script in (*jobs.SCRIPTS, *lanes.SCRIPTS, *extensions.SCRIPTS)}
+_AS_PRINCIPAL = ""  # The first argument of a script that operators can run too.
+# The arguments of `job_finish` that an outcome would silently ignore.
+_UNUSED = {"completed": ("error", "reason", "delay_seconds"), "failed": ("delay_seconds",), "released": ("result_ref",)}
+
+
+class _Enqueue(ToolScript[JobEnqueueResult]):
+    def validate(self, arguments: Any) -> dict[str, Any]:
+        return jobs.validate_job(super().validate(arguments))
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return jobs.CREATE.encode(arguments)
+
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobEnqueueResult:
+        job = jobs.CREATE.build_result(arguments, reply, request_id)
+        return JobEnqueueResult(**dict(job), duplicate=job.meta.duplicate)
+
+
+class _Finish(jobs.FinishScript):
+    def validate(self, arguments: Any) -> dict[str, Any]:
+        fields = {"outcome": "deferred", **super().validate(arguments)}
+        for name in _UNUSED.get(fields["outcome"], ()):
+            if fields.get(name):
+                raise InvalidArgument(f"{name} cannot be used with the outcome {fields['outcome']}")
+        if "result" in fields:
+            fields["result"] = encode_value("result", fields["result"])
+        if error := fields.get("error"):
+            fields.setdefault("reason", f"{error.type}: {error.message}")
+        claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
+        item = jobs.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
+        options = jobs.outcome_options(item)
+        return claim | {"outcome": item.outcome, "result_ref": item.result_ref or "", "options": options}
+
+
+class _ChangeJob(ToolScript[JobStateResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        job = (_AS_PRINCIPAL, encode_id(arguments["job_id"]))
+        return (*job, arguments.get("reason", "cancelled") if self is CANCEL else "")
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        return {"job_id": arguments["job_id"], "state": "failed" if self is CANCEL else "queued"}
+
+
+class _OpenQuorum(ToolScript[QuorumResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (_AS_PRINCIPAL, new_id(), arguments["project"], *sorted(set(arguments.get("participants", ()))))
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        _effect, quorum_id = reply
+        return {"quorum_id": quorum_id.decode(), "changed": True}
+
+
+class _ChangeQuorum(ToolScript[QuorumResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        quorum = (_AS_PRINCIPAL, encode_id(arguments["quorum_id"]))
+        if self is CLOSE_QUORUM:
+            return (*quorum, "close")
+        return (*quorum, "add" if arguments.get("participant", True) else "remove", arguments["client_id"])
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        _effect, changed = reply
+        return {"quorum_id": arguments["quorum_id"], "changed": bool(changed)}
+
+
+ENQUEUE = _Enqueue("job_enqueue", JobEnqueueResult, "job_create")
+FINISH = _Finish("job_finish", JobStateResult, "finish_and_claim")
+DEFER = _Finish("job_defer", JobStateResult, "finish_and_claim")
+CANCEL = _ChangeJob("job_cancel", JobStateResult)
+RETRY = _ChangeJob("job_retry", JobStateResult, "job_requeue")
+OPEN_QUORUM = _OpenQuorum("quorum_open", QuorumResult)
+CLOSE_QUORUM = _ChangeQuorum("quorum_close", QuorumResult, "quorum_change")
+SET_PARTICIPANT = _ChangeQuorum("quorum_set_participant", QuorumResult, "quorum_change")
+SCRIPTS: list[ToolScript[Any]] = [ENQUEUE, FINISH, DEFER, CANCEL, RETRY, OPEN_QUORUM, CLOSE_QUORUM, SET_PARTICIPANT]
+_SCRIPTS = {script.tool.name: script for script in (*jobs.SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
+
+
+def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operation[None]:
+    """Mark an unfinished job as failed, with a reason of 1 to 512 characters. A worker then stops its handler.
+
+    Raises:
+        Denied: The caller may not create jobs in the job's project.
+        JobNotFound: The job is missing or outside the caller's grants.
+        JobAlreadyTerminal: The job has already finished.
+    """
+    yield from CANCEL.run(caller, {"job_id": job_id, "reason": reason})
+
+
+def retry(caller: Caller, job_id: str) -> Operation[None]:
+    """Queue a failed, cancelled or exhausted job again, with all its attempts. Rights are as for `cancel`.
+
+    Raises:
+        JobNotRequeueable: The job is neither failed nor exhausted.
+        UniqueKeyInUse: Another unfinished job now has its unique key.
+    """
+    yield from RETRY.run(caller, {"job_id": job_id})
+
+
+def quorum_open(
+    caller: Caller, project: str, participants: list[str] | None = None, *, request_id: str | None = None
+) -> Operation[QuorumResult]:
+    """Open a quorum for a project's lanes, with up to 1,000 principals as participants.
+
+    Raises:
+        Denied: The caller is not a conductor or has no explicit grant for the project.
+        UnknownPrincipal: A participant does not exist.
+    """
+    arguments = {"project": project, "participants": participants}
+    return caller.with_setup(OPEN_QUORUM.run(caller, arguments, request_id=request_id), [project])
+
+
+def quorum_close(caller: Caller, quorum_id: str) -> Operation[QuorumResult]:
+    """Close a quorum to new lanes. Rights are as for `quorum_open`; a hidden quorum raises `UnknownQuorum`."""
+    return CLOSE_QUORUM.run(caller, {"quorum_id": quorum_id})
+
+
+def quorum_set_participant(
+    caller: Caller, quorum_id: str, client_id: str, *, participant: bool = True
+) -> Operation[QuorumResult]:
+    """Add a principal to a quorum, or remove it. Errors are those of `quorum_open` and `quorum_close`."""
+    arguments = {"quorum_id": quorum_id, "client_id": client_id, "participant": participant}
+    return SET_PARTICIPANT.run(caller, arguments)
+
+
+def _read_page(field: str, query: AnyOperation, caller: Caller, **arguments: Any) -> Operation[Fields]:
+    page = yield from query(caller, **{"limit": limit("list_default"), **arguments})
+    return {field: list(page.entries), "cursor": page.cursor, "now": page.now}
+
+
+# A query takes the caller and the validated arguments as keywords, and returns the result or its fields.
+QUERIES: dict[str, Callable[..., Operation[Result | Fields]]] = {
+    "job_get": lambda caller, job_id, wait_seconds=0: waiting.watch_job(caller, job_id, wait_seconds),
+    "lane_get": lanes.get_lane,
+    "job_list": partial(_read_page, "jobs", queries.list_jobs),
+    "job_history": partial(_read_page, "events", history.job_history),
+    "queue_status": stats.count_jobs,
+    "job_explain": explain.explain_job,
+}
 
 
 @remote(tool="")  # The server authorizes the tool that is named.
@@ -57,7 +206,7 @@ def call_tool(
         return (yield from convert_result(run, _to_dict))
     if holder is not None:
         caller = Caller(caller.client_id, holder, caller.request_ids)
-    found = yield from extensions.QUERIES[name](caller, **validate_arguments(tool, arguments).provided())
+    found = yield from QUERIES[name](caller, **validate_arguments(tool, arguments).provided())
     result = ToolResult(found.model_dump(include=set(tool.result.model_fields)) if isinstance(found, Result) else found)
     result.meta = Meta(None if request_id is None else check_request_id(request_id))
     return result
