@@ -48,9 +48,20 @@ def pause(kind: str | None, whole_profile: bool, reason: str) -> None:
         emit({"profile": queue.profile, "paused": True, "changed": queue.ops.pause_profile(reason)}, committed=True)
     else:
         emit({"kind": kind, "paused": True, "changed": queue.ops.pause_kind(kind)}, committed=True)
+        _warn_if_unknown(queue, "kind", kind)
+
+
+def _warn_if_unknown(queue: Shampoo, target: str, name: str) -> None:
+    """Warn about a likely typo. Unlike principals, these targets are not registered, so any name is accepted."""
+    if target == "holder":
+        listing = queue.ops.workers()
+        if not listing.more and all(worker["holder"] != name for worker in listing.workers):
+            streams.log("warning: found no such holder; check its name with 'shampoo who'")
+    elif target in ("kind", "project"):
         status = queue.ops.status(thorough=False)
-        if not status.partial and all(row["kind"] != kind for row in status.kinds):
-            streams.log("warning: found no jobs of this kind; check its name with 'shampoo status'")
+        rows = status.kinds if target == "kind" else status.projects
+        if not status.partial and all(row.get(target) != name for row in rows):
+            streams.log(f"warning: found no jobs of this {target}; check its name with 'shampoo status'")
 
 
 @click.command(cls=Command)
@@ -107,6 +118,7 @@ def drain(wait: bool, release: bool, **candidates: str | None) -> None:
     target, name = _select_target("CLIENT, --holder, --project", **candidates)
     queue = connect()
     result = {target: name, "drained": True, "changed": queue.ops.drain(target, name)}
+    _warn_if_unknown(queue, target, name)
     released = 0
     while release and (claims := queue.ops.held_by(target, name)):
         count = sum(queue.ops.release(claim["job_id"], claim["fence"], f"{target} drained") for claim in claims)
@@ -160,6 +172,7 @@ def kind_limit(kind: str, limit: int | None, rate: str | None) -> None:
     changed = rate is not None and queue.ops.rate_limit_kind(kind, rate)
     changed |= limit is not None and queue.ops.limit_kind(kind, limit)
     emit({"kind": kind, **given, "changed": changed}, committed=True)
+    _warn_if_unknown(queue, "kind", kind)
 
 
 @kind.command("unlimit")

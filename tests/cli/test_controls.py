@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from unittest.mock import patch
 
+import pytest
+
 from tests.cli.helpers import add_jobs
 from tests.support.cli import Cli, on_terminal, plain
 from tests.support.queue import Clock
@@ -105,3 +107,15 @@ def test_drain_wait_reports_the_lease_once(cli: Cli, clock: Clock) -> None:
     (line,) = result.err.splitlines()
     assert line.startswith(f"waiting for 1 lease; the last expires at {claim['lease_until']}")
     assert result.json["still_held"] == 0
+
+
+@pytest.mark.parametrize(
+    ("command", "name"), [("drain --holder", "h"), ("drain --project", "shop"), ("kind limit --rate 1/s", "k")]
+)
+def test_mistyped_target_gets_a_warning(cli: Cli, command: str, name: str) -> None:
+    cli.queue.principal("ada", "shop", conductor=True)
+    cli.done("call", "job_create", "--as", "ada", "--kind", "k", "--project", "shop")
+    cli.done("call", "job_claim", "--as", "ada", "--holder", "h")
+    assert cli.run(*command.split(), name).err == ""
+    mistyped = cli.run(*command.split(), "typo")
+    assert mistyped.json["changed"] and "check its name" in mistyped.err
