@@ -97,3 +97,7 @@ def test_job_page_shows_attempts_progress_and_result(boss: Client, sign_in: Sign
     assert all(part + MARKUP in text for part in ("first trace", "second trace", "25% "))
     boss.complete(claim, result='"<b>done"')
     assert "<b>done" in check_page(ada.get(path)).text
+
+
+def test_abbreviated_id_gets_a_hint(sign_in: SignIn) -> None:
+    assert "full ID" in sign_in("reader", "*").get("/ui/jobs/3c143cad").text
