@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.worker import WorkerFailed, dispatcher
-from shampoo_queue.worker import slots as stuck
+from shampoo_queue.worker import WorkerFailed, dispatcher, slots
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, WorkerClock, make_worker
@@ -14,8 +13,8 @@ from tests.worker.helpers import Harness, WorkerClock, make_worker
 @pytest.fixture(autouse=True)
 def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dispatcher, "TICK_SECONDS", 0.01)
-    monkeypatch.setattr(stuck, "CHECK_SECONDS", 0)
-    monkeypatch.setattr(stuck, "STUCK_SECONDS", 0)
+    monkeypatch.setattr(slots, "CHECK_SECONDS", 0)
+    monkeypatch.setattr(slots, "STUCK_SECONDS", 0)
 
 
 @pytest.mark.parametrize("cause", ["time limit", "lost lease"])
@@ -29,7 +28,7 @@ def test_stuck_handler_is_logged_and_replaced(
     pool: str,
     cause: str,
 ) -> None:
-    monkeypatch.setattr(stuck, "BLOCKED_LOOP_CHECKS", 10_000)
+    monkeypatch.setattr(slots, "BLOCKED_LOOP_CHECKS", 10_000)
     job_id = harness.create("block" if pool == "thread" else "ignore cancellation", gate.path)
     worker = make_worker(pool, concurrency=1, attempts=1, time_limit=60 if cause == "time limit" else None)
     with harness.run(worker):
