@@ -85,7 +85,7 @@ class Denied(ToolError, code="denied", message="outside client scope", http=403)
         "role": "this needs the conductor role",
         "grant": (
             "this needs an explicit grant for the project; '*' allows reading and claiming, but not creating. "
-            "A job that names no project needs the grant for untagged work"
+            "For a new job, name a project that you have a grant for"
         ),
         "assignee": "only the lane's assignee or a conductor can submit it",
     }
