@@ -98,10 +98,13 @@ def create_user(server: Server, name: str, rule: str) -> str:
 
 @contextmanager
 def assert_no_denials(server: Server, ignore: str = "") -> Iterator[None]:
-    """Fail if Redis denies anything but the optional CONFIG GET at startup, even if the caller ignores the error."""
+    """Fail if Redis denies anything, even if the caller ignores the error.
+
+    Two commands are optional: CONFIG GET at startup, and the update of the `cli` key after a script had to be loaded.
+    """
     server.call("ACL", "LOG", "RESET")
     yield
     with server.client(decode_responses=True) as client:
         entries: Any = client.acl_log(128)
-    denied = {entry["object"] for entry in entries} - {"config|get", ignore}
+    denied = {entry["object"] for entry in entries if not entry["object"].endswith("}:cli")} - {"config|get", ignore}
     assert not denied, denied

@@ -117,6 +117,7 @@ def scenario(server: Server) -> Iterator[Scenario]:
 def scripting(request: pytest.FixtureRequest, scenario: Scenario, monkeypatch: pytest.MonkeyPatch) -> str:
     """Force a load mode. With functions, roles use the library that `scenario` loaded as the administrator."""
     monkeypatch.setenv("SHAMPOO_SCRIPTING", request.param)
+    scenario.queue.command("SCRIPT", "FLUSH")  # whatever earlier tests loaded
     return str(request.param)
 
 
