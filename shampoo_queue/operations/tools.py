@@ -103,7 +103,7 @@ OPEN_QUORUM = _OpenQuorum("quorum_open", QuorumResult)
 CLOSE_QUORUM = _ChangeQuorum("quorum_close", QuorumResult, "quorum_change")
 SET_PARTICIPANT = _ChangeQuorum("quorum_set_participant", QuorumResult, "quorum_change")
 SCRIPTS: list[ToolScript[Any]] = [ENQUEUE, FINISH, DEFER, CANCEL, RETRY, OPEN_QUORUM, CLOSE_QUORUM, SET_PARTICIPANT]
-_SCRIPTS = {script.tool.name: script for script in (*jobs.SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
+_SCRIPTS_BY_TOOL = {script.tool.name: script for script in (*jobs.SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
 
 
 def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operation[None]:
@@ -201,8 +201,8 @@ def call_tool(
             raise UnknownTool(f"there is no tool {safe_name(name)}", request_id=request_id)
     if arguments is None:
         arguments = {}
-    if name in _SCRIPTS:
-        run = partial(_SCRIPTS[name].run, caller, arguments, request_id=request_id, fence=fence, holder=holder)
+    if name in _SCRIPTS_BY_TOOL:
+        run = partial(_SCRIPTS_BY_TOOL[name].run, caller, arguments, request_id=request_id, fence=fence, holder=holder)
         return (yield from convert_result(run, _to_dict))
     if holder is not None:
         caller = Caller(caller.client_id, holder, caller.request_ids)
