@@ -16,7 +16,7 @@ from shampoo_queue.operations.controls import ProfileOperations
 from shampoo_queue.operations.queries import encode_cursor, run_query
 from shampoo_queue.operations.request_ids import is_final
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
+from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Command, Operation, T
 
 _PAGE_SIZE = 100
@@ -228,11 +228,9 @@ class RegistryOperations(ProfileOperations):
         overlap_ms = min(overlap_seconds, limit("token_ttl")) * 1000
         ttl_ms = _encode_ttl(expires_seconds)
         key = keys.build_key(self._profile, "token", _encode_token_id(token_id))
-        client_id, scope, start, end = yield Command(("HMGET", key, "client_id", "scope", "created_at", "expires_at"))
+        client_id, scope = yield Command(("HMGET", key, "client_id", "scope"))
         if client_id is None or scope is None:
             raise UnknownToken
-        if end and not ttl_ms:
-            ttl_ms = str(decode_int(decode_text(end)) - decode_int(decode_text(start)))
         return (yield from self._issue(decode_text(client_id), decode_text(scope), ttl_ms, token_id, overlap_ms))
 
     def revoke_token(self, token_id: str) -> Operation[bool]:

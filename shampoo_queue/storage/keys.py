@@ -39,7 +39,7 @@ KEYS = (
     Key("quorums", "zset", (), "quorum IDs, scored by creation event number"),
     Key("task", "hash", ("task_id",), "state: live or closed"),
     Key("tasks", "zset", (), "task IDs, scored by creation event number"),
-    Key("token", "hash", ("token_id",), "a token's client ID, scope, state, expiry time and digest"),
+    Key("token", "hash", ("token_id",), "a token's client ID, scope, state, lifetime, expiry time and digest"),
     Key("tokens", "zset", (), "token IDs, scored by creation event number"),
     Key("job", "hash", ("job_id",), "a job, without its payload"),
     Key("jobs_of", "zset", ("lane_id",), "a lane's job IDs, scored by creation event number"),

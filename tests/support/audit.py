@@ -48,7 +48,7 @@ NOT_IN_HISTORY = {
         *JOB_OPTIONS,
     },
     "lane": {*LANE_LINKS, "result_commit"},
-    "token": {"scope", "digest", "expires_at"},
+    "token": {"scope", "digest", "expires_at", "ttl_ms"},
 }
 STORED_EVENT_FIELDS = ("event", "entity", "project", "caller", "at", "prev", "claim")
 OPTIONAL_EVENT_NUMBERS = ("growth", "delay_ms", "due_at")
