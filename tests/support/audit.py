@@ -714,6 +714,8 @@ def _check_tokens(keys: ProfileKeys) -> Iterator[str]:
         ends_at, created_at = token.get("expires_at", ""), token.get("created_at", "")
         if token.get("scope") not in SCOPES or not re.fullmatch("[0-9a-f]{64}", token.get("digest", "")):
             yield f"token {token_id} has the scope {token.get('scope')!r} and the digest {token.get('digest')!r}"
+        if not re.fullmatch(r"\d*", token.get("ttl_ms", "")):
+            yield f"token {token_id} has the lifetime {token['ttl_ms']!r}"
         if ends_at and not (ends_at.isdigit() and created_at.isdigit() and int(ends_at) >= int(created_at)):
             yield f"token {token_id} ends at {ends_at!r}, issued at {created_at!r}"
         if token.get("client_id") not in keys["principal"]:
