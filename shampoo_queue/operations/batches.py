@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain, repeat
 from typing import Any
 
@@ -83,7 +83,7 @@ def claim_many(
         ToolError: A round trip failed or was `NotDurable`. `error.result` holds the valid claims made so far.
     """
     check_integer("count", count, 0, MAX_CLAIMS)
-    filters = jobs.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
+    filters = _claim_filters(kind, lease_seconds)
     return _claim(caller, "claim_many", count, filters, [])
 
 
@@ -133,7 +133,7 @@ def finish_and_claim(
         The results of `finish_many` and `claim_many`, as a pair.
     """
     check_integer("count", count, 0, MAX_JOBS_PER_SCRIPT)
-    filters = jobs.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
+    filters = _claim_filters(kind, lease_seconds)
     chunks, results = _split(caller, outcomes, jobs.simplify_outcome if caller.remote else jobs.encode_outcome)
     parts = list(chunks)
     last = parts.pop() if parts and count else None
@@ -233,6 +233,17 @@ class _Request:
             self.results = reply or []
 
 
+def _claim_filters(kind: object, lease_seconds: object) -> Fields:
+    """Validate the arguments of a claim. A worker repeats the same ones, so they are cached if they are hashable."""
+    validate = _validate_cached if type(kind) is str and type(lease_seconds) is int else _validate_cached.__wrapped__
+    return validate(kind, lease_seconds)
+
+
+@lru_cache
+def _validate_cached(kind: Any, lease_seconds: Any) -> Fields:
+    return jobs.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
+
+
 def _split(
     caller: Caller, values: Iterable[Any], encode: Callable[[Any], Any], options_weight: int = 1
 ) -> tuple[Iterator[list[_Item]], list[Any]]:
@@ -249,6 +260,8 @@ def _split(
 
     def script_size(item: _Item) -> int:
         _position, (_, _, _, text, options) = item  # The text is a payload or a result_ref.
+        if not (text or options):
+            return 0
         return (len(text) if text.isascii() else len(text.encode())) + options_weight * len(options.encode())
 
     return split_batches(encode_valid(), _remote_size if caller.remote else script_size, MAX_JOBS_PER_SCRIPT), results

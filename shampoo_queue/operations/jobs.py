@@ -86,6 +86,9 @@ class JobOutcome(NamedTuple):
     result: str | None = None
 
 
+_PLAIN_COMPLETION = JobOutcome(JobClaimResult(claimed=False), "completed")[1:]
+
+
 def encode_claim(arguments: Fields) -> ScriptArgs:
     """Return the script arguments for those of `job_claim`, plus an optional `count`, `cursor` and `waiter`."""
     get, lease_ms = arguments.get, str(arguments["lease_seconds"] * 1000)
@@ -126,6 +129,9 @@ def encode_outcome(item: Any) -> ScriptArgs:
     """Validate a `JobOutcome` and return its script arguments."""
     if not isinstance(item, JobOutcome):
         raise InvalidArgument("outcomes must be JobOutcome objects")
+    if item[1:] == _PLAIN_COMPLETION:  # the usual case
+        fence = require_fence(item.claim)
+        return (encode_id(item.claim.job_id), "completed", str(fence), "", "")
     fence, options = require_fence(item.claim), outcome_options(item)
     if item.result_ref is not None:
         COMPLETE.validate({"job_id": "", "outcome": "completed", "result_ref": item.result_ref})
