@@ -103,24 +103,24 @@ def decode_claims(reply: Reply, request_id: str | None, lease_seconds: int) -> l
     replayed, durability = effect == b"replayed", getattr(reply, "durability", "memory")
     entries = packed.decode().split(",") if packed else []
     claims = []
-    previous_ms = lease_until = ""
+    previous = None
     for entry, kind, payload in zip(entries, contents[::2], contents[1::2], strict=True):
-        job_id, fence, attempts, lease_until_ms, project, *options = entry.split(" ")
-        if lease_until_ms != previous_ms:  # Usually the same for the whole batch, and slow to format.
-            previous_ms, lease_until = lease_until_ms, format_timestamp(int(lease_until_ms))
-        max_attempts, trace = (int(options[0]), options[1]) if options else (_MAX_ATTEMPTS, "")
+        job_id, _, terms = entry.partition(" ")
         more = more_left == 1 or entry is not entries[-1]
-        group, group_limit = (unquote(options[3]), int(options[2])) if len(options) > 2 else (None, None)
-        scope = unquote(project) if "%" in project else project, group, group_limit, trace
-        fields = {
-            "meta": Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, *scope),
-            "claimed": True,
-            "job_id": job_id,
-            "kind": kind.decode("utf-8", "replace"),
-            "payload": payload.decode("utf-8", "replace"),
-            "lease_until": lease_until,
-            "attempts": attempts,
-        }
+        if (terms, kind, more) != previous:  # Most claims of a batch differ only in their ID and payload.
+            previous = terms, kind, more
+            fence, attempts, lease_until_ms, project, *options = terms.split(" ")
+            max_attempts, trace = (int(options[0]), options[1]) if options else (_MAX_ATTEMPTS, "")
+            group, group_limit = (unquote(options[3]), int(options[2])) if len(options) > 2 else (None, None)
+            scope = unquote(project) if "%" in project else project, group, group_limit, trace
+            fields = {
+                "meta": Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, *scope),
+                "claimed": True,
+                "kind": kind.decode("utf-8", "replace"),
+                "lease_until": format_timestamp(int(lease_until_ms)),
+                "attempts": int(attempts),
+            }
+        fields["job_id"], fields["payload"] = job_id, payload.decode("utf-8", "replace")
         claims.append(_build_claim(fields))
     return claims
 
