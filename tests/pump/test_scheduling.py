@@ -57,7 +57,7 @@ def test_backlog_is_not_claimed_faster_than_it_is_sorted(
     queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tasks, "CATCH_UP_SECONDS", 60)
-    enqueue(producer, sink.uri(), 3 * MAX_JOBS_PER_SCRIPT)
+    enqueue(producer, sink.uri(), 4 * MAX_JOBS_PER_SCRIPT)
     pump = Pump(sender=Sender(allowed=LOOPBACK))
     held: list[int] = []
 
@@ -70,7 +70,7 @@ def test_backlog_is_not_claimed_faster_than_it_is_sorted(
         yield
 
     pump.run(queue.shampoo, "w")
-    assert held == [MAX_JOBS_PER_SCRIPT]
+    assert held[0] <= 2 * MAX_JOBS_PER_SCRIPT
 
 
 def test_burst_outlasts_retry_after_and_a_crashed_pumps_lease(queue: Queue, producer: Producer, sink: Sink) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import Context
@@ -17,6 +18,7 @@ from shampoo_queue.worker.results import HandlerResult
 
 CANCEL_SECONDS = 2.0
 CATCH_UP_SECONDS = 0.1
+SEND_CLAIM_SECONDS = 0.002  # enough for the dispatcher to encode and send a full batch
 
 
 class TaskPool(Pool):
@@ -25,25 +27,33 @@ class TaskPool(Pool):
     def __init__(self, handler: Handler, on_finished: OnFinished, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(handler, on_finished)
         self._loop = loop
+        self._backlog: deque[Lease] = deque()  # keeps the order of claims, although some batches are delayed
+        self._batch_started: threading.Event | None = None  # for the latest full batch
 
     def start(self, leases: Sequence[Lease], on_started: Callable[[], None] | None) -> None:
-        self._loop.call_soon_threadsafe(self._create_tasks, leases, on_started)
-        if len(leases) == MAX_JOBS_PER_SCRIPT:
-            # Claims must not outrun the loop, because a crash costs each claimed job an attempt, started or not.
-            started = threading.Event()
-            self._loop.call_soon_threadsafe(self._loop.call_soon, started.set)  # after each task's first step
-            started.wait(CATCH_UP_SECONDS)
+        self._backlog.extend(leases)
+        if on_started or len(leases) < MAX_JOBS_PER_SCRIPT or self._handler.concurrency < 2 * MAX_JOBS_PER_SCRIPT:
+            self._loop.call_soon_threadsafe(self._create_tasks, on_started)
+            return
+        # Another claim follows. If it is sent before the loop takes the GIL, Redis and the handlers work in parallel.
+        previous, self._batch_started = self._batch_started, threading.Event()
+        self._loop.call_soon_threadsafe(
+            self._loop.call_later, SEND_CLAIM_SECONDS, self._create_tasks, self._batch_started.set
+        )
+        if previous:  # Claims must not outrun the loop: a crash costs each claimed job an attempt, started or not.
+            previous.wait(CATCH_UP_SECONDS)
 
     def interrupt(self, lease: Lease) -> None:
         if lease.started and (task := lease.task):  # otherwise `Lease.begin` stops it
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(task.cancel)
 
-    def _create_tasks(self, leases: Sequence[Lease], on_started: Callable[[], None] | None) -> None:
-        for lease in leases:
+    def _create_tasks(self, on_started: Callable[[], None] | None) -> None:
+        while self._backlog:
+            lease = self._backlog.popleft()
             lease.task = self._loop.create_task(self._run(lease), context=Context())
         if on_started:
-            self._loop.call_soon(on_started)
+            self._loop.call_soon(on_started)  # after each task's first step
 
     async def _run(self, lease: Lease) -> None:
         try:
