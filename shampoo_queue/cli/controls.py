@@ -12,7 +12,7 @@ from rich.text import Text
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.options import Command, Group, connect, current, parse_int
-from shampoo_queue.cli.output import emit, emit_list
+from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.controls import MAX_CONCURRENCY
 from shampoo_queue.operations.settings import get_setting
@@ -137,8 +137,7 @@ def drain(wait: bool, release: bool, **candidates: str | None) -> None:
 def _wait_for_leases(queue: Shampoo, target: str, name: str) -> None:
     previous = ""
     while True:
-        started_at = time.monotonic()
-        held = queue.ops.held_by(target, name)
+        started_at, held = retry_during_outage(lambda: (time.monotonic(), queue.ops.held_by(target, name)))
         deadlines = [claim["lease_until"] for claim in held if claim["status"] == "claimed"]
         if not deadlines:
             return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 
 import click
@@ -11,7 +12,7 @@ from rich.text import Text
 from shampoo_queue import Event, Shampoo, contract
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.options import Command, inspect
-from shampoo_queue.cli.output import emit, emit_list
+from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.operations.history import list_events
 
 PAGE_SIZE = contract.limit("history_page")
@@ -65,7 +66,8 @@ def iter_events(
 ) -> Iterator[Event]:
     """Yield events, oldest first. With `follow`, poll for new ones until stdout is closed."""
     while True:
-        page = queue.history(entity_id, after, PAGE_SIZE)
+        read_page = partial(queue.history, entity_id, after, PAGE_SIZE)
+        page = retry_during_outage(read_page) if follow else read_page()
         yield from page
         if page:
             after = page[-1].id

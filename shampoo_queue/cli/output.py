@@ -16,8 +16,11 @@ from typing import Any, NoReturn
 
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.options import current
+from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.storage.commands import T
 
 PROGRESS_INTERVAL_SECONDS = 5.0
+RECONNECT_SECONDS = 1.0
 
 ProgressCallback = Callable[[str, int, int], None]  # label, completed, total
 
@@ -93,3 +96,21 @@ def progress() -> Iterator[ProgressCallback]:
             streams.log(f"{label}: {completed:,}" + (f" of {max(completed, total):,}" if total else ""))
 
     yield log_progress
+
+
+def retry_during_outage(query: Callable[[], T], report: Callable[[str], None] = streams.log) -> T:
+    """Repeat a query until the queue is available. Raises `Unavailable` if access is denied or stdout is closed."""
+    reported = ""
+    while True:
+        try:
+            result = query()
+        except Unavailable as error:
+            if not error.retryable or streams.wait_for_hangup(RECONNECT_SECONDS):
+                raise
+            if error.message != reported:
+                reported = error.message
+                report(f"warning: {reported}; retrying")
+        else:
+            if reported:
+                report("reconnected")
+            return result

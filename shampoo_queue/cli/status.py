@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict
 from itertools import islice
 from typing import Any
@@ -18,7 +18,7 @@ from rich.text import Text
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.options import Command, inspect
-from shampoo_queue.cli.output import emit, is_interactive
+from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
 from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
 from shampoo_queue.operations.stats import UNFINISHED_STATUSES, Status, count_unfinished
 from shampoo_queue.operations.workers import Workers
@@ -50,9 +50,9 @@ def top(every: float, count: int | None) -> None:
 
     If stdout is not a terminal, prints the status and the workers as one line of JSON per refresh.
     """
-    samples = islice(_poll(inspect(), every), count)
+    queue = inspect()
     if not is_interactive():
-        for snapshot, listing in samples:
+        for snapshot, listing in islice(_poll(queue, every, streams.log), count):
             streams.write_json({**_as_json(snapshot), "workers": listing.workers, "more_workers": listing.more})
         return
     console = render.make_console()
@@ -60,15 +60,16 @@ def top(every: float, count: int | None) -> None:
     with Live(
         console=console, screen=count is None, auto_refresh=False, redirect_stdout=False, redirect_stderr=False
     ) as live:
-        for snapshot, listing in samples:
+        samples = _poll(queue, every, lambda message: live.update(Text(message, "bold red"), refresh=True))
+        for snapshot, listing in islice(samples, count):
             max_rows = max(2, min(MAX_ROWS, (console.height - OVERVIEW_LINES) // 3))
             live.update(Group(*_overview(snapshot, max_rows), "", _workers_table(listing, max_rows)), refresh=True)
 
 
-def _poll(queue: Shampoo, interval_seconds: float) -> Iterator[tuple[Status, Workers]]:
+def _poll(queue: Shampoo, interval_seconds: float, report: Callable[[str], None]) -> Iterator[tuple[Status, Workers]]:
     while True:
         next_at = time.monotonic() + interval_seconds
-        yield queue.ops.status(thorough=False), queue.ops.workers()
+        yield retry_during_outage(lambda: (queue.ops.status(thorough=False), queue.ops.workers()), report)
         if streams.wait_for_hangup(max(0.0, next_at - time.monotonic())):
             return
 

@@ -1,0 +1,68 @@
+"""Commands that watch the queue outlast an outage."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from shampoo_queue import Shampoo
+from shampoo_queue.cli import controls, streams
+from shampoo_queue.contract.errors import Unavailable
+from tests.support.cli import Cli, on_terminal
+from tests.support.queue import Clock
+
+WARNING = "warning: queue unavailable: the connection failed; retrying"
+
+
+@contextmanager
+def outage(*, after_calls: int = 1, retryable: bool = True, hangup: bool = False) -> Iterator[Any]:
+    """Fail three calls in a row. Yields the mock that replaces the pauses between them."""
+    error, execute = Unavailable("the connection failed"), Shampoo.execute
+    error.retryable = retryable
+    failures = iter([False] * after_calls + [True] * 3)
+
+    def flaky(queue: Shampoo, operation: Any) -> Any:
+        if next(failures, False):
+            raise error
+        return execute(queue, operation)
+
+    with patch.object(Shampoo, "execute", flaky), patch.object(streams, "wait_for_hangup", return_value=hangup) as wait:
+        yield wait
+
+
+@pytest.mark.parametrize("command", ["top --count 1", "history --follow --all --limit 1", "drain w --wait"])
+def test_outage_is_reported_once_and_outlasted(cli: Cli, command: str) -> None:
+    with outage():
+        result = cli.run(*command.split())
+    assert (result.status, result.err.splitlines()) == (0, [WARNING, "reconnected"])
+    assert result.json
+
+
+def test_top_shows_the_outage_on_the_screen(cli: Cli) -> None:
+    with outage():
+        assert "0 queued" in on_terminal(cli, "top", "--count", "1").partition(WARNING)[2]
+
+
+def test_outage_does_not_slow_the_polling_of_drain(clock: Clock, populated: Cli) -> None:
+    with outage() as wait, patch.object(controls, "time", monotonic=lambda: wait.call_count * 60) as time:
+        time.sleep.side_effect = lambda _: clock.advance(86_400)
+        populated.done("drain", "w", "--wait")
+    time.sleep.assert_called_once_with(controls.DRAIN_POLL_SECONDS)
+
+
+@pytest.mark.parametrize(
+    ("command", "options"),
+    [
+        ("top --count 1", {"after_calls": 0}),
+        ("top --count 1", {"retryable": False}),
+        ("top --count 1", {"hangup": True}),
+        ("history", {}),
+    ],
+)
+def test_other_failures_still_exit(cli: Cli, command: str, options: dict[str, Any]) -> None:
+    with outage(**options):
+        assert cli.run(*command.split()).status == 3
