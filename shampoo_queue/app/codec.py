@@ -72,9 +72,15 @@ class Codec:
         """Return the payload for a call. Raises `InvalidArgument`."""
         adapter = self._adapters.arguments
         try:
-            return _encode(adapter, self._signature.bind(*args, **kwargs).arguments)
+            arguments = self._signature.bind(*args, **kwargs).arguments
+            payload = _encode(adapter, arguments)
         except (TypeError, ValueError) as error:
             raise InvalidArgument(f"{self._name}(): {_describe(error, redact=False)}") from None
+        if '"NaN"' in payload or 'Infinity"' in payload:  # only an annotation turns these back into numbers
+            for name, received in adapter.validate_json(payload).items():
+                if name not in self._function.__annotations__ and received != arguments[name]:
+                    raise InvalidArgument(f"{self._name}(): {name}: NaN and infinity need a float annotation")
+        return payload
 
     def decode_arguments(self, payload: str) -> dict[str, Any]:
         """Return the keyword arguments in a payload. Raises `Fail`, because a retry would not help."""

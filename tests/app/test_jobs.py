@@ -70,6 +70,14 @@ def test_values_keep_their_types(app: App) -> None:
         assert app.job(kind=str(annotation))(echo_of(annotation)).enqueue(value).result() == value
 
 
+@pytest.mark.parametrize("value", [float("nan"), inf, {"a": [-inf]}])
+def test_nan_and_infinity_need_an_annotation(app: App, value: object) -> None:
+    job = app.job(echo_of(None))
+    with pytest.raises(InvalidArgument, match="value: NaN and infinity need a float annotation"):
+        job.enqueue(value)
+    assert job.enqueue(["NaN", "Infinity", 0.1]).result() == ["NaN", "Infinity", 0.1]
+
+
 def test_no_argument_name_is_reserved(app: App) -> None:
     @app.job
     def clash(self: int, kind: int, *, priority: int, model_config: int, _hidden: int) -> int:
