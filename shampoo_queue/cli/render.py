@@ -70,6 +70,7 @@ def layout(result: Mapping[str, Any]) -> list[RenderableType]:
     footer = f"{len(entries):,} {singular if len(entries) == 1 else name}"
     if not entries:
         return [footer]
+    entries = [{key: "-" if value is None else value for key, value in entry.items()} for entry in entries]
     rows = table(entries)
     if make_console(width=10_000, height=1).measure(rows).maximum <= terminal_width():
         return [rows, footer]

@@ -37,7 +37,7 @@ def test_rate_and_concurrency_limits_are_independent(cli: Cli) -> None:
     ):
         assert cli.done("kind", *command.split())["changed"]
         assert [(row["limit"], row["rate"]) for row in cli.done("kind", "list")["kinds"]] == expected
-        assert "None" not in on_terminal(cli, "kind", "list")
+        assert not re.search("None|null", on_terminal(cli, "kind", "list"))
 
 
 def test_settings_are_changed_and_reset(cli: Cli) -> None:
