@@ -135,7 +135,7 @@ def _count_lines(snapshot: Status) -> Iterator[RenderableType]:
     ]
     yield Columns(counts, padding=render.PADDING)
     if snapshot.oldest_since:
-        yield Text(f"the oldest claimable job has waited {format_duration(snapshot.oldest_seconds)}", style="dim")
+        yield Text(f"the oldest queued job has waited {format_duration(snapshot.oldest_seconds)}", style="dim")
     if snapshot.partial:
         yield Text("partial counts: some jobs and kinds are not included", style="yellow")
 

@@ -128,7 +128,7 @@ class _QueueCollector(Collector):
             "shampoo_finished_jobs", "Finished jobs that are still stored.", labels=("profile", "kind", "status")
         )
         oldest = GaugeMetricFamily(
-            "shampoo_oldest_queued_seconds", "Wait time of the oldest claimable job.", labels=("profile", "kind")
+            "shampoo_oldest_queued_seconds", "Wait time of the oldest queued job.", labels=("profile", "kind")
         )
         damaged = GaugeMetricFamily("shampoo_damaged_jobs", "Jobs quarantined as corrupt.", labels=("profile",))
         partial = GaugeMetricFamily(

@@ -83,3 +83,9 @@ def test_estimated_throughput_is_marked(cli: Cli, monkeypatch: pytest.MonkeyPatc
     totals = {"created": 9_102, "claimed": 0, "completed": 0, "failed": 0, "exact": False}
     monkeypatch.setattr("shampoo_queue.operations.stats._sum_minutes", lambda _: totals)
     assert plain(on_terminal(cli, "status")).count("~9,102") == 2
+
+
+def test_oldest_job_may_be_of_a_paused_kind(cli: Cli) -> None:
+    add_jobs(cli)
+    cli.done("pause", "k")
+    assert "the oldest queued job has waited" in on_terminal(cli, "status")
