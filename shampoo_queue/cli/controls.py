@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
 
@@ -13,7 +14,7 @@ from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.options import Command, Group, connect, current, parse_int
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
-from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.errors import CallError, InvalidArgument
 from shampoo_queue.operations.controls import MAX_CONCURRENCY
 from shampoo_queue.operations.settings import get_setting
 
@@ -53,15 +54,16 @@ def pause(kind: str | None, whole_profile: bool, reason: str) -> None:
 
 def _warn_if_unknown(queue: Shampoo, target: str, name: str) -> None:
     """Warn about a likely typo. Unlike principals, these targets are not registered, so any name is accepted."""
-    if target == "holder":
-        listing = queue.ops.workers()
-        if not listing.more and all(worker["holder"] != name for worker in listing.workers):
-            streams.log("warning: found no such holder; check its name with 'shampoo who'")
-    elif target in ("kind", "project"):
-        status = queue.ops.status(thorough=False)
-        rows = status.kinds if target == "kind" else status.projects
-        if not status.partial and all(row.get(target) != name for row in rows):
-            streams.log(f"warning: found no jobs of this {target}; check its name with 'shampoo status'")
+    with suppress(CallError):  # the change is already committed
+        if target == "holder":
+            listing = queue.ops.workers()
+            if not listing.more and all(worker["holder"] != name for worker in listing.workers):
+                streams.log("warning: found no such holder; check its name with 'shampoo who'")
+        elif target in ("kind", "project"):
+            status = queue.ops.status(thorough=False)
+            rows = status.kinds if target == "kind" else status.projects
+            if not status.partial and all(row.get(target) != name for row in rows):
+                streams.log(f"warning: found no jobs of this {target}; check its name with 'shampoo status'")
 
 
 @click.command(cls=Command)

@@ -66,3 +66,10 @@ def test_outage_does_not_slow_the_polling_of_drain(clock: Clock, populated: Cli)
 def test_other_failures_still_exit(cli: Cli, command: str, options: dict[str, Any]) -> None:
     with outage(**options):
         assert cli.run(*command.split()).status == 3
+
+
+@pytest.mark.parametrize("command", ["pause k", "kind limit k 1", "drain --holder h", "drain --project p"])
+def test_failed_name_check_does_not_fail_a_committed_change(cli: Cli, command: str) -> None:
+    ops, error = type(cli.queue.shampoo.ops), Unavailable("the connection failed")
+    with patch.object(ops, "status", side_effect=error), patch.object(ops, "workers", side_effect=error):
+        assert cli.done(*command.split())["changed"]
