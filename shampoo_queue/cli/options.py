@@ -53,11 +53,6 @@ class Invocation:
         """The options, completed from the environment."""
         return Environment.read(**{setting.name: getattr(self, setting.name) for setting in fields(Environment)})
 
-    @property
-    def write_options(self) -> dict[str, Any]:
-        """The durability keyword arguments for `Shampoo.connect`."""
-        return {"durability": self.environment.durability, "durability_seconds": self.environment.durability_seconds}
-
     def resolve_url(self) -> str:
         """Return the server URL. `--url` overrides the URL file, which overrides SHAMPOO_URL."""
         return read_url(self.url_file) if self.url is None else self.url

@@ -87,7 +87,7 @@ def serve(
         max_long_polls=limit_concurrency,
         grace_seconds=grace,
         maintenance=not no_maintenance,
-        durability=current().write_options,
+        environment=current().environment,
         **options,
     )
     raise_open_file_limit()
@@ -152,7 +152,7 @@ def mcp(with_extensions: bool) -> None:
     if token and url.startswith(REMOTE_SCHEMES):
         server = stdio.serve_remote(url, token, extensions=with_extensions, holder=environment.holder)
     else:
-        service = ToolService(url, ServerConfig(extensions=with_extensions, durability=invocation.write_options))
+        service = ToolService(url, ServerConfig(extensions=with_extensions, environment=environment))
         server = stdio.serve_local(
             service, token=token, client_id=client_id or "", profile=environment.profile, holder=environment.holder
         )

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from functools import partial
+from dataclasses import replace
 from typing import Any
 
 from shampoo_queue.client import AsyncShampoo
-from shampoo_queue.client.environment import DURABILITY_SECONDS
+from shampoo_queue.client.environment import Environment
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
@@ -14,14 +14,11 @@ from shampoo_queue.transport.durability import DurabilityLevel
 
 
 class Backend:
-    """Connections to one Redis deployment. The options are those of `AsyncShampoo.connect`."""
+    """Connections to one Redis deployment. The ``environment`` applies to every profile."""
 
-    def __init__(
-        self, url: str, retry_seconds: float, durability: str = "memory", durability_seconds: float = DURABILITY_SECONDS
-    ) -> None:
-        options: dict[str, Any] = {"durability": durability, "durability_seconds": durability_seconds}
-        self._connect = partial(AsyncShampoo.connect, url, retry_seconds=retry_seconds, **options)
-        level = DurabilityLevel.parse(durability, durability_seconds)
+    def __init__(self, url: str, environment: Environment, retry_seconds: float) -> None:
+        self._url, self._environment = url, environment
+        level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
         self.transport = AsyncTransport(url, keys.GLOBAL_PROFILE, retry_seconds, level=level)
         # Only an operator can add a profile, by issuing a token, so callers cannot make this grow.
         self._queues: dict[str, AsyncShampoo] = {}
@@ -35,7 +32,8 @@ class Backend:
     def get_queue(self, profile: str) -> AsyncShampoo:
         """Return the client for a profile. It connects on first use."""
         if profile not in self._queues:
-            self._queues[profile] = self._connect(profile=profile)
+            environment = replace(self._environment, profile=profile)
+            self._queues[profile] = AsyncShampoo(self._url, environment, self.transport.retry_seconds)
         return self._queues[profile]
 
     async def send_command(self, *command: str | bytes | int) -> Any:

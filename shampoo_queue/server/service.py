@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Self
@@ -13,6 +13,7 @@ from limits.storage import MemoryStorage
 from limits.strategies import FixedWindowRateLimiter
 
 from shampoo_queue.client import AsyncShampoo
+from shampoo_queue.client.environment import Environment
 from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, Result, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
@@ -53,7 +54,7 @@ class ServerConfig:
     grace_seconds: float = 20.0
     maintenance: bool = False
     retry_seconds: float = 5.0  # how long a call is retried while Redis is unavailable
-    durability: Mapping[str, Any] = field(default_factory=dict)  # options of `AsyncShampoo.connect`
+    environment: Environment = field(default_factory=Environment)  # decides the durability of writes
 
 
 class ToolService:
@@ -62,7 +63,7 @@ class ToolService:
     def __init__(self, url: str, config: ServerConfig) -> None:
         self.config = config
         self.metrics = Metrics()
-        self.backend = Backend(url, config.retry_seconds, **config.durability)
+        self.backend = Backend(url, config.environment, config.retry_seconds)
         self.auth = Authenticator(self.backend, self.metrics, config.verifier, config.failed_per_minute)
         self.draining = asyncio.Event()
         self.open_requests = 0  # HTTP requests that a graceful shutdown waits for

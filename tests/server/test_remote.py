@@ -17,6 +17,7 @@ import pytest
 from opentelemetry import trace
 
 from shampoo_queue import App, AsyncShampoo, Shampoo
+from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import AttemptError, Progress, errors
 from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.transport.http_pool import ConnectionPool
@@ -264,7 +265,7 @@ def test_final_responses_are_not_retried(client: Any, network: Network) -> None:
 def test_durability_timeout_keeps_the_result(queue: Queue, conductor: str) -> None:
     with (
         RunningServer(
-            queue.engine.url, durability={"durability": "replicated:1", "durability_seconds": 0.01}
+            queue.engine.url, environment=Environment(durability="replicated:1", durability_seconds=0.01)
         ) as server,
         Shampoo.connect(server.url, token=conductor) as remote,
         pytest.raises(errors.NotDurable) as caught,

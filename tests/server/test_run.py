@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import pytest
 
+from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import errors
 from shampoo_queue.server import run
 from shampoo_queue.server.service import ServerConfig
@@ -34,7 +35,7 @@ def test_public_address_is_allowed_behind_a_proxy() -> None:
 
 
 def test_startup_fails_if_redis_cannot_provide_the_durability(queue: Queue) -> None:
-    server = RunningServer(queue.engine.url, durability={"durability": "fsynced"})
+    server = RunningServer(queue.engine.url, environment=Environment(durability="fsynced"))
     with pytest.raises(errors.EngineError, match="appendfsync"), server:
         pass
 
