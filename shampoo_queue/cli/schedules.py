@@ -7,13 +7,13 @@ from typing import Any
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import Group, caller_options, connect, current, inspect
+from shampoo_queue.cli.options import Group, SharedOption, caller_options, connect, current, inspect
 from shampoo_queue.cli.output import emit, emit_list, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations import schedules
 
 _COLUMNS = ("name", "project", "cron", "timezone", "kind", "next_at", "status")
-_project_option = click.option("--project", metavar="PROJECT", help="Default: SHAMPOO_PROJECT, or 'default'.")
+_PROJECT = SharedOption("--project", metavar="PROJECT", help="Default: SHAMPOO_PROJECT, or 'default'.")
 
 
 @click.group(cls=Group)
@@ -21,7 +21,7 @@ def schedule() -> None:
     """Create jobs on cron schedules."""
 
 
-@schedule.command("add", params=caller_options())
+@schedule.command("add", params=[*caller_options(), _PROJECT])
 @click.argument("name")
 @click.option("--cron", required=True, metavar="EXPRESSION", help="Such as '0 9 * * 1-5'.")
 @click.option("--timezone", default="UTC", metavar="ZONE", help="Such as Europe/Berlin. Default: UTC.")
@@ -29,16 +29,14 @@ def schedule() -> None:
 @click.option("--payload", default="", help="The payload of the jobs.")
 @click.option("--priority", type=int, help="The priority of the jobs.")
 @click.option("--unique-key", metavar="KEY", help="Skip a tick while an unfinished job has this key.")
-@_project_option
-def schedule_add(name: str, project: str | None, **options: Any) -> None:
+def schedule_add(name: str, **options: Any) -> None:
     """Add or replace a schedule.
 
     Running workers, pumps and servers create its jobs, for as long as the principal may call job_create.
     """
     queue = connect()
-    project = queue.project if project is None else project
-    changed = queue.client().add_schedule(name, project=project, **options)
-    emit({"name": name, "project": project, "changed": changed}, committed=True)
+    changed = queue.client().add_schedule(name, **options)
+    emit({"name": name, "project": queue.project, "changed": changed}, committed=True)
 
 
 @schedule.command("list", params=caller_options())
@@ -54,19 +52,17 @@ def schedule_list() -> None:
         streams.log(f"{status}: {schedules.STOP_REASONS[status]}")
 
 
-@schedule.command("remove", params=caller_options())
+@schedule.command("remove", params=[*caller_options(), _PROJECT])
 @click.argument("name")
-@_project_option
-def schedule_remove(name: str, project: str | None) -> None:
+def schedule_remove(name: str) -> None:
     """Remove a schedule, keeping its jobs.
 
     With --as, the principal needs the rights to add it.
     """
     queue = connect()
-    project = queue.project if project is None else project
     scope = queue.client().caller if current().principal else queue.operator
-    if not queue.execute(schedules.delete_schedule(scope, name, project)):
-        raise InvalidArgument(f"project {project!r} has no schedule {name!r}: see 'shampoo schedule list'")
+    if not queue.execute(schedules.delete_schedule(scope, name, queue.project)):
+        raise InvalidArgument(f"project {queue.project!r} has no schedule {name!r}: see 'shampoo schedule list'")
     if name.startswith(schedules.CODE_PREFIX):
         streams.log("warning: a worker that still has this schedule in its code will add it again")
-    emit({"name": name, "project": project, "changed": True}, committed=True)
+    emit({"name": name, "project": queue.project, "changed": True}, committed=True)
