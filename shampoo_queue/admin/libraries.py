@@ -10,7 +10,7 @@ from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.storage.codec import decode_hash, decode_text
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport import scripts
-from shampoo_queue.transport.retry import PERSISTENT_ERRORS
+from shampoo_queue.transport.retry import redis_error_code
 
 
 def list_libraries(queue: Shampoo) -> dict[str, bool]:
@@ -44,6 +44,6 @@ def _run(queue: Shampoo, *arguments: str) -> Any:
     try:
         return queue.execute(run_step(Command(("FUNCTION", *arguments))))
     except Unavailable as error:
-        if PERSISTENT_ERRORS["NOPERM"] in str(error):
+        if redis_error_code(error) == "NOPERM":
             raise ConfigurationError(f"the Redis user lacks the permission +function|{arguments[0].lower()}") from error
         raise

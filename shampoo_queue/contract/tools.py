@@ -135,7 +135,7 @@ TOOLS: tuple[Tool, ...] = (
         lifecycle="A claimed job becomes completed or failed and is not retried; to retry it, use job_release "
         "instead. Repeating the same outcome returns idempotent:true and changes nothing. The job's lane is not "
         "affected.",
-        errors=("job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired"),
+        errors=_LEASE_ERRORS,
         events=("job.completed", "job.failed"),
         example={"job_id": _UUID, "outcome": "completed", "result_ref": "verdict:<uuid>"},
         returns={"state": "completed"},
