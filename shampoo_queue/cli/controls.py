@@ -19,6 +19,7 @@ from shampoo_queue.operations.controls import MAX_CONCURRENCY
 from shampoo_queue.operations.settings import get_setting
 
 DRAIN_POLL_SECONDS = 1.0
+MAX_DRAIN_POLL_SECONDS = 10.0
 UNLIMITED = "none"
 
 
@@ -139,7 +140,8 @@ def drain(wait: bool, release: bool, **candidates: str | None) -> None:
 def _wait_for_leases(queue: Shampoo, target: str, name: str) -> None:
     previous = ""
     while True:
-        started_at, held = retry_during_outage(lambda: (time.monotonic(), queue.ops.held_by(target, name)))
+        started_at = time.monotonic()
+        held = retry_during_outage(lambda: queue.ops.held_by(target, name))
         deadlines = [claim["lease_until"] for claim in held if claim["status"] == "claimed"]
         if not deadlines:
             return
@@ -148,8 +150,8 @@ def _wait_for_leases(queue: Shampoo, target: str, name: str) -> None:
         if message != previous:
             streams.log(message)
             previous = message
-        # Scanning many claims is expensive: spend at most a tenth of the time on it.
-        time.sleep(max(DRAIN_POLL_SECONDS, 10 * (time.monotonic() - started_at)))
+        # Scanning many claims is expensive: spend a tenth of the time on it. The cap is for scans that hit an outage.
+        time.sleep(min(MAX_DRAIN_POLL_SECONDS, max(DRAIN_POLL_SECONDS, 10 * (time.monotonic() - started_at))))
 
 
 @click.group(cls=Group)

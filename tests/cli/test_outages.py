@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import count
 from typing import Any
 from unittest.mock import patch
 
@@ -19,8 +20,8 @@ WARNING = "warning: queue unavailable: the connection failed; retrying"
 
 
 @contextmanager
-def outage(*, after_calls: int = 1, retryable: bool = True, hangup: bool = False) -> Iterator[Any]:
-    """Fail three calls in a row. Yields the mock that replaces the pauses between them."""
+def outage(*, after_calls: int = 1, retryable: bool = True, hangup: bool = False) -> Iterator[None]:
+    """Fail three calls in a row."""
     error, execute = Unavailable("the connection failed"), Shampoo.execute
     error.retryable = retryable
     failures = iter([False] * after_calls + [True] * 3)
@@ -30,8 +31,8 @@ def outage(*, after_calls: int = 1, retryable: bool = True, hangup: bool = False
             raise error
         return execute(queue, operation)
 
-    with patch.object(Shampoo, "execute", flaky), patch.object(streams, "wait_for_hangup", return_value=hangup) as wait:
-        yield wait
+    with patch.object(Shampoo, "execute", flaky), patch.object(streams, "wait_for_hangup", return_value=hangup):
+        yield
 
 
 @pytest.mark.parametrize("command", ["top --count 1", "history --follow --all --limit 1", "drain w --wait"])
@@ -47,11 +48,11 @@ def test_top_shows_the_outage_on_the_screen(cli: Cli) -> None:
         assert "0 queued" in on_terminal(cli, "top", "--count", "1").partition(WARNING)[2]
 
 
-def test_outage_does_not_slow_the_polling_of_drain(clock: Clock, populated: Cli) -> None:
-    with outage() as wait, patch.object(controls, "time", monotonic=lambda: wait.call_count * 60) as time:
+def test_drain_polls_again_soon_after_a_stalled_query(clock: Clock, populated: Cli) -> None:
+    with patch.object(controls, "time", monotonic=count(step=60).__next__) as time:
         time.sleep.side_effect = lambda _: clock.advance(86_400)
         populated.done("drain", "w", "--wait")
-    time.sleep.assert_called_once_with(controls.DRAIN_POLL_SECONDS)
+    time.sleep.assert_called_once_with(10)
 
 
 @pytest.mark.parametrize(
