@@ -48,8 +48,7 @@ def history(
     if since is not None:
         after = queue.ops.event_before(since)
     elif follow and after is None and not from_start:
-        newest = queue.execute(list_events(queue.operator, limit=1)).entries
-        after = str(newest[0].id) if newest else None
+        after = str(_newest_event(queue))
     events = iter_events(queue, entity_id, after, follow=follow)
     if follow:
         for event in islice(events, limit):
@@ -71,8 +70,16 @@ def iter_events(
         yield from page
         if page:
             after = page[-1].id
+        elif follow and (newest := retry_during_outage(partial(_newest_event, queue))) < int(after or 0):
+            streams.log(f"warning: the history ends before event {after}, so Redis may have lost writes; continuing")
+            after = newest
         if len(page) < PAGE_SIZE and (not follow or streams.wait_for_hangup(POLL_SECONDS)):
             return
+
+
+def _newest_event(queue: Shampoo) -> int:
+    entries = queue.execute(list_events(queue.operator, limit=1)).entries
+    return entries[0].id if entries else 0
 
 
 def _describe_event(event: Event) -> Text:

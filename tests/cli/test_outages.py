@@ -74,3 +74,13 @@ def test_failed_name_check_does_not_fail_a_committed_change(cli: Cli, command: s
     ops, error = type(cli.queue.shampoo.ops), Unavailable("the connection failed")
     with patch.object(ops, "status", side_effect=error), patch.object(ops, "workers", side_effect=error):
         assert cli.done(*command.split())["changed"]
+
+
+def test_follow_continues_after_the_server_lost_events(cli: Cli) -> None:
+    def create_event(_seconds: float) -> bool:
+        return not cli.queue.shampoo.ops.pause_kind("k")  # hangs up at the second poll
+
+    with patch.object(streams, "wait_for_hangup", create_event):
+        result = cli.run("history", "--follow", "--after", "9999")
+    assert "before event 9999" in result.err
+    assert "paused" in result.json["event"]
