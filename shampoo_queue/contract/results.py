@@ -358,7 +358,7 @@ class EventEntry(_Model):
 
 
 class Counts(TypedDict):
-    """Stored jobs by status, and how long the oldest claimable job has waited."""
+    """Stored jobs by status, and how long the oldest queued job has waited."""
 
     queued: int
     delayed: int

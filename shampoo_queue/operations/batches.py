@@ -234,7 +234,7 @@ class _Request:
 
 
 def _claim_filters(kind: object, lease_seconds: object) -> Fields:
-    """Validate the arguments of a claim. A worker repeats the same ones, so they are cached if they are hashable."""
+    """Validate the arguments of a claim. A worker repeats the same ones, so those of the usual types are cached."""
     validate = _validate_cached if type(kind) is str and type(lease_seconds) is int else _validate_cached.__wrapped__
     return validate(kind, lease_seconds)
 

@@ -121,7 +121,7 @@ def decode_claims(reply: Reply, request_id: str | None, lease_seconds: int) -> l
                 "attempts": int(attempts),
             }
         fields["job_id"], fields["payload"] = job_id, payload.decode("utf-8", "replace")
-        claims.append(_build_claim(fields))
+        claims.append(_build_claim(fields))  # copies the fields
     return claims
 
 

@@ -32,10 +32,11 @@ class TaskPool(Pool):
 
     def start(self, leases: Sequence[Lease], on_started: Callable[[], None] | None) -> None:
         self._backlog.extend(leases)
-        if on_started or len(leases) < MAX_JOBS_PER_SCRIPT or self._handler.concurrency < 2 * MAX_JOBS_PER_SCRIPT:
+        expects_more = len(leases) == MAX_JOBS_PER_SCRIPT and self._handler.concurrency >= 2 * MAX_JOBS_PER_SCRIPT
+        if on_started or not expects_more:
             self._loop.call_soon_threadsafe(self._create_tasks, on_started)
             return
-        # Another claim follows. If it is sent before the loop takes the GIL, Redis and the handlers work in parallel.
+        # If the next claim is sent before the loop takes the GIL, Redis and the handlers work in parallel.
         previous, self._batch_started = self._batch_started, threading.Event()
         self._loop.call_soon_threadsafe(
             self._loop.call_later, SEND_CLAIM_SECONDS, self._create_tasks, self._batch_started.set
