@@ -192,7 +192,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         projects=tuple({**row, "drained": row["project"] in drained_projects} for row in counts.projects[:_MAX_ROWS]),
         throughput={"minute": _sum_minutes(rates[-2:-1]), "hour": _sum_minutes(rates), "minutes": minutes},
         controls={"paused": stored.get("paused"), **controls, "quotas": quotas},
-        history={**history, **{name: stored.get(name, "") for name in ("checkpoint", "pruned")}},
+        history=history,
         **server,
         scripts=scripts_digest,
         version=__version__,

@@ -89,3 +89,7 @@ def test_oldest_job_may_be_of_a_paused_kind(cli: Cli) -> None:
     add_jobs(cli)
     cli.done("pause", "k")
     assert "the oldest queued job has waited" in on_terminal(cli, "status")
+
+
+def test_history_has_only_the_documented_fields(cli: Cli) -> None:
+    assert cli.done("status")["history"].keys() == {"events", "bytes", "newest"}
