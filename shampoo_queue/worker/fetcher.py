@@ -67,11 +67,11 @@ class Fetcher(threading.Thread):
         if not (kinds or self._kinds):  # a busy worker
             return
         with self._lock:
+            if self._awaiting_ack or (kinds, lease_seconds) == (self._kinds, self._lease_seconds):
+                return
             self._delay_seconds = 0.0
             if empty_wakeups:
                 self._delay_seconds = min(MAX_DELAY_SECONDS, 0.01 * 2.0 ** min(empty_wakeups, 10)) * uniform(0.5, 1.0)
-            if self._awaiting_ack or (kinds, lease_seconds) == (self._kinds, self._lease_seconds):
-                return
             self._kinds, self._lease_seconds = kinds, lease_seconds
             waiter = self._waiter
             self._condition.notify_all()
