@@ -18,7 +18,7 @@ from shampoo_queue.operations.history import list_events
 PAGE_SIZE = contract.limit("history_page")
 DEFAULT_LIMIT = 100
 POLL_SECONDS = 1.0
-DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "reason")
+DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "group_delay_ms", "reason")
 EVENT_COLORS = {
     **dict.fromkeys(("created", "requeued", "resumed"), "cyan"),
     **dict.fromkeys(("claimed", "reclaimed", "released", "deferred"), "yellow"),

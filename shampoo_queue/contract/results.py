@@ -355,6 +355,7 @@ class EventEntry(_Model):
     reason: str | None = None
     delay_ms: int | None = None
     group: str | None = None
+    group_delay_ms: int | None = None
 
 
 class Counts(TypedDict):

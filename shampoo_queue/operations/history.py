@@ -25,7 +25,7 @@ from shampoo_queue.storage.commands import Operation
 
 _MAX_PAGE_SIZE = contract.limit("history_page")
 _REQUIRED_FIELDS = ("event", "entity_id", "actor", "at")
-_INTEGER_FIELDS = ("attempts", "fence", "delay_ms")
+_INTEGER_FIELDS = ("attempts", "fence", "delay_ms", "group_delay_ms")
 # The states before and after an event, unless it stores others.
 _IMPLIED_STATES = {
     "job.created": ("", "queued"),

@@ -149,6 +149,7 @@ def test_released_job_is_claimable_after_its_delay(queue: Queue, clock: Clock) -
         "attempts": 1,
         "fence": claim.fence,
         "reason": "no disk",
+        "delay_ms": 2_500,
     }
     clock.advance(2.499)
     assert not conductor.job_claim()

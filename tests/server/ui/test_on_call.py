@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from shampoo_queue import Client
+from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.operations import triage
 from tests.server.ui.helpers import MARKUP, Browser, ParsedPage, SignIn, check_page
@@ -101,3 +101,13 @@ def test_job_page_shows_attempts_progress_and_result(boss: Client, sign_in: Sign
 
 def test_abbreviated_id_gets_a_hint(sign_in: SignIn) -> None:
     assert "full ID" in sign_in("reader", "*").get("/ui/jobs/3c143cad").text
+
+
+def test_history_shows_delays(boss: Client, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "p")
+    job_id = boss.enqueue(kind="k", project="p", group=MARKUP).job_id
+    boss.finish_many([JobOutcome(boss.job_claim(), "released", delay_seconds=5, group_delay=600)])
+    for path in (f"/ui/jobs/{job_id}", "/ui/history"):
+        text = check_page(ada.get(path)).text
+        assert "delayed for 5 s" in text
+        assert f"group {MARKUP} delayed for 600 s" in text
