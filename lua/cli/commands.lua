@@ -103,11 +103,15 @@ function Commands.job(ctx, input)
 end
 
 function Commands.explain(ctx, input)
-  local _, row, reason, ends_at, others, ready_at, ahead =
+  local _, row, reason, ends_at, others, ready_at, ahead, _, _, _, _, group_delay_end =
     run(ctx, require('queries.job_explain'), 'operator', input.id)
   show(ctx, 'status', row[2])
   show(ctx, 'reason', table.concat({ reason, unpack(others) }, ', '))
   show(ctx, 'ends', ends_at ~= '' and Text.relative_time(ctx, ends_at))
+  if group_delay_end ~= '' then
+    show(ctx, 'group delay ends', Text.relative_time(ctx, group_delay_end))
+    show(ctx, 'to end it now', 'shampoo job run-now, on a waiting job of the group')
+  end
   show(ctx, 'jobs ahead', ready_at ~= '' and ahead)
 end
 

@@ -70,6 +70,14 @@ local function is_indexed(ctx, queue, job)
     and has(ctx, 'rotation:' .. job.kind, job.project) and has(ctx, 'rotation:', job.project)
 end
 
+-- Returns when the delay of a job's group ends, if it is in force.
+function Blockers.group_delay_end(ctx, job)
+  if not (job.group and job.project) then return nil end
+  local ends_at = Groups.delayed_until(ctx, job.project, job.group)
+  if ends_at and ends_at > ctx.now then return ends_at end
+  return nil
+end
+
 -- Checks the job itself and its group, but no operator controls.
 function Blockers.job(ctx, job)
   local reason = STATUS_REASONS[job.status]
@@ -78,8 +86,8 @@ function Blockers.job(ctx, job)
   local queue = Queues.get(ctx, job.project, job.kind)
   if not is_indexed(ctx, queue, job) then return 'unindexed' end
   if not job.group then return end
-  local delay_end = Groups.delayed_until(ctx, job.project, job.group)
-  if delay_end and delay_end > ctx.now then return 'group_delayed', delay_end end
+  local delay_end = Blockers.group_delay_end(ctx, job)
+  if delay_end then return 'group_delayed', delay_end end
   return group_full(ctx, queue, job)
 end
 

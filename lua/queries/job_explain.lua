@@ -51,10 +51,14 @@ return Script.query(function(ctx, job_id)
   end
   if not reason and others[1] then reason = table.remove(others, 1) end
   if not reason then reason, ends_at = Blockers.kind(ctx, job.kind) end
+  local group_delay_end = Blockers.group_delay_end(ctx, job)
+  if group_delay_end and reason ~= 'group_delayed' and reason ~= 'terminal' then
+    table.insert(others, 'group_delayed')
+  end
   local event = History.get(ctx, tonumber(job.last_event))
   return {
     ctx.now_text, Views.row(ctx, job), reason or 'claimable', ends_at or '', others, is_due and job.ready_at or '',
     is_due and count_ahead(ctx, queue, job) or 0, Controls.limit(ctx, queue.kind) or -1, event and event.name or '',
-    claimer or '', partial and 1 or 0,
+    claimer or '', partial and 1 or 0, group_delay_end or '',
   }
 end)

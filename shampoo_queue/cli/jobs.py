@@ -85,6 +85,8 @@ def job_show(job_id: str, payload: bool) -> None:
     record = {**detail.job, "result": detail.result, "errors": [asdict(error) for error in detail.errors]}
     if report := detail.progress:
         record["progress"] = f"{report.fraction:.0%} {report.message}" if is_interactive() else asdict(report)
+    if detail.job["group"]:
+        record["group_delayed_until"] = queue.ops.explain(job_id).group_delayed_until
     if payload:
         record["payload"] = detail.payload
     emit(record, _describe_record(record))
@@ -321,6 +323,7 @@ def _describe_job(job: JobExplanation) -> RenderableType:
         "attempts": f"{job.attempts} of {job.attempts_max}",
         "priority": job.priority,
         "group": job.group and f"{job.group}, limited to {render.pluralize(job.group_limit, 'lease')}",
+        "group delayed until": job.group_delayed_until,
         "deferred": job.deferred and "by its last holder, which did not use an attempt",
         "held by": job.reason == "leased" and render.format_caller(job.owner, job.holder),
         "due since": job.since and f"{job.since}, with {job.jobs_ahead:,} ahead of it in its kind and project",

@@ -427,6 +427,7 @@ class JobExplainResult(Result):
 
     Attributes:
         until: When the reason stops applying, if waiting is enough.
+        group_delayed_until: When the delay of the job's group ends, whatever the reason. Empty if there is none.
         since: When the job became due.
         jobs_ahead: Jobs of the same project and kind that would be claimed first. Another group counts as one job.
         deferred: The last holder deferred the job, which did not use an attempt.
@@ -446,5 +447,6 @@ class JobExplainResult(Result):
     priority: int
     group: str
     group_limit: int
+    group_delayed_until: str
     deferred: bool
     now: str

@@ -14,12 +14,13 @@ JobStatus = Literal["queued", "delayed", "blocked", "claimed", "expired", "exhau
 JOB_REASONS = {
     "claimable": "The job can be claimed now.",
     "leased": "The job is claimed. It can be claimed again if the lease expires.",
-    "delayed": "The job is not due yet.",
+    "delayed": "The job is not due yet. An operator can run it now.",
     "blocked": "The job is waiting for other jobs to complete.",
     "exhausted": "The job has no attempts left. An operator can requeue it.",
     "terminal": "The job has already finished.",
     "group_full": "The job's group is at its concurrency limit.",
-    "group_delayed": "A worker has delayed the job's whole group.",
+    "group_delayed": "A worker has delayed the job's whole group. An operator can end that with "
+    "`shampoo job run-now` on a waiting job of the group.",
     "kind_full": "The job's kind is at its concurrency limit.",
     "rate_limited": "The job's kind is at its rate limit.",
     "kind_paused": "The job's kind is paused. An operator can resume it.",

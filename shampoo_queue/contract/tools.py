@@ -10,6 +10,7 @@ from typing import Any
 from shampoo_queue.contract import arguments, results
 from shampoo_queue.contract.arguments import Arguments
 from shampoo_queue.contract.results import Result
+from shampoo_queue.contract.states import JOB_REASONS
 
 # Any tool can fail with these, so `Tool.error_codes` omits them.
 COMMON_ERRORS = ("unauthenticated", "invalid_argument", "unavailable", "internal")
@@ -367,7 +368,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         boundaries=_WITHIN_GRANTS,
         errors=("job_not_found",),
         example={"job_id": _UUID},
-        returns={"reason": "delayed", "message": "The job is not due yet.", "until": _TIMESTAMP},
+        returns={"reason": "delayed", "message": JOB_REASONS["delayed"], "until": _TIMESTAMP},
     ),
     Tool(
         name="lane_get",

@@ -35,7 +35,8 @@ CLAIM_REASONS = {
     "rate_limited": "The next job's kind is at its rate limit.",
     "kind_full": "The next job's kind is at its concurrency limit.",
     "group_full": "The next job's group is at its concurrency limit.",
-    "group_delayed": "A worker has delayed the next job's whole group.",
+    "group_delayed": "A worker has delayed the next job's whole group. An operator can end that with "
+    "`shampoo job run-now` on a waiting job of the group.",
     "all_delayed": "No job in the principal's projects is due yet.",
     "all_leased": "Every job in the principal's projects is already claimed.",
     "none_due": "Every job in the principal's projects is claimed or not due yet.",
@@ -123,29 +124,48 @@ class _ClaimReply(NamedTuple):
     work_elsewhere: int = 0
 
 
+class _JobReply(NamedTuple):
+    now: bytes
+    row: Sequence[Any]
+    reason: bytes
+    until: bytes
+    other_reasons: Sequence[bytes]
+    since: bytes
+    jobs_ahead: int
+    kind_limit: int  # Negative if the kind has no limit.
+    last_event: bytes
+    claimable_by: bytes
+    partial: int
+    group_delayed_until: bytes
+
+
 def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     """Explain whether the calling principal, or for an operator any principal, could claim a job now.
 
     Raises:
         JobNotFound: The job is missing or outside the scope.
     """
-    reply = yield from run_query(scope, "job_explain", encode_id(job_id))
-    now, row, reason, until, other_reasons, since, jobs_ahead, kind_limit, last_event, claimable_by, partial = reply
-    job: dict[str, Any] = {**parse_row(JobRecord, row), "reason": decode_text(reason)}
+    reply = _JobReply(*(yield from run_query(scope, "job_explain", encode_id(job_id))))
+    job: dict[str, Any] = {**parse_row(JobRecord, reply.row), "reason": decode_text(reply.reason)}
+    other_reasons = tuple(map(decode_text, reply.other_reasons))
+    message = JOB_REASONS[job["reason"]]
+    if "group_delayed" in other_reasons:
+        message += " " + JOB_REASONS["group_delayed"]
     return JobExplanation(
         **job,
         claimable=job["reason"] == "claimable",
-        message=JOB_REASONS[job["reason"]],
-        until=decode_timestamp(until),
-        since=decode_timestamp(since),
+        message=message,
+        until=decode_timestamp(reply.until),
+        group_delayed_until=decode_timestamp(reply.group_delayed_until),
+        since=decode_timestamp(reply.since),
         other_reasons=other_reasons,
-        jobs_ahead=jobs_ahead,
-        kind_limit=None if kind_limit < 0 else kind_limit,
+        jobs_ahead=reply.jobs_ahead,
+        kind_limit=None if reply.kind_limit < 0 else reply.kind_limit,
         attempts_max=job["max_attempts"],
-        deferred=last_event == b"job.deferred",
-        claimable_by=decode_text(claimable_by),
-        partial=bool(partial),
-        now=decode_timestamp(now),
+        deferred=reply.last_event == b"job.deferred",
+        claimable_by=decode_text(reply.claimable_by),
+        partial=bool(reply.partial),
+        now=decode_timestamp(reply.now),
     )
 
 

@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from shampoo_queue import JobOutcome
 from shampoo_queue.client import Ops
 from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.operations.controls import BulkResult
@@ -306,3 +307,12 @@ def test_explain_describes_a_full_group(cli: Cli) -> None:
 
 def test_verify_labels_its_summary(cli: Cli) -> None:
     assert re.search(r"problems found +0", plain(on_terminal(cli, "verify")))
+
+
+def test_group_delay_is_displayed(cli: Cli) -> None:
+    client = cli.queue.shampoo.client("c")
+    job_id = client.enqueue(kind="k", project="p", group="g").job_id
+    client.finish_many([JobOutcome(client.job_claim(kind="k"), "released", delay_seconds=60, group_delay=600)])
+    until = cli.done("job", "show", job_id)["group_delayed_until"]
+    assert until in plain(on_terminal(cli, "explain", job_id))
+    assert "group_delay_ms" in plain(on_terminal(cli, "history", job_id))

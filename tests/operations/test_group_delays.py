@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client, JobOutcome
+from shampoo_queue.storage.codec import format_timestamp
 from tests.contract.helpers import last_event
 from tests.support.queue import Clock, Queue
 
@@ -42,3 +43,35 @@ def test_outcome_event_records_the_delay_of_the_job(queue: Queue, boss: Client, 
     job_id = enqueue(boss)
     boss.finish_many([JobOutcome(boss.job_claim(), outcome, delay_seconds=5)])
     assert last_event(queue, job_id)["delay_ms"] == 5_000
+
+
+def delay_group(boss: Client) -> None:
+    enqueue(boss, "other")
+    boss.finish_many([JobOutcome(boss.job_claim(kind="other"), "completed", group_delay=600)])
+
+
+def add_job_with_status(boss: Client, clock: Clock, status: str) -> str:
+    if status == "delayed":
+        return enqueue(boss, delay_seconds=60)
+    if status == "blocked":
+        parent_id = boss.enqueue(kind="parent", project="p").job_id
+        return enqueue(boss, after=[parent_id], delay_seconds=60)
+    job_id = enqueue(boss)
+    if status in ("claimed", "expired"):
+        boss.job_claim(kind="k", lease_seconds=10)
+    if status == "expired":
+        clock.advance(10)
+    return job_id
+
+
+@pytest.mark.parametrize("status", ["queued", "delayed", "blocked", "claimed", "expired"])
+def test_explain_shows_the_group_delay(queue: Queue, boss: Client, clock: Clock, status: str) -> None:
+    job_id = add_job_with_status(boss, clock, status)
+    delay_group(boss)
+    result = queue.shampoo.ops.explain(job_id)
+    assert [result.reason, *result.other_reasons].count("group_delayed") == 1
+    assert result.group_delayed_until == format_timestamp(clock.now + 600_000)
+    assert "shampoo job run-now" in result.message
+    clock.advance(600)
+    result = queue.shampoo.ops.explain(job_id)
+    assert (result.group_delayed_until, result.other_reasons) == ("", ())
