@@ -1,25 +1,41 @@
--- Ends a job's delay. A token must be a conductor's.
+-- Ends the delays of a waiting job and of its group. A token must be a conductor's.
 -- Flags:     allow-oom
 -- Arguments: job ID
 -- Reply:     effect
 -- Errors:    DENIED, JOB_NOT_FOUND, JOB_NOT_DELAYED
--- Cost:      O(log N)
+-- Cost:      O(log N), and one step of unblocking the group's kinds
 -- Retry:     returns the first result
+local Blockers = require('engine.blockers')
+local Events = require('lib.events')
+local Groups = require('engine.groups')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Records = require('engine.records')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 local Views = require('engine.views')
+local WAITING = { queued = true, delayed = true, blocked = true, expired = true }
+
+-- The event belongs to the profile, because the job does not change: it keeps its state and its place in the group.
+local function resume_group(ctx, job)
+  Events.record_for_profile(ctx, 'profile.group_resumed', { project = job.project, group = job.group, reason = job.id })
+  local has_more_kinds = Groups.end_delay(ctx, job.project, job.group)
+  if has_more_kinds then Index.set_next_due(ctx, 0) end
+end
 
 return Script.operator(Index.buffered(function(ctx, job_id)
   if not ctx.conductor then return nil, 'DENIED role' end
   if ctx.replay then return { 'replayed' } end
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
-  if Views.job(ctx, job_id).status ~= 'delayed' then return nil, 'JOB_NOT_DELAYED' end
+  local status = Views.job(ctx, job_id).status
+  local is_group_delayed = WAITING[status] and Blockers.group_delay_end(ctx, job)
+  if status ~= 'delayed' and not is_group_delayed then return nil, 'JOB_NOT_DELAYED' end
 
-  Transitions.expedite(ctx, job)
+  if is_group_delayed then resume_group(ctx, job) end
+  if status == 'delayed' then Transitions.expedite(ctx, job) end
+  -- A blocked job has no timer yet. Queueing it again would hide a parent's failure that has yet to reach it.
+  if status == 'blocked' then redis.call('HDEL', job.key, 'due_at') end
   Idempotency.store(ctx, '')
   return { 'written' }
 end), { tokens = true })

@@ -130,6 +130,12 @@ function Groups.free_slots(ctx, project, group, job_ids)
   return freed and unblock(ctx, project, group, '-inf')
 end
 
+-- Ends a group's delay early. Returns whether work was left for `continue_unblocking`.
+function Groups.end_delay(ctx, project, group)
+  call('ZREM', ctx.prefix .. 'group_delays', escape(project) .. ':' .. group)
+  return unblock(ctx, project, group, '-inf')
+end
+
 -- Ends some of the delays that are over. Returns when the next one ends.
 function Groups.end_delays(ctx)
   local key = ctx.prefix .. 'group_delays'

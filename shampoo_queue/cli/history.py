@@ -20,7 +20,7 @@ DEFAULT_LIMIT = 100
 POLL_SECONDS = 1.0
 DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "group_delay_ms", "reason")
 EVENT_COLORS = {
-    **dict.fromkeys(("created", "requeued", "resumed"), "cyan"),
+    **dict.fromkeys(("created", "requeued", "resumed", "group_resumed"), "cyan"),
     **dict.fromkeys(("claimed", "reclaimed", "released", "deferred"), "yellow"),
     **dict.fromkeys(("completed", "merged", "reviewed"), "green"),
     **dict.fromkeys(("failed", "disabled", "paused", "drained", "revoked"), "red"),

@@ -135,7 +135,10 @@ def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableTy
 @job.command("run-now")
 @click.argument("job_id")
 def job_run_now(job_id: str) -> None:
-    """End a job's delay. Pauses and limits still apply."""
+    """End the delays of a waiting job and of its group.
+
+    Pauses and limits still apply.
+    """
     connect().ops.run_now(job_id)
     emit({"job_id": job_id, "state": "queued"}, committed=True)
 

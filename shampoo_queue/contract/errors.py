@@ -262,7 +262,7 @@ class JobNotRequeueable(OperatorError, code="job_not_requeueable", message="job 
 
 
 class JobNotDelayed(OperatorError, code="job_not_delayed", message="job is not delayed"):
-    """Only a delayed job can be run early."""
+    """Only a delayed job, or a waiting job of a delayed group, can be run early."""
 
 
 class JobChanged(OperatorError, code="job_changed", message="job has changed since it was selected"):

@@ -39,6 +39,7 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "profile.repaired": ("reason",),
     "profile.scheduled": ("project", "to", "reason"),
     "profile.unscheduled": ("project", "reason"),
+    "profile.group_resumed": ("project", "group", "reason"),
     "lane.created": ("project", "to"),
     "lane.state_changed": ("project", "from", "to"),
     "lane.reviewed": ("project", "from", "to"),

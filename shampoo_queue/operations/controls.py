@@ -97,11 +97,11 @@ class Controls(ProfileOperations):
         yield from self._operator.run_script("job_cancel", "operator", encode_id(job_id), reason, str(event))
 
     def run_now(self, job_id: str) -> Operation[None]:
-        """End a job's delay. Pauses and limits still apply.
+        """End the delays of a waiting job and of its group. Pauses and limits still apply.
 
         Raises:
             JobNotFound: The job does not exist.
-            JobNotDelayed: The job has another status.
+            JobNotDelayed: The job is not waiting, or neither it nor its group is delayed.
         """
         yield from self._operator.run_script("job_run_now", encode_id(job_id))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from shampoo_queue import JobOutcome
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
 from shampoo_queue.operations import replay
 from shampoo_queue.operations.replay import Fields, StoredEvent, compare, contradictions, family_of, fold
@@ -23,6 +24,9 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
     owner.add_schedule("s", "* * * * *")
     owner.remove_schedule("s")
     sample.shampoo.ops.run_now(sample.boss.enqueue(kind="build", project="p", delay_seconds=60).job_id)
+    grouped_id = sample.boss.enqueue(kind="throttled", project="p", group="throttled").job_id
+    sample.boss.finish_many([JobOutcome(sample.boss.job_claim(kind="throttled"), "released", group_delay=60)])
+    sample.shampoo.ops.run_now(grouped_id)
     events = read_events(sample)
     assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.pruned", "profile.repaired"}
     entities: dict[tuple[str, str], Fields] = {}

@@ -145,7 +145,8 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
         ("token.revoked", ids["newer token"], "operator", {"from": "live", "to": "revoked", "reason": "w"}),
     ]  # fmt: skip
     # Covered by the retention, doctor, schedule and triage tests.
-    elsewhere = {"profile.pruned", "profile.repaired", "profile.scheduled", "profile.unscheduled", "job.expedited"}
+    elsewhere = {"profile.pruned", "profile.repaired", "profile.scheduled", "profile.unscheduled"}
+    elsewhere |= {"job.expedited", "profile.group_resumed"}
     assert (
         {event.event for event in events}
         == set(FIELDS_BY_EVENT) - elsewhere

@@ -4,9 +4,11 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client, JobOutcome
+from shampoo_queue import Client, JobOutcome, admin
+from shampoo_queue.contract.errors import JobNotDelayed
 from shampoo_queue.storage.codec import format_timestamp
 from tests.contract.helpers import last_event
+from tests.operations.waiters import Waiters
 from tests.support.queue import Clock, Queue
 
 
@@ -75,3 +77,59 @@ def test_explain_shows_the_group_delay(queue: Queue, boss: Client, clock: Clock,
     clock.advance(600)
     result = queue.shampoo.ops.explain(job_id)
     assert (result.group_delayed_until, result.other_reasons) == ("", ())
+
+
+@pytest.mark.parametrize("status", ["queued", "delayed", "blocked", "expired"])
+def test_run_now_ends_the_group_delay(queue: Queue, boss: Client, clock: Clock, status: str) -> None:
+    job_id = add_job_with_status(boss, clock, status)
+    delay_group(boss)
+    queue.shampoo.ops.run_now(job_id)
+    (event,) = (event for event in queue.shampoo.history(limit=1000) if event.event == "profile.group_resumed")
+    assert (event.project, event.group, event.reason) == ("p", "g", job_id)
+    assert queue.problems() == []
+    assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
+    assert not admin.verify(queue.shampoo)
+    if status == "blocked":
+        assert not boss.job_claim(kind="k")
+        boss.complete(boss.job_claim(kind="parent"))
+    assert boss.job_claim(kind="k").job_id == job_id
+
+
+@pytest.mark.parametrize("chosen", [0, 1])
+def test_run_now_keeps_the_order_of_the_group(queue: Queue, boss: Client, chosen: int) -> None:
+    job_ids = [enqueue(boss) for _ in range(3)]
+    delay_group(boss)
+    assert not boss.job_claim()
+    queue.shampoo.ops.run_now(job_ids[chosen])
+    assert [claim.job_id for claim in boss.claim_many(3)] == job_ids
+
+
+def test_run_now_wakes_a_waiter(queue: Queue, boss: Client) -> None:
+    delay_group(boss)
+    job_id = enqueue(boss)
+    waiters = Waiters(queue)
+    assert waiters.waits("boss", "idle", "k")
+    queue.shampoo.ops.run_now(job_id)
+    assert waiters.notifications("idle") == 1
+
+
+def test_run_now_frees_more_kinds_than_one_step_handles(queue: Queue, boss: Client) -> None:
+    delay_group(boss)
+    job_ids = [enqueue(boss, f"kind{number}") for number in range(40)]
+    queue.shampoo.ops.run_now(job_ids[-1])
+    assert queue.problems() == []
+    for job_id in job_ids:
+        assert boss.complete(boss.job_claim()).job_id == job_id
+
+
+def test_run_now_needs_a_waiting_job_and_a_delay_in_force(queue: Queue, boss: Client, clock: Clock) -> None:
+    running_id = add_job_with_status(boss, clock, "claimed")
+    waiting_id = enqueue(boss)
+    delay_group(boss)
+    before = queue.contents()
+    with pytest.raises(JobNotDelayed):
+        queue.shampoo.ops.run_now(running_id)
+    assert queue.contents() == before
+    clock.advance(600)
+    with pytest.raises(JobNotDelayed):
+        queue.shampoo.ops.run_now(waiting_id)

@@ -25,6 +25,7 @@ _LANE_ACTIONS = {
     "review": ("lane_review", ["decision"]),
     "merge": ("lane_merge", ["outcome", "result_commit"]),
 }
+_WAITING_STATUSES = ("queued", "delayed", "blocked", "expired")
 _REVIEW_DECISIONS = {"": ("submit",), "changes_requested": ("submit",), "pending": ("approve", "request-changes")}
 
 
@@ -102,13 +103,14 @@ async def _apply(page: Page, change: Awaitable[object], path: str, action: str) 
     return page.redirect_with_flash(path, "already_revoked" if action == "revoke" and not changed else action)
 
 
-def list_job_actions(user: RequestContext, role: Role, job: Mapping[str, Any]) -> set[str]:
+def list_job_actions(user: RequestContext, role: Role, job: Mapping[str, Any], *, group_delayed: bool) -> set[str]:
     """Return the actions of `update_job` that would currently succeed for this user."""
     owns, claimed = job["owner"] == user.identity.client_id, job["state"] == "claimed"
+    waits_for_group = group_delayed and job["status"] in _WAITING_STATUSES
     allowed = {
         "release": claimed and (role.conductor or owns),
         "fail": claimed and (role.conductor or (owns and job["status"] == "claimed")),
-        "run-now": role.conductor and job["status"] == "delayed",
+        "run-now": role.conductor and (job["status"] == "delayed" or waits_for_group),
         **{action: role.conductor and job["status"] in statuses for action, statuses in ACTION_STATUSES.items()},
     }
     return {action for action in allowed if allowed[action] and user.has_scope("ops:write")}

@@ -125,15 +125,18 @@ async def show_job(page: Page, job_id: str) -> Response:
     """Show a job's fields, payload and history, and explain whether it can be claimed."""
     before = page.get("before")
     detail = await page.user.run(queries.get_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
+    explanation = await page.user.run(explain.explain_job, job_id)
+    role = await page.user.verify()
+    group_delayed = bool(explanation.group_delayed_until)
     return page.render(
         "job.html",
         now=detail.now,
         job=detail.job,
         detail=detail,
-        explanation=await page.user.run(explain.explain_job, job_id),
+        explanation=explanation,
         events=await page.user.run(history.job_history, job_id, cursor=before),
         before=before,
-        actions=actions.list_job_actions(page.user, await page.user.verify(), detail.job),
+        actions=actions.list_job_actions(page.user, role, detail.job, group_delayed=group_delayed),
     )
 
 

@@ -111,3 +111,15 @@ def test_history_shows_delays(boss: Client, sign_in: SignIn) -> None:
         text = check_page(ada.get(path)).text
         assert "delayed for 5 s" in text
         assert f"group {MARKUP} delayed for 600 s" in text
+
+
+def test_run_now_ends_a_group_delay(boss: Client, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "p")
+    job_id = boss.enqueue(kind="k", project="p", group="g").job_id
+    boss.finish_many([JobOutcome(boss.job_claim(), "released", group_delay=600)])
+    text = check_page(ada.get(f"/ui/jobs/{job_id}")).text
+    assert "Group delay" in text
+    assert "Run now" in text
+    assert ada.submit(f"/ui/jobs/{job_id}/run-now") == "The job is due now."
+    assert boss.job_claim().job_id == job_id
+    assert "group resumed" in check_page(sign_in("root", "*").get("/ui/history")).text
