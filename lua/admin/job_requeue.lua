@@ -2,11 +2,12 @@
 -- Flags:     none
 -- Arguments: job ID; a fence that must still be the job's ('0' if it was never claimed), or ''; event as in job_cancel
 -- Reply:     effect
--- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_REQUEUEABLE, JOB_CHANGED, UNIQUE_KEY_IN_USE
+-- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_REQUEUEABLE, JOB_CHANGED, UNIQUE_KEY_IN_USE, QUOTA_EXCEEDED
 -- Cost:      O(log N), and one step of engine.cascade
 -- Retry:     returns the first result
 local Auth = require('lib.auth')
 local Cascade = require('engine.cascade')
+local Controls = require('engine.controls')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Records = require('engine.records')
@@ -25,6 +26,10 @@ return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
   if event and event ~= '0' and event ~= job.last_event then return nil, 'JOB_CHANGED' end
   if job.unique_key and Unique.holder(ctx, job.project, job.kind, job.unique_key) then
     return nil, 'UNIQUE_KEY_IN_USE'
+  end
+  if job.state == 'failed' then -- an exhausted job is unfinished, so it already counts
+    local problem = Controls.charge_requeue(ctx, job)
+    if problem then return nil, problem end
   end
 
   Transitions.requeue(ctx, job)

@@ -78,16 +78,21 @@ local function remaining_quota(ctx, project)
   }
 end
 
--- Charges a new job to its project's quota, or returns the error if it does not fit.
-function Controls.charge_quota(ctx, project, bytes)
+local function charge(ctx, project, bytes, payload_bytes)
   if not (ctx.controls and ctx.controls.quotas) then return end
   local quotas = ctx.controls.remaining or {}
   local quota = quotas[project] or remaining_quota(ctx, project)
   ctx.controls.remaining, quotas[project] = quotas, quota
-  if bytes > quota.payload then return 'QUOTA_EXCEEDED payload' end
+  if payload_bytes > quota.payload then return 'QUOTA_EXCEEDED payload' end
   if quota.jobs < 1 then return 'QUOTA_EXCEEDED jobs' end
   if bytes > quota.bytes then return 'QUOTA_EXCEEDED bytes' end
   quota.jobs, quota.bytes = quota.jobs - 1, quota.bytes - bytes
 end
+
+-- Charges a new job to its project's quota, or returns the error if it does not fit.
+function Controls.charge_quota(ctx, project, bytes) return charge(ctx, project, bytes, bytes) end
+
+-- The same for a failed job that is queued again. Its stored errors count, but `payload_max` only limits new payloads.
+function Controls.charge_requeue(ctx, job) return charge(ctx, job.project, job.bytes, 0) end
 
 return Controls

@@ -311,7 +311,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         result=results.JobStateResult,
         boundaries=_EXPLICIT_GRANT,
         lifecycle="The job becomes queued, with all its attempts.",
-        errors=("job_not_found", "job_not_requeueable", "unique_key_in_use"),
+        errors=("job_not_found", "job_not_requeueable", "unique_key_in_use", "quota_exceeded"),
         events=("job.requeued",),
         example={"job_id": _UUID},
     ),

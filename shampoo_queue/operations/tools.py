@@ -122,6 +122,7 @@ def retry(caller: Caller, job_id: str) -> Operation[None]:
 
     Raises:
         JobNotRequeueable: The job is neither failed nor exhausted.
+        QuotaExceeded: The job has failed, and its project has no room for another unfinished job.
         UniqueKeyInUse: Another unfinished job now has its unique key.
     """
     yield from RETRY.run(caller, {"job_id": job_id})

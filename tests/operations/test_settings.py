@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import InvalidArgument, QuotaExceeded
 from shampoo_queue.operations.settings import SETTINGS
 from tests.contract.helpers import PROJECT
@@ -59,7 +60,6 @@ def test_max_jobs_limits_unfinished_jobs(queue: Queue, clock: Clock) -> None:
     queue.create(conductor, project=PROJECT)
     with pytest.raises(QuotaExceeded):
         conductor.job_create(kind="k", project=PROJECT)
-    ops.requeue(first)  # requeue is exempt from the quota
     ops.reset_setting("max_jobs", project="q")
     ops.change_setting("max_jobs", None, project=PROJECT)
     queue.create(conductor, 2, project=PROJECT)
@@ -112,3 +112,45 @@ def test_replay_seconds_sets_the_idempotency_window(queue: Queue, clock: Clock) 
     assert conductor.call("job_create", call, request_id="r") == first
     clock.advance(1)
     assert conductor.call("job_create", call, request_id="r") != first
+
+
+@pytest.mark.parametrize("quota", ["max_jobs", "max_bytes"])
+def test_retrying_a_failed_job_counts_against_the_quota(queue: Queue, clock: Clock, quota: str) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    ops = queue.shampoo.ops
+    first, second = queue.create(conductor, 2, project=PROJECT, payload="x")
+    ops.cancel_many([first, second], "later")
+    ops.change_setting(quota, 1)
+    result = ops.requeue_many([first, second])
+    assert result.succeeded == (first,)
+    assert result.rejected == ((second, "quota_exceeded"),)
+    before = queue.contents()
+    with pytest.raises(QuotaExceeded):
+        ops.requeue(second)
+    with pytest.raises(QuotaExceeded):
+        conductor.call("job_retry", {"job_id": second})
+    assert queue.contents() == before
+    conductor.complete(conductor.job_claim())
+    ops.requeue(second)
+
+
+def test_retry_counts_stored_errors_but_ignores_payload_max(queue: Queue, clock: Clock) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    ops = queue.shampoo.ops
+    (job_id,) = queue.create(conductor, project=PROJECT, payload="xx")
+    conductor.fail(conductor.job_claim(), error=AttemptError("Error", "message"))
+    ops.change_setting("payload_max", 1)
+    ops.change_setting("max_bytes", 10)
+    with pytest.raises(QuotaExceeded, match="total payload size"):
+        ops.requeue(job_id)
+    ops.change_setting("max_bytes", 1_000)
+    ops.requeue(job_id)
+
+
+def test_exhausted_job_is_not_charged_twice(queue: Queue, clock: Clock) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    queue.shampoo.ops.change_setting("max_jobs", 1)
+    job_id = conductor.enqueue(kind="k", project=PROJECT, max_attempts=1).job_id
+    conductor.release(conductor.job_claim())
+    queue.shampoo.ops.requeue(job_id)
+    assert conductor.job_claim().job_id == job_id

@@ -67,6 +67,13 @@ def test_scripts_load_installs_the_commands(terminal: Terminal) -> None:
     assert "job id" in terminal.run("help")
 
 
+def test_retry_over_the_quota_is_explained(terminal: Terminal) -> None:
+    terminal.run("cancel", terminal.job_id)
+    terminal.queue.shampoo.ops.change_setting("max_bytes", 1)
+    with pytest.raises(ResponseError, match="QUOTA_EXCEEDED the project has no room"):
+        terminal.run("retry", terminal.job_id)
+
+
 def test_mistakes_are_explained_and_change_nothing(terminal: Terminal) -> None:
     mistakes: dict[str, tuple[Any, ...]] = {
         "missing kind; usage: pause kind": ("pause", "BY", "ada"),

@@ -10,7 +10,7 @@ from typing import Any
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_TRANSITIONS
-from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotFound
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotFound, QuotaExceeded
 from shampoo_queue.operations.registry import RegistryOperations, Token
 from shampoo_queue.operations.triage import ACTION_STATUSES, CANCEL_REASON, Selection
 from shampoo_queue.server.auth import RequestContext, Role
@@ -93,11 +93,11 @@ async def revoke_token(page: Page, _form: Form, token_id: str) -> Response:
 
 
 async def _apply(page: Page, change: Awaitable[object], path: str, action: str) -> Response:
-    """Make a change, and report success, a denial or a conflict at ``path``. Other errors get the error page."""
+    """Make a change, and report success, a denial, a conflict or a full quota at ``path``. Raise other errors."""
     try:
         changed = await change
     except CallError as error:
-        if error.http_status not in (403, 409):
+        if error.http_status not in (403, 409) and not isinstance(error, QuotaExceeded):
             raise
         return page.redirect_with_flash(path, error.code)
     return page.redirect_with_flash(path, "already_revoked" if action == "revoke" and not changed else action)

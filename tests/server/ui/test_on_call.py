@@ -123,3 +123,12 @@ def test_run_now_ends_a_group_delay(boss: Client, sign_in: SignIn) -> None:
     assert ada.submit(f"/ui/jobs/{job_id}/run-now") == "The job is due now."
     assert boss.job_claim().job_id == job_id
     assert "group resumed" in check_page(sign_in("root", "*").get("/ui/history")).text
+
+
+def test_retry_over_the_quota_is_reported(queue: Queue, boss: Client, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "p")
+    job_id = fail_job(boss)
+    boss.enqueue(kind="k", project="p")
+    queue.shampoo.ops.change_setting("max_jobs", 1)
+    assert ada.submit(f"/ui/jobs/{job_id}/retry") == "Rejected: quota exceeded."
+    assert "1 job skipped: quota exceeded" in check_page(ada.post("/ui/bulk/retry", jobs=f"{job_id}.0")).text
