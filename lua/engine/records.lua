@@ -19,14 +19,15 @@ end
 -- Returns the fields that a state change needs; unset ones are falsy. Returns nil for a missing or unreadable job.
 function Records.read(ctx, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
-  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, extended =
+  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, due_at, extended =
     unpack(try_call('HMGET', key, 'state', 'project', 'kind', 'last_event', 'bytes', 'owner', 'fence', 'lease_until',
-      'attempts', 'extended'))
+      'attempts', 'due_at', 'extended'))
   if not (state and project and kind) then return nil end
   local job = {
     id = job_id, key = key, state = state, project = project, kind = kind, last_event = last_event or '',
     bytes = NUMBER[bytes] or 0, owner = owner, fence = fence, lease_until = lease_until, attempts = attempts,
   }
+  if due_at then job.due_at = tonumber(due_at) end
   if extended then read_optional_fields(job) end
   return job
 end

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue import admin
 from shampoo_queue.storage.codec import format_timestamp
 from tests.contract.helpers import PROJECT, last_event, rejected
 from tests.support.queue import Clock, Queue
@@ -119,14 +120,10 @@ def test_retry_must_have_the_same_delay(queue: Queue, clock: Clock) -> None:
     assert conductor.job_claim().job_id == first.job_id
 
 
-def test_cancel_and_requeue_clear_the_delay(queue: Queue, clock: Clock) -> None:
+def test_delayed_job_cannot_be_requeued(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=60).job_id
     rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
-    queue.shampoo.ops.cancel(job_id, "enough")
-    assert read_job(queue.shampoo, job_id)["due_at"] == ""
-    queue.shampoo.ops.requeue(job_id)
-    assert conductor.job_claim().job_id == job_id
 
 
 def test_released_job_is_claimable_after_its_delay(queue: Queue, clock: Clock) -> None:
@@ -212,3 +209,52 @@ def test_release_rejects_an_invalid_delay(queue: Queue, clock: Clock, seconds: A
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.create(conductor, project=PROJECT)
     rejected(queue, "invalid_argument", conductor.release, conductor.job_claim(), delay_seconds=seconds)
+
+
+@pytest.mark.parametrize("options", [{}, {"group": "g"}])
+def test_retry_keeps_the_schedule_of_a_job_that_never_ran(queue: Queue, clock: Clock, options: dict[str, Any]) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    job_id = conductor.enqueue(kind="k", project=PROJECT, delay_seconds=60, **options).job_id
+    due_at = format_timestamp(clock.now + 60_000)
+    for _ in range(2):
+        conductor.cancel(job_id)
+        assert read_job(queue.shampoo, job_id)["due_at"] == ""
+        assert queue.problems() == []
+        assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
+        clock.advance(20)
+        queue.shampoo.ops.requeue(job_id)
+        assert read_job(queue.shampoo, job_id)["due_at"] == due_at
+        assert not conductor.job_claim()
+    clock.advance(20)
+    assert conductor.job_claim().job_id == job_id
+
+
+@pytest.mark.parametrize("parent_fails_first", [False, True])
+def test_retry_keeps_the_schedule_of_a_failed_dependent(queue: Queue, clock: Clock, parent_fails_first: bool) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    parent_id = conductor.enqueue(kind="k", project=PROJECT).job_id
+    if parent_fails_first:
+        conductor.cancel(parent_id)
+    job_id = conductor.enqueue(kind="k", project=PROJECT, delay_seconds=60, after=[parent_id]).job_id
+    if not parent_fails_first:
+        conductor.cancel(parent_id)
+    assert not queue.shampoo.ops.requeue_many([parent_id, job_id]).rejected
+    conductor.complete(conductor.job_claim())
+    assert not conductor.job_claim()
+    clock.advance(60)
+    assert conductor.job_claim().job_id == job_id
+
+
+@pytest.mark.parametrize("history", ["time passed", "run now", "ran"])
+def test_retry_is_immediate_once_the_schedule_is_over(queue: Queue, clock: Clock, history: str) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    job_id = conductor.enqueue(kind="k", project=PROJECT, delay_seconds=60).job_id
+    if history != "time passed":
+        queue.shampoo.ops.run_now(job_id)
+    if history == "ran":
+        conductor.release(conductor.job_claim(), delay_seconds=600)
+    conductor.cancel(job_id)
+    if history == "time passed":
+        clock.advance(60)
+    queue.shampoo.ops.requeue(job_id)
+    assert conductor.job_claim().job_id == job_id

@@ -167,6 +167,10 @@ def _find_claimable_intervals(job: Entity, phases: list[Phase], clock: ServerClo
         if phase.state == "claimed" and (call.lease_uncertain or phase.fence in renewed):
             continue
         ready_at = call.earliest_ms + call.argument if phase.state == "claimed" else call.due_at
+        if phase.event.name == "job.requeued" and not phase.fence:  # it never ran, so it keeps its schedule
+            if not phases[0].call:
+                continue
+            ready_at = phases[0].call.due_at
         start = max(call.end, clock.reached_by(ready_at))
         end = following.call.start if following and following.call else inf
         if start < end:

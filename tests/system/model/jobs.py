@@ -188,6 +188,9 @@ class Jobs(ClaimOrder):
             self.group_delays[name] = max(ends_at, self.group_delays.get(name, 0))
 
     def _finish(self, job: Job, state: str, reason: str) -> None:
+        job.first_run_at = 0
+        if not job.fence and job.timer > self.now:
+            job.first_run_at = job.timer
         job.state, job.lease_until, job.timer, job.reason = state, 0, 0, reason
 
     def _get_visible_job(self, fields: Fields) -> Job:
@@ -212,7 +215,9 @@ class Jobs(ClaimOrder):
             raise Rejected("unique_key_in_use")
         self.coverage["requeue blocks a dependent again"] += bool(job.blocked_by)
         previous, job.attempts, job.result_ref = job.state, 0, ""
-        self._enqueue(job, {})
+        schedule = {"run_at": job.first_run_at} if job.first_run_at > self.now else {}
+        job.first_run_at = 0
+        self._enqueue(job, schedule)
         self._record_job_event(job, "job.requeued", previous, "operator")
 
     def cancel(self, job_id: str, reason: str, actor: str = "operator") -> None:

@@ -38,6 +38,7 @@ class Job:
     progress: float | None = None
     reason: str = ""
     timer: int = 0  # when its delay or lease ends; 0 once that has happened, whatever the clock does later
+    first_run_at: int = 0  # the timer that it had when it failed, if it was never claimed
     ready_tick: int = 0
     ready_order: int = 0  # among the jobs of one batch
     regrouped: bool = False
