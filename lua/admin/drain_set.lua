@@ -36,6 +36,7 @@ return Script.operator(Index.buffered(function(ctx, target, name, state)
   Context.set_control(ctx, 'drained', call('EXISTS', index) == 1 and '1')
   if project and not drain then
     Waiters.wake_for_project(ctx, project)
+    ctx.check_timer_polls = true -- nobody polls for the timers of a drained project
   elseif not drain then
     Waiters.request_polls(ctx, target == 'principal' and 'client_id' or 'holder', name)
   end

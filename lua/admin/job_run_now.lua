@@ -1,4 +1,5 @@
--- Ends the delays of a waiting job and of its group. A token must be a conductor's.
+-- Ends the delays of a waiting job and of its group. If there is neither, frees the slots that cancelled jobs hold in
+-- its group. A token must be a conductor's.
 -- Flags:     allow-oom
 -- Arguments: job ID
 -- Reply:     effect
@@ -17,10 +18,9 @@ local Views = require('engine.views')
 local WAITING = { queued = true, delayed = true, blocked = true, expired = true }
 
 -- The event belongs to the profile, because the job does not change: it keeps its state and its place in the group.
-local function resume_group(ctx, job)
+local function resume_group(ctx, job, resume)
   Events.record_for_profile(ctx, 'profile.group_resumed', { project = job.project, group = job.group, reason = job.id })
-  local has_more_kinds = Groups.end_delay(ctx, job.project, job.group)
-  if has_more_kinds then Index.set_next_due(ctx, 0) end
+  resume(ctx, job.project, job.group)
 end
 
 return Script.operator(Index.buffered(function(ctx, job_id)
@@ -30,9 +30,12 @@ return Script.operator(Index.buffered(function(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
   local status = Views.job(ctx, job_id).status
   local is_group_delayed = WAITING[status] and Blockers.group_delay_end(ctx, job)
-  if status ~= 'delayed' and not is_group_delayed then return nil, 'JOB_NOT_DELAYED' end
+  local is_delayed = status == 'delayed' or is_group_delayed
+  local is_held = not is_delayed and WAITING[status] and job.group and Groups.has_stopping(ctx, job.project, job.group)
+  if not (is_delayed or is_held) then return nil, 'JOB_NOT_DELAYED' end
 
-  if is_group_delayed then resume_group(ctx, job) end
+  if is_group_delayed then resume_group(ctx, job, Groups.end_delay) end
+  if is_held then resume_group(ctx, job, Groups.drop_stopping) end
   if status == 'delayed' then Transitions.expedite(ctx, job) end
   -- A blocked job has no timer yet. Queueing it again would hide a parent's failure that has yet to reach it.
   if status == 'blocked' then redis.call('HDEL', job.key, 'due_at') end

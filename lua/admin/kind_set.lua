@@ -69,6 +69,7 @@ return Script.operator(Index.buffered(function(ctx, kind, field, value, cursor)
   cursor = count_leases(ctx, kind, '')
   if field == 'rate' and value ~= '' then Index.watch_rate(ctx, kind, 0) end
   Waiters.wake_for_kind(ctx, kind, math.huge)
+  ctx.check_timer_polls = true -- nobody polls for the timers of a paused kind
   Idempotency.store(ctx, cursor)
   return { 'written', cursor }
 end), { tokens = true })

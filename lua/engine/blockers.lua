@@ -49,11 +49,16 @@ end
 local function group_full(ctx, queue, job)
   local key, leases = Groups.key(ctx, 'group_leases', job.project, job.group), {}
   local head = Views.job(ctx, Groups.head(ctx, queue, job.group) or job.id) or job
-  local excess = call('SCARD', key) - math.min(tonumber(job.group_limit) or 1, tonumber(head.group_limit) or 1)
+  local stopping_key = Groups.key(ctx, 'group_stopping', job.project, job.group)
+  local stopping =
+    call('ZRANGE', stopping_key, '(' .. ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', 0, MAX_SAMPLED, 'WITHSCORES')
+  local limit = math.min(tonumber(job.group_limit) or 1, tonumber(head.group_limit) or 1)
+  local excess = call('SCARD', key) + #stopping / 2 - limit
   if excess < 0 then return end
   for n, job_id in ipairs(call('SRANDMEMBER', key, MAX_SAMPLED)) do
     leases[n] = { ends_at = tonumber(redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'lease_until')) or 0 }
   end
+  for n = 2, #stopping, 2 do leases[#leases + 1] = { ends_at = tonumber(stopping[n]) } end
   local lease = freeing_lease(leases, excess)
   if not lease or lease.ends_at > ctx.now then return 'group_full', lease and lease.ends_at end
 end

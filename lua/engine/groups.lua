@@ -2,16 +2,24 @@
 --
 -- Grouped jobs wait in a queue of their own. While the first of them may run, a marker with its score, `@<group>`,
 -- represents it in the ready queue. A full group therefore costs a claim nothing, however many jobs wait in it.
+-- Each kind has its own queue and marker. A free slot is kept for the kind whose job is next (see engine.turns).
 --
 --   grouped:<project>:<kind>:<group>   waiting job IDs, scored as in the ready queue
 --   group_leases:<project>:<group>     the jobs that hold the group's slots
 --   group_slots:<project>              those jobs to their groups, to free the slot of a job whose hash is lost
---   group_blocked:<project>:<group>    kinds that have no marker because the group was full, by their first job's score
+--   group_kinds:<project>:<group>      the kinds that have waiting jobs, by their first job's score
+--   group_stopping:<project>:<group>   `<job ID> <fence>` of cancelled jobs that still use a slot, by lease expiry
 --   group_delays                       `<project>:<group>` by the end of its delay, until which it counts as full
---   unblocking                         groups with more blocked kinds than one step handles, and where to continue
+--   unblocking                         groups with more kinds than one step handles, and where to continue
 local Codec = require('lib.codec')
+local Controls = require('engine.controls')
 local Counters = require('engine.counters')
+local Demand = require('engine.demand')
+local Expiring = require('lib.expiring')
+local Limits = require('limits')
 local Queues = require('engine.queues')
+local Rechecks = require('engine.rechecks')
+local Turns = require('engine.turns')
 local call, escape = redis.call, Codec.escape
 local KINDS_PER_STEP, DELAYS_PER_STEP, MAX_MARKERS_SKIPPED = 16, 16, 100
 local Groups = { MARKER = '@' }
@@ -34,9 +42,11 @@ function Groups.delayed_until(ctx, project, group)
   return tonumber(call('ZSCORE', ctx.prefix .. 'group_delays', escape(project) .. ':' .. group))
 end
 
+-- Returns the number of slots in use, and how many of them belong to cancelled jobs.
 function Groups.used_slots(ctx, project, group)
-  if Groups.delayed_until(ctx, project, group) then return math.huge end
-  return call('SCARD', Groups.key(ctx, 'group_leases', project, group))
+  if Groups.delayed_until(ctx, project, group) then return math.huge, 0 end
+  local stopping = call('ZCOUNT', Groups.key(ctx, 'group_stopping', project, group), '(' .. ctx.now_text, '+inf')
+  return call('SCARD', Groups.key(ctx, 'group_leases', project, group)) + stopping, stopping
 end
 
 -- Returns the job at a rank of a group's queue, its score and its limit.
@@ -52,17 +62,67 @@ function Groups.head(ctx, queue, group)
   return job_id, score, job_id and Groups.used_slots(ctx, queue.project, group) < limit
 end
 
+-- Returns how many slots to keep for another kind's jobs that are ahead of `score`.
+local function slots_for_rival(ctx, line, rival, group, used, score)
+  local key = Groups.queue_key(ctx, rival, group)
+  local job_id, place, limit = Groups.peek(ctx, key, 0)
+  if not job_id or used >= limit or Controls.capacity(ctx, rival.kind) <= 0 then return 0 end
+  local slots = math.huge -- if the claim in progress can take the rival's jobs, even though it has missed its turn
+  if not (ctx.demand and Demand.has_room(ctx.demand, rival.kind)) then
+    slots = Turns.slots_to_keep(ctx, line, rival, 'group ' .. escape(rival.name) .. ':' .. group, place)
+  end
+  return slots > 1 and call('ZCOUNT', key, '-inf', '(' .. score) or slots
+end
+
+-- Whether a job with this score and limit gets a slot, after those that are in use and those kept for other kinds.
+function Groups.has_turn(ctx, queue, group, used, score, limit)
+  local free = limit - used
+  if free <= 0 then return false end
+  local key = Groups.key(ctx, 'group_kinds', queue.project, group)
+  local line = {}
+  for _, kind in ipairs(call('ZRANGE', key, '-inf', '(' .. score, 'BYSCORE', 'LIMIT', 0, Turns.MAX_RIVALS)) do
+    if kind ~= queue.kind then
+      free = free - slots_for_rival(ctx, line, Queues.get(ctx, queue.project, kind), group, used, score)
+    end
+    if free <= 0 then
+      Turns.recheck_soon(ctx, 'group', escape(queue.project) .. ':' .. group)
+      return false
+    end
+  end
+  return true
+end
+
+-- No script runs when the lease of a cancelled job ends.
+local function recheck_when_stopped(ctx, project, group)
+  local key = Groups.key(ctx, 'group_stopping', project, group)
+  local ends_at = call('ZRANGE', key, '(' .. ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', 0, 1, 'WITHSCORES')[2]
+  Rechecks.add(ctx, 'group', escape(project) .. ':' .. group, tonumber(ends_at))
+end
+
+-- Records a kind's first waiting job in `group_kinds`. Returns its score if it may be claimed.
+local function update_head(ctx, queue, group)
+  local kinds = Groups.key(ctx, 'group_kinds', queue.project, group)
+  local job_id, score, limit = Groups.peek(ctx, Groups.queue_key(ctx, queue, group), 0)
+  if not job_id then
+    call('ZREM', kinds, queue.kind)
+    return nil
+  end
+  call('ZADD', kinds, score, queue.kind)
+  local used, stopping = Groups.used_slots(ctx, queue.project, group)
+  if Groups.has_turn(ctx, queue, group, used, score, limit) then return score end
+  if stopping > 0 then recheck_when_stopped(ctx, queue.project, group) end
+end
+
 -- Adds, moves or removes the group's marker to match its first waiting job.
 function Groups.update_marker(ctx, queue, group)
-  local job_id, score, has_slot = Groups.head(ctx, queue, group)
-  local blocked = Groups.key(ctx, 'group_blocked', queue.project, group)
-  if job_id and not has_slot then call('ZADD', blocked, score, queue.kind) else call('ZREM', blocked, queue.kind) end
-  if has_slot then
+  local score = update_head(ctx, queue, group)
+  if score then
     Counters.add(ctx, queue, 'markers', call('ZADD', Queues.key(ctx, 'ready', queue), score, Groups.MARKER .. group))
     Queues.activate(ctx, queue, score)
     queue.wakeups = queue.wakeups + 1
   elseif Queues.remove(ctx, queue, Groups.MARKER .. group) then
     Counters.add(ctx, queue, 'markers', -1)
+    queue.wakeups = math.max(0, queue.wakeups - 1)
   end
 end
 
@@ -110,30 +170,69 @@ function Groups.take_slots(ctx, project, group, job_ids)
   call('HSET', Groups.slots_key(ctx, project), unpack(fields))
 end
 
--- Restores the markers of blocked kinds, in order. Returns whether some were left for `continue_unblocking`.
-local function unblock(ctx, project, group, cursor)
-  local name = escape(project) .. ':' .. group
-  local key = ctx.prefix .. 'group_blocked:' .. name
-  local kinds = call('ZRANGE', key, cursor, '+inf', 'BYSCORE', 'LIMIT', 0, KINDS_PER_STEP, 'WITHSCORES')
-  for n = 1, #kinds, 2 do Groups.update_marker(ctx, Queues.get(ctx, project, kinds[n]), group) end
-  if #kinds < 2 * KINDS_PER_STEP then return false end
-  -- Kinds can share a score, so the next step skips the last one only if that kind is still listed.
-  local last_kind, last_score = kinds[#kinds - 1], kinds[#kinds]
-  call('HSET', ctx.prefix .. 'unblocking', name, (call('ZSCORE', key, last_kind) and '(' or '') .. last_score)
-  return true
+-- Returns the rank that follows a cursor, `<score> <kind>`. Kinds can share a score, and the kind may have moved.
+local function rank_after(key, cursor)
+  local score, kind = (cursor or ''):match('^(%-?%d+) (.*)')
+  if not score then return 0 end
+  if tonumber(call('ZSCORE', key, kind)) == tonumber(score) then return call('ZRANK', key, kind) + 1 end
+  return call('ZCOUNT', key, '-inf', '(' .. score)
 end
 
--- Returns whether work was left for `continue_unblocking`.
+-- Updates the markers of a group's kinds, in order. If they are many, it leaves the rest for `continue_unblocking`.
+function Groups.unblock(ctx, project, group, cursor)
+  local name = escape(project) .. ':' .. group
+  local key = ctx.prefix .. 'group_kinds:' .. name
+  local first = rank_after(key, cursor)
+  local kinds = call('ZRANGE', key, first, first + KINDS_PER_STEP - 1, 'WITHSCORES')
+  for n = 1, #kinds, 2 do Groups.update_marker(ctx, Queues.get(ctx, project, kinds[n]), group) end
+  if #kinds < 2 * KINDS_PER_STEP then return end
+  local last_kind, last_score = kinds[#kinds - 1], kinds[#kinds]
+  call('HSET', ctx.prefix .. 'unblocking', name, Codec.int(tonumber(last_score)) .. ' ' .. last_kind)
+  Rechecks.set_next_due(ctx, 0)
+end
+
+-- After a kind was served, lets the group's other kinds have the slots that are left.
+function Groups.pass_turn(ctx, queue, group)
+  local kinds = call('ZRANGE', Groups.key(ctx, 'group_kinds', queue.project, group), '0', '1')
+  if kinds[2] or kinds[1] and kinds[1] ~= queue.kind then Groups.unblock(ctx, queue.project, group) end
+end
+
 function Groups.free_slots(ctx, project, group, job_ids)
   call('HDEL', Groups.slots_key(ctx, project), unpack(job_ids))
   local freed = call('SREM', Groups.key(ctx, 'group_leases', project, group), unpack(job_ids)) > 0
-  return freed and unblock(ctx, project, group, '-inf')
+  if freed then Groups.unblock(ctx, project, group) end
 end
 
--- Ends a group's delay early. Returns whether work was left for `continue_unblocking`.
+-- Keeps a slot in use for a job that is cancelled while it runs, until `end_stopping` or the end of its lease.
+function Groups.begin_stopping(ctx, job)
+  local key = Groups.key(ctx, 'group_stopping', job.project, job.group)
+  Expiring.add(ctx, key, job.id .. ' ' .. job.fence, tonumber(job.lease_until), Limits.lease_max * 1000)
+end
+
+-- Frees the slot of a cancelled job whose handler has stopped. Returns whether it had one.
+function Groups.end_stopping(ctx, job, fence)
+  local key = Groups.key(ctx, 'group_stopping', job.project, job.group)
+  if call('ZREM', key, job.id .. ' ' .. fence) == 0 then return false end
+  Groups.unblock(ctx, job.project, job.group)
+  return true
+end
+
+-- Whether cancelled jobs still use slots of a group.
+function Groups.has_stopping(ctx, project, group)
+  local _, stopping = Groups.used_slots(ctx, project, group)
+  return stopping > 0
+end
+
+-- Frees the slots of a group's cancelled jobs, whose handlers may still run.
+function Groups.drop_stopping(ctx, project, group)
+  call('DEL', Groups.key(ctx, 'group_stopping', project, group))
+  Groups.unblock(ctx, project, group)
+end
+
+-- Ends a group's delay early.
 function Groups.end_delay(ctx, project, group)
   call('ZREM', ctx.prefix .. 'group_delays', escape(project) .. ':' .. group)
-  return unblock(ctx, project, group, '-inf')
+  Groups.unblock(ctx, project, group)
 end
 
 -- Ends some of the delays that are over. Returns when the next one ends.
@@ -144,19 +243,19 @@ function Groups.end_delays(ctx)
     if not name or tonumber(ends_at) > ctx.now then return tonumber(ends_at) or math.huge end
     local project, group = Codec.split(name)
     call('ZREM', key, name)
-    unblock(ctx, project, group, '-inf')
+    Groups.unblock(ctx, project, group)
   end
   return 0
 end
 
--- Does one step of the work that `free_slots` or `end_delays` left. Returns whether there may be more.
+-- Does one step of the work that `unblock` left. Returns whether there may be more.
 function Groups.continue_unblocking(ctx)
   local key = ctx.prefix .. 'unblocking'
   if call('EXISTS', key) == 0 then return false end
   local name, cursor = unpack(call('HRANDFIELD', key, '1', 'WITHVALUES'))
   local project, group = Codec.split(name)
   call('HDEL', key, name)
-  unblock(ctx, project, group, cursor)
+  Groups.unblock(ctx, project, group, cursor)
   return true
 end
 

@@ -3,6 +3,7 @@
 --   ready:<project>:<kind>   job IDs and group markers (see engine.groups), by priority and then arrival
 --   kinds:<project>          kinds with a non-empty queue, by a lower bound of its first score, so a pop can leave it
 --   rotation:<kind>          projects with a non-empty queue of the kind ('' for any kind), in round-robin order
+--   ring:<kind>              the same projects, by a hash of their name (see engine.ring)
 --   queues                   the name, `<project>:<kind>`, of every queue that has jobs in any state
 --
 -- Order does not come from the clock, which can step back. A position is the number of the newest event plus the
@@ -13,7 +14,11 @@ local Memo = require('lib.memo')
 local call, format, int, unpack = redis.call, string.format, Codec.int, unpack
 local ESCAPED, NUMBER = Memo.new(Codec.escape), Codec.NUMBER
 local PRIORITY_STEP = 2 ^ 45 -- 201 priorities of 2^45 positions each fit a double exactly
-local Queues = { PRIORITY_STEP = PRIORITY_STEP }
+local Queues = { PRIORITY_STEP = PRIORITY_STEP, RING_SIZE = 2 ^ 48 }
+
+function Queues.hash_to_ring(text) return tonumber(redis.sha1hex(text):sub(1, 12), 16) end
+
+Queues.RING_POSITION = Memo.new(Queues.hash_to_ring) -- by project
 
 -- Returns the call's handle for a queue. It collects the changes that engine.index writes once per batch.
 function Queues.get(ctx, project, kind)
@@ -50,6 +55,7 @@ function Queues.activate(ctx, queue, score)
   local back = int(Queues.next_score(ctx))
   call('ZADD', ctx.prefix .. 'rotation:' .. queue.kind, 'NX', back, queue.project)
   call('ZADD', ctx.prefix .. 'rotation:', 'NX', back, queue.project)
+  call('ZADD', ctx.prefix .. 'ring:' .. queue.kind, int(Queues.RING_POSITION[queue.project]), queue.project)
   Queues.register(ctx, queue)
 end
 
@@ -58,6 +64,7 @@ function Queues.deactivate(ctx, queue)
   local kinds = ctx.prefix .. 'kinds:' .. queue.project
   call('ZREM', kinds, queue.kind)
   call('ZREM', ctx.prefix .. 'rotation:' .. queue.kind, queue.project)
+  call('ZREM', ctx.prefix .. 'ring:' .. queue.kind, queue.project)
   if call('EXISTS', kinds) == 0 then call('ZREM', ctx.prefix .. 'rotation:', queue.project) end
 end
 

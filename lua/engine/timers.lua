@@ -9,6 +9,7 @@ local Dependencies = require('engine.dependencies')
 local Groups = require('engine.groups')
 local Index = require('engine.index')
 local Queues = require('engine.queues')
+local Rechecks = require('engine.rechecks')
 local Records = require('engine.records')
 local Throttle = require('engine.throttle')
 local call, int = redis.call, Codec.int
@@ -76,6 +77,18 @@ local function reschedule(ctx, queue)
   call('ZADD', key, at, queue.name)
 end
 
+-- The waiters for a kind are woken after the call (see engine.index), which may take the slots itself.
+local function run_rechecks(ctx)
+  ctx.rechecked_kinds = {}
+  for _, recheck in ipairs(Rechecks.pop_due(ctx)) do
+    if recheck.target == 'kind' then
+      table.insert(ctx.rechecked_kinds, recheck.name)
+    else
+      Groups.unblock(ctx, Codec.split(recheck.name))
+    end
+  end
+end
+
 -- Whether timers may be due that have not been promoted.
 function Timers.pending(ctx) return ctx.next_due <= ctx.now end
 
@@ -92,13 +105,15 @@ function Timers.promote(ctx)
   end
   Index.flush(ctx)
   local next_delay_end = Groups.end_delays(ctx)
+  run_rechecks(ctx)
   local unfinished = Groups.continue_unblocking(ctx) or Dependencies.pending(ctx)
   for _, queue in ipairs(queues) do
     reschedule(ctx, queue)
     Controls.recount(ctx, queue)
   end
   local next_timer = unfinished and 0 or Queues.first_score(ctx.prefix .. 'timers') or math.huge
-  Index.set_next_due(ctx, math.min(next_delay_end, next_timer))
+  local next_recheck = Queues.first_score(ctx.prefix .. 'rechecks') or math.huge
+  Rechecks.set_next_due(ctx, math.min(next_delay_end, next_timer, next_recheck))
   for kind in pairs(Throttle.rates(ctx)) do Index.watch_rate(ctx, kind, math.huge) end
   return #due
 end

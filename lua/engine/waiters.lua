@@ -1,28 +1,24 @@
--- Idle workers. Each blocks on a list of its own, and a script that makes a job claimable wakes one that may claim it.
+-- Idle workers. Each blocks on a list of its own, and a script that makes a job claimable wakes one that can take it.
 --
---   waiter:<waiter>   `client_id`, `holder`, `kinds` (separated by tabs), and `woken`, the kind it was woken for
---   waiting:<kind>    `<waiter> <client ID>` by the time its registration expires; the kind '' means any
+-- A claim that leaves its caller with free slots registers it as a waiter, in one of the lists of engine.subscriptions.
+--
+--   waiter:<waiter>   `client_id`, `holder`, `subscription`, `full_kinds`, and `woken`, the queue it was woken for
 --   sleepers          waiters by the time of their next poll
---   wake:<waiter>     notifications: 'work', or 'timer', which only asks the client to poll again
+--   wake:<waiter>     notifications: 'work', or 'poll', which asks for a claim that renews the registration
 --
 -- The profile's `idle_until` is when the last registration expires. Without it, no script looks for waiters.
--- No script runs when a timer becomes due, so one waiter polls at that time, and a second a little later in case the
--- first has died. Any waiter will do, because its poll wakes the right ones.
--- A missed wake-up delays a job until the next poll at most.
+-- A missed wake-up delays a job until the next poll at most; see engine.polls.
 local Codec = require('lib.codec')
 local Controls = require('engine.controls')
+local Expiring = require('lib.expiring')
 local Limits = require('limits')
-local Memo = require('lib.memo')
+local Polls = require('engine.polls')
 local Queues = require('engine.queues')
+local Subscriptions = require('engine.subscriptions')
+local Turns = require('engine.turns')
 local call, int, TEXT = redis.call, Codec.int, Codec.TEXT
-local BACKUP_DELAY_MS = 1000
 local TTL_MS = Limits.wait_poll + 2000
-local PAGE_SIZE, MAX_SCANNED, MAX_WOKEN, MAX_QUEUES = 16, 1000, 100, 16
-local SPLIT = Memo.new(function(text)
-  local kinds = {}
-  for kind in (text .. '\t'):gmatch('(.-)\t') do kinds[#kinds + 1] = kind end
-  return kinds
-end)
+local PAGE_SIZE, MAX_SCANNED, MAX_WOKEN, MAX_QUEUES = 16, 1000, 100, 100
 local Waiters = {}
 
 function Waiters.notify(ctx, waiter, notification)
@@ -31,163 +27,169 @@ function Waiters.notify(ctx, waiter, notification)
   call('PEXPIRE', key, TEXT[TTL_MS])
 end
 
+-- Returns a waiter's record, if it has one.
+function Waiters.read(ctx, waiter)
+  local key = ctx.prefix .. 'waiter:' .. waiter
+  local client_id, holder, subscription, full_kinds, woken, prefetched =
+    unpack(call('HMGET', key, 'client_id', 'holder', 'subscription', 'full_kinds', 'woken', 'prefetched'))
+  return client_id and {
+    id = waiter, key = key, client_id = client_id, holder = holder, subscription = subscription,
+    full_kinds = full_kinds, woken = woken, prefetched = prefetched,
+  }
+end
+
 -- Removes a waiter from the indexes, so that nothing else wakes it.
-local function unlist(ctx, waiter, member, kinds)
-  for _, kind in ipairs(SPLIT[kinds]) do call('ZREM', ctx.prefix .. 'waiting:' .. kind, member) end
-  call('ZREM', ctx.prefix .. 'sleepers', waiter)
+local function unlist(ctx, record)
+  call('ZREM', ctx.prefix .. 'sleepers', record.id)
   ctx.check_timer_polls = true
+  if not record.subscription then return end
+  local list = Subscriptions.list_key(ctx, record.subscription, record.full_kinds)
+  call('ZREM', list, record.id .. ' ' .. record.client_id)
+  if call('EXISTS', list) == 0 then call('ZREM', ctx.prefix .. 'idle:' .. record.subscription, record.full_kinds) end
 end
 
--- Unregisters a waiter. Returns the kind that it was woken for, if any.
-function Waiters.remove(ctx, waiter)
-  local key = ctx.prefix .. 'waiter:' .. waiter
-  local client_id, kinds, woken = unpack(call('HMGET', key, 'client_id', 'kinds', 'woken'))
-  if client_id and kinds and not woken then unlist(ctx, waiter, waiter .. ' ' .. client_id, kinds) end
-  call('DEL', key)
-  return woken
-end
-
--- Uses up a waiter's wake-up and returns its kind. A waiter that was not woken stays registered.
-function Waiters.take_wakeup(ctx, waiter)
-  local key = ctx.prefix .. 'waiter:' .. waiter
-  local kind = call('HGET', key, 'woken')
-  if kind then call('DEL', key) end
-  return kind
-end
-
--- Returns the time at which another waiter has to poll for the next timer, if one has to.
-local function unassigned_poll(ctx)
-  local due, key = math.max(ctx.next_due, ctx.now), ctx.prefix .. 'sleepers'
-  if due >= ctx.now + Limits.wait_poll then return nil end
-  if call('ZCOUNT', key, ctx.now_text, int(due)) == 0 then return due end
-  if call('ZCOUNT', key, ctx.now_text, int(due + BACKUP_DELAY_MS)) < 2 then return due + BACKUP_DELAY_MS end
-end
-
--- A new waiter also drops a few entries of waiters that have died.
-local function add_entry(ctx, key, at, member, is_new)
-  local dead = is_new and call('ZRANGE', key, '-inf', '(' .. ctx.now_text, 'BYSCORE', 'LIMIT', '0', TEXT[PAGE_SIZE])
-  if dead and dead[1] then call('ZREM', key, unpack(dead)) end
-  call('ZADD', key, int(at), member)
-  call('PEXPIRE', key, TEXT[TTL_MS])
-end
-
--- Registers the caller as a waiter, or extends its registration. Returns the milliseconds until its next poll.
-function Waiters.register(ctx, waiter, kinds)
-  local key, expires_at, kind_list = ctx.prefix .. 'waiter:' .. waiter, ctx.now + TTL_MS, table.concat(kinds, '\t')
-  local client_id, stored_kinds, woken = unpack(call('HMGET', key, 'client_id', 'kinds', 'woken'))
-  local is_new = woken or client_id ~= ctx.actor or stored_kinds ~= kind_list
-  if is_new then
-    if client_id or woken then Waiters.remove(ctx, waiter) end
-    call('HSET', key, 'client_id', ctx.actor, 'holder', ctx.holder, 'kinds', kind_list)
-  else
-    call('ZREM', ctx.prefix .. 'sleepers', waiter)
-    ctx.check_timer_polls = true
+-- Unregisters a waiter.
+-- If it was woken for a queue that it does not claim from in this call, engine.index wakes another in its place.
+function Waiters.remove(ctx, record)
+  if record.woken then
+    Queues.get(ctx, Codec.split(record.woken)).unused_wakeup = true
+  elseif not record.prefetched then
+    unlist(ctx, record)
   end
-  local poll_at = math.min(unassigned_poll(ctx) or math.huge, ctx.now + Limits.wait_poll)
+  call('DEL', record.key)
+end
+
+-- See engine.prefetch.
+function Waiters.note_prefetch(ctx, record, job)
+  call('HSET', record.key, 'client_id', ctx.actor, 'prefetched', job)
+  call('PEXPIRE', record.key, TEXT[TTL_MS])
+end
+
+-- Registers the caller as a waiter for what is left of its demand. Returns the milliseconds until its next poll.
+-- A drained caller has no `subscription`, and is woken only by `request_polls`.
+function Waiters.register(ctx, demand, subscription)
+  local key, expires_at = ctx.prefix .. 'waiter:' .. demand.waiter, ctx.now + TTL_MS
+  call('HSET', key, 'client_id', ctx.actor, 'holder', ctx.holder)
   call('PEXPIRE', key, TEXT[TTL_MS])
-  for _, kind in ipairs(kinds) do
-    add_entry(ctx, ctx.prefix .. 'waiting:' .. kind, expires_at, waiter .. ' ' .. ctx.actor, is_new)
+  local list
+  if subscription then
+    local full_kinds = Subscriptions.full_kinds(demand)
+    list = Subscriptions.list_key(ctx, subscription, full_kinds)
+    call('HSET', key, 'subscription', subscription, 'full_kinds', full_kinds)
+    Expiring.add(ctx, list, demand.waiter .. ' ' .. ctx.actor, expires_at, TTL_MS)
+    Expiring.add(ctx, ctx.prefix .. 'idle:' .. subscription, full_kinds, expires_at, TTL_MS)
   end
-  add_entry(ctx, ctx.prefix .. 'sleepers', poll_at, waiter, is_new)
+  local poll_at = Polls.next_for(ctx, list)
+  Expiring.add(ctx, ctx.prefix .. 'sleepers', demand.waiter, poll_at, TTL_MS)
   call('HSET', ctx.profile_key, 'idle_until', int(expires_at))
+  ctx.has_waiters = true
   return poll_at - ctx.now
 end
 
 -- Makes sure that two waiters poll for the next timer.
 function Waiters.assign_timer_polls(ctx)
-  local key = ctx.prefix .. 'sleepers'
   for _ = 1, 2 do
-    local at = unassigned_poll(ctx)
-    local waiter = at and call('ZRANGE', key, '+inf', '(' .. int(at), 'BYSCORE', 'REV', 'LIMIT', '0', '1')[1]
+    local at, queue = Polls.unassigned(ctx)
+    local waiter = at and Polls.choose_waiter(ctx, at, queue)
     if not waiter then return end
-    call('ZADD', key, int(at), waiter)
-    Waiters.notify(ctx, waiter, 'timer')
+    call('ZADD', ctx.prefix .. 'sleepers', int(at), waiter)
+    Waiters.notify(ctx, waiter, 'poll')
   end
 end
 
+-- The waiter's rights may have changed since it registered.
 local function may_claim(ctx, client_id, project)
   local state, star, grant =
     unpack(redis.pcall('HMGET', ctx.prefix .. 'principal:' .. client_id, 'state', 'grant:*', 'grant:' .. project))
   return state == 'live' and (star or grant) and not Controls.is_drained(ctx, 'principal', client_id) or false
 end
 
-local function holder_is_drained(ctx, waiter)
-  local holder = ctx.controls and ctx.controls.drained and call('HGET', ctx.prefix .. 'waiter:' .. waiter, 'holder')
-  return holder and Controls.is_drained(ctx, 'holder', holder)
-end
-
--- Returns false if the registration has expired.
-local function wake_one(ctx, waiter, member, kind)
-  local key = ctx.prefix .. 'waiter:' .. waiter
-  local kinds = call('HGET', key, 'kinds')
-  if not kinds then return false end
-  unlist(ctx, waiter, member, kinds)
-  call('HSET', key, 'woken', kind)
+-- Returns false if the registration has expired, or its holder was drained.
+local function wake_one(ctx, waiter, queue)
+  local record = Waiters.read(ctx, waiter)
+  if not record or Controls.is_drained(ctx, 'holder', record.holder) then return false end
+  unlist(ctx, record)
+  call('HSET', record.key, 'woken', queue.name)
   Waiters.notify(ctx, waiter, 'work')
   return true
 end
 
 -- Prefers the waiters that registered last: they are the least likely to have died.
-local function wake_from(ctx, key, project, kind, count)
+local function wake_from(ctx, list, queue, count)
   local budget, allowed, woken, skipped = ctx.wake_budget, {}, 0, 0
-  while woken < count and budget.scans > 0 and budget.wakeups > 0 do
-    local page = call('ZRANGE', key, '+inf', ctx.now_text, 'BYSCORE', 'REV', 'LIMIT', TEXT[skipped], TEXT[PAGE_SIZE])
-    budget.scans = budget.scans - #page - 1
+  while woken < count and budget.skips > 0 do
+    local page = call('ZRANGE', list, '+inf', ctx.now_text, 'BYSCORE', 'REV', 'LIMIT', TEXT[skipped], TEXT[PAGE_SIZE])
     for _, member in ipairs(page) do
       local waiter, client_id = member:match('^(%S*) ?(.*)$')
-      if allowed[client_id] == nil then allowed[client_id] = may_claim(ctx, client_id, project) end
-      if allowed[client_id] and not holder_is_drained(ctx, waiter) and wake_one(ctx, waiter, member, kind) then
-        woken, budget.wakeups = woken + 1, budget.wakeups - 1
+      if allowed[client_id] == nil then allowed[client_id] = may_claim(ctx, client_id, queue.project) end
+      if allowed[client_id] and wake_one(ctx, waiter, queue) then
+        woken = woken + 1
         if woken == count then break end
       else
-        skipped = skipped + 1
+        skipped, budget.skips = skipped + 1, budget.skips - 1
       end
     end
     if #page < PAGE_SIZE then break end
   end
+  budget.wakeups = budget.wakeups - woken
   return woken
 end
 
--- Wakes up to `count` waiters that may claim from a queue. Returns how many it woke.
-function Waiters.wake(ctx, project, kind, count)
-  if count <= 0 or not ctx.has_waiters or Controls.is_drained(ctx, 'project', project) then return 0 end
-  ctx.wake_budget = ctx.wake_budget or { scans = MAX_SCANNED, wakeups = MAX_WOKEN }
-  count = math.min(count, Controls.capacity(ctx, kind))
-  local woken = wake_from(ctx, ctx.prefix .. 'waiting:' .. kind, project, kind, count)
-  if woken < count then woken = woken + wake_from(ctx, ctx.prefix .. 'waiting:', project, kind, count - woken) end
+local function wake_idle(ctx, queue, count)
+  if Controls.is_drained(ctx, 'project', queue.project) or Controls.capacity(ctx, queue.kind) <= 0 then return 0 end
+  local woken, allowance = 0, nil
+  for list in Subscriptions.idle_lists(ctx, queue) do
+    allowance = allowance or math.min(count, Turns.allowance(ctx, queue, count))
+    woken = woken + wake_from(ctx, list, queue, allowance - woken)
+    if woken >= allowance then break end
+  end
+  return woken
+end
+
+-- Wakes up to `count` waiters that can take a job from a queue. Returns how many it woke.
+function Waiters.wake(ctx, queue, count)
+  if count <= 0 or not ctx.has_waiters then return 0 end
+  ctx.wake_budget = ctx.wake_budget or { skips = MAX_SCANNED, wakeups = MAX_WOKEN }
+  local woken = wake_idle(ctx, queue, math.min(count, ctx.wake_budget.wakeups))
   -- If the last waiter has left, spare later calls the search.
-  if woken == 0 and call('EXISTS', ctx.prefix .. 'sleepers') == 0 then call('HDEL', ctx.profile_key, 'idle_until') end
+  if woken == 0 and call('EXISTS', ctx.prefix .. 'sleepers') == 0 then
+    call('HDEL', ctx.profile_key, 'idle_until')
+    ctx.has_waiters = false
+  end
   return woken
 end
 
-local function wake_for_backlog(ctx, project, kind, count)
-  local backlog = call('ZCARD', Queues.key(ctx, 'ready', Queues.get(ctx, project, kind)))
-  return Waiters.wake(ctx, project, kind, math.min(count, backlog))
+-- Like `wake`, but for jobs that may have been claimed since they arrived.
+function Waiters.wake_for_backlog(ctx, queue, count)
+  return Waiters.wake(ctx, queue, math.min(count, call('ZCARD', Queues.key(ctx, 'ready', queue))))
 end
 
 -- Wakes waiters for the kinds that are next in a project.
 function Waiters.wake_for_project(ctx, project)
   if not ctx.has_waiters then return end
   for _, kind in ipairs(call('ZRANGE', ctx.prefix .. 'kinds:' .. project, 0, MAX_QUEUES - 1)) do
-    wake_for_backlog(ctx, project, kind, math.huge)
+    Waiters.wake_for_backlog(ctx, Queues.get(ctx, project, kind), math.huge)
   end
 end
 
 -- Wakes up to `count` waiters for the projects that are next in a kind's rotation.
 function Waiters.wake_for_kind(ctx, kind, count)
   if not ctx.has_waiters then return end
+  count = math.min(count, Controls.capacity(ctx, kind))
   for _, project in ipairs(call('ZRANGE', ctx.prefix .. 'rotation:' .. kind, 0, MAX_QUEUES - 1)) do
-    count = count - wake_for_backlog(ctx, project, kind, count)
+    if count <= 0 then return end
+    count = count - Waiters.wake_for_backlog(ctx, Queues.get(ctx, project, kind), count)
   end
 end
 
 -- Asks the waiters whose `field` ('client_id' or 'holder') is `name` to poll now, longest sleepers first.
 function Waiters.request_polls(ctx, field, name)
+  if not ctx.has_waiters then return end
   local waiters = call('ZRANGE', ctx.prefix .. 'sleepers', 0, MAX_SCANNED - 1, 'REV')
   local remaining = MAX_WOKEN
   for _, waiter in ipairs(waiters) do
     if call('HGET', ctx.prefix .. 'waiter:' .. waiter, field) == name then
-      Waiters.notify(ctx, waiter, 'timer')
+      Waiters.notify(ctx, waiter, 'poll')
       remaining = remaining - 1
       if remaining == 0 then return end
     end

@@ -1,39 +1,54 @@
 -- Records outcomes, then claims jobs. The tools job_claim, job_complete and job_release are batches of one.
 -- Flags:     allow-oom
--- Arguments: number of jobs to claim; unless it is 0: kind ('' for any), lease in ms, cursor, waiter;
---            then per outcome: job ID, 'completed', 'failed', 'released' or 'deferred', fence, result_ref, options.
---            With a waiter, the claim is for the kind that it was woken for, and is skipped if it was not woken.
---            Without outcomes, an empty cursor and waiter may be left out.
+-- Arguments: number of jobs to claim; unless it is 0: the demand (see engine.demand) and a cursor;
+--            then per outcome: job ID, 'completed', 'failed', 'released', 'deferred' or 'stopped', fence, result_ref,
+--            options. Without outcomes, an empty cursor may be left out.
 -- Reply:     effect; per outcome, separated by commas: 'ok', 'idempotent', or '!' and its error; if claiming: claims
---            (separated by commas), more (1 or 0), cursor, quarantined and the items of contents; see engine.claims.
+--            (separated by commas), more (1 or 0), cursor, quarantined, the ms until the next poll if the demand's
+--            waiter was registered (else -1), and the items of contents; see engine.claims and engine.waiters.
 --            The error of a single outcome without claims is the call's.
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED, QUOTA_EXCEEDED
--- Cost:      O(log N) per job, for at most Limits.batch_jobs outcomes and as many claims; one step of engine.cascade
+-- Cost:      O(log N) per job, for at most Limits.batch_jobs outcomes and as many claims; O(kinds) per project;
+--            one step of engine.cascade
 -- Retry:     returns the first results, and those of the claims that are still live
 local Cascade = require('engine.cascade')
 local Claims = require('engine.claims')
+local Controls = require('engine.controls')
+local Demand = require('engine.demand')
+local Groups = require('engine.groups')
+local History = require('lib.history')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Leases = require('engine.leases')
 local Limits = require('limits')
 local Options = require('engine.options')
+local Prefetch = require('engine.prefetch')
+local Queues = require('engine.queues')
 local Records = require('engine.records')
 local Results = require('engine.results')
 local Script = require('lib.script')
+local Subscriptions = require('engine.subscriptions')
+local Throttle = require('engine.throttle')
 local Transitions = require('engine.transitions')
+local Turns = require('engine.turns')
 local Waiters = require('engine.waiters')
 local NUMBER = require('lib.codec').NUMBER
 local concat, in_range, unpack = table.concat, Options.in_range, unpack
-local CLAIM_ARGUMENTS, ARGUMENTS_PER_OUTCOME = 4, 5
+local CLAIM_ARGUMENTS, ARGUMENTS_PER_OUTCOME = 2, 5
+local CROSSED_POLL_MS = 100 -- time for a prefetched job to reach its worker
 
 local function join(list) return list[2] and concat(list, ',') or list[1] or '' end
 
--- The three handlers return 'ok' or 'idempotent', or nil and an error. The contract fixes the order of the checks.
+-- The handlers return 'ok' or 'idempotent', or nil and an error. The contract fixes the order of the checks.
 
 local function complete(ctx, job, fence, options, outcome, result_ref)
   local allowed, same_fence = job.owner == ctx.actor or ctx.conductor, fence == '' or fence == job.fence
   if job.state ~= 'claimed' then
-    if job.state == outcome and allowed and same_fence then return 'idempotent' end
+    if job.state == outcome and allowed and same_fence then
+      -- A cancelled job has failed, so its handler's own failure looks like a repeat.
+      if job.group and outcome == 'failed' then Groups.end_stopping(ctx, job, fence) end
+      return 'idempotent'
+    end
     return nil, Records.is_finished(job) and Records.finished_error(job) or 'JOB_NOT_CLAIMED'
   end
   if not same_fence then return nil, 'LEASE_EXPIRED' end
@@ -59,12 +74,20 @@ local function defer(ctx, job, fence, options)
   return 'ok'
 end
 
-local HANDLERS = { completed = complete, failed = complete, released = release, deferred = defer }
+-- The handler of a cancelled job has returned, so its group can use the slot.
+local function acknowledge_stop(ctx, job, fence)
+  return job.group and Groups.end_stopping(ctx, job, fence) and 'ok' or 'idempotent'
+end
+
+local HANDLERS = {
+  completed = complete, failed = complete, released = release, deferred = defer, stopped = acknowledge_stop,
+}
 
 local function finish(ctx, job_id, outcome, fence, result_ref, encoded_options)
   local options, problem = Options.decode(ctx, encoded_options)
   if not options then return nil, problem end
   if not HANDLERS[outcome] or #result_ref > Limits.result_ref then return nil, 'INVALID_ARGUMENT outcome' end
+  if outcome == 'stopped' and options ~= Options.NONE then return nil, 'INVALID_ARGUMENT outcome' end
   if options.result and (outcome ~= 'completed' or options.error) then return nil, 'INVALID_ARGUMENT outcome' end
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
@@ -95,7 +118,7 @@ local function replay(ctx, claiming)
   local results, claims = ctx.replay:match('^([^;]*);?(.*)')
   if not claiming then return { 'replayed', results } end
   local batch = Leases.replay(ctx, claims)
-  return { 'replayed', results, join(batch.claims), batch.claims[1] and 1 or 0, '', '', unpack(batch.contents) }
+  return { 'replayed', results, join(batch.claims), batch.claims[1] and 1 or 0, '', '', -1, unpack(batch.contents) }
 end
 
 local function finish_only(ctx, args, first)
@@ -106,22 +129,52 @@ local function finish_only(ctx, args, first)
   return { effect, results }
 end
 
-local function finish_and_claim(ctx, args, first, count, kind, lease_ms, cursor, waiter)
-  count, lease_ms, cursor, waiter = NUMBER[count], NUMBER[lease_ms], cursor or '', waiter or ''
-  if not in_range(count, 1, Limits.batch_jobs) or not in_range(lease_ms, 1, Limits.lease_max * 1000)
-    or cursor ~= '' and not tonumber(cursor) then
-    return nil, 'INVALID_ARGUMENT batch'
-  end
+-- Brings back a job that a worker deferred until it could run it alone. Returns whether it did.
+local function resume(ctx, claim)
+  local job_id, fence = claim:match('^(%S+) (%d+)$')
+  local job = job_id and Records.read_visible(ctx, job_id)
+  if not (job and job.state == 'queued' and job.fence == fence) or job.blocked_by then return false end
+  if (tonumber(redis.call('HGET', job.key, 'expiries')) or 0) < Limits.expiries then return false end
+  local event = History.get(ctx, tonumber(job.last_event))
+  if event and event.name ~= 'job.deferred' then return false end
+  -- The deferred claim did no work, so this one takes its place under a rate limit.
+  if Throttle.refund(ctx, job) then Index.watch_rate(ctx, job.kind, 1) end
+  Index.flush(ctx)
+  -- At the front of a blocked queue, the job would go to the next busy worker, and make it drain as well.
+  if Turns.allowance(ctx, Queues.get(ctx, job.project, job.kind)) <= 0 then return false end
+  Transitions.move_to_front(ctx, job)
+  return true
+end
+
+-- Returns the batch, and the ms until the next poll if the caller now waits.
+local function claim_or_wait(ctx, demand, cursor, subscription)
+  if not demand.waiter then return Claims.take(ctx, demand, cursor), -1 end
+  if demand.if_woken then return Prefetch.take(ctx, demand), -1 end
+  local record = Waiters.read(ctx, demand.waiter)
+  if record then Waiters.remove(ctx, record) end
+  if record and record.prefetched then Prefetch.subtract(demand, record) end
+  if demand.count == 0 then return { claims = {}, contents = {} }, CROSSED_POLL_MS end
+  local batch = Claims.take(ctx, demand, cursor)
+  if batch.more or demand.count == 0 then return batch, -1 end
+  return batch, Waiters.register(ctx, demand, subscription)
+end
+
+local function finish_and_claim(ctx, args, first, count, encoded_demand, cursor)
+  local demand = Demand.decode(ctx, NUMBER[count], encoded_demand)
+  cursor = cursor ~= '' and cursor
+  if not demand or cursor and not Claims.is_cursor(demand, cursor) then return nil, 'INVALID_ARGUMENT batch' end
+  -- Before the outcomes, so that the caller counts as live when the slots that they free are given out.
+  local subscribes = demand.waiter and not demand.if_woken and not Controls.caller_is_drained(ctx)
+  local subscription = subscribes and Subscriptions.renew(ctx, demand)
   local effect, results, needs_record = finish_all(ctx, args, first)
-  if results ~= '' then Index.flush(ctx) end
-  if waiter ~= '' then kind = Waiters.take_wakeup(ctx, waiter) end
-  local batch = kind and Claims.take(ctx, kind, lease_ms, count, cursor ~= '' and cursor)
-    or { claims = {}, contents = {} }
+  if demand.resume and resume(ctx, demand.resume) then effect = 'written' end
+  if ctx.queues then Index.flush(ctx) end
+  local batch, poll_ms = claim_or_wait(ctx, demand, cursor, subscription)
   local claims = join(batch.claims)
   if claims ~= '' then effect, needs_record = 'written', true end
   if needs_record then Idempotency.store(ctx, results .. ';' .. claims) end
   local more = batch.more and 1 or 0
-  return { effect, results, claims, more, batch.cursor or '', batch.quarantined or '', unpack(batch.contents) }
+  return { effect, results, claims, more, batch.cursor or '', batch.quarantined or '', poll_ms, unpack(batch.contents) }
 end
 
 return Script.tool(Index.buffered(function(ctx, args, first)

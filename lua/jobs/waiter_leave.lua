@@ -2,12 +2,13 @@
 -- Flags:     allow-oom
 -- Arguments: waiter; 'interrupt' to also end its BLPOP, or ''; optionally the slot and request ID of a cancelled claim
 -- Reply:     effect
--- Cost:      O(kinds + log N)
+-- Cost:      O(log N)
 -- Retry:     harmless
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Records = require('engine.records')
 local Script = require('lib.script')
+local Subscriptions = require('engine.subscriptions')
 local Transitions = require('engine.transitions')
 local Waiters = require('engine.waiters')
 
@@ -24,8 +25,9 @@ local function undo_claim(ctx, slot, request_id)
 end
 
 return Script.tool(Index.buffered(function(ctx, waiter, interrupt, slot, request_id)
-  local woken_for = Waiters.remove(ctx, waiter)
-  if woken_for then Waiters.wake_for_kind(ctx, woken_for, 1) end
+  local record = Waiters.read(ctx, waiter)
+  if record then Waiters.remove(ctx, record) end
+  if record and record.subscription then Subscriptions.cancel(ctx, record.subscription) end
   if interrupt == 'interrupt' then Waiters.notify(ctx, waiter, 'work') end
   return { request_id and undo_claim(ctx, slot, request_id) and 'written' or 'unchanged' }
 end))

@@ -27,7 +27,7 @@ local function first_members(key, max_score, count)
   return ipairs(call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', 0, count))
 end
 
--- Returns groups, with their projects, that may lack a marker because of an expired lease or a group delay.
+-- Returns groups, with their projects, that may lack a marker because of an expired lease, a delay or a kept slot.
 local function find_blocked_groups(ctx)
   local found = {}
   for _, name in first_members(ctx.prefix .. 'timers', ctx.now_text, MAX_CHECKED) do
@@ -36,6 +36,10 @@ local function find_blocked_groups(ctx)
         found[#found + 1] = Views.job(ctx, job_id) or {}
       end
     end
+  end
+  for _, recheck in first_members(ctx.prefix .. 'rechecks', '+inf', MAX_CHECKED) do
+    local project, group = Codec.split(recheck:match('^group (.*)') or '')
+    if group ~= '' then found[#found + 1] = { project = project, group = group } end
   end
   for _, name in first_members(ctx.prefix .. 'group_delays', '+inf', MAX_CHECKED) do
     local project, group = Codec.split(name)

@@ -3,10 +3,11 @@
 -- Arguments: client ID, project
 -- Reply:     effect; 1 if the call made a change, else 0
 -- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED
--- Cost:      O(1)
+-- Cost:      O(1), plus a bounded search for waiters
 -- Retry:     returns the first result
 local Limits = require('limits')
 local Registry = require('lib.registry')
+local Waiters = require('engine.waiters')
 
 return Registry.script(function(ctx, client_id, project)
   local record, problem = Registry.read(ctx, 'principal', client_id)
@@ -15,5 +16,6 @@ return Registry.script(function(ctx, client_id, project)
   if Registry.count_members(record) >= Limits.grants then return nil, 'LIMIT_REACHED' end
 
   Registry.add_member(ctx, record, project)
+  Waiters.request_polls(ctx, 'client_id', client_id) -- they are registered for their old projects
   return 'written'
 end)

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, LazyConnection, P, R, T
 from shampoo_queue.client import Client, Shampoo
+from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import HandlerOptions
@@ -44,7 +45,8 @@ class App:
         token: The access token for an `https://` URL.
         profile: The namespace on that server.
         principal: The principal that enqueues and runs the jobs.
-        project: The project of new jobs.
+        project: The project of new jobs. If it is set, the app's workers run only that project's jobs.
+        projects: The projects whose jobs the workers run instead, or `["*"]` for all that the grants cover.
         durability: When a write is acknowledged.
 
     Attributes:
@@ -60,10 +62,14 @@ class App:
         profile: str | None = None,
         principal: str | None = None,
         project: str | None = None,
+        projects: Sequence[str] | None = None,
         durability: str | None = None,
     ) -> None:
         self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
-        self.worker = Worker()
+        own_project = Environment.read(project=project).project
+        if projects is None and own_project is not None:
+            projects = [own_project]
+        self.worker = Worker(projects=projects)
         self.connection = LazyConnection(
             url, token=token, profile=profile, principal=principal, project=project, durability=durability
         )

@@ -19,7 +19,7 @@ from shampoo_queue import systemd
 from shampoo_queue.clock import now
 from shampoo_queue.signals import STOP_SIGNALS, stop_on_signals
 from shampoo_queue.worker import Stats, Worker
-from shampoo_queue.worker.dispatcher import HUNG_SECONDS
+from shampoo_queue.worker.state.polling import HUNG_SECONDS
 from shampoo_queue.worker.telemetry import lifecycle_log
 
 PIPE_VARIABLE = "_SHAMPOO_SUPERVISOR_FD"

@@ -89,11 +89,6 @@ class _ClientMethods(Generic[Execute]):
     finish_many = Method(batches.finish_many)
     finish_and_claim = Method(batches.finish_and_claim)
 
-    # Building blocks for workers
-    wait_for_work = Method(waiting.wait_for_work)
-    wait_and_claim = Method(waiting.wait_and_claim)
-    stop_waiting = Method(waiting.stop_waiting)
-
     # Schedules
     add_schedule = Method(schedules.add_schedule)
     remove_schedule = Method(schedules.remove_schedule)

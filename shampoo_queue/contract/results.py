@@ -29,6 +29,8 @@ class Meta(NamedTuple):
         group_limit: The job's limit for that group.
         trace: The OpenTelemetry context in which the claimed job was created, as a query string.
         duplicate: Nothing was created, because the returned job already has the `unique_key`.
+        expiries: How many earlier leases of the claimed job have expired.
+        poll_seconds: After an empty claim that registered a waiter, how long it may wait before it claims again.
     """
 
     request_id: str | None = None
@@ -43,6 +45,8 @@ class Meta(NamedTuple):
     group_limit: int | None = None
     trace: str = ""
     duplicate: bool = False
+    expiries: int = 0
+    poll_seconds: float = 0.0
 
 
 class ToolResult(dict[str, Any]):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
+from dataclasses import replace
 from functools import lru_cache, partial
 from itertools import chain, repeat
 from typing import Any
@@ -16,7 +17,12 @@ from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobCreateR
 from shampoo_queue.contract.errors import (
     Internal,
     InvalidArgument,
+    JobAlreadyTerminal,
+    JobNotClaimed,
+    JobNotFound,
+    LeaseExpired,
     NotDurable,
+    QuotaExceeded,
     ShampooError,
     ToolError,
     Unavailable,
@@ -26,10 +32,12 @@ from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import JOB_OPTIONS, ScriptArgs, check_integer, encode_payload
 from shampoo_queue.operations.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.claims import renew
+from shampoo_queue.operations.demand import Demand
 from shampoo_queue.operations.jobs import FinishResult, JobOutcome
 from shampoo_queue.operations.remote import RemoteRequest, dump_json, find_all, remote
 from shampoo_queue.operations.request_ids import is_final
 from shampoo_queue.operations.tool_script import Fields, Reply, decode_meta, gather
+from shampoo_queue.operations.waiting import wait_for_wakeup
 from shampoo_queue.storage.commands import Operation, ScriptCall, Stream, split_batches
 
 MAX_JOBS_PER_SCRIPT = limit("batch_jobs")
@@ -40,6 +48,11 @@ _OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options") + 1
 
 # The parameter in which each operation takes its items.
 _ITEMS = {"create_batch": "new_jobs", "renew_many": "claims", "finish_many": "outcomes", "finish_and_claim": "outcomes"}
+
+# How each operation decodes an accepted item, if not as an outcome. A worker needs only the errors.
+_DECODERS: dict[str, Callable[..., Any]] = {"create_batch": jobs.decode_created, "exchange": lambda *_: None}
+
+OUTCOME_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, QuotaExceeded)
 
 _Item = tuple[int, Any]  # An encoded job or outcome, after its position in the caller's input.
 
@@ -144,6 +157,71 @@ def finish_and_claim(
     return _finish_and_claim(caller, requests, results, claim)
 
 
+# The error of each outcome or None, followed by the fields of a `jobs.ClaimReply`.
+ExchangeReply = tuple[list[ToolError | None], list[JobClaimResult], str | None, float | None]
+
+
+@remote("job_claim", outcomes=lambda outcomes: list(map(jobs.simplify_outcome, outcomes)))
+def exchange(
+    caller: Caller, outcomes: Sequence[JobOutcome], demand: Demand | None, waiter: str | None = None, cursor: str = ""
+) -> Operation[ExchangeReply]:
+    """Make a worker's one script call: record up to 100 outcomes, claim for a demand, and register if room is left.
+
+    Raises:
+        ToolError: The call failed as a whole, and can be resumed if its outcome is unknown. `NotDurable` has the
+            reply in its `result`.
+    """
+    if demand:
+        demand.check()
+    elif not outcomes:
+        raise InvalidArgument("there is nothing to send: give outcomes or a demand")
+    if not cursor.isascii():
+        raise InvalidArgument("invalid cursor: pass the one that the previous call returned")
+    items = list(enumerate(map(jobs.encode_outcome, outcomes)))
+    return _exchange(_Request(caller, "exchange", items, demand=demand, waiter=waiter, cursor=cursor))
+
+
+def prefetch(
+    caller: Caller, demand: Demand, waiter: str, timeout: float
+) -> Operation[tuple[bool, list[JobClaimResult]]]:
+    """Like `wait_for_wakeup`, but have Redis claim one job as soon as the notification arrives. Not for HTTP.
+
+    Returns:
+        Whether the waiter was asked to claim, and the claim if there is one. Its lease began at some time in the wait.
+
+    Raises:
+        ToolError: As for `exchange`.
+    """
+    claim = exchange(caller, [], replace(demand, if_woken=True), waiter)
+    pipeline: list[Operation[Any]] = [wait_for_wakeup(caller, waiter, timeout), claim]
+    woken, reply = yield from gather(pipeline)
+    if isinstance(reply, NotDurable):  # the primary has applied it
+        reply = reply.result
+    if isinstance(reply, ToolError):
+        raise reply
+    _results, claims, _cursor, _poll_seconds = reply
+    if isinstance(woken, ToolError) and not claims:
+        raise woken
+    return bool(woken or claims), claims
+
+
+def _exchange(request: _Request) -> Operation[ExchangeReply]:
+    call = request.prepare_call()
+    try:
+        reply = yield call
+    except ToolError as error:
+        reply = error
+    yield from request.receive(reply)
+    if not request.error:
+        return request.results, request.claims, request.cursor, request.poll_seconds
+    if isinstance(request.error, OUTCOME_ERRORS):  # the script reports the error of a lone outcome as its own
+        return [request.error], [], None, None
+    if isinstance(request.error, NotDurable):
+        request.error.result = request.results, request.claims, request.cursor, request.poll_seconds
+    request.error.resume = partial(_exchange, request)
+    raise request.error
+
+
 class _Request:
     """The part of a batch that one script call or HTTP request handles, and its latest reply."""
 
@@ -151,11 +229,15 @@ class _Request:
         self._caller = caller
         self._operation = operation
         self._arguments = arguments
+        self._demand: Demand | None = arguments.get("demand")
+        if "count" in arguments:
+            self._demand = Demand.for_kind(arguments["count"], arguments.get("kind"), arguments["lease_seconds"])
         self._unsettled = False
         self.items = items
         self.results: list[Any] = []  # A result or error per item. Empty if the request failed as a whole.
         self.claims: list[JobClaimResult] = []
         self.cursor: str | None = None  # where another request can continue claiming, or None if nothing is left
+        self.poll_seconds: float | None = None  # set if it registered a waiter
         self.error: ToolError | None = None  # Why it failed. After a durability timeout it has results and claims too.
         self.done = False  # false until it is sent, and after a failure that sending it again may resolve
         if caller.remote:
@@ -168,7 +250,7 @@ class _Request:
             self._call.unanswered = True
             return self._call
         caller = self._caller
-        script, leading = "finish_and_claim", jobs.encode_claim(self._arguments) if self._arguments else jobs.NO_CLAIM
+        script, leading = "finish_and_claim", self._encode_claim()
         if self._operation == "create_batch":
             script, leading = "job_create", ()
         self._reservation = reservation = caller.request_ids.reserve()
@@ -181,6 +263,11 @@ class _Request:
         self._unsettled = True
         return self._call
 
+    def _encode_claim(self) -> ScriptArgs:
+        if not self._demand:
+            return jobs.NO_CLAIM
+        return self._demand.encode(self._arguments.get("waiter"), self._arguments.get("cursor", ""))
+
     def receive(self, reply: Reply | ShampooError) -> Operation[None]:
         """Store the script's reply, or the error that the whole call failed with."""
         self.error, self.results, self.claims = None, [], []
@@ -192,14 +279,12 @@ class _Request:
         self._unsettled = self.error is not None and not is_final(self.error)
         if reply and self.items:
             self.results = list(self._decode_items(reply))
-        if reply and self._arguments:
-            effect, _statuses, _claims, more, cursor = reply[:5]
-            self.claims = jobs.decode_claims(reply, self._call.request_id, self._arguments["lease_seconds"])
-            self.cursor = cursor.decode() if more or effect == b"replayed" else None  # A replay reads no queue.
+        if reply and self._demand:
+            self.claims, self.cursor, self.poll_seconds = jobs.decode_claims(reply, self._call.request_id, self._demand)
         return settle_call(self._call, self._reservation, self.error)
 
     def _decode_items(self, reply: Reply) -> Iterator[Any]:
-        decode = jobs.decode_created if self._operation == "create_batch" else jobs.decode_outcome
+        decode: Callable[..., Any] = _DECODERS.get(self._operation, jobs.decode_outcome)
         _effect, statuses = reply[:2]
         meta = decode_meta(reply, self._call.request_id)
         for (_, encoded), status in zip(self.items, statuses.decode().split(","), strict=True):

@@ -52,7 +52,6 @@ class Caller:
         self.with_setup = _without_setup
         self.client_id = client_id
         self.request_ids = ids or RequestIds()
-        self.kinds_tried_at: dict[str, float] = {}  # for the round-robin order of `claim_wait`
         self._custom_holder = None if holder is None else check_holder(holder)
         self._holders = {os.getpid(): default_holder() if holder is None else holder}
 

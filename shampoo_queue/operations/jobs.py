@@ -40,6 +40,7 @@ from shampoo_queue.operations.arguments import (
     new_id,
 )
 from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.demand import Demand
 from shampoo_queue.operations.remote import remote
 from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.storage.codec import decode_text, format_timestamp
@@ -48,8 +49,8 @@ from shampoo_queue.trace import export_context
 
 log = logging.getLogger("shampoo_queue")
 
-NO_CLAIM = ("0",)  # Takes the place of `encode_claim` in a call that only records outcomes.
-_MAX_ATTEMPTS = limit("attempts")
+NO_CLAIM = ("0",)  # Takes the place of a `Demand` in a call that only records outcomes.
+_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "")  # max_attempts, expiries and trace
 
 FinishResult = JobCompleteResult | JobReleaseResult
 
@@ -64,6 +65,7 @@ class JobOutcome(NamedTuple):
     Attributes:
         claim: The caller's current claim.
         outcome: `"completed"`, `"failed"`, `"released"` for another attempt, or `"deferred"` to get this one back.
+            For a job that was cancelled, `"stopped"` reports that its work has ended, which frees its group's slot.
         result_ref: An opaque reference to the output of a completed or failed job.
         reason: Why the job failed, or was released or deferred.
         delay_seconds: How long until a released or deferred job is claimable again.
@@ -75,7 +77,7 @@ class JobOutcome(NamedTuple):
     """
 
     claim: JobClaimResult
-    outcome: Literal["completed", "failed", "released", "deferred"]
+    outcome: Literal["completed", "failed", "released", "deferred", "stopped"]
     result_ref: str | None = None
     reason: str = ""
     delay_seconds: float = 0.0
@@ -89,18 +91,26 @@ class JobOutcome(NamedTuple):
 _PLAIN_COMPLETION = JobOutcome(JobClaimResult(claimed=False), "completed")[1:]
 
 
-def encode_claim(arguments: Fields) -> ScriptArgs:
-    """Return the script arguments for those of `job_claim`, plus an optional `count`, `cursor` and `waiter`."""
-    get, lease_ms = arguments.get, str(arguments["lease_seconds"] * 1000)
-    return (str(get("count", 1)), get("kind", ""), lease_ms, get("cursor", ""), get("waiter", ""))
+class ClaimReply(NamedTuple):
+    """The claim's part of a reply of `finish_and_claim.lua`.
+
+    Attributes:
+        claims: The jobs that were claimed.
+        cursor: Where another call can continue, or None if no more jobs are claimable.
+        poll_seconds: If the caller was registered as a waiter, how long it may wait before it claims again.
+    """
+
+    claims: list[JobClaimResult]
+    cursor: str | None
+    poll_seconds: float | None
 
 
-def decode_claims(reply: Reply, request_id: str | None, lease_seconds: int) -> list[JobClaimResult]:
-    """Return the claims in a reply of `finish_and_claim.lua`, and log the corrupt jobs that it quarantined."""
-    effect, _statuses, packed, more_left, _cursor, quarantined, *contents = reply
+def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> ClaimReply:
+    """Decode the claims in a reply, and log the corrupt jobs that the script quarantined."""
+    _effect, _statuses, packed, more_left, cursor, quarantined, poll_ms, *contents = reply
     for job_id in decode_text(quarantined).split() if quarantined else ():
         log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
-    replayed, durability = effect == b"replayed", getattr(reply, "durability", "memory")
+    call_meta = decode_meta(reply, request_id)
     entries = packed.decode().split(",") if packed else []
     claims = []
     previous = None
@@ -109,20 +119,33 @@ def decode_claims(reply: Reply, request_id: str | None, lease_seconds: int) -> l
         more = more_left == 1 or entry is not entries[-1]
         if (terms, kind, more) != previous:  # Most claims of a batch differ only in their ID and payload.
             previous = terms, kind, more
-            fence, attempts, lease_until_ms, project, *options = terms.split(" ")
-            max_attempts, trace = (int(options[0]), options[1]) if options else (_MAX_ATTEMPTS, "")
-            group, group_limit = (unquote(options[3]), int(options[2])) if len(options) > 2 else (None, None)
-            scope = unquote(project) if "%" in project else project, group, group_limit, trace
-            fields = {
-                "meta": Meta(request_id, replayed, durability, int(fence), lease_seconds, max_attempts, more, *scope),
-                "claimed": True,
-                "kind": kind.decode("utf-8", "replace"),
-                "lease_until": format_timestamp(int(lease_until_ms)),
-                "attempts": int(attempts),
-            }
+            fields = _decode_terms(terms, kind.decode("utf-8", "replace"), more, call_meta, demand)
         fields["job_id"], fields["payload"] = job_id, payload.decode("utf-8", "replace")
         claims.append(_build_claim(fields))  # copies the fields
-    return claims
+    may_have_more = more_left or call_meta.replayed  # A replay reads no queue.
+    return ClaimReply(claims, cursor.decode() if may_have_more else None, poll_ms / 1000 if poll_ms >= 0 else None)
+
+
+def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, demand: Demand) -> dict[str, Any]:
+    """Return the fields of a claim other than its ID and payload."""
+    fence, attempts, lease_until_ms, project, *options = terms.split(" ")
+    max_attempts, expiries, trace, *grouping = options or _DEFAULT_CLAIM_OPTIONS
+    meta = Meta(
+        request_id=call_meta.request_id,
+        replayed=call_meta.replayed,
+        durability=call_meta.durability,
+        fence=int(fence),
+        lease_seconds=demand.lease_seconds_of(kind),
+        max_attempts=int(max_attempts),
+        more=more,
+        project=unquote(project),
+        group=unquote(grouping[1]) if grouping else None,
+        group_limit=int(grouping[0]) if grouping else None,
+        trace=trace,
+        expiries=int(expiries),
+    )
+    lease_until = format_timestamp(int(lease_until_ms))
+    return {"meta": meta, "claimed": True, "kind": kind, "lease_until": lease_until, "attempts": int(attempts)}
 
 
 def encode_outcome(item: Any) -> ScriptArgs:
@@ -170,6 +193,8 @@ def decode_created(_encoded: ScriptArgs, status: str, meta: Meta) -> JobCreateRe
 def decode_outcome(encoded: tuple[Any, ...], status: str, meta: Meta) -> FinishResult:
     """Return the result of an accepted outcome, given script arguments that start with its job ID and outcome."""
     job_id, outcome = encoded[0], encoded[1]
+    if outcome == "stopped":
+        return JobCompleteResult(meta=meta, job_id=job_id, state="failed")
     if outcome not in ("completed", "failed"):
         return JobReleaseResult(meta=meta, job_id=job_id, state="queued")
     if status == "idempotent":
@@ -206,6 +231,8 @@ def outcome_options(item: JobOutcome) -> Fields:
     if item.outcome != "completed" and item.result is not None:
         raise InvalidArgument("only a completed job can be given a result")
     options: dict[str, Any] = {}
+    if item.outcome == "stopped":
+        return options
     if item.group_delay:
         options["group_delay_ms"] = encode_delay("group_delay", item.group_delay)
     if item.outcome == "completed":
@@ -213,7 +240,7 @@ def outcome_options(item: JobOutcome) -> Fields:
     if item.outcome in ("released", "deferred"):
         options |= encode_job_options({name: getattr(item, name) for name in ("delay_seconds", "group", "group_limit")})
     elif item.outcome != "failed":
-        raise InvalidArgument("outcome must be 'completed', 'failed', 'released' or 'deferred'")
+        raise InvalidArgument("outcome must be 'completed', 'failed', 'released', 'deferred' or 'stopped'")
     if item.reason and (reason := encode_reason(item.reason)):
         options["reason"] = reason
     if item.error is not None and item.outcome != "deferred":
@@ -241,23 +268,38 @@ class _Create(ToolScript[JobCreateResult]):
 
 
 class _Claim(ToolScript[JobClaimResult]):
+    """`job_claim`. Its extra arguments are a `demand`, which replaces the kind and lease, and a `waiter`."""
+
     def validate(self, arguments: Any) -> dict[str, Any]:
         return {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
 
+    def identify(self, arguments: Fields) -> Fields:
+        # A retry may reach another server, which waits under another ID.
+        identity = {name: value for name, value in arguments.items() if name != "waiter"}
+        if "demand" in identity:
+            identity["demand"] = identity["demand"].encode()
+        return identity
+
     def encode(self, arguments: Fields) -> ScriptArgs:
-        encoded = encode_claim(arguments)
-        return encoded if "waiter" in arguments else encoded[:-2]  # The server pays for empty arguments too.
+        return self._demand(arguments).encode(arguments.get("waiter"))
 
     def continuation(self, arguments: Fields, reply: Reply) -> ScriptArgs | None:
-        _effect, _statuses, claims, more, cursor = reply[:5]
+        _effect, _statuses, claims, more = reply[:4]
         if claims or not more:
             return None
-        decode_claims(reply, None, 0)  # for its log of quarantined jobs
-        return encode_claim({**arguments, "cursor": cursor.decode()})
+        demand = self._demand(arguments)
+        return demand.encode(arguments.get("waiter"), decode_claims(reply, None, demand).cursor or "")
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobClaimResult:
-        claims = decode_claims(reply, request_id, arguments["lease_seconds"])
-        return claims[0] if claims else JobClaimResult(meta=decode_meta(reply, request_id), claimed=False)
+        claims, _cursor, poll_seconds = decode_claims(reply, request_id, self._demand(arguments))
+        if claims:
+            return claims[0]
+        meta = decode_meta(reply, request_id)._replace(poll_seconds=poll_seconds or 0.0)
+        return JobClaimResult(meta=meta, claimed=False)
+
+    @staticmethod
+    def _demand(arguments: Fields) -> Demand:
+        return arguments.get("demand") or Demand.for_kind(1, arguments.get("kind"), arguments["lease_seconds"])
 
 
 class FinishScript(ToolScript[Any]):

@@ -86,7 +86,7 @@ class RemoteRequest:
         except CallError as error:
             self._reply = error
         except OperationCancelled:
-            if self._arguments.get("name") == "job_claim":
+            if self._operation == "claim_or_register" or self._arguments.get("name") == "job_claim":
                 yield self._build_call("close_request", {"undo_claim": True}, reservation)
             raise
         outages = find_all(self._reply, Unavailable, Internal)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -136,14 +136,16 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
 
 
 @remote("queue_status", kinds=list)
-def has_due_jobs(scope: Scope, kinds: Iterable[str]) -> Operation[bool]:
+def has_due_jobs(scope: Scope, kinds: Sequence[str], projects: Sequence[str] | None = None) -> Operation[bool]:
     """Return whether jobs of these kinds are claimable, or will be once a limit or their group's delay allows it."""
     cursor = b""
     while True:
         _, cursor, _, rows = yield from run_query(scope, "queue_status", decode_text(cursor))
         queues = (QueueCounts.parse(row) for row, _, _, stopped, _ in rows if not stopped)
-        if any(queue.kind in kinds and queue.queued + queue.expired for queue in queues):
-            return True
+        for queue in queues:
+            is_wanted = queue.kind in kinds and (projects is None or queue.project in projects)
+            if is_wanted and queue.queued + queue.expired:
+                return True
         if not cursor:
             return False
 

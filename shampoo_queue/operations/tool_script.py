@@ -44,6 +44,10 @@ class ToolScript(Generic[R]):
         """Return the arguments in a canonical form, so that equivalent calls have the same digest."""
         return validate_arguments(self.tool, arguments).provided()
 
+    def identify(self, arguments: Fields) -> Fields:
+        """Return the arguments that a retry must repeat."""
+        return arguments
+
     def encode(self, arguments: Fields) -> ScriptArgs:
         """Return the script arguments that follow the `CallHeader`."""
         raise NotImplementedError
@@ -100,7 +104,7 @@ class ToolScript(Generic[R]):
                 fields.update(extra)
             holder = caller.holder if holder is None else check_holder(holder)
             if self.tool.writes and not (reservation and self._idempotent and "fence" in fields):
-                digest = call_digest(self.tool.name, holder, fields)
+                digest = call_digest(self.tool.name, holder, self.identify(fields))
             else:
                 slot = digest = ""
             header = (caller.identity, holder, request_id, slot, digest)  # a `CallHeader`, which is slower to build
@@ -111,7 +115,8 @@ class ToolScript(Generic[R]):
                 reply = yield call
         except OperationCancelled:
             if reservation and self.tool.name == "job_claim":  # Without its request ID, nobody can recover the job.
-                yield from caller.run_script("waiter_leave", "", "", reservation.slot, request_id)
+                waiter = (extra or {}).get("waiter", "")
+                yield from caller.run_script("waiter_leave", waiter, "", reservation.slot, request_id)
             raise
         except CallError as error:
             error.request_id = request_id if isinstance(request_id, str) else None

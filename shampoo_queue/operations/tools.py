@@ -204,7 +204,7 @@ def call_tool(
         arguments = {}
     if name in _SCRIPTS_BY_TOOL:
         run = partial(_SCRIPTS_BY_TOOL[name].run, caller, arguments, request_id=request_id, fence=fence, holder=holder)
-        return (yield from convert_result(run, _to_dict))
+        return (yield from convert_result(run, to_tool_result))
     if holder is not None:
         caller = Caller(caller.client_id, holder, caller.request_ids)
     found = yield from QUERIES[name](caller, **validate_arguments(tool, arguments).provided())
@@ -234,7 +234,8 @@ def resume(caller: Caller, error: ToolError) -> Operation[Any]:
     return (yield from error.resume())
 
 
-def _to_dict(model: Result) -> ToolResult:
+def to_tool_result(model: Result) -> ToolResult:
+    """Return a result as the JSON object that the tool specifies."""
     result = ToolResult(model.model_dump(exclude_unset=True))
     result.meta = model.meta
     return result

@@ -1,8 +1,8 @@
 """Wait for a job to become claimable, or to finish.
 
-An idle caller registers as a waiter and blocks with BLPOP on its own list. A script that makes a job claimable pushes a
-notification to one waiter. Delays and leases expire without any script running, so waiters also poll at an interval
-that the server chooses, and that it can cut short with a `timer` notification.
+A claim that finds nothing can register its caller as a waiter, which then blocks with BLPOP on its own list. A script
+that makes a job claimable pushes a notification to one waiter. Delays and leases expire without any script running, so
+a waiter also claims again after an interval that the server chooses, and that it can cut short with a notification.
 """
 
 from __future__ import annotations
@@ -12,26 +12,20 @@ import math
 import random
 import secrets
 import time
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Sequence
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
-from shampoo_queue.contract.errors import InvalidArgument, JobFailed, ToolError, Unavailable
+from shampoo_queue.contract.errors import InvalidArgument, JobFailed, Unavailable
 from shampoo_queue.operations import jobs
 from shampoo_queue.operations.arguments import is_number, is_unicode
 from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.remote import MAX_WAIT_SECONDS, RemoteRequest, remote
-from shampoo_queue.operations.tool_script import gather
+from shampoo_queue.operations.demand import ANY_KIND, Demand, check_kinds
+from shampoo_queue.operations.remote import MAX_WAIT_SECONDS, remote
 from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 
-# Blocks for at most the given seconds. Returns a claim or a notification, or None if there was neither.
-Block = Callable[[float], Operation[JobClaimResult | bytes | None]]
-
-_MIN_BACKOFF_SECONDS = 0.01
-_MAX_BACKOFF_SECONDS = 1.0
-_MAX_TRACKED_KINDS = 10_000
-_POLL_AGAIN = b"timer"
+POLL_SECONDS = limit("wait_poll") / 1000
+_READ_ONLY_POLL_SECONDS = 1.0
 _DEFAULT_REASONS = {"exhausted": "no attempts left", "damaged": "its record is corrupt; run `shampoo doctor`"}
 
 
@@ -49,117 +43,72 @@ def claim_wait(
 ) -> Operation[JobClaimResult]:
     """Claim a job, waiting until one is available.
 
-    If the call is cancelled just as it claims a job, that job is deferred. A caller that crashes may have claimed
-    at most one job, which becomes claimable again when its lease expires.
+    If the call is cancelled just as it claims a job, that job is deferred.
 
     Args:
-        kind: One kind, several kinds to serve round-robin across calls, or `None` for any.
+        kind: One kind, up to 1,000 kinds, or `None` for any. Among several kinds the highest priority goes first,
+            and kinds of equal priority take turns.
         lease_seconds: The lease duration, from 1 to 3,600. Defaults to 300.
         timeout: The longest wait in seconds, or `None` to wait indefinitely.
 
     Returns:
         The claim, which is falsy after a timeout.
     """
-    if kind is None or isinstance(kind, str):
-        kinds: Sequence[str] = () if kind is None else (kind,)
-    elif isinstance(kind, Sequence) and (kinds := tuple(kind)):
-        _check_kinds(kinds)
-    else:
-        raise InvalidArgument("kind must be a string, a non-empty list of strings, or None for any kind")
+    kinds = _parse_kinds(kind)
+    lease = jobs.CLAIM.validate({"lease_seconds": lease_seconds})["lease_seconds"]
+    demand = Demand(1, kinds, (lease,) * len(kinds))
     deadline = _deadline_after(timeout)
+    if time.monotonic() >= deadline:
+        return (yield from claim_or_register(caller, demand))
     waiter = new_waiter()
-    backoff = 0.0
-    while True:
-        for candidate in _round_robin(caller.kinds_tried_at, kinds) if len(kinds) > 1 else kinds or (None,):
-            claim = yield from jobs.CLAIM.run(caller, {"kind": candidate, "lease_seconds": lease_seconds})
-            if claim.claimed:
-                return claim
-        if time.monotonic() >= deadline:
-            return claim
-        if backoff:
-            yield Sleep(max(0.0, min(backoff, deadline - time.monotonic())))
-        woken = yield from wait_and_claim(caller, waiter, kinds, deadline - time.monotonic(), lease_seconds)
-        if isinstance(woken, JobClaimResult):
-            return woken
-        # The job that caused the wake-up may be gone or of another kind. Back off to avoid a busy loop.
-        backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
+    while not (claim := (yield from claim_or_register(caller, demand, waiter))):
+        # Count from the reply, not the request, so that the next poll is never too early for a delayed job.
+        poll_at = min(deadline, time.monotonic() + add_poll_jitter(claim.meta.poll_seconds))
+        woken = False
+        try:
+            while not woken and (remaining := poll_at - time.monotonic()) > 0:
+                woken = yield from wait_for_wakeup(caller, waiter, remaining)
+        except OperationCancelled:
+            yield from unregister_waiter(caller, waiter)
+            raise
+        if not woken and time.monotonic() >= deadline:
+            yield from unregister_waiter(caller, waiter)
+            break
+    return claim
 
 
-@remote("job_claim", forward=False)
-def wait_for_work(caller: Caller, waiter: str, kinds: Sequence[str], timeout: float) -> Operation[bool]:
-    """Wait for a notification that a job may be claimable, without claiming it.
-
-    Args:
-        waiter: An ID from `operations.waiting.new_waiter`. Concurrent waits need different IDs.
-        kinds: The kinds to wait for; empty for any.
-        timeout: The longest wait in seconds.
-
-    Returns:
-        Whether a claim is worth trying; false after a timeout.
-    """
-    _check_waiter(waiter)
-    _check_kinds(kinds)
-    if not caller.remote:
-        return bool((yield from _wait(caller, waiter, kinds, timeout, partial(_pop_notification, waiter))))
-    deadline = _deadline_after(timeout)
-    while (seconds := min(deadline - time.monotonic(), MAX_WAIT_SECONDS)) > 0:
-        if (yield from RemoteRequest(caller, "wait_for_work", waiter=waiter, kinds=kinds, timeout=seconds).send()):
-            return True
-    return False
-
-
-def wait_and_claim(
-    caller: Caller,
-    waiter: str,
-    kinds: Sequence[str],
-    timeout: float,
-    lease_seconds: int | None,
-    before_send: Callable[[], object] | None = None,
-) -> Operation[JobClaimResult | bool]:
-    """Wait like `wait_for_work`, and have the server claim the job as soon as the notification arrives.
-
-    The claim is pipelined after each BLPOP and takes a job only if this waiter was notified, so a waiter that has
-    crashed holds at most one job.
-
-    Args:
-        lease_seconds: The lease duration, or `None` for the default.
-        before_send: Called before each claim is sent. The lease starts after the last such call.
-
-    Returns:
-        The claim if there is one, and otherwise whether a claim is worth trying.
-    """
-    # A waiter with many kinds is woken for any kind, and a remote one may be gone. Neither must claim unseen.
-    if len(kinds) > limit("waiter_kinds") or caller.remote:
-        return (yield from wait_for_work(caller, waiter, kinds, timeout))
-    _check_waiter(waiter)
-    _check_kinds(kinds)
-
-    def pop_and_claim(request_id: str, seconds: float) -> Operation[JobClaimResult | bytes | None]:
-        if before_send:
-            before_send()
-        pipeline: list[Operation[JobClaimResult | bytes | None]] = [
-            _pop_notification(waiter, seconds),
-            jobs.CLAIM.run(caller, {"lease_seconds": lease_seconds}, request_id=request_id, extra={"waiter": waiter}),
-        ]
-        notification, claim = yield from gather(pipeline)
-        for result in (claim, notification):  # A successful claim counts even if the BLPOP failed.
-            if isinstance(result, ToolError):
-                raise result
-            if result:
-                return result
-        return None
-
-    # All claims of the wait share a request ID. If one succeeds on an abandoned connection, the next one replays it.
-    with caller.request_ids.reserve() as reservation:
-        block = partial(pop_and_claim, reservation.request_id)
-        return (yield from _wait(caller, waiter, kinds, timeout, block, (reservation.slot, reservation.request_id)))
+def _parse_kinds(kind: object) -> tuple[str, ...]:
+    if kind is None:
+        return (ANY_KIND,)
+    names = [kind] if isinstance(kind, str) else kind
+    if not (isinstance(names, Sequence) and names and all(isinstance(name, str) for name in names)):
+        raise InvalidArgument("kind must be a string, a non-empty list of strings, or None for any kind")
+    kinds = tuple(dict.fromkeys(names))
+    check_kinds(kinds)
+    return kinds
 
 
 @remote("job_claim")
-def stop_waiting(caller: Caller, waiter: str) -> Operation[None]:
-    """Unregister a waiter, and wake it if it is blocked in another thread or task."""
+def claim_or_register(caller: Caller, demand: Demand, waiter: str | None = None) -> Operation[JobClaimResult]:
+    """Claim one job. If there is none, register the waiter, which must claim again within `Meta.poll_seconds`."""
+    if demand.count != 1:
+        raise InvalidArgument("count must be 1")
+    demand.check()
+    return jobs.CLAIM.run(caller, {}, extra={"demand": demand, "waiter": waiter})
+
+
+@remote("job_claim")
+def wait_for_wakeup(caller: Caller, waiter: str, timeout: float) -> Operation[bool]:
+    """Block for at most `timeout` seconds, and return whether the waiter was asked to claim. It may return early."""
     _check_waiter(waiter)
-    yield from caller.run_script("waiter_leave", waiter, "interrupt")
+    return (yield BlockingPop("wake", waiter, timeout)) is not None
+
+
+@remote("job_claim")
+def unregister_waiter(caller: Caller, waiter: str, interrupt: bool = False) -> Operation[None]:
+    """Unregister a waiter, passing on a wake-up that it has not used. `interrupt` also ends its `wait_for_wakeup`."""
+    _check_waiter(waiter)
+    yield from caller.run_script("waiter_leave", waiter, "interrupt" if interrupt else "")
 
 
 def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operation[JobInfo]:
@@ -189,9 +138,9 @@ def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]
         try:
             _effect, delay_ms = yield from caller.run_script("job_watch", job.job_id, listener)
         except Unavailable:  # A read-only Redis user can still poll.
-            yield Sleep(max(0.0, min(_MAX_BACKOFF_SECONDS, deadline - time.monotonic())))
+            yield Sleep(max(0.0, min(_READ_ONLY_POLL_SECONDS, deadline - time.monotonic())))
             return 0.0
-        return min(_poll_seconds(delay_ms), deadline - time.monotonic())
+        return min(add_poll_jitter(delay_ms / 1000), deadline - time.monotonic())
 
     while not (job := (yield from jobs.get_job(caller, job_id))).ended and time.monotonic() < deadline:
         yield Watch(job.job_id, waiter, register)
@@ -221,53 +170,11 @@ def result(caller: Caller, job_id: str, *, timeout: float | None = None) -> Oper
     raise JobFailed(job.job_id, job.status, reason, job.errors[-1] if job.errors else None)
 
 
-def _round_robin(tried_at: dict[str, float], kinds: Sequence[str]) -> Iterator[str]:
-    """Yield the least recently tried kind first. New kinds are shuffled, so short-lived clients favor none."""
-    if len(tried_at) > _MAX_TRACKED_KINDS:
-        tried_at.clear()
-    for kind in sorted(kinds, key=lambda kind: tried_at.get(kind, -random.random())):
-        tried_at[kind] = time.monotonic()
-        yield kind
-
-
-def _wait(
-    caller: Caller, waiter: str, kinds: Sequence[str], timeout: float, block: Block, claim_to_undo: Sequence[str] = ()
-) -> Operation[JobClaimResult | bool]:
-    """Keep a waiter registered, and alternate between polling and blocking until there is work or time runs out."""
-    if not 0 < len(kinds) <= limit("waiter_kinds"):
-        kinds = ("",)  # Any kind.
-    deadline = _deadline_after(timeout)
-    try:
-        while time.monotonic() < deadline:
-            _effect, delay_ms = yield from caller.run_script("waiter_poll", waiter, *kinds)
-            if delay_ms < 0:
-                return True
-            # Count from the reply, not the request, so that the next poll is never too early for a delayed job.
-            poll_at = min(deadline, time.monotonic() + _poll_seconds(delay_ms))
-            while (remaining := poll_at - time.monotonic()) > 0:
-                woken = yield from block(remaining)
-                if isinstance(woken, JobClaimResult):
-                    return woken
-                if woken == _POLL_AGAIN:
-                    break
-                if woken:
-                    return True
-        yield from caller.run_script("waiter_leave", waiter, "")
-    except OperationCancelled:
-        yield from caller.run_script("waiter_leave", waiter, "", *claim_to_undo)
-        raise
-    return False
-
-
-def _poll_seconds(delay_ms: int) -> float:
-    """Add jitter to a routine poll, so that waiters spread out. A shorter delay is a job's due time and stays exact."""
-    jitter = random.uniform(0.85, 1.0) if delay_ms >= limit("wait_poll") else 1.0
-    return delay_ms / 1000 * jitter
-
-
-def _pop_notification(waiter: str, seconds: float) -> Operation[bytes | None]:
-    _key, notification = (yield BlockingPop("wake", waiter, seconds)) or (None, None)
-    return notification
+def add_poll_jitter(seconds: float) -> float:
+    """Shorten a routine poll interval, so that waiters spread out. A shorter one is a due time and stays exact."""
+    if seconds < POLL_SECONDS:
+        return seconds
+    return seconds * random.uniform(0.85, 0.98)
 
 
 def _deadline_after(timeout: Any) -> float:
@@ -276,13 +183,6 @@ def _deadline_after(timeout: Any) -> float:
     if not is_number(timeout):
         raise InvalidArgument("timeout must be a number of seconds")
     return time.monotonic() + timeout
-
-
-def _check_kinds(kinds: Sequence[Any]) -> None:
-    for kind in kinds:
-        if not isinstance(kind, str):  # The tool would accept None, as "any kind".
-            raise InvalidArgument("each kind must be a string")
-        jobs.CLAIM.validate({"kind": kind})
 
 
 def _check_waiter(waiter: Any) -> None:

@@ -39,7 +39,8 @@ _OAUTH_METADATA_PATH = "/.well-known/oauth-protected-resource"
 _SINGLE_HEADERS = ("Content-Encoding", "Content-Type", "Expect", "Idempotency-Key", "Shampoo-Fence", "Shampoo-Holder")
 _WAIT_PREFERENCE = re.compile(r'wait\s*=\s*("?)(?P<seconds>[0-9]+)\1', re.IGNORECASE)
 
-_MAX_ITEMS = {"declared": limit("schedules"), "kinds": 2_000}  # other lists are batches of jobs
+# Other lists are batches of jobs.
+_MAX_ITEMS = {"declared": limit("schedules"), "kinds": 2_000, "projects": limit("grants")}
 
 
 def build_routes(service: ToolService) -> list[BaseRoute]:
@@ -85,7 +86,7 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
         await context.require_scope("tools:read")
         raise
 
-    wait_seconds = _parse_wait(request.headers) if tool == "job_claim" and not service.long_polls.locked() else None
+    wait_seconds = _parse_wait(request.headers) if tool == "job_claim" else None
     result = await call(tool, arguments, wait_seconds=wait_seconds or 0, **options)
     if wait_seconds and await request.is_disconnected():
         # With an idempotency key, a retry may already have received this job, so deferring it could give it two owners.
@@ -201,7 +202,7 @@ async def _dispatch_operation(
     if name == "call_tool":
         tool, fields = arguments.pop("name"), arguments.pop("arguments", None)
         return await service.call(context, tool, fields, interface="http", **arguments)
-    if "waiter" in arguments:  # so that nobody can take another principal's wake-ups
+    if arguments.get("waiter") is not None:  # so that nobody can take another principal's wake-ups
         arguments["waiter"] = call_digest(context.identity.client_id, ascii(arguments["waiter"]))
     if "timeout" in arguments:
         arguments["timeout"] = min(arguments["timeout"], MAX_WAIT_SECONDS)

@@ -17,10 +17,10 @@ from shampoo_queue.client.environment import Environment
 from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, Result, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
-from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.jobs import CLAIM
 from shampoo_queue.operations.remote import AnyOperation, find_all
-from shampoo_queue.operations.tools import call_tool
-from shampoo_queue.operations.waiting import new_waiter, wait_for_work, watch_job
+from shampoo_queue.operations.tools import call_tool, to_tool_result
+from shampoo_queue.operations.waiting import add_poll_jitter, new_waiter, unregister_waiter, wait_for_wakeup, watch_job
 from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
 from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.logs import report_internal_error
@@ -29,8 +29,8 @@ from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.trace import span
 
-_MIN_BACKOFF_SECONDS = 0.01
-_MAX_BACKOFF_SECONDS = 1.0
+_DECLINED_PAUSE_SECONDS = 1.0
+_DECLINED_CHECK_SECONDS = 0.01
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -170,31 +170,25 @@ class ToolService:
     async def _claim_until(self, context: RequestContext, arguments: Any, options: Any, deadline: float) -> ToolResult:
         """Alternate between claiming and waiting until a job is claimed or the deadline passes.
 
-        The client's ``claim_wait`` does not fit here. It pipelines the claim after BLPOP under its own request ID,
-        so it would ignore the caller's idempotency key and could lease a job to a caller who has disconnected.
+        The client's ``claim_wait`` does not fit here: it would ignore the caller's idempotency key, and could lease a
+        job to a caller who has disconnected.
         """
-        waiter, backoff = new_waiter(), 0.0
-        while True:
-            result = await context.run(call_tool, "job_claim", arguments, **options)
-            if result["claimed"] or now() >= deadline:
-                return result
-            await asyncio.sleep(min(backoff, deadline - now()))
-            kinds = (arguments["kind"],) if arguments.get("kind") else ()
-            # Without its holder, a drained process would take wake-ups that it cannot use.
-            context.caller = Caller(context.caller.client_id, options.get("holder", ""), context.caller.request_ids)
-            woken = await self._wait(context, wait_for_work, deadline - now(), waiter=waiter, kinds=kinds)
-            if woken is None:
-                return result
-            # Back off when wake-ups keep being followed by an empty claim.
-            backoff = min(max(_MIN_BACKOFF_SECONDS, backoff * 2), _MAX_BACKOFF_SECONDS) if woken else 0.0
+        waiter = new_waiter()
+        while not (claim := await context.run(CLAIM.run, arguments, extra={"waiter": waiter}, **options)):
+            seconds = min(add_poll_jitter(claim.meta.poll_seconds), deadline - now())
+            woken = await self._wait(context, wait_for_wakeup, seconds, waiter=waiter) if seconds > 0 else False
+            if woken is None or (not woken and now() >= deadline):
+                await context.run(unregister_waiter, waiter)
+                break
+        return to_tool_result(claim)
 
     async def _wait(self, context: RequestContext, operation: AnyOperation, timeout: float, **arguments: Any) -> Any:
         """Run an operation that waits but claims nothing. Return None after a disconnect or at shutdown."""
 
         async def poll() -> Any:
             if self.long_polls.locked():  # no Redis connection to spare, so pause and then check once
-                await asyncio.sleep(min(timeout, _MAX_BACKOFF_SECONDS))
-                return await context.run(operation, timeout=_MIN_BACKOFF_SECONDS, **arguments)
+                await asyncio.sleep(min(timeout, _DECLINED_PAUSE_SECONDS))
+                return await context.run(operation, timeout=_DECLINED_CHECK_SECONDS, **arguments)
             async with self.long_polls:
                 return await context.run(operation, timeout=timeout, **arguments)
 

@@ -7,7 +7,7 @@
         ...
 
 Start it with ``shampoo work MODULE:worker --as CLIENT`` or ``worker.run(shampoo, client_id)``. It logs to
-``shampoo_queue.worker``. For the internals, start with `shampoo_queue.worker.dispatcher`.
+``shampoo_queue.worker``. For the internals, start with `shampoo_queue.worker.state.machine`.
 """
 
 from shampoo_queue.worker.handlers import HandlerOptions

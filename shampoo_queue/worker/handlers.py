@@ -14,6 +14,7 @@ from shampoo_queue.operations.arguments import check_integer, is_number
 
 RunsIn = Literal["async", "thread", "process"]
 
+DEFAULT_CONCURRENCY = 8
 MAX_CONCURRENCY = 10_000
 MAX_RECYCLE_LIMIT = 10_000_000
 LEASE_MARGIN_SECONDS = 0.5  # allows for clock drift and for stopping the handler
@@ -28,7 +29,8 @@ class HandlerOptions(TypedDict, total=False):
     Attributes:
         runs_in: ``"async"`` (the default for ``async def``), ``"thread"`` (the default for ``def``) or
             ``"process"``, a child process that is killed if the job is lost.
-        concurrency: Maximum number of running jobs of this kind. Defaults to 8.
+        concurrency: Maximum number of running jobs of this kind. Defaults to 8. Thread handlers share a pool of 16
+            threads, which grows by whatever a kind asks for beyond 8.
         lease_seconds: Lease duration, by default 300. The lease is renewed for as long as the handler runs.
         time_limit: Seconds after which the handler counts as having raised, and is cancelled or killed. A thread,
             or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
@@ -56,7 +58,7 @@ class Handler:
     kind: str
     function: Callable[..., Any]
     runs_in: RunsIn | None = None
-    concurrency: int = 8
+    concurrency: int = DEFAULT_CONCURRENCY
     lease_seconds: int = contract.limit("lease_default")
     time_limit: float | None = None
     attempts: int = contract.limit("attempts")

@@ -16,7 +16,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError
-from shampoo_queue.worker.leases import Timer
+from shampoo_queue.worker.background import PeriodicThread
 from shampoo_queue.worker.telemetry import Stats
 
 PROBE_SECONDS = 1.0
@@ -41,22 +41,21 @@ class HealthServer(ThreadingTCPServer):
     @contextmanager
     def running(self) -> Iterator[None]:
         """Serve in the background for the duration of the block."""
-        probe = Timer("probe", self._probe)
+        probe = PeriodicThread("probe", PROBE_SECONDS, self._probe)
         probe.start()
         threading.Thread(target=lambda: self.serve_forever(0.1), name="shampoo-health", daemon=True).start()
         try:
             yield
         finally:
-            probe.close()
+            probe.close(0)
             self.shutdown()
             self.server_close()
 
-    def _probe(self) -> float:
+    def _probe(self) -> None:
         """Keep calling the queue, because a worker with long jobs may not notice an outage for minutes."""
         with suppress(CallError, EngineError):
             self._client.grants()
             self.reached_at = now()
-        return now() + PROBE_SECONDS
 
     def collect(self) -> list[Metric]:
         """Return the current metrics."""

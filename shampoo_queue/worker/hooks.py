@@ -5,22 +5,15 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
-from contextvars import Context
 from dataclasses import dataclass, field
-from functools import partial
-from queue import SimpleQueue
 from typing import Any
 
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.worker.job import Job
 
 log = logging.getLogger("shampoo_queue.worker")
-
-FLUSH_SECONDS = 5.0
-MAX_PENDING_CALLS = 1000
 
 Middleware = Callable[[Job], Iterator[None]]
 
@@ -103,37 +96,3 @@ def _log_errors(hook: Callable[[], Any], *, fatal: bool, quiet: bool = False) ->
             log.exception("hook %s failed", name)
         if fatal:
             raise WorkerFailed(f"could not start: hook {name} raised {type(error).__name__}") from error
-
-
-class HookRunner(threading.Thread):
-    """Calls hooks in order on a separate thread, so that a slow hook does not delay jobs."""
-
-    def __init__(self, hooks: Hooks) -> None:
-        super().__init__(name="shampoo-hooks", daemon=True)
-        self.registered = hooks
-        self._calls: SimpleQueue[partial[Any] | None] = SimpleQueue()
-        self._warned = False
-
-    def is_backlogged(self) -> bool:
-        """Return whether claiming should pause. Each pending call keeps a payload in memory."""
-        backlogged = self._calls.qsize() >= MAX_PENDING_CALLS
-        if backlogged and not self._warned:
-            self._warned = True
-            log.warning("job hooks are %d calls behind; claims wait for them to catch up", MAX_PENDING_CALLS)
-        return backlogged
-
-    def submit(self, hook: Callable[..., Any], *arguments: object) -> None:
-        self._calls.put(partial(hook, *arguments))
-
-    def run(self) -> None:
-        while call := self._calls.get():
-            try:
-                Context().run(call)
-            except BaseException:
-                log.exception("hook %s failed", getattr(call.func, "__qualname__", "?"))
-            del call  # free the job before waiting
-
-    def close(self) -> None:
-        """Wait up to `FLUSH_SECONDS` for pending hooks."""
-        self._calls.put(None)
-        self.join(FLUSH_SECONDS)

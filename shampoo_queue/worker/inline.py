@@ -11,8 +11,10 @@ from math import inf
 from typing import Any
 
 from shampoo_queue.client import Client, Shampoo
-from shampoo_queue.contract import JobClaimResult, JobInfo
+from shampoo_queue.contract import JobClaimResult, JobInfo, limit
 from shampoo_queue.contract.results import Progress
+from shampoo_queue.operations.demand import Demand
+from shampoo_queue.operations.waiting import claim_or_register
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.transport import scripts
@@ -30,11 +32,14 @@ RunCoroutine = Callable[[Coroutine[Any, Any, Any]], Any]
 class InlineWorker:
     """Runs jobs with their middleware, job hooks and retries, but without time limits or startup hooks."""
 
-    def __init__(self, queue: Shampoo, handlers: Mapping[str, Handler], hooks: Hooks) -> None:
+    def __init__(
+        self, queue: Shampoo, handlers: Mapping[str, Handler], hooks: Hooks, projects: tuple[str, ...] | None
+    ) -> None:
         self._queue = queue
         self._client = queue.client()
         self._handlers = handlers
         self._hooks = hooks
+        self._projects = projects
         self._skipped_ms = 0
 
     def drain(self, seconds: float = inf, *, until: str | None = None) -> list[JobInfo]:
@@ -63,7 +68,7 @@ class InlineWorker:
     def _drain(self, seconds: float, until: str | None, run_coroutine: RunCoroutine) -> list[JobInfo]:
         job_ids, skips, max_skipped_ms = [], 0, self._skipped_ms + seconds * 1000
         while not (until and self._client.job(until).ended):
-            if claim := self._client.claim_wait(list(self._handlers), lease_seconds=3600, timeout=0):
+            if claim := self._claim():
                 job_ids.append(claim.job_id)
                 copy_context().run(self._run, claim, run_coroutine)
             elif not self._skip_ahead(max_skipped_ms):
@@ -73,6 +78,11 @@ class InlineWorker:
                     f"jobs are still pending after {MAX_SKIPS} delays: limit the time with drain(seconds)"
                 )
         return [self._client.job(job_id) for job_id in dict.fromkeys(job_ids)]
+
+    def _claim(self) -> JobClaimResult:
+        kinds = tuple(self._handlers)
+        demand = Demand(1, kinds, (limit("lease_max"),) * len(kinds), projects=self._projects)
+        return self._client.execute(claim_or_register(self._client.caller, demand))
 
     def _skip_ahead(self, max_skipped_ms: float) -> bool:
         """Advance the queue's clock to its next timer, and return whether another claim is worth trying."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -15,10 +15,13 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.trace import attach_context, find_api
-from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.state.leases import Lease
 
 log = logging.getLogger("shampoo_queue.worker")
 lifecycle_log = log.getChild("lifecycle")  # start-up and shutdown, shown even where job lines are not
+
+MAX_TRACEBACK_CHARS = 50_000
 
 _PLAIN_WORD = re.compile(r"[!#-<>-\[\]-~]+")  # visible ASCII except for ", = and the backslash
 
@@ -50,7 +53,8 @@ class Stats:
         lost: Jobs that were cancelled, or whose lease expired, while this worker held them.
         abandoned: Handlers that are still running after a stop request.
         unsent: Results that could not be sent before shutdown. Their leases will expire.
-        responsive: False if the main loop has hung. An outage of the queue does not count.
+        responsive: False if the worker has a free slot but has stopped claiming, or if its main loop or a call has
+            hung. An outage of the queue does not count.
     """
 
     state: str = "not running"
@@ -78,7 +82,9 @@ def enable_loggers() -> None:
             logger.disabled = False
 
 
-def log_start(shampoo: Shampoo, client: Client, kinds: list[str], concurrency: int) -> None:
+def log_start(
+    shampoo: Shampoo, client: Client, kinds: Collection[str], projects: Collection[str] | None, concurrency: int
+) -> None:
     """Log what a worker is about to do, and warn if it can never get a job."""
     enable_loggers()
     fields = {
@@ -86,15 +92,23 @@ def log_start(shampoo: Shampoo, client: Client, kinds: list[str], concurrency: i
         "profile": shampoo.profile,
         "principal": client.client_id,
         "kinds": ",".join(kinds),
+        "projects": "*" if projects is None else ",".join(projects),
         "concurrency": concurrency,
     }
     lifecycle_log.info("started %s", " ".join(f"{name}={quote(value)}" for name, value in fields.items()), extra=fields)
     with suppress(ToolError):  # the first claim reports it
-        if not client.grants():
-            lifecycle_log.warning(
-                "principal %s has no grants and will get no jobs; see 'shampoo principal grant --help'",
-                quote(client.client_id),
-            )
+        _warn_about_grants(client, projects or ())
+
+
+def _warn_about_grants(client: Client, projects: Collection[str]) -> None:
+    grants, principal = client.grants(), quote(client.client_id)
+    advice = "see 'shampoo principal grant --help'"
+    if not grants:
+        lifecycle_log.warning("principal %s has no grants and will get no jobs; %s", principal, advice)
+    elif "*" not in grants:
+        for project in sorted(set(projects).difference(grants)):
+            message = "principal %s has no grant for project %s and will get none of its jobs; %s"
+            lifecycle_log.warning(message, principal, quote(project), advice)
 
 
 def describe_lease(lease: Lease) -> RunningJob:
@@ -102,7 +116,7 @@ def describe_lease(lease: Lease) -> RunningJob:
     claim = lease.claim
     remaining = max(0.0, lease.expires_at - now())
     return RunningJob(
-        claim.job_id, claim.kind, claim.attempts, lease.elapsed_seconds, lease.handler.lease_seconds, remaining
+        claim.job_id, claim.kind, claim.attempts, lease.elapsed_seconds(now()), lease.handler.lease_seconds, remaining
     )
 
 
@@ -114,12 +128,32 @@ def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason
     if not log.isEnabledFor(level):
         return
     claim = lease.claim
-    seconds = round(lease.elapsed_seconds, 3)
+    seconds = round(lease.elapsed_seconds(now()), 3)
     fields = {"kind": claim.kind, "attempt": claim.attempts, "seconds": seconds, "outcome": outcome}
     line = " ".join(f"{name}={quote(value)}" for name, value in fields.items())
     if reason:
         line += f" reason={quote(reason)}"
     log.log(level, "job ended id=%s %s", quote(claim.job_id), line, extra={"job_id": claim.job_id, **fields})
+
+
+class HandlerTraceback(Exception):
+    """Carries an already formatted traceback through ``exc_info``."""
+
+
+def log_failure(claim: JobClaimResult, result: HandlerResult, level: int) -> None:
+    """Log a failure with its exception, or with a sanitized traceback if that is remote, huge or not encodable."""
+    text = result.traceback_text
+    sanitized = text.encode(errors="backslashreplace").decode()[:MAX_TRACEBACK_CHARS]
+    error = result.error if sanitized == text else None
+    if error is None and sanitized:
+        error = HandlerTraceback(f"\n{sanitized}")
+    if log.disabled:  # a handler configured logging after the start
+        enable_loggers()
+    extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.attempts, "group": claim.meta.group}
+    if result.cause:
+        extra["http_status"] = result.cause.status
+    job = f"{claim.job_id} in group {quote(claim.meta.group)}" if claim.meta.group else claim.job_id
+    log.log(level, "job %s, attempt %d: %s", job, claim.attempts, quote(result.reason), exc_info=error, extra=extra)
 
 
 def quote(value: object) -> str:

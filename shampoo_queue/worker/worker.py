@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -13,9 +12,10 @@ from dataclasses import replace
 from typing import Any, TypeVar, Unpack
 
 from shampoo_queue.client import Shampoo
-from shampoo_queue.contract import safe_name
+from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations import schedules
+from shampoo_queue.operations.demand import check_projects
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
 from shampoo_queue.worker.handlers import Handler, HandlerOptions, is_importable
@@ -32,27 +32,27 @@ JobHook = TypeVar("JobHook", bound=Callable[[Job], Any])
 ResultHook = TypeVar("ResultHook", bound=Callable[[Job, JobResult], Any])
 
 CLOSE_SECONDS = 2.0
-SWITCH_INTERVAL_SECONDS = 0.0005
-
-_saved_intervals: list[float] = []  # one per running worker; the last to stop restores the first
-_intervals_lock = threading.Lock()
 
 
 class Worker:
     """A set of job handlers and hooks. It can be run repeatedly, but not concurrently.
 
     Args:
-        concurrency: Maximum number of running jobs across all kinds, on top of each handler's own limit.
+        concurrency: Maximum number of running jobs across all kinds, on top of each handler's own limit. It is
+            also the size of the pool that thread handlers share, which is 16 by default.
+        projects: Run only the jobs of these projects. By default, or with ``["*"]``, all that the grants cover.
         grace_seconds: How long running handlers may continue after a stop request.
 
     Raises:
         ConfigurationError: An argument is out of range.
     """
 
-    def __init__(self, *, concurrency: int | None = None, grace_seconds: float = 30.0) -> None:
+    def __init__(
+        self, *, concurrency: int | None = None, projects: Sequence[str] | None = None, grace_seconds: float = 30.0
+    ) -> None:
         self._handlers: dict[str, Handler] = {}
         self._schedules: dict[str, dict[str, Any]] = {}
-        self._defaults = RunOptions(concurrency, grace_seconds, self._schedules.values())
+        self._defaults = RunOptions(concurrency, grace_seconds, self._schedules.values(), parse_projects(projects))
         self._hooks = Hooks()
         self._dispatcher: Dispatcher | None = None
         self._last_stats = Stats()
@@ -161,7 +161,7 @@ class Worker:
         """Return a runner for tests. Raises `ConfigurationError` unless the queue is in memory."""
         if not shampoo.in_memory:
             raise ConfigurationError("an inline worker changes the server's clock, so it needs memory://")
-        return InlineWorker(shampoo, self._handlers, self._hooks)
+        return InlineWorker(shampoo, self._handlers, self._hooks, self._defaults.projects)
 
     def run(
         self,
@@ -170,6 +170,7 @@ class Worker:
         *,
         holder: str | None = None,
         concurrency: int | None = None,
+        projects: Sequence[str] | None = None,
         burst: bool = False,
         grace_seconds: float | None = None,
         signals: bool = True,
@@ -185,6 +186,7 @@ class Worker:
             client_id: The principal that claims the jobs. Defaults to that of `Shampoo.client`.
             holder: This process's name in the history. Defaults to host and pid.
             concurrency: Overrides the constructor's value.
+            projects: Overrides the constructor's value.
             burst: Return as soon as no job is running or due. It waits for jobs that are held back by a concurrency
                 or rate limit or a group delay, but not for delayed, blocked, paused or drained ones.
             grace_seconds: Overrides the constructor's value.
@@ -199,7 +201,12 @@ class Worker:
             WorkerFailed: Too many handlers are stuck, or they cannot be started. The worker has drained.
         """
         options = self._build_options(
-            client_id=client_id, holder=holder, concurrency=concurrency, burst=burst, grace_seconds=grace_seconds
+            projects,
+            client_id=client_id,
+            holder=holder,
+            concurrency=concurrency,
+            burst=burst,
+            grace_seconds=grace_seconds,
         )
         functions = [*self._hooks.on_startup, *(handler.function for handler in self._handlers.values())]
         if any(map(inspect.iscoroutinefunction, functions)):
@@ -222,13 +229,19 @@ class Worker:
         *,
         holder: str | None = None,
         concurrency: int | None = None,
+        projects: Sequence[str] | None = None,
         burst: bool = False,
         grace_seconds: float | None = None,
         signals: bool = False,
     ) -> Stats:
         """Like `run`, with async handlers on the current event loop. Cancellation stops without a grace period."""
         options = self._build_options(
-            client_id=client_id, holder=holder, concurrency=concurrency, burst=burst, grace_seconds=grace_seconds
+            projects,
+            client_id=client_id,
+            holder=holder,
+            concurrency=concurrency,
+            burst=burst,
+            grace_seconds=grace_seconds,
         )
         async with self._hooks.async_lifespan():
             return await self._run_on_loop(shampoo, options, signals, None)
@@ -276,9 +289,13 @@ class Worker:
                 raise
         return self._last_stats
 
-    def _build_options(self, **arguments: Any) -> RunOptions:
+    def _build_options(self, projects: Sequence[str] | None, **arguments: Any) -> RunOptions:
         """Check that the worker can start, and return its defaults with the arguments that were given."""
         options = replace(self._defaults, **{name: value for name, value in arguments.items() if value is not None})
+        if projects is not None:
+            options = replace(options, projects=parse_projects(projects))
+        if len(self._handlers) > limit("claim_kinds"):
+            raise ConfigurationError(f"a worker runs at most {limit('claim_kinds'):,} kinds: select some with --kind")
         if not self._handlers:
             raise ConfigurationError("this worker has no handlers: decorate a function with @worker.handles(kind)")
         if any(handler.runs_in == "process" for handler in self._handlers.values()):
@@ -311,7 +328,7 @@ class Worker:
             if self._stop_pending:
                 self._stop_pending = False
                 dispatcher.stop()
-        with stop_on_signals(dispatcher.stop, enabled=signals), _short_switch_interval():
+        with stop_on_signals(dispatcher.stop, enabled=signals):
             dispatcher.start()
             try:
                 yield dispatcher
@@ -322,20 +339,18 @@ class Worker:
             raise dispatcher.error
 
 
-@contextmanager
-def _short_switch_interval() -> Iterator[None]:
-    """Lower the GIL switch interval while any worker runs in this process.
-
-    After each I/O call a renewal queues behind every CPU-bound thread. At the default 5 ms that can outlast a lease.
-    """
-    with _intervals_lock:
-        _saved_intervals.append(sys.getswitchinterval())
-        sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL_SECONDS))
+def parse_projects(projects: Sequence[str] | None) -> tuple[str, ...] | None:
+    """Return the projects that a worker claims from, or None for all. Raises `ConfigurationError`."""
+    if projects is None or projects in (["*"], ("*",)):
+        return None
+    if isinstance(projects, str) or not projects:
+        raise ConfigurationError("projects must be a list of names, such as ['shop'], or ['*'] for all")
+    names = tuple(dict.fromkeys(projects))
     try:
-        yield
-    finally:
-        with _intervals_lock:
-            sys.setswitchinterval(_saved_intervals.pop())
+        check_projects(names)
+    except InvalidArgument as error:
+        raise ConfigurationError(f"invalid projects: {error.message}") from None
+    return names
 
 
 def _require_sync(hook: Callable[..., Any]) -> Callable[..., Any]:

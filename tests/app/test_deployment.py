@@ -9,10 +9,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from shampoo_queue import ConfigurationError
+from shampoo_queue import App, ConfigurationError
 from tests.app.sample import add, app, delegate
 
 
@@ -67,6 +68,33 @@ def test_workers_use_the_url_of_the_app(url: str, monkeypatch: pytest.MonkeyPatc
     assert "--url differs" in work("--url", "memory://").stderr
     assert work("--processes", "1").returncode == 0
     assert handle.result(0) == 5
+
+
+@pytest.mark.parametrize(
+    ("settings", "variable", "ran"),
+    [
+        ({"project": "shop"}, "", ["shop"]),
+        ({}, "shop", ["shop"]),
+        ({"project": "shop", "projects": ["blog"]}, "", ["blog"]),
+        ({"project": "shop", "projects": ["*"]}, "", ["blog", "shop"]),
+        ({}, "", ["blog", "shop"]),
+    ],
+)
+def test_app_runs_the_jobs_of_its_project(
+    monkeypatch: pytest.MonkeyPatch, settings: dict[str, Any], variable: str, ran: list[str]
+) -> None:
+    monkeypatch.setenv("SHAMPOO_PROJECT", variable)
+    with closing(App(**settings)) as own_app:
+        handles = {name: add.options(project=name).enqueue(1, 2) for name in ("blog", "shop")}
+        own_app.worker.handles(add.kind)(add.handler)
+        own_app.run(burst=True)
+    assert [name for name, handle in handles.items() if handle.info().ended] == ran
+
+
+def test_project_option_selects_the_jobs() -> None:
+    handles = [add.options(project=name).enqueue(1, 2) for name in ("blog", "shop", "wiki")]
+    assert work("--project", "shop", "--project", "wiki").returncode == 0
+    assert [handle.info().status for handle in handles] == ["queued", "completed", "completed"]
 
 
 def test_unknown_kind_lists_the_choices() -> None:

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from shampoo_queue import Event, ShampooError, ToolResult
+from shampoo_queue import Event, JobOutcome, ShampooError, ToolResult
 from shampoo_queue.contract import Result
 from tests.support.queue import Clock, Queue
 
@@ -302,6 +302,10 @@ def _use_helpers(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None
     record(w.claim_many, 0)
     record(ops.limit_kind, "m", None)
     record(ops.run_now, record(c.job_create, kind="d", project="p", delay_seconds=60).job_id)
+    record(c.enqueue, kind="grouped", project="p", group="delayed")
+    held_back = record(w.job_claim, kind="grouped")
+    record(w.finish_many, [JobOutcome(held_back, "deferred", group_delay=60)])
+    record(ops.run_now, held_back.job_id)
     for rate in ("10/s", None):
         record(ops.rate_limit_kind, "d", rate)
     record(c.add_schedule, "nightly", "0 3 * * *", project="p")

@@ -3,11 +3,11 @@
 import asyncio
 import random
 import socket
-import threading
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from io import BufferedReader
 from pathlib import Path
@@ -18,20 +18,22 @@ from hiredis import pack_command
 
 from shampoo_queue import AsyncClient, AsyncShampoo, Client
 from shampoo_queue.contract import JobClaimResult, errors
-from shampoo_queue.operations import waiting
+from shampoo_queue.operations import batches, waiting
+from shampoo_queue.operations.demand import Demand
 from shampoo_queue.storage.commands import BlockingPop, Operation, Sleep, T
 from tests.client.helpers import JOB, TIMEOUT, count_commands, each_topology, flush_scripts, server_address, server_stat
-from tests.operations.waiters import TTL_MS
+from tests.operations.waiters import TTL_MS, Waiters
 from tests.support.client_modes import ClientMode
 from tests.support.proxy import Kind, Proxy, read_frame
 from tests.support.queue import Clock, Engine, Queue
 from tests.support.servers import Server, valkey, wait_until
 
-TOO_MANY_KINDS = [f"k{n}" for n in range(17)]
+MANY_KINDS = [f"k{n}" for n in range(1_000)]
+ANY_JOB = Demand.for_kind(1, None, 60)
 
 
-def wait_until_registered(queue: Queue, kind: str = "", count: int = 1) -> None:
-    wait_until(lambda: queue.command("ZCARD", queue.key("waiting", kind)) >= count, "the waiters are registered")
+def wait_until_registered(queue: Queue, count: int = 1) -> None:
+    wait_until(lambda: queue.command("ZCARD", queue.key("sleepers")) >= count, "the waiters are registered")
 
 
 def wait_until_blocked(queue: Queue) -> None:
@@ -61,9 +63,6 @@ class FakeTime:
             reply = yield from self._run(step)
 
     def _run(self, step: Any) -> Operation[Any]:
-        if isinstance(step, list):
-            pop, claim = step
-            return [(yield from self._run(pop)), (yield from self._run(claim))]
         if isinstance(step, Sleep | BlockingPop):
             self._clock.advance(max(step.seconds, 0.001))
             return None
@@ -90,12 +89,13 @@ def test_available_job_is_claimed_without_registering(queue: Queue, client: Clie
 def test_timeout_returns_an_empty_claim_and_unregisters(queue: Queue, fake_time: FakeTime, timeout: float) -> None:
     assert not fake_time.client.claim_wait("k", timeout=timeout)
     assert fake_time.monotonic() == pytest.approx(max(timeout, 0), abs=0.002)
-    assert not queue.command("EXISTS", queue.key("waiting", "k"))
+    assert not Waiters(queue).expiries()
 
 
 def test_blocking_pop_times_out(queue: Queue, client: Client, mode: ClientMode) -> None:
+    shampoo = mode.open(queue)
     for timeout in (0.0001, 0.05):  # Rounding down to 0 would make BLPOP block forever.
-        assert mode.open(queue).client("c").wait_for_work(waiting.new_waiter(), [], timeout) is False
+        assert shampoo.execute(waiting.wait_for_wakeup(client.caller, "waiter", timeout)) is False
 
 
 def test_delayed_and_expired_jobs_are_claimed_on_time(client: Client, fake_time: FakeTime) -> None:
@@ -105,17 +105,18 @@ def test_delayed_and_expired_jobs_are_claimed_on_time(client: Client, fake_time:
         assert fake_time.monotonic() == pytest.approx(due, abs=0.005)
 
 
-def test_idle_waiter_costs_under_two_commands_per_second(queue: Queue, fake_time: FakeTime) -> None:
+def test_idle_waiter_costs_under_five_commands_per_second(queue: Queue, fake_time: FakeTime) -> None:
     with count_commands(queue) as commands:
-        assert not fake_time.client.wait_for_work(waiting.new_waiter(), [], 600)
+        assert not fake_time.client.claim_wait(timeout=600)
     del commands["set"]  # Advances the fake clock.
-    assert commands.total() < 2 * 600
+    assert commands.total() < 5 * 600
+    assert fake_time.scripts.total() < 600 / 6
 
 
 def test_unrelated_jobs_cause_no_busy_loop(queue: Queue, client: Client, fake_time: FakeTime) -> None:
     queue.create(client, kind="other", project="p")
-    assert not fake_time.client.claim_wait(TOO_MANY_KINDS, timeout=5)
-    assert fake_time.scripts["waiter_poll"] < 20
+    assert not fake_time.client.claim_wait(MANY_KINDS, timeout=5)
+    assert fake_time.scripts == {"finish_and_claim": 1, "waiter_leave": 1}
 
 
 @each_topology
@@ -123,84 +124,67 @@ def test_waiter_gets_a_job_created_later(
     queue: Queue, client: Client, mode: ClientMode, threads: ThreadPoolExecutor
 ) -> None:
     future = threads.submit(mode.open(queue).client("c").claim_wait, ["l", "k"], lease_seconds=400, timeout=TIMEOUT)
-    wait_until_registered(queue, "k")
+    wait_until_registered(queue)
     (job_id,) = queue.create(client, project="p")
     claim = future.result(TIMEOUT)
     assert (claim.job_id, claim.attempts, claim.meta.lease_seconds) == (job_id, 1, 400)
     assert client.complete(claim).state == "completed"
-    assert not queue.command("EXISTS", queue.key("waiting", "k"), queue.key("waiting", "l"))
+    assert not Waiters(queue).expiries()
 
 
-def test_waiter_over_the_kind_limit_claims_only_its_kinds(
+def test_waiter_with_many_kinds_claims_only_its_kinds(
     queue: Queue, client: Client, threads: ThreadPoolExecutor
 ) -> None:
-    future = threads.submit(client.claim_wait, TOO_MANY_KINDS, timeout=TIMEOUT)
+    future = threads.submit(client.claim_wait, MANY_KINDS, timeout=TIMEOUT)
     wait_until_registered(queue)
     client.create_many(JOB | {"kind": kind} for kind in ("other", "k16"))
     assert future.result(TIMEOUT).kind == "k16"
 
 
-def test_pipelined_claim_needs_no_further_round_trip(
+def test_prefetch_needs_no_further_round_trip(
     queue: Queue, client: Client, mode: ClientMode, threads: ThreadPoolExecutor
 ) -> None:
     queue.create(client, project="p")  # Loads the scripts.
     client.complete(client.job_claim())
-    waiter = waiting.new_waiter()
-    sent = threading.Event()
-    future = threads.submit(mode.open(queue).client("c").wait_and_claim, waiter, [], TIMEOUT, None, sent.set)
-    assert sent.wait(TIMEOUT)
+    assert Waiters(queue).waits("c", "waiter")
+    future = threads.submit(mode.open(queue).execute, batches.prefetch(client.caller, ANY_JOB, "waiter", TIMEOUT))
     wait_until_blocked(queue)
     with count_commands(queue) as commands:
         (job_id,) = queue.create(client, project="p")
         assert queue.command("HGET", queue.key("job", job_id), "state") == b"claimed"
-        claim = future.result(TIMEOUT)
+        _woken, (claim,) = future.result(TIMEOUT)
     assert (claim.job_id, claim.replayed, commands["fcall"] + commands["evalsha"]) == (job_id, False, 2)
 
 
-def test_timer_notification_is_invisible(
+def test_poll_notification_is_invisible(
     queue: Queue, client: Client, clock: Clock, threads: ThreadPoolExecutor
 ) -> None:
-    future = threads.submit(client.wait_for_work, waiting.new_waiter(), [], TIMEOUT)
+    future = threads.submit(client.claim_wait, timeout=TIMEOUT)
     wait_until_blocked(queue)
-    client.enqueue(kind="k", project="p", delay_seconds=0.01)
+    job_id = client.enqueue(kind="k", project="p", delay_seconds=0.01).job_id
     clock.advance(0.001)
     expiry = partial(queue.command, "HGET", queue.key("profile"), "idle_until")
     wait_until(lambda: int(expiry()) == clock.now + TTL_MS, "the waiter has polled again")
     assert not future.done()
     clock.advance(0.009)
-    assert future.result(TIMEOUT) is True
+    assert future.result(TIMEOUT).job_id == job_id
 
 
-def test_wait_for_work_does_not_claim(queue: Queue, client: Client, threads: ThreadPoolExecutor) -> None:
-    future = threads.submit(client.wait_for_work, waiting.new_waiter(), [], TIMEOUT)
-    wait_until_registered(queue)
+def test_wait_for_wakeup_does_not_claim(queue: Queue, client: Client) -> None:
+    assert Waiters(queue).waits("c", "waiter")
     (job_id,) = queue.create(client, project="p")
-    assert future.result(TIMEOUT) is True
+    assert client.execute(waiting.wait_for_wakeup(client.caller, "waiter", TIMEOUT)) is True
     assert client.job(job_id).state == "queued"
 
 
-def test_stop_waiting_wakes_a_waiter_in_another_thread(
-    queue: Queue, client: Client, threads: ThreadPoolExecutor
-) -> None:
-    waiter = waiting.new_waiter()
-    future = threads.submit(client.wait_for_work, waiter, ["k"], TIMEOUT)
-    wait_until_registered(queue, "k")
-    client.stop_waiting(waiter)
+def test_interrupt_wakes_a_waiter_in_another_thread(queue: Queue, client: Client, threads: ThreadPoolExecutor) -> None:
+    waiters = Waiters(queue)
+    assert waiters.waits("c", "waiter", "k")
+    future = threads.submit(client.execute, waiting.wait_for_wakeup(client.caller, "waiter", TIMEOUT))
+    wait_until_blocked(queue)
+    client.execute(waiting.unregister_waiter(client.caller, "waiter", interrupt=True))
     assert future.result(TIMEOUT) is True
-    assert not queue.command("EXISTS", queue.key("waiting", "k"), queue.key("waiter", waiter))
-
-
-def test_waiter_is_not_notified_after_losing_its_grant(
-    queue: Queue, client: Client, threads: ThreadPoolExecutor
-) -> None:
-    worker, waiter = queue.principal("w", "p"), waiting.new_waiter()
-    future = threads.submit(worker.wait_for_work, waiter, [], TIMEOUT)
-    wait_until_registered(queue)
-    queue.shampoo.registry.revoke("w", "p")
-    queue.create(client, project="p")
-    assert queue.command("ZRANGE", queue.key("waiting", ""), 0, -1) == [f"{waiter} w".encode()]
-    worker.stop_waiting(waiter)
-    future.result(TIMEOUT)
+    assert not waiters.expiries() and not waiters.is_registered("waiter")
 
 
 def test_principal_disabled_while_waiting_gets_an_error(
@@ -209,8 +193,8 @@ def test_principal_disabled_while_waiting_gets_an_error(
     future = threads.submit(queue.principal("w", "p").claim_wait, timeout=TIMEOUT)
     wait_until_registered(queue)
     queue.shampoo.registry.disable_principal("w")
-    (waiter,) = queue.command("ZRANGE", queue.key("waiting", ""), 0, 0)
-    client.stop_waiting(waiter.decode().split()[0])  # Saves waiting for its next poll.
+    (waiter,) = Waiters(queue).expiries()
+    Waiters(queue).leave("c", waiter)  # Saves waiting for its next poll.
     with pytest.raises(errors.Unauthenticated):
         future.result(TIMEOUT)
 
@@ -221,7 +205,7 @@ def test_burst_of_jobs_is_spread_over_the_waiters(queue: Queue, client: Client) 
             claims = asyncio.gather(*(shampoo.client("c").claim_wait(timeout=TIMEOUT) for _ in range(40)))
             await asyncio.to_thread(wait_until_registered, queue, count=40)
             client.create_many([JOB] * 40)
-            assert not queue.command("EXISTS", queue.key("waiting", ""))
+            assert not Waiters(queue).expiries()
             return await claims
 
     assert len({claim.job_id for claim in asyncio.run(run()) if claim}) == 40
@@ -230,7 +214,7 @@ def test_burst_of_jobs_is_spread_over_the_waiters(queue: Queue, client: Client) 
 def test_invalid_arguments_claim_nothing(queue: Queue, client: Client) -> None:
     queue.create(client, project="p")
     value: Any
-    for value in ("", "x" * 65, ["k", None], ["k", ""], [], 5):
+    for value in ("", "x" * 65, ["k", None], ["k", ""], [], 5, [*MANY_KINDS, "one more"]):
         with pytest.raises(errors.InvalidArgument, match="kind"):
             client.claim_wait(value, timeout=0)
     for value in ("5", True, float("nan")):
@@ -238,9 +222,9 @@ def test_invalid_arguments_claim_nothing(queue: Queue, client: Client) -> None:
             client.claim_wait(timeout=value)
     for value in (None, b"x", "\ud800"):
         with pytest.raises(errors.InvalidArgument, match="waiter"):
-            client.stop_waiting(value)
+            client.execute(waiting.unregister_waiter(client.caller, value))
         with pytest.raises(errors.InvalidArgument, match="waiter"):
-            client.wait_for_work(value, [], 0)
+            client.execute(waiting.wait_for_wakeup(client.caller, value, 0))
     assert "job.claimed" not in queue.events()
 
 
@@ -257,16 +241,17 @@ def test_script_flush_while_waiting_loses_no_job(
 
 @pytest.mark.integration
 @pytest.mark.parametrize("fault_kind", [Kind.LOSE_REPLY, Kind.CUT_REPLY, Kind.LOSE_REQUEST])
-def test_lost_pipelined_claim_is_retried_and_applied_once(
+def test_lost_prefetch_is_retried_and_applied_once(
     queue: Queue, client: Client, mode: ClientMode, threads: ThreadPoolExecutor, fault_kind: Kind
 ) -> None:
     with Proxy(server_address(queue)) as proxy:
         shampoo = mode.connect(proxy.url, profile=queue.profile)
-        future = threads.submit(shampoo.client("c").claim_wait, "k", timeout=TIMEOUT)
+        assert Waiters(queue).waits("c", "waiter")
+        future = threads.submit(shampoo.execute, batches.prefetch(client.caller, ANY_JOB, "waiter", TIMEOUT))
         wait_until_blocked(queue)
         fault = proxy.plan(fault_kind)  # The proxy forwards the claim only after BLPOP returns.
         (job_id,) = queue.create(client, project="p")
-        claim = future.result(TIMEOUT)
+        _woken, (claim,) = future.result(TIMEOUT)
         fault.wait_triggered()
         shampoo.close()
     assert (claim.job_id, claim.replayed) == (job_id, fault_kind is not Kind.LOSE_REQUEST)
@@ -291,12 +276,13 @@ def test_waiter_survives_a_server_restart(tmp_path: Path, mode: ClientMode, thre
 def frozen_waiter(queue: Queue, kind: str, block_seconds: float = 0) -> Iterator[tuple[str, BufferedReader]]:
     """Register a waiter that sends its BLPOP and claim and then does nothing. Yield its ID and its reply stream."""
     waiter = waiting.new_waiter()
-    queue.run_script("waiter_poll", "c", "h", "", "", "", waiter, kind)
+    assert Waiters(queue).waits("c", waiter, kind)
     script = queue.script("finish_and_claim")
     queue.command("SCRIPT", "LOAD", script.text)
     header = ("c", "h", "~frozenwaiter.0.1", "frozenwaiter.0", "digest")
     pop: Any = ("BLPOP", queue.key("wake", waiter), block_seconds)
-    claim: Any = ("EVALSHA", script.sha, 1, queue.key("profile"), *header, 1, "", 60_000, "", waiter)
+    demand = replace(ANY_JOB, if_woken=True).encode(waiter)
+    claim: Any = ("EVALSHA", script.sha, 1, queue.key("profile"), *header, *demand)
     address = server_address(queue)
     with socket.socket(socket.AF_UNIX if isinstance(address, str) else socket.AF_INET) as connection:
         connection.connect(address)
@@ -315,12 +301,12 @@ def test_frozen_waiter_holds_one_job_until_its_lease_expires(queue: Queue, clien
         assert (claim.job_id, claim.attempts) == (first, 2)
 
 
-@pytest.mark.parametrize("times_out", [True, False], ids=["timeout", "stop_waiting"])
-def test_pipelined_claim_takes_nothing_without_a_notification(queue: Queue, client: Client, times_out: bool) -> None:
+@pytest.mark.parametrize("times_out", [True, False], ids=["timeout", "interrupt"])
+def test_prefetch_takes_nothing_without_a_notification(queue: Queue, client: Client, times_out: bool) -> None:
     (job_id,) = queue.create(client, project="p")
     with frozen_waiter(queue, "other", 0.01 if times_out else 0) as (waiter, replies):
         if not times_out:
-            client.stop_waiting(waiter)
+            Waiters(queue).leave("c", waiter)
         assert (read_frame(replies) == b"*-1\r\n") is times_out
         assert b"unchanged" in read_frame(replies)
     assert queue.events(job_id) == ["job.created"]

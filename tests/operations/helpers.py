@@ -1,11 +1,14 @@
-"""Shared helpers for the query and retention tests."""
+"""Shared helpers for the query, retention and claim tests."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
-from shampoo_queue.contract.results import JobRecord
+from shampoo_queue import Client, JobOutcome
+from shampoo_queue.contract.results import JobClaimResult, JobRecord
+from shampoo_queue.operations import batches
 from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.demand import Demand
 from shampoo_queue.operations.queries import Page, list_jobs
 from shampoo_queue.storage.commands import Operation
 from tests.support.queue import Queue
@@ -47,3 +50,40 @@ def after_each_step(operation: Operation[T], callback: Callable[[int], object]) 
             return result
         reply = yield step
         callback(next(steps))
+
+
+class Exchanged(NamedTuple):
+    """The reply to a worker's call."""
+
+    results: list[Any]
+    claims: list[JobClaimResult]
+    cursor: str | None
+    poll_seconds: float | None
+
+    @property
+    def job_ids(self) -> list[str]:
+        return [claim.job_id for claim in self.claims]
+
+    @property
+    def kinds(self) -> str:
+        return "".join(claim.kind for claim in self.claims)
+
+    @property
+    def projects(self) -> list[str]:
+        return [claim.meta.project for claim in self.claims]
+
+
+def exchange(
+    client: Client,
+    kinds: Sequence[str],
+    count: int = 1,
+    *,
+    outcomes: Sequence[JobOutcome] = (),
+    waiter: str | None = None,
+    cursor: str = "",
+    **fields: Any,
+) -> Exchanged:
+    """Make a worker's call. `kinds` can be a string of one-letter kinds, and `fields` are those of `Demand`."""
+    fields.setdefault("lease_seconds", (300,) * len(kinds))
+    demand = Demand(count, tuple(kinds), **fields)
+    return Exchanged(*client.execute(batches.exchange(client.caller, outcomes, demand, waiter, cursor)))

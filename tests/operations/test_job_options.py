@@ -135,6 +135,7 @@ def test_freed_slot_goes_to_the_next_job(queue: Queue, client: Client, clock: Cl
         clock.advance(1)
     elif outcome == "cancelled":
         queue.shampoo.ops.cancel(claim.job_id, "enough")
+        client.finish_many([JobOutcome(claim, "stopped")])
     else:
         client.finish_many([JobOutcome(claim, outcome)])
     assert [(claim.payload, claim.attempts) for claim in client.claim_many(3)] == [("b", 1)]

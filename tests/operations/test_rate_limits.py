@@ -67,12 +67,11 @@ def test_waiters_sleep_until_the_rate_allows_a_claim(queue: Queue, client: Clien
     client.job_claim()
     clock.advance(0.5)
     client.claim_many(10)
-    assert waiters.wait("c", "timer", "other") == "1500"
-    assert waiters.waits("c", "a", "k") and waiters.waits("c", "b")
+    assert (waiters.wait("c", "a", "k"), waiters.wait("c", "b")) == ("1500", "2500")
     client.enqueue(kind="k", project="p")
     assert (waiters.notifications("a"), waiters.notifications("b")) == (0, 0)
     clock.advance(1.5)
-    waiters.wait("c", "timer", "other")
+    waiters.wait("c", "bystander", "other")
     assert (waiters.notifications("a"), waiters.notifications("b")) == (1, 0)
     clock.advance(0.5)  # the allowance grows before the first waiter claims
     client.job_claim()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.operations.caller import CallHeader
 from shampoo_queue.operations.jobs import JobOutcome
 from tests.contract.helpers import PROJECT, rejected
+from tests.operations.helpers import exchange
 from tests.operations.waiters import POLL_MS, TTL_MS, Waiters
 from tests.support.queue import Clock, Queue
 
@@ -31,21 +32,20 @@ def waiters(queue: Queue, worker: Client) -> Waiters:
 
 def test_new_job_wakes_a_waiter_once(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
     assert waiters.wait("w", "one") == str(POLL_MS)
-    assert waiters.expiries("") == {"one": clock.now + TTL_MS}
+    assert waiters.expiries() == {"one": clock.now + TTL_MS}
     (job_id,) = queue.create(conductor, project=PROJECT)
     assert (waiters.notifications("one"), waiters.is_registered("one")) == (1, False)
-    assert not waiters.expiries("")
+    assert not waiters.expiries()
     queue.create(conductor, project=PROJECT)
     assert waiters.notifications("one") == 1
     assert conductor.job_claim().job_id == job_id
 
 
 def test_caller_does_not_wait_if_a_job_is_ready(queue: Queue, conductor: Client, waiters: Waiters) -> None:
-    queue.create(conductor, project=PROJECT, kind="k")
-    before = queue.contents()
+    queue.create(conductor, 4, project=PROJECT, kind="k")
     for kinds in ((), ("k",), ("l", "k")):
         assert waiters.wait("w", "one", *kinds) == "now"
-        assert queue.contents() == before
+        assert not waiters.is_registered("one")
     assert waiters.waits("w", "one", "l")
     assert waiters.wait("w", "one", "k") == "now"
     assert not waiters.is_registered("one")
@@ -145,7 +145,7 @@ def test_job_due_after_the_next_poll_wakes_no_waiter(queue: Queue, conductor: Cl
     conductor.job_create(kind="k", project=PROJECT, delay_seconds=8.001)
     queue.create(conductor, kind="held", project="q")
     conductor.release(conductor.job_claim(kind="held"), delay_seconds=9)
-    assert waiters.notifications("one") == waiters.notifications("one", b"timer") == 0
+    assert waiters.notifications("one") == waiters.notifications("one", b"poll") == 0
 
 
 @pytest.mark.parametrize("expired", [True, False])
@@ -192,6 +192,7 @@ def test_next_poll_is_at_the_due_time_or_lease_expiry(
     assert waiters.wait("i", "one", *kinds) == "now"
     for waiter in ("two", "three"):
         waiters.leave("i", waiter)
+    conductor.release(waiters.claims["one"])
     assert conductor.job_claim(lease_seconds=5)
     assert waiters.wait("i", "one", *kinds) == "5000"
     clock.advance(5)
@@ -201,7 +202,7 @@ def test_next_poll_is_at_the_due_time_or_lease_expiry(
 def test_new_timer_asks_two_waiters_to_poll_again(conductor: Client, waiters: Waiters) -> None:
     assert all(waiters.waits("w", waiter) for waiter in "abcd")
     conductor.enqueue(kind="k", project=PROJECT, delay_seconds=2)
-    asked = [waiter for waiter in "abcd" if waiters.notifications(waiter, b"timer")]
+    asked = [waiter for waiter in "abcd" if waiters.notifications(waiter, b"poll")]
     assert sorted(waiters.wait("w", waiter) for waiter in asked) == ["2000", "3000"]
     assert not any(map(waiters.notifications, "abcd"))
 
@@ -210,7 +211,7 @@ def test_leaving_waiter_hands_over_its_timer(conductor: Client, waiters: Waiters
     conductor.enqueue(kind="k", project=PROJECT, delay_seconds=2)
     assert [waiters.wait("w", waiter) for waiter in "abc"] == ["2000", "3000", str(POLL_MS)]
     waiters.leave("w", "a")
-    assert (waiters.notifications("c", b"timer"), waiters.wait("w", "c")) == (1, "2000")
+    assert (waiters.notifications("c", b"poll"), waiters.wait("w", "c")) == (1, "2000")
 
 
 def test_leaving_waiter_hands_over_its_wakeup(conductor: Client, waiters: Waiters) -> None:
@@ -246,9 +247,7 @@ def test_dead_watcher_delays_a_job_by_one_second(
     assert waiters.wait("w", "alive") == "now"
 
 
-def test_polling_recovers_from_a_dead_waiter(
-    queue: Queue, clock: Clock, conductor: Client, worker: Client, waiters: Waiters
-) -> None:
+def test_polling_recovers_from_a_dead_waiter(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
     assert waiters.wait("w", "alive") == str(POLL_MS)
     clock.advance(0.001)
     assert waiters.waits("w", "dead")
@@ -256,7 +255,7 @@ def test_polling_recovers_from_a_dead_waiter(
     assert (waiters.notifications("dead"), waiters.notifications("alive")) == (1, 0)
     clock.advance(POLL_MS / 1000)
     assert waiters.wait("w", "alive") == "now"
-    assert worker.job_claim().job_id == job_id
+    assert waiters.claims["alive"].job_id == job_id
 
 
 def test_one_job_wakes_one_of_many_waiters(queue: Queue, conductor: Client, waiters: Waiters) -> None:
@@ -273,7 +272,7 @@ def test_batch_wakes_one_waiter_per_job(queue: Queue, conductor: Client, waiters
         assert waiters.waits("w", f"{n}")
     conductor.create_many([{"kind": "k", "project": PROJECT}] * 100)
     assert [waiters.notifications(f"{n}") for n in range(200)].count(1) == 100
-    assert len(waiters.expiries("")) == 100
+    assert len(waiters.expiries()) == 100
 
 
 def test_newest_waiter_is_woken_first(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
@@ -297,7 +296,7 @@ def test_registration_expires(queue: Queue, clock: Clock, conductor: Client, wai
     clock.advance((TTL_MS + 1) / 1000)
     waiters.expire("gone")
     assert waiters.waits("w", "one")
-    assert list(waiters.expiries("")) == ["one"]
+    assert list(waiters.expiries()) == ["one"]
     queue.create(conductor, project=PROJECT)
     assert (waiters.notifications("gone"), waiters.notifications("one")) == (0, 1)
 
@@ -319,10 +318,10 @@ def test_registering_again_extends_the_registration(
     assert waiters.waits("w", "one", "k", "l")
     clock.advance(10)
     assert waiters.waits("w", "one", "k", "l")
-    assert waiters.expiries("k") == {"one": clock.now + TTL_MS}
+    assert waiters.expiries() == {"one": clock.now + TTL_MS}
     queue.create(conductor, kind="l", project=PROJECT)
     assert waiters.notifications("one") == 1
-    assert waiters.expiries("k") == waiters.expiries("l") == {}
+    assert waiters.expiries() == {}
 
 
 def test_unregistered_waiter_is_not_woken_by_jobs(queue: Queue, conductor: Client, waiters: Waiters) -> None:
@@ -339,7 +338,7 @@ def test_unregistered_waiter_is_not_woken_by_jobs(queue: Queue, conductor: Clien
 
 @pytest.mark.parametrize("expire", [True, False])
 def test_waiter_gets_a_freed_concurrency_slot(
-    queue: Queue, clock: Clock, conductor: Client, worker: Client, waiters: Waiters, expire: bool
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters, expire: bool
 ) -> None:
     queue.shampoo.ops.limit_kind("k", 1)
     queue.create(conductor, 2, project=PROJECT)
@@ -348,11 +347,10 @@ def test_waiter_gets_a_freed_concurrency_slot(
     assert waiters.waits("w", "two")
     if expire:
         clock.advance(6)
-        assert waiters.wait("w", "one", "k") == "now"
     else:
         conductor.complete(running)
         assert waiters.notifications("one") == 1
-    assert worker.job_claim()
+    assert waiters.wait("w", "one", "k") == "now"
 
 
 def test_poll_finds_a_job_with_many_grants_and_kinds(
@@ -362,7 +360,7 @@ def test_poll_finds_a_job_with_many_grants_and_kinds(
     kinds = [f"k{n}" for n in range(16)]
     (job_id,) = queue.create(conductor, kind="k15", project=PROJECT)
     assert waiters.wait("many", "one", *kinds) == "now"
-    assert queue.shampoo.client("many").job_claim(kind="k15").job_id == job_id
+    assert waiters.claims["one"].job_id == job_id
 
 
 def test_separators_in_names_do_not_collide(queue: Queue, conductor: Client, waiters: Waiters) -> None:
@@ -415,7 +413,7 @@ def test_resuming_wakes_one_waiter_per_job(queue: Queue, conductor: Client, wait
 def test_drained_holder_takes_no_wakeup(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
     assert waiters.waits("w", "other")
     clock.advance(1)
-    queue.run_script("waiter_poll", *CallHeader("w", "leaving"), "drained", "")
+    waiters.wait("w", "drained", holder="leaving")
     queue.shampoo.ops.drain("holder", "leaving")
     queue.create(conductor, project=PROJECT)
     assert waiters.notifications("other") == 1
@@ -428,6 +426,117 @@ def test_resuming_a_caller_makes_its_waiter_poll(
     assert waiters.waits("w", "idle", "k")
     queue.shampoo.ops.drain(target, name)
     queue.create(conductor, project=PROJECT, kind="k")
-    assert waiters.notifications("idle") == waiters.notifications("idle", b"timer") == 0
+    assert waiters.notifications("idle") == waiters.notifications("idle", b"poll") == 0
     queue.shampoo.ops.resume(target, name)
-    assert waiters.notifications("idle", b"timer") == 1
+    assert waiters.notifications("idle", b"poll") == 1
+
+
+@pytest.mark.parametrize("slots", [{"free": (0, 1)}, {"pooled": 1, "pool_free": 0}], ids=["kind", "pool"])
+def test_waiter_is_not_woken_for_a_kind_that_it_is_full_of(
+    queue: Queue, conductor: Client, worker: Client, waiters: Waiters, slots: dict[str, Any]
+) -> None:
+    exchange(worker, "ab", waiter="one", **slots)
+    queue.create(conductor, kind="a", project=PROJECT)
+    assert waiters.notifications("one") == 0
+    queue.create(conductor, kind="b", project=PROJECT)
+    assert waiters.notifications("one") == 1
+
+
+def test_claim_that_leaves_room_registers_for_the_rest(
+    queue: Queue, conductor: Client, worker: Client, waiters: Waiters
+) -> None:
+    queue.create(conductor, 2, kind="a", project=PROJECT)
+    reply = exchange(worker, "ab", 2, free=(1, 1), waiter="one")
+    assert (reply.kinds, reply.poll_seconds) == ("a", POLL_MS / 1000)
+    queue.create(conductor, kind="a", project=PROJECT)
+    assert waiters.notifications("one") == 0
+    queue.create(conductor, kind="b", project=PROJECT)
+    assert waiters.notifications("one") == 1
+
+
+def test_waiter_is_not_woken_for_a_project_that_it_excluded(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    exchange(conductor, "k", waiter="one", projects=("q",))
+    queue.create(conductor, project=PROJECT)
+    assert waiters.notifications("one") == 0
+    queue.create(conductor, project="q")
+    assert waiters.notifications("one") == 1
+
+
+def test_new_grant_reaches_an_idle_waiter(queue: Queue, conductor: Client, waiters: Waiters) -> None:
+    assert waiters.waits("w", "one", "k")
+    queue.shampoo.registry.grant("w", "q")
+    assert waiters.notifications("one", b"poll") == 1
+    assert waiters.waits("w", "one", "k")
+    queue.create(conductor, project="q")
+    assert waiters.notifications("one") == 1
+
+
+def test_wakeup_is_passed_on_if_the_waiter_takes_another_job(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+) -> None:
+    assert waiters.waits("w", "other", "a")
+    clock.advance(0.001)
+    assert waiters.waits("w", "both", "a", "b")
+    conductor.enqueue(kind="a", project=PROJECT)
+    conductor.enqueue(kind="b", project=PROJECT, priority=1)
+    assert (waiters.notifications("both"), waiters.notifications("other")) == (1, 0)
+    waiters.wait("w", "both", "a", "b")
+    assert (waiters.claims["both"].kind, waiters.notifications("other")) == ("b", 1)
+
+
+def test_delayed_jobs_without_an_idle_worker_wake_nobody(conductor: Client, waiters: Waiters) -> None:
+    assert waiters.waits("w", "one", "k")
+    conductor.enqueue(kind="other", project=PROJECT, delay_seconds=1)
+    conductor.enqueue(kind="k", project="q", delay_seconds=1)
+    assert waiters.notifications("one", b"poll") == 0
+    assert waiters.wait("w", "one", "k") == str(POLL_MS)
+
+
+@pytest.mark.parametrize("control", ["paused", "drained"])
+def test_delayed_jobs_wake_nobody_until_they_may_run(
+    queue: Queue, conductor: Client, waiters: Waiters, control: str
+) -> None:
+    ops = queue.shampoo.ops
+    if control == "paused":
+        ops.pause_kind("k")
+    else:
+        ops.drain("project", PROJECT)
+    conductor.enqueue(kind="k", project=PROJECT, delay_seconds=1)
+    assert waiters.wait("w", "one", "k") == str(POLL_MS)
+    if control == "paused":
+        ops.resume_kind("k")
+    else:
+        ops.resume("project", PROJECT)
+    assert waiters.notifications("one", b"poll") == 1
+
+
+def test_only_a_worker_that_can_use_a_rate_limit_polls_for_it(
+    queue: Queue, conductor: Client, waiters: Waiters
+) -> None:
+    queue.shampoo.ops.rate_limit_kind("limited", "1/s")
+    queue.create(conductor, 2, kind="limited", project=PROJECT)
+    assert conductor.job_claim()
+    assert waiters.wait("w", "bystander", "k") == str(POLL_MS)
+    assert waiters.wait("w", "user", "limited") == "1000"
+    assert waiters.wait("w", "bystander", "k") == str(POLL_MS)
+    assert waiters.notifications("bystander", b"poll") == 0
+
+
+def test_timers_of_many_other_queues_cause_one_poll_per_second(conductor: Client, waiters: Waiters) -> None:
+    conductor.create_many({"kind": f"other{n}", "project": PROJECT, "delay_seconds": n / 100} for n in range(1, 40))
+    assert waiters.wait("w", "one", "k") == "1000"
+
+
+def test_temporary_keys_stay_bounded_when_waiters_come_and_go(
+    queue: Queue, clock: Clock, conductor: Client, waiters: Waiters
+) -> None:
+    """A key that nobody writes expires, so only those that stay in use have to drop their old entries."""
+    before = queue.snapshot().keys()
+    for n in range(150):
+        exchange(conductor, ["k", f"new{n}"], waiter=f"subscriber{n}")
+        exchange(conductor, "kl", waiter=f"waiter{n}")
+        exchange(conductor, "abcdefgh", waiter=f"partial{n}", free=tuple(map(int, f"1{n % 128:07b}")))
+        clock.advance(2)
+    added = [entry for key, entry in queue.snapshot().items() if key not in before]
+    assert all(ttl > 0 for _, _, ttl in added)
+    assert max(len(members) for key_type, members, _ in added if key_type == "zset") <= 20

@@ -15,7 +15,7 @@ from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.pump import Pump, Sender
 from shampoo_queue.worker import Job
-from shampoo_queue.worker.pools import tasks
+from shampoo_queue.worker.state import machine
 from tests.pump.helpers import LOOPBACK, Producer, resolve_to_loopback, respond_when, run_pump
 from tests.pump.sink import Sink, after, hang, raw, status
 from tests.support.queue import Queue
@@ -56,7 +56,7 @@ def test_burst_sends_a_backlog_with_one_attempt_and_five_events_each(
 def test_backlog_is_not_claimed_faster_than_it_is_sorted(
     queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tasks, "CATCH_UP_SECONDS", 60)
+    monkeypatch.setattr(machine, "CATCH_UP_SECONDS", 60)
     enqueue(producer, sink.uri(), 4 * MAX_JOBS_PER_SCRIPT)
     pump = Pump(sender=Sender(allowed=LOOPBACK))
     held: list[int] = []

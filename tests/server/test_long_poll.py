@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.client.helpers import count_commands
 from tests.server.helpers import (
     CLAIM,
     pause_writes,
@@ -28,7 +29,7 @@ def start_poll(server: RunningServer, token: str, key: str = "", count: int = 1)
 
 
 def wait_for_waiters(queue: Queue, count: int) -> None:
-    wait_until(lambda: queue.command("ZCARD", queue.key("waiting", "")) == count, f"{count} claims are waiting")
+    wait_until(lambda: queue.command("ZCARD", queue.key("sleepers")) == count, f"{count} claims are waiting")
 
 
 def wait_until_idle(server: RunningServer) -> None:
@@ -41,11 +42,26 @@ def test_waiters_have_their_own_limit_and_each_get_one_job(queue: Queue, conduct
         for count in range(1, 121):  # more than redis-py's default pool size
             connections.append(stack.enter_context(start_poll(server, worker)))
             wait_for_waiters(queue, count)
-        excess = server.call("job_claim", {}, worker, Prefer="wait=30")
-        assert excess.json == {"claimed": False}
-        assert "preference-applied" not in excess.headers
         job_ids = queue.create(queue.shampoo.client("boss"), 120)
         assert {read_response(connection).json["job_id"] for connection in connections} == set(job_ids)
+
+
+def test_declined_long_poll_pauses_between_claims(queue: Queue, conductor: str, worker: str) -> None:
+    with RunningServer(queue.engine.url, max_long_polls=1) as server, start_poll(server, worker):
+        wait_for_waiters(queue, 1)
+        with count_commands(queue) as commands:
+            declined = server.call("job_claim", {"kind": "k"}, worker, Prefer="wait=2")
+        assert (declined.json, declined.headers["preference-applied"]) == ({"claimed": False}, "wait=2")
+        assert commands["blpop"] <= 3 and commands["fcall"] + commands["evalsha"] < 20
+
+
+def test_declined_long_poll_gets_a_new_job(queue: Queue, conductor: str, worker: str) -> None:
+    with RunningServer(queue.engine.url, max_long_polls=1) as server, start_poll(server, worker) as first:
+        wait_for_waiters(queue, 1)
+        with start_poll(server, worker) as declined:
+            wait_for_waiters(queue, 2)
+            job_ids = queue.create(queue.shampoo.client("boss"), 2)
+            assert {read_response(connection).json["job_id"] for connection in (first, declined)} == set(job_ids)
 
 
 def test_wait_times_out_without_work(server: RunningServer, worker: str) -> None:

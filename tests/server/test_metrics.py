@@ -148,7 +148,7 @@ def test_calls_are_counted_with_bounded_labels(queue: Queue, worker: str) -> Non
         server.call("made_up", {}, worker)
         server.call("job_claim", {}, "invalid")
         waiting.sendall(server.encode("POST", CLAIM, b"{}", {"Prefer": "wait=30"}, worker))
-        wait_until(lambda: queue.command("ZCARD", queue.key("waiting", "")) == 1, "a claim is waiting")
+        wait_until(lambda: queue.command("ZCARD", queue.key("sleepers")) == 1, "a claim is waiting")
         text = scrape(server, queue)
     calls = read_metric(text, "shampoo_tool_calls_total", "tool", "interface", "code")
     assert calls == {"job_claim http ok": 1, "other http unknown_tool": 1}

@@ -297,10 +297,17 @@ def test_server_validates_after_authentication(server: RunningServer, queue: Que
     assert post(server, conductor, "create_batch", new_jobs=[JOB]).status == 401
 
 
-def test_waiters_are_private_to_a_principal(client: Any, server: RunningServer, worker: str) -> None:
-    client.stop_waiting("w")
-    assert post(server, worker, "wait_for_work", waiter="w", kinds=[], timeout=0.05).json == {"value": False}
-    assert client.wait_for_work("w", [], 30)
+def test_backlog_check_takes_as_many_projects_as_a_claim(server: RunningServer, conductor: str) -> None:
+    server.call("job_create", {"kind": "k", "project": "p"}, conductor)
+    others = [f"other{n}" for n in range(999)]
+    for projects, expected in ((others, False), ([*others, "p"], True)):
+        assert post(server, conductor, "has_due_jobs", kinds=["k"], projects=projects).json == {"value": expected}
+
+
+def test_waiters_are_private_to_a_principal(server: RunningServer, conductor: str, worker: str) -> None:
+    assert post(server, conductor, "unregister_waiter", waiter="w", interrupt=True).status == 200
+    assert post(server, worker, "wait_for_wakeup", waiter="w", timeout=0.05).json == {"value": False}
+    assert post(server, conductor, "wait_for_wakeup", waiter="w", timeout=30).json == {"value": True}
 
 
 @pytest.mark.anyio

@@ -27,7 +27,7 @@ def test_long_poll_waits_under_the_callers_holder(server: RunningServer, queue: 
     with server.connect() as connection:
         headers = {"Prefer": "wait=30", "Shampoo-Holder": "laptop"}
         connection.sendall(server.encode("POST", "/v1/tools/job_claim", b"{}", headers, worker))
-        wait_until(lambda: queue.command("EXISTS", queue.key("waiting", "")), "the claim is waiting")
+        wait_until(lambda: queue.command("EXISTS", queue.key("sleepers")), "the claim is waiting")
         (key,) = queue.command("KEYS", queue.key("waiter", "x")[:-1] + "*")
         assert queue.command("HGET", key, "holder") == b"laptop"
 

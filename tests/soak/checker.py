@@ -105,6 +105,8 @@ def _count(history: History) -> Counter[str]:
         for call in entity.calls:
             if call.action == "read_output":
                 counts.update(compress(OUTPUTS, call.result))
+        counts["stopped_after_cancellation"] += len(entity.stopped_at)
+        counts["resumed_to_run_alone"] += sum(call.action == "resume" for call in entity.calls)
         counts["spanning_a_clock_step"] += _spans_clock_step(history, entity)
         counts["events"] += len(entity.events)
         counts["concurrent_calls"] += _count_concurrent_calls(calls)

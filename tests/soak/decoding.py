@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from tests.soak.model import ACCEPTED, UNKNOWN, Claim, Options
 
-ACTIONS = {"released": "release", "deferred": "defer"}
+ACTIONS = {"released": "release", "deferred": "defer", "stopped": "stop"}
 STATE, ATTEMPTS, CHANGED_AT = 5, 8, 17  # positions in a job's row
 
 
@@ -95,9 +95,9 @@ Events = Sequence[Event]  # those with the call's request ID
 
 
 def merge_repeats(records: Iterable[Record]) -> Iterator[Record]:
-    """Merge calls that share a request ID, as those of a blocking claim or of a worker after a lost reply do."""
+    """Merge calls that share a request ID, as those of a worker after a lost reply do."""
     merged: dict[str, Record] = {}
-    for record in records:
+    for record in sorted(records, key=lambda record: record.start):
         if record.request_id:
             merged[record.request_id] = record._replace(start=merged.get(record.request_id, record).start)
         else:
@@ -105,14 +105,27 @@ def merge_repeats(records: Iterable[Record]) -> Iterator[Record]:
     yield from merged.values()
 
 
-def find_empty_kind(record: Record) -> str | None:
-    """Return the kind ('' for any) of a claim whose reply only an empty queue explains; None for any other call."""
+def find_empty_kinds(record: Record) -> list[str]:
+    """Return the kinds ('' for any) of which no job can have been claimable, if the call is a claim that got none."""
     if not record.succeeded or record.script != "finish_and_claim" or not int(record.arguments[0]):
-        return None
-    kind, waiter = record.arguments[1], any(record.arguments[4:5])
+        return []
     effect, _, claims, more, *_ = record.reply
-    # A waiter's claim takes nothing unless it was woken.
-    return None if claims or more or waiter or effect == b"replayed" else str(kind)
+    if claims or more or effect == b"replayed":
+        return []
+    count, encoded_demand, cursor, *_ = record.arguments
+    demand = json.loads(encoded_demand)
+    if cursor or "projects" in demand or "if_woken" in demand:  # it did not look everywhere
+        return []
+    if "free" not in demand:
+        return list(demand["kinds"])
+    kinds = []
+    for position, kind in enumerate(demand["kinds"]):
+        room = min(int(count), demand["free"][position])
+        if position < demand["pooled"]:
+            room = min(room, demand["pool_free"])
+        if room > 1:  # a prefetch may have filled one slot since the worker counted them
+            kinds.append(kind)
+    return kinds
 
 
 def _decode_create(record: Record, events: Events) -> Iterator[Item]:
@@ -127,15 +140,19 @@ def _decode_create(record: Record, events: Events) -> Iterator[Item]:
 def _decode_finish_and_claim(record: Record, events: Events) -> Iterator[Item]:
     count, *outcomes = record.arguments
     if int(count):
-        lease_ms, outcomes = outcomes[1], outcomes[4:]
-        yield from _decode_claims(record, int(lease_ms), events)
+        encoded_demand, _cursor, *outcomes = outcomes
+        yield from _decode_claims(record, json.loads(encoded_demand), events)
     for (job_id, outcome, fence, _, encoded), result in _split_batch(record, outcomes):
         delay_ms, options = _parse_options(encoded)
         yield Item(job_id, ACTIONS.get(outcome, outcome), result, delay_ms, int(fence or 0), options)
 
 
-def _decode_claims(record: Record, lease_ms: int, events: Events) -> Iterator[Item]:
-    """Yield the claims in the reply, and those that only an event shows because their reply was lost."""
+def _decode_claims(record: Record, demand: dict[str, Any], events: Events) -> Iterator[Item]:
+    """Yield the claims in the reply, and those that only an event shows because their reply was lost.
+
+    An event does not name the job's kind, so the argument of each item has the lease of every kind ('' for any).
+    """
+    lease_ms = {kind: seconds * 1000 for kind, seconds in zip(demand["kinds"], demand["lease_seconds"], strict=True)}
     claims: dict[str, Claim | None] = {event.entity_id: UNKNOWN for event in events if event.name == "job.claimed"}
     if record.succeeded:
         _, _, entries, *_ = record.reply

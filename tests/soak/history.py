@@ -17,11 +17,12 @@ from shampoo_queue import Shampoo
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
 from tests.soak.clock import RepeatedTimes
-from tests.soak.decoding import DECODERS, Event, Item, Record, find_empty_kind, merge_repeats
+from tests.soak.decoding import DECODERS, Event, Item, Record, find_empty_kinds, merge_repeats
 from tests.soak.model import ACCEPTED, ACTIONS_WITHOUT_EVENT, UNKNOWN, Call
 from tests.soak.workload import ROLES, SCHEDULE
 
 MIN_RETRY_DELAY_NS = 10_000_000  # the library never resends a call sooner
+IMPLIED_ACTIONS = {"job.created": "create", "job.expedited": "resume"}
 
 
 class ServerClock:
@@ -59,6 +60,7 @@ class Entity:
     events: list[Event] = field(default_factory=list)
     kind: str = ""
     project: str = ""
+    stopped_at: dict[int, int] = field(default_factory=dict)  # by fence: the earliest time of the outcome "stopped"
 
 
 class EmptyClaim(NamedTuple):
@@ -101,7 +103,7 @@ def build_history(records: Iterable[Record], events: Iterable[Event], repeated: 
     for raw_event in events:
         entity = (history.jobs if raw_event.name.startswith("job") else history.lanes)[raw_event.entity_id]
         entity.events.append(raw_event._replace(version=len(entity.events) + 1))
-        if raw_event.is_tick or raw_event.actor == "system":
+        if raw_event.is_tick or raw_event.actor == "system" or raw_event.name == "job.expedited":
             _add_implied_call(entity, entity.events[-1])
         else:
             by_request[raw_event.request_id].append(entity.events[-1])
@@ -123,22 +125,43 @@ def build_history(records: Iterable[Record], events: Iterable[Event], repeated: 
     }
     for record, items in decoded:
         for item, event in items:
-            if event is None and item.result is UNKNOWN:
-                history.dropped_calls += 1
-                continue
-            entity = (history.lanes if record.script.startswith("lane") else history.jobs)[item.entity_id]
-            if item.kind:
-                entity.kind, entity.project = item.kind, item.project
-            entity.calls.append(_build_call(record, item, event, history.clock, uncertain_leases))
-        kind = find_empty_kind(record)
-        if kind is not None and ROLES[record.client] != "outsider":
-            history.empty_claims.append(EmptyClaim(record.start, record.end, kind))
+            _add_item(history, record, item, event, uncertain_leases)
+        if ROLES[record.client] != "outsider":
+            history.empty_claims += [EmptyClaim(record.start, record.end, kind) for kind in find_empty_kinds(record)]
+    for job in history.jobs.values():
+        job.calls = [_select_lease(call, job.kind) for call in job.calls]
     return history
 
 
+def _add_item(
+    history: History, record: Record, item: Item, event: Event | None, uncertain_leases: set[tuple[str, int]]
+) -> None:
+    if item.action == "stop":  # it changes no job, and may have freed a group's slot even if its reply was lost
+        earliest_ms, _ = history.clock.bound(record.start, record.end)
+        stopped_at = history.jobs[item.entity_id].stopped_at
+        stopped_at[item.fence] = min(earliest_ms, stopped_at.get(item.fence, earliest_ms))
+        return
+    if event is None and item.result is UNKNOWN:
+        history.dropped_calls += 1
+        return
+    entity = (history.lanes if record.script.startswith("lane") else history.jobs)[item.entity_id]
+    if item.kind:
+        entity.kind, entity.project = item.kind, item.project
+    entity.calls.append(_build_call(record, item, event, history.clock, uncertain_leases))
+
+
+def _select_lease(call: Call, kind: str) -> Call:
+    """Reduce a claim's leases to that of its job's kind. A kind that it did not ask for gets 0, which cannot match."""
+    if call.action != "claim":
+        return call
+    lease_ms = call.argument.get(kind) or call.argument.get("", 0)
+    return call._replace(argument=lease_ms)
+
+
 def _add_implied_call(job: Entity, event: Event) -> None:
-    """Add a call for a tick or a dependent's failure. `scheduling` checks that the queue had a reason for it."""
-    action, at_ms = "create" if event.is_tick else "cancel", event.at_ms
+    """Add a call for a tick, a dependent's failure or a resumed job. `scheduling` checks the first two for a reason."""
+    action = IMPLIED_ACTIONS.get(event.name, "cancel")
+    at_ms = event.at_ms
     job.calls.append(Call(0, inf, event.actor, "system", action, 0, 0, ACCEPTED, at_ms, at_ms, event.version))
     if event.is_tick:
         job.kind, job.project = SCHEDULE["kind"], SCHEDULE["project"]

@@ -21,6 +21,7 @@ EVENT_OF_ACTION = {
     "release": "released",
     "defer": "deferred",
     "requeue": "requeued",
+    "resume": "expedited",
     "completed": "completed",
     "failed": "failed",
     "cancel": "failed",
@@ -57,7 +58,8 @@ def trace_job(job: Entity, repeated: RepeatedTimes) -> list[Phase]:
     """Return a job's phases, in order."""
     calls = {call.version: call for call in job.calls}
     renewals = {call.fence: call for call in job.calls if call.action == "renew" and call.result == ACCEPTED}
-    phases, options, attempts, fence = [], Options(), 0, 0
+    phases: list[Phase] = []
+    options, attempts, fence = Options(), 0, 0
     for event in job.events:
         call = calls.get(event.version)
         state, until = "queued", call.due_at if call else 0
@@ -75,6 +77,8 @@ def trace_job(job: Entity, repeated: RepeatedTimes) -> list[Phase]:
                     options = options._replace(group=call.options.group, group_limit=call.options.group_limit)
             case "job.requeued":
                 attempts = 0
+                if phases and not fence:  # it never ran, so it keeps its schedule
+                    until = phases[0].until
             case "job.completed" | "job.failed":
                 state = "finished"
         phases.append(Phase(event, call, options, attempts, fence, state, until))
@@ -105,23 +109,35 @@ def check_job_lifecycle(phases: list[Phase], repeated: RepeatedTimes) -> Iterato
 
 
 def check_concurrency_limits(history: History, timeline: list[Phase]) -> Iterator[tuple[str, str]]:
-    """Yield a job ID and a message for each claim beyond the limit of its group or kind."""
-    lease_ends: dict[str, dict[str, int]] = defaultdict(dict)  # by group or kind, then by job
-    held: dict[str, dict[str, int]] = {}  # the limits that each job's lease counts against
+    """Yield a job ID and a message for each claim beyond the limit of its group or kind.
+
+    A job that is cancelled while it runs keeps its group's slot until its handler has stopped or its lease has ended.
+    """
+    slot_ends: dict[str, dict[tuple[str, int], int]] = defaultdict(dict)  # by group or kind, then by job and fence
+    held: dict[str, tuple[Phase, dict[str, int]]] = {}  # each job's claim, and the limits that it counts against
     for phase in timeline:
         job_id, options = phase.event.entity_id, phase.options
-        for name in held.pop(job_id, ()):
-            del lease_ends[name][job_id]
+        job = history.jobs[job_id]
+        if job_id in held:
+            claim, limits = held.pop(job_id)
+            is_cancellation = phase.call is not None and phase.call.action == "cancel"
+            for name in limits:
+                if is_cancellation and name.startswith("group"):
+                    stopped_at = job.stopped_at.get(claim.fence, claim.until)
+                    slot_ends[name][job_id, claim.fence] = min(claim.until, stopped_at)
+                else:
+                    del slot_ends[name][job_id, claim.fence]
         if phase.state != "claimed":
             continue
-        job, now = history.jobs[job_id], history.repeated.highest_before(phase.event.at_ms)
-        held[job_id] = limits = {f"group {job.project}/{options.group}": options.group_limit} if options.group else {}
+        now = history.repeated.highest_before(phase.event.at_ms)
+        limits = {f"group {job.project}/{options.group}": options.group_limit} if options.group else {}
         if job.kind in KIND_LIMITS:
             limits[f"kind {job.kind}"] = KIND_LIMITS[job.kind]
+        held[job_id] = phase, limits
         for name, limit in limits.items():
-            if sum(now < end for end in lease_ends[name].values()) >= limit:
+            if sum(now < end for end in slot_ends[name].values()) >= limit:
                 yield job_id, f"{name} exceeds its limit of {limit}"
-            lease_ends[name][job_id] = phase.until
+            slot_ends[name][job_id, phase.fence] = phase.until
 
 
 def check_priorities(history: History, timeline: list[Phase]) -> Iterator[tuple[str, str]]:
@@ -166,11 +182,7 @@ def _find_claimable_intervals(job: Entity, phases: list[Phase], clock: ServerClo
             continue
         if phase.state == "claimed" and (call.lease_uncertain or phase.fence in renewed):
             continue
-        ready_at = call.earliest_ms + call.argument if phase.state == "claimed" else call.due_at
-        if phase.event.name == "job.requeued" and not phase.fence:  # it never ran, so it keeps its schedule
-            if not phases[0].call:
-                continue
-            ready_at = phases[0].call.due_at
+        ready_at = call.earliest_ms + call.argument if phase.state == "claimed" else phase.until
         start = max(call.end, clock.reached_by(ready_at))
         end = following.call.start if following and following.call else inf
         if start < end:

@@ -198,9 +198,9 @@ def test_corruption_is_detected(original: Recording, name: str) -> None:
 
 
 def test_repeats_of_a_request_are_one_call() -> None:
-    lost = Record("finish_and_claim", "w1", "~a.0.3", ("1", "", "1000", "", ""), start=1)
-    replayed = lost._replace(start=5, end=6, reply=[b"replayed", b"", b"", 0, b"", b""])
-    assert list(merge_repeats([lost, replayed])) == [replayed._replace(start=1)]
+    lost = Record("finish_and_claim", "w1", "~a.0.3", ("1", '{"kinds":[""],"lease_seconds":[1]}', ""), start=1)
+    replayed = lost._replace(start=5, end=6, reply=[b"replayed", b"", b"", 0, b"", b"", -1])
+    assert list(merge_repeats([replayed, lost])) == [replayed._replace(start=1)]
 
 
 def test_hint_is_not_part_of_an_error_code() -> None:

@@ -24,10 +24,12 @@ def find_messages(history: History) -> set[str]:
 
 UNFINISHED = "the job never finished"
 LAST_ATTEMPT = create(max_attempts=1).claim(2_000, "w1", 1)
+CANCELLED_EARLY = create(run_at_ms=4_004).call(2_000, "operator", "cancel")
 VIOLATIONS = {
     "claimed 1 ms before it was due": QUEUED.amend(argument=1_001).claim(2_000, "w1", 1),
     "claimed 2 ms before it was due": create(run_at_ms=2_002).claim(2_000, "w1", 1),
     "claimed 3 ms before it was due": CLAIMED.call(3_000, "w1", "defer", argument=1_003).claim(4_000, "w1", 1),
+    "claimed 4 ms before it was due": CANCELLED_EARLY.call(3_000, "operator", "requeue").claim(4_000, "w1", 1),
     "attempt 2 exceeds max_attempts 1": LAST_ATTEMPT.claim(12_000, "w2", 2),
     "attempt 2 follows attempt 0": CLAIMED.call(3_000, "w1", "defer").claim(4_000, "w1", 2),
     "job.requeued after job.completed": COMPLETED.call(4_000, "operator", "requeue"),
@@ -55,7 +57,13 @@ def test_defer_and_requeue_return_attempts() -> None:
     assert find_messages(build_job_history(job=timeline.claim(15_000, "w1", 1))) == {UNFINISHED}
 
 
+def test_resuming_ends_the_delay_of_a_deferred_job() -> None:
+    timeline = CLAIMED.call(3_000, "w1", "defer", argument=30_000).call(4_000, "w1", "resume").claim(4_000, "w1", 1)
+    assert find_messages(build_job_history(job=timeline)) == {UNFINISHED}
+
+
 IN_GROUP = create(group="g").claim(2_000, "w1", 1)
+CANCELLED_IN_GROUP = IN_GROUP.call(3_000, "operator", "cancel")
 DEFERRED_TO_GROUP = CLAIMED.call(3_000, "w1", "defer").amend(options=Options(group="g"))
 
 
@@ -65,7 +73,9 @@ DEFERRED_TO_GROUP = CLAIMED.call(3_000, "w1", "defer").amend(options=Options(gro
         pytest.param(IN_GROUP, 11_999, True, id="live lease"),
         pytest.param(IN_GROUP, 12_000, False, id="expired"),
         pytest.param(IN_GROUP.call(3_000, "w1", "renew", argument=10_000, fence=2_000), 12_000, True, id="renewed"),
-        pytest.param(IN_GROUP.call(3_000, "operator", "cancel"), 5_000, False, id="cancelled"),
+        pytest.param(CANCELLED_IN_GROUP, 11_999, True, id="cancelled"),
+        pytest.param(CANCELLED_IN_GROUP, 12_000, False, id="cancelled and expired"),
+        pytest.param(IN_GROUP.call(3_000, "c1", "failed"), 5_000, False, id="failed"),
         pytest.param(DEFERRED_TO_GROUP.claim(4_000, "w1", 1), 5_000, True, id="joined by defer"),
         pytest.param(create(group="other").claim(2_000, "w1", 1), 5_000, False, id="other group"),
     ],
@@ -74,6 +84,13 @@ def test_group_limit(first: Timeline, at: int, is_violation: bool) -> None:
     history = build_job_history(first=first, second=create(group="g").claim(at, "w2", 1))
     history.jobs["second"].kind = "other"
     assert ("group p/g exceeds its limit of 1" in find_messages(history)) == is_violation
+
+
+@pytest.mark.parametrize("at", [4_999, 5_000])
+def test_cancelled_job_frees_its_group_slot_when_it_has_stopped(at: int) -> None:
+    history = build_job_history(first=CANCELLED_IN_GROUP, second=create(group="g").claim(at, "w2", 1))
+    history.jobs["first"].stopped_at[2_000] = 5_000
+    assert ("group p/g exceeds its limit of 1" in find_messages(history)) == (at < 5_000)
 
 
 @pytest.mark.parametrize("at", [11_999, 12_000])

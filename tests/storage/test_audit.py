@@ -23,6 +23,7 @@ TRANSIENT = {
     "group_delays",
     "operators",
     "rate_log",
+    "rechecks",
     "unblocking",
     *audit.TEMPORARY_FAMILIES,
 }

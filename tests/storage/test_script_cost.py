@@ -13,6 +13,7 @@ import pytest
 from shampoo_queue.operations.jobs import JobOutcome
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import PROJECT, create_lane, quorum_with
+from tests.operations.helpers import exchange
 from tests.operations.waiters import Waiters
 from tests.support.queue import Engine, Queue
 
@@ -78,6 +79,7 @@ def run_workload(queue: Queue, quorum_id: str) -> None:
             client.release(claim)
             client.complete(client.job_claim(kind="k"))
             client.complete_many([(claim, None) for claim in client.claim_many(10)])
+            assert exchange(client, "kl", 10, waiter="busy").claims
             client.lane_list(limit=10)
             client.job(job_id)
     ops.cancel(job_id, "enough")
@@ -171,3 +173,27 @@ def test_batch_with_many_parents_is_split(engine: Engine, tmp_path: Path) -> Non
         with metered(queue, tmp_path) as costs:
             client.create_many([{"kind": "child", "after": queue.create(client, 100)}] * 30)
         assert 400 < costs["job_create commands"] < 5_000
+
+
+def measure_enqueue(engine: Engine, folder: Path, tenants: int) -> Counter[str]:
+    """Return the cost of an enqueue whose waiter is older than those of the other tenants."""
+    with closing(Queue(engine)) as queue:
+        clock, waiters = queue.stop_clock(), Waiters(queue)
+        clock.set(int(queue.command("TIME")[0]) * 1000 + 3_600_000)  # The metered scripts read the real clock.
+        client = queue.principal("c", PROJECT, conductor=True)
+        queue.principal("o", "*")
+        assert waiters.waits("c", "own", "k")
+        waiters.keep_alive()
+        clock.advance(1)
+        others = queue.shampoo.client("o")
+        for n in range(tenants):
+            assert exchange(others, "k", waiter=f"other{n}", projects=(f"p{n}",)).poll_seconds
+        with metered(queue, folder) as costs:
+            client.enqueue(kind="k", project=PROJECT)
+        assert waiters.notifications("own") == 1
+        return costs
+
+
+def test_enqueue_cost_does_not_grow_with_other_tenants_waiters(engine: Engine, tmp_path: Path) -> None:
+    few, many = (measure_enqueue(engine, tmp_path / str(tenants), tenants) for tenants in (1, 1_100))
+    assert many == few

@@ -56,6 +56,15 @@ def test_invalid_target_is_a_configuration_error(cli: Cli, target: str, message:
     assert message in result.err
 
 
+def test_command_lowers_the_switch_interval_while_it_works(harness: Harness, cli: Cli) -> None:
+    source = "import sys, shampoo_queue.worker as w\nworker = w.Worker()\n"
+    Path("interval_worker.py").write_text(source + "worker.handles('k')(lambda job: [sys.getswitchinterval()])\n")
+    job_id, before = harness.create(), sys.getswitchinterval()
+    assert cli.run("work", "interval_worker", "--as", "w", "--burst").status == 0
+    assert harness.conductor.result(job_id) == [pytest.approx(0.0005)]
+    assert sys.getswitchinterval() == before
+
+
 def test_module_is_found_in_the_working_directory(harness: Harness, cli: Cli) -> None:
     Path("local_worker.py").write_text("from tests.worker.handlers import worker\n")
     job_id = harness.create(kind="thread")

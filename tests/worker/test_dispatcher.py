@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-import logging
 import random
+import sys
 import threading
 import time
 from collections import Counter
-from unittest.mock import patch
+from contextlib import ExitStack
+from datetime import datetime
+from queue import SimpleQueue
 
 import pytest
 
-from shampoo_queue import Client
 from shampoo_queue.worker import Job, Worker, WorkerFailed
+from shampoo_queue.worker.calls import QueueCalls
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate, handle
-from tests.worker.helpers import Harness, make_worker
+from tests.worker.helpers import TIMEOUT, Harness, WorkerClock, make_worker
 
 
 @pytest.mark.parametrize(
@@ -166,13 +168,6 @@ def test_prefetched_jobs_block_neither_the_next_job_nor_another_kind(harness: Ha
         gate.open()
 
 
-def test_short_leases_are_not_prefetched(harness: Harness) -> None:
-    with patch.object(Client, "wait_and_claim") as prefetch, harness.run(make_worker(lease_seconds=29)):
-        harness.await_idle()
-        assert harness.wait(harness.create()).attempts == 1
-    prefetch.assert_not_called()
-
-
 @pytest.mark.parametrize("concurrency", [1, None])
 def test_prefetch_never_claims_without_a_free_slot(harness: Harness, concurrency: int | None) -> None:
     worker = Worker(concurrency=concurrency)
@@ -194,55 +189,98 @@ def test_prefetch_never_claims_without_a_free_slot(harness: Harness, concurrency
         assert {harness.wait(job_id).attempts for job_id in jobs} == {1}
 
 
-@pytest.mark.direct_only
-def test_job_prefetched_and_finished_while_results_are_collected_is_completed(
-    harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    worker = Worker()
-    prefetched = []
-
-    @worker.handles("k", attempts=1)
-    def fail_first_job(job: Job) -> None:
-        if job.json() == ["first"]:
-            harness.await_idle()
-            raise ValueError
-        gate.arrive()
-
-    def stall_dispatcher(record: logging.LogRecord) -> bool:
-        if record.exc_info:  # the dispatcher logs a failure in the middle of collecting results
-            prefetched.append(harness.create())
-            gate.await_arrival()
-            time.sleep(0.05)  # lets the handler return
-        return True
-
-    monkeypatch.setattr(logging.getLogger("shampoo_queue.worker"), "filters", [stall_dispatcher])
-    first = harness.create("first")
-    with harness.run(worker) as run:
-        harness.wait(first)
-        wait_until(lambda: not worker.stats().running, "the slots are free", 10)
-        run.stop()
-    assert harness.job(prefetched[0]).state == "completed"
-
-
-@pytest.mark.parametrize("prefetched", [False, True])
-def test_failure_to_start_a_handler_thread_ends_the_run(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch, prefetched: bool
-) -> None:
+def test_failure_to_start_a_handler_thread_ends_the_run(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     start = threading.Thread.start
 
     def start_or_fail(thread: threading.Thread) -> None:
-        if thread.name == "k-0":
+        if thread.name == "handler-0":
             raise RuntimeError("can't start new thread")
         start(thread)
 
     monkeypatch.setattr(threading.Thread, "start", start_or_fail)
-    worker = make_worker()
-    worker.handles("other")(handle)
-    with harness.run(worker) as run:
-        if prefetched:  # the first job is always started by the dispatcher
-            harness.wait(harness.create(kind="other"))
-            harness.await_idle()
-        job_id = harness.create()
-        with pytest.raises(WorkerFailed, match="can't start new thread"):
-            run.join()
+    job_id = harness.create()
+    with pytest.raises(WorkerFailed, match="can't start new thread"):
+        harness.burst(make_worker())
     assert harness.events(job_id) == ["created", "claimed", "deferred"]
+
+
+@pytest.mark.parametrize("kinds", [1, 40, 200])
+def test_job_for_an_idle_worker_costs_at_most_five_script_calls(harness: Harness, kinds: int) -> None:
+    worker = Worker()
+    done: SimpleQueue[Job] = SimpleQueue()
+    worker.on_done(lambda job, _result: done.put(job))
+    for number in range(kinds):
+        worker.handles(f"k{number}")(handle)
+    with harness.run(worker):
+        harness.wait(harness.create(kind="k0"))  # loads the scripts
+        done.get(timeout=TIMEOUT)
+        before = harness.script_calls()
+        for number in range(20):
+            harness.await_idle()
+            harness.create(kind=f"k{number % kinds}")
+            done.get(timeout=TIMEOUT)
+        assert harness.script_calls() - before <= 5 * 20
+
+
+@pytest.mark.parametrize("idle", [False, True])
+def test_each_job_gets_the_lease_of_its_kind(harness: Harness, gate: Gate, idle: bool) -> None:
+    now_ms = harness.queue.stop_clock().now
+    worker, leases = Worker(), {"short": 60, "long": 3_000}
+    for kind, seconds in leases.items():
+        worker.handles(kind, lease_seconds=seconds)(handle)
+    with ExitStack() as stack:
+        if idle:
+            stack.enter_context(harness.run(worker))
+            harness.await_idle()
+        job_ids = {kind: harness.create("wait", gate.path, kind=kind) for kind in leases}
+        if not idle:
+            stack.enter_context(harness.run(worker))
+        gate.await_arrival(2)
+        for kind, job_id in job_ids.items():
+            assert datetime.fromisoformat(harness.job(job_id).lease_until).timestamp() == now_ms / 1000 + leases[kind]
+
+
+def test_kinds_share_one_pool_of_threads(harness: Harness, gate: Gate) -> None:
+    worker, threads = Worker(), set()
+
+    def record_thread(job: Job) -> None:
+        threads.add(threading.get_ident())
+        handle(job)
+
+    for number in range(40):
+        worker.handles(f"k{number}")(record_thread)
+        harness.create_many(2, "wait", gate.path, kind=f"k{number}")
+    with harness.run(worker, burst=True) as run:
+        gate.await_arrival(16)
+        gate.open()
+        assert run.join().completed == 80
+    assert len(threads) == 16
+
+
+def test_worker_runs_only_its_projects(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    harness.queue.shampoo.registry.grant("w", "q")
+    other = harness.queue.principal("other", "q", conductor=True)
+    foreign, own = other.enqueue(kind="k", project="q", payload=[]).job_id, harness.create()
+    with harness.run(make_worker(), projects=["p", "typo"], burst=True) as run:
+        run.join()
+    assert (harness.job(own).state, other.job(foreign).state) == ("completed", "queued")
+    assert "no grant for project typo" in caplog.text
+
+
+def test_worker_claims_while_its_wait_for_notifications_hangs(
+    harness: Harness, worker_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    listening = threading.Event()
+    monkeypatch.setattr(QueueCalls, "_listen", lambda *_: listening.set())
+    with harness.run(make_worker()):
+        assert listening.wait(TIMEOUT)
+        job_id = harness.create()
+        worker_clock.advance(8)
+        assert harness.wait(job_id).state == "completed"
+
+
+def test_embedded_worker_leaves_the_switch_interval_alone(harness: Harness) -> None:
+    worker, job_id = Worker(), harness.create()
+    worker.handles("k")(lambda _job: [sys.getswitchinterval()])
+    harness.burst(worker)
+    assert harness.conductor.result(job_id) == [sys.getswitchinterval()]

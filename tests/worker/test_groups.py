@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import logging
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
-from shampoo_queue import Client
 from shampoo_queue.worker import Defer, Fail, Job, Release, Worker
 from tests.support.servers import wait_until
-from tests.worker.helpers import Harness, make_worker
+from tests.worker.handlers import Gate
+from tests.worker.helpers import Harness, WorkerClock, make_worker
 
 
 def join_group(job: Job) -> str:
@@ -37,11 +36,10 @@ def test_invalid_deferral_is_rejected_in_the_handler(arguments: dict[str, Any]) 
 
 
 def test_freed_slot_is_reused_in_the_same_round_trip(harness: Harness) -> None:
-    harness.create_many(10)
-    worker = Worker()
-    worker.handles("k", concurrency=20)(join_group)
-    with patch.object(Client, "finish_many", side_effect=AssertionError("sent results without claiming")):
-        assert harness.burst(worker).completed == 10
+    harness.conductor.create_many([{"kind": "k", "project": "p", "payload": "[]", "group": "g"}] * 40)
+    before = harness.script_calls()
+    assert harness.burst(make_worker()).completed == 40
+    assert harness.script_calls() - before < 60
 
 
 @pytest.mark.parametrize("exception", [Release, Fail, Defer])
@@ -57,6 +55,21 @@ def test_burst_outlasts_a_group_delay(harness: Harness, exception: Any) -> None:
     harness.conductor.create_many([{"kind": "k", "project": "p", "group": "g"}] * 2)
     harness.burst(worker)
     assert claimed_at_ms[1] >= claimed_at_ms[0] + 100
+
+
+@pytest.mark.parametrize("exception", [Release, Fail, Defer])
+def test_any_outcome_of_a_cancelled_job_frees_its_slot(harness: Harness, exception: Any) -> None:
+    first, second = (harness.conductor.enqueue(kind="k", project="p", group="g").job_id for _ in range(2))
+    worker = Worker()
+
+    @worker.handles("k")
+    def handle(job: Job) -> None:
+        if job.job_id == first:  # it ends before its worker hears of the cancellation
+            harness.queue.shampoo.ops.cancel(first, "not needed")
+            raise exception
+
+    harness.burst(worker)
+    assert harness.job(second).state == "completed"
 
 
 def test_burst_waits_for_a_slot_held_elsewhere(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
@@ -77,3 +90,33 @@ def test_burst_does_not_wait_for_jobs_that_it_may_not_claim(harness: Harness) ->
     harness.create()
     harness.queue.shampoo.ops.drain("project", "p")
     assert harness.burst(make_worker()).ended == 0
+
+
+@pytest.mark.parametrize("retried", [False, True])
+def test_cancelled_handler_keeps_its_group_slot_until_it_returns(
+    harness: Harness, gate: Gate, worker_clock: WorkerClock, retried: bool
+) -> None:
+    job: dict[str, Any] = {"kind": "k", "project": "p", "group": "g"}
+    cancelled = harness.conductor.enqueue(**job, payload=["block", gate.path]).job_id
+    waiting = harness.conductor.enqueue(**job, payload=[]).job_id
+    with harness.run(make_worker()) as run:
+        gate.await_arrival()
+        harness.conductor.cancel(cancelled)
+        if retried:
+            harness.conductor.retry(cancelled)
+        worker_clock.advance(3)
+        wait_until(lambda: run.worker.stats().lost == 1, "the cancellation is noticed")
+        worker_clock.advance(60)
+        harness.wait(harness.create())
+        assert (harness.job(waiting).attempts, run.worker.stats().abandoned) == (0, 0)
+        gate.open()
+        assert harness.wait(waiting).state == "completed"
+
+
+def test_run_now_frees_the_slot_of_a_cancelled_job(harness: Harness) -> None:
+    cancelled, waiting = (harness.conductor.enqueue(kind="k", project="p", group="g").job_id for _ in range(2))
+    assert harness.client.job_claim()
+    harness.conductor.cancel(cancelled)
+    assert not harness.client.job_claim()
+    harness.queue.shampoo.ops.run_now(waiting)
+    assert harness.client.job_claim().job_id == waiting

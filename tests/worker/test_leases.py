@@ -6,7 +6,6 @@ import signal
 from contextlib import nullcontext
 from queue import SimpleQueue
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
@@ -14,7 +13,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.worker import Job, Lost, Worker
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.state.leases import Lease
 from tests.support.servers import wait_until
 from tests.worker import handlers
 from tests.worker.handlers import Gate
@@ -141,7 +140,7 @@ def test_result_of_a_cancelled_job_counts_as_lost(harness: Harness, gate: Gate) 
 @pytest.mark.parametrize("seconds, expires_at, renew_at", [(3, 1002.7, 1001), (300, 1299.5, 1100)])
 def test_local_expiry_counts_from_the_request_with_a_margin(seconds: int, expires_at: float, renew_at: float) -> None:
     handler = Handler("k", handlers.handle, "thread", 1, seconds, None, 5, ())
-    lease = Lease(JobClaimResult(claimed=True), handler, 1000.0, Mock())
+    lease = Lease(JobClaimResult(claimed=True), handler, 1000.0)
     assert (lease.expires_at, lease.renew_at) == pytest.approx((expires_at, renew_at))
     lease.extend(1010.0)
     assert lease.expires_at == pytest.approx(expires_at + 10)

@@ -4,18 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.contract import JobReleaseResult
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.operations.jobs import CLAIM, decode_claims
 from shampoo_queue.worker import Job, Worker
-from shampoo_queue.worker.outage import OutageBackoff
-from shampoo_queue.worker.results import ResultSender
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Engine
 from tests.support.servers import Server, valkey, wait_until
@@ -94,22 +89,6 @@ def test_prefetch_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy)
         fault.wait_triggered()
 
 
-def test_prefetch_is_recovered_after_the_client_stops_retrying(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    failures = [Unavailable("timed out", outcome_unknown=True)]
-
-    def lose_first_claim(arguments: Any, reply: Any) -> None:
-        if decode_claims(reply, None, 1) and failures:
-            raise failures.pop()
-
-    monkeypatch.setattr(CLAIM, "continuation", lose_first_claim)
-    with harness.run(make_worker()):
-        harness.await_idle()
-        assert harness.wait(harness.create()).attempts == 1
-    assert not failures
-
-
 def test_combined_result_and_claim_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy, gate: Gate) -> None:
     jobs = harness.create_many(2, "wait", gate.path)
     with harness.run(make_worker(concurrency=1), burst=True) as run:
@@ -119,20 +98,6 @@ def test_combined_result_and_claim_with_a_lost_reply_is_recovered(harness: Harne
         assert run.join().completed == 2
         fault.wait_triggered()
     assert {harness.job(job_id).attempts for job_id in jobs} == {1}
-
-
-def test_claim_is_unconfirmed_if_only_the_last_result_has_no_reply() -> None:
-    """A large batch spans several script calls, and only the last one claims."""
-    error = Unavailable("timed out", outcome_unknown=True)
-    client = Mock()
-    client.finish_and_claim.return_value = [JobReleaseResult(job_id="a", state="queued"), error], []
-    sender = ResultSender(client, OutageBackoff(Mock()), Mock())
-    for _ in range(2):
-        sender.defer(Mock(job=None, outcome_unknown=False), "")
-    with pytest.raises(Unavailable) as raised:
-        sender.flush_and_claim(1, Mock())
-    assert raised.value is error
-    assert len(sender) == 1
 
 
 def test_forced_stop_during_an_outage_reports_unsent_results(

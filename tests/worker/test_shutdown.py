@@ -39,6 +39,14 @@ def test_jobs_are_deferred_when_the_grace_period_ends(harness: Harness, gate: Ga
     assert harness.client.job_claim().job_id == job_id
 
 
+def test_interrupting_a_job_with_max_attempts_1_fails_it(harness: Harness, gate: Gate) -> None:
+    job_id = harness.conductor.enqueue(kind="k", project="p", payload=["wait", gate.path], max_attempts=1).job_id
+    with harness.run(make_worker()) as run:
+        gate.await_arrival()
+        run.stop(now=True)
+    assert harness.events(job_id) == ["created", "claimed", "failed"]
+
+
 @pytest.mark.parametrize("pool", POOLS)
 def test_interrupting_the_only_attempt_fails_the_job(harness: Harness, gate: Gate, pool: str) -> None:
     job_id = harness.create("wait", gate.path)
@@ -72,7 +80,7 @@ def test_handler_that_returns_after_the_interrupt_completes_its_job(harness: Har
 def test_stuck_thread_is_abandoned_and_its_job_deferred(
     harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.worker.dispatcher.INTERRUPT_SECONDS", 0.05)
+    monkeypatch.setattr("shampoo_queue.worker.state.shutdown.INTERRUPT_SECONDS", 0.05)
     job_id = harness.create("block", gate.path)
     with harness.run(make_worker()) as run:
         gate.await_arrival()

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.worker import WorkerFailed, dispatcher, slots
+from shampoo_queue.worker import WorkerFailed, dispatcher, stacks
+from shampoo_queue.worker.state import jobs, machine, slots
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, WorkerClock, make_worker
@@ -12,12 +13,13 @@ from tests.worker.helpers import Harness, WorkerClock, make_worker
 
 @pytest.fixture(autouse=True)
 def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dispatcher, "TICK_SECONDS", 0.01)
-    monkeypatch.setattr(slots, "CHECK_SECONDS", 0)
+    monkeypatch.setattr(machine, "TICK_SECONDS", 0.01)
+    monkeypatch.setattr(jobs, "STUCK_CHECK_SECONDS", 0)
     monkeypatch.setattr(slots, "STUCK_SECONDS", 0)
+    monkeypatch.setattr(dispatcher, "PING_SECONDS", 0.01)
 
 
-@pytest.mark.parametrize("cause", ["time limit", "lost lease"])
+@pytest.mark.parametrize("cause", ["time limit", "expired lease"])
 @pytest.mark.parametrize("pool", ["thread", "async"])
 def test_stuck_handler_is_logged_and_replaced(
     harness: Harness,
@@ -28,14 +30,12 @@ def test_stuck_handler_is_logged_and_replaced(
     pool: str,
     cause: str,
 ) -> None:
-    monkeypatch.setattr(slots, "BLOCKED_LOOP_CHECKS", 10_000)
-    job_id = harness.create("block" if pool == "thread" else "ignore cancellation", gate.path)
+    monkeypatch.setattr(stacks, "BLOCKED_LOOP_PINGS", 10_000)
+    harness.create("block" if pool == "thread" else "ignore cancellation", gate.path)
     worker = make_worker(pool, concurrency=1, attempts=1, time_limit=60 if cause == "time limit" else None)
     with harness.run(worker):
         gate.await_arrival()
-        if cause == "lost lease":
-            harness.queue.shampoo.ops.cancel(job_id, "not needed")
-        worker_clock.advance(100)
+        worker_clock.advance(100 if cause == "time limit" else 300)
         assert harness.wait(harness.create()).state == "completed"
         assert worker.stats().abandoned == 1
         assert ", in handle" in caplog.text
@@ -44,10 +44,10 @@ def test_stuck_handler_is_logged_and_replaced(
 
 
 def test_too_many_stuck_threads_end_the_run(harness: Harness, gate: Gate) -> None:
-    jobs = harness.create_many(7, "block", gate.path)
+    job_ids = harness.create_many(7, "block", gate.path)
     with pytest.raises(WorkerFailed, match="6 handlers of kind 'k' are stuck"):
         harness.burst(make_worker(concurrency=1, attempts=1, time_limit=0.01))
-    assert [harness.job(job_id).state for job_id in jobs] == ["failed"] * 6 + ["queued"]
+    assert [harness.job(job_id).state for job_id in job_ids] == ["failed"] * 6 + ["queued"]
 
 
 def test_blocked_loop_ends_the_run_and_defers_unstarted_jobs(

@@ -68,7 +68,17 @@ def test_async_hook_is_rejected() -> None:
         Worker().on_claim(handle_async)
 
 
-@pytest.mark.parametrize("options", [{"concurrency": 0}, {"grace_seconds": -1}, {"grace_seconds": float("nan")}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"concurrency": 0},
+        {"projects": "shop"},
+        {"projects": []},
+        {"projects": ["*", "shop"]},
+        {"grace_seconds": -1},
+        {"grace_seconds": float("nan")},
+    ],
+)
 def test_invalid_worker_options_are_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(ConfigurationError):
         Worker(**options)

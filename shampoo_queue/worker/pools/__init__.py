@@ -1,4 +1,4 @@
-"""Pools run one kind's handler in threads, asyncio tasks or child processes."""
+"""Pools run handlers in threads, asyncio tasks or child processes."""
 
 from __future__ import annotations
 
@@ -7,23 +7,21 @@ import sys
 from collections.abc import Callable, Sequence
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.leases import Lease
 from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.state.leases import Lease
 
 OnFinished = Callable[[Lease, HandlerResult], None]
 
 
 class Pool:
-    """Runs jobs and calls ``on_finished`` exactly once for each. The dispatcher limits concurrency."""
+    """Runs jobs and calls ``on_finished`` exactly once for each. The state machine limits concurrency."""
 
-    def __init__(self, handler: Handler, on_finished: OnFinished) -> None:
-        self._handler = handler
+    def __init__(self, on_finished: OnFinished) -> None:
         self._on_finished = on_finished
         self._pid = os.getpid()
 
-    def start(self, leases: Sequence[Lease], on_started: Callable[[], None] | None) -> None:
-        """Start the handler for each job, without waiting for it. ``on_started`` is called as late as possible."""
+    def start(self, leases: Sequence[Lease]) -> None:
+        """Start the handler for each job, without waiting for it."""
         raise NotImplementedError
 
     def interrupt(self, lease: Lease) -> None:

@@ -23,11 +23,12 @@ from shampoo_queue.trace import export_context
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.job import Job, Lost
-from shampoo_queue.worker.leases import Lease
+from shampoo_queue.worker.link import begin
 from shampoo_queue.worker.pools import OnFinished
 from shampoo_queue.worker.pools.child import kill_tree, run_child
 from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.telemetry import use_span
 
 POLL_SECONDS = 0.2
@@ -44,7 +45,8 @@ class ProcessPool(ThreadPool):
     """A thread pool that passes each job on to a child process. Leases are renewed in the parent."""
 
     def __init__(self, handler: Handler, hooks: Hooks, on_finished: OnFinished) -> None:
-        super().__init__(handler, on_finished)
+        super().__init__(on_finished, name=handler.kind)
+        self._handler = handler
         self._hooks = hooks
         self._idle: list[_Child] = []
         self._busy: dict[Lease, _Child] = {}
@@ -107,7 +109,7 @@ class _Child:
             self.reap()
             return import_failure
         self._jobs += 1
-        lease.begin()
+        job = begin(lease)
         self._expires_at.value = lease.expires_at
         with contextmanager(use_span)(lease.span, lease.claim.meta.trace):
             trace = export_context() or lease.claim.meta.trace
@@ -117,7 +119,7 @@ class _Child:
                 lease.progress = message
                 continue
             try:
-                lease.check()
+                job.check()
             except (Lost, ToolError) as error:
                 self._pipe.send(error)
             else:

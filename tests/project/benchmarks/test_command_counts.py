@@ -15,7 +15,7 @@ JOB: dict[str, Any] = {"kind": "build", "project": "web", "payload": "." * 100}
 EXPECTED = {
     "create_many of 25": 110,
     "job_create": 14,
-    "job_claim, nothing queued": 10,
+    "job_claim, nothing queued": 11,
     "job_claim, any kind": 17,
     "renew": 8,
     "job_release": 15,

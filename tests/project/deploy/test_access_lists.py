@@ -20,7 +20,9 @@ from shampoo_queue import Shampoo
 from shampoo_queue.client.background import Maintenance
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import NotDurable, Unavailable
+from shampoo_queue.operations.demand import Demand
 from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.operations.waiting import claim_or_register
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_code
@@ -60,13 +62,14 @@ CLIENT_WRITES = words(
     "joined quorum quorums "
     "blocked dependents ended_parents "
     "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
-    "exhausted failed damaged grouped group_leases group_slots group_blocked group_delays unblocking counts running "
-    "unique rate_log "
+    "exhausted failed damaged grouped group_leases group_slots group_kinds group_delays unblocking counts running "
+    "unique rate_log ring ring_cursors rechecks turn group_stopping "
+    "subscription kind_subscribers project_subscribers idle "
     "errors result waiting waiter wake sleepers heartbeats workers lane lanes newest replay schedule schedules"
 )
 CLIENT_COMMANDS = words(
     "exists get getrange hexists hget hgetall hkeys hlen hmget hrandfield lrange scard srandmember strlen type "
-    "xlen xrange xrevrange zcard zcount zmscore zrange zrank zscore "
+    "xlen xrange xrevrange zcard zcount zinter zmscore zrange zrank zscore "
     "blpop del hdel hincrby hset lpop pexpire rpush sadd set setnx srem xadd zadd zrem zremrangebyrank "
     "evalsha fcall info script|load time"
 )
@@ -254,14 +257,17 @@ BY_PRIVILEGE = ("read", "client", "server", "operator")
 WRITE_SCRIPTS = [name for name in scripts.library().scripts if scripts.script(name).writes]
 SCRIPT_CASES = {
     "call_close": ScriptCase("client", ""),
-    "finish_and_claim": ScriptCase("client", "1|k|60000|||{job}|released|{claim.fence}||", Scenario.claim_job),
+    "finish_and_claim": ScriptCase(
+        "client",
+        '2|{{"kinds":["k","l"],"lease_seconds":[60,60],"waiter":"idle"}}||{job}|released|{claim.fence}||',
+        Scenario.claim_job,
+    ),
     "job_create": ScriptCase("client", "{new_id}|p|k|x|", caller="c"),
     "job_progress": ScriptCase("client", "{job}|{claim.fence}|0.5 half", Scenario.claim_job),
     "job_renew": ScriptCase("client", "{job}|{claim.fence}|90000", Scenario.claim_job),
     "job_watch": ScriptCase("client", "{job}|listener", Scenario.claim_job),
     "worker_heartbeat": ScriptCase("client", "worker|4|0|k"),
     "waiter_leave": ScriptCase("client", "waiter|interrupt"),
-    "waiter_poll": ScriptCase("client", "waiter|none"),
     "lane_create": ScriptCase("client", "{new_id}|{quorum}|||||||", caller="c"),
     "lane_merge": ScriptCase("client", "{lane}|conflicted|", Scenario.start_lane, caller="c"),
     "lane_review": ScriptCase("client", "{lane}|submit", Scenario.start_lane),
@@ -360,8 +366,7 @@ def test_role_can_use_groups_timers_waiters_and_controls(
     ops.change_setting("max_jobs", 100)
     with assert_no_denials(server), Shampoo.connect(urls[role], profile=PROFILE) as shampoo:
         conductor, worker = shampoo.client("c"), shampoo.client("w")
-        poll = scripts.script("waiter_poll").function
-        server.call("FCALL", poll, 1, scenario.queue.key("profile"), "w", "", "", "", "", "idle", "k")
+        assert not worker.execute(claim_or_register(worker.caller, Demand(1, ("k", "l"), (60, 60)), "idle"))
         conductor.create_many(
             [{"kind": "k", "project": "p", "group": "g", "max_attempts": n, "unique_key": str(n)} for n in (2, 1)]
         )

@@ -17,11 +17,11 @@ import pytest
 
 from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
-from shampoo_queue.operations.waiting import new_waiter
 from tests.project.docs.pages import find_blocks, find_commands
 from tests.support.cli import Cli, plain
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
+from tests.support.servers import wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -150,6 +150,6 @@ def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.Mo
         Shampoo.connect() as queue,
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as caller,
     ):
-        assert queue.client().wait_for_work(new_waiter(), ["add"], 60)
+        wait_until(lambda: bool(queue.ops.jobs(kind="add").entries), "the job is enqueued", 60)
         subprocess.run([sys.executable, "-m", "shampoo_queue.cli", "work", "tasks:app", "--burst"], check=True)
         assert caller.communicate() == ("5\n", "")

@@ -195,7 +195,7 @@ def test_waiter_with_a_token_is_woken(queue: Queue) -> None:
     client = connect_with(queue, queue.shampoo.registry.issue_token("w"))
     with ThreadPoolExecutor(1) as threads:
         result = threads.submit(client.claim_wait, timeout=30)
-        wait_until(lambda: queue.command("ZCARD", queue.key("waiting", "")) == 1, "the caller waits")
+        wait_until(lambda: queue.command("ZCARD", queue.key("sleepers")) == 1, "the caller waits")
         ((_, fields),) = [value for key, value in queue.contents().items() if ":waiter:" in key]
         assert fields["client_id"] == "w"
         (job_id,) = queue.create(conductor, project=PROJECT)

@@ -90,6 +90,8 @@ class Jobs(ClaimOrder):
         self.coverage["dependent claimed"] += bool(job.after)
         self._record_job_event(job, "job.claimed", previous)
         self.rotation[kind, job.project] = self.tick
+        if job.kind in self.limits or job.kind in self.rates:  # it has had its turn at the limit, whatever the filter
+            self.rotation[job.kind, job.project] = self.tick
         result = {"job_id": job.job_id, "kind": job.kind, "payload": job.payload, "attempts": job.attempts}
         return {"claimed": True, **result, "lease_until": format_time(job.lease_until)}
 
@@ -224,6 +226,8 @@ class Jobs(ClaimOrder):
         job = self._get_job(job_id)
         require(not job.is_terminal(), "job_already_terminal")
         previous = job.state
+        if job.group and job.is_running():
+            self.stopping.append((job, job.lease_until))
         self._finish(job, "failed", reason)
         self._record_job_event(job, "job.failed", previous, actor, reason)
 

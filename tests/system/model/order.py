@@ -92,6 +92,7 @@ class ClaimOrder(Lanes):
         self.jobs: dict[str, Job] = {}
         self.limits: dict[str, int] = {}
         self.group_delays: dict[tuple[str, str], int] = {}  # when they end, by project and group
+        self.stopping: list[tuple[Job, int]] = []  # cancelled jobs that keep their group's slot, and until when
         self.rates: dict[str, int] = {}  # claims per RATE_PERIOD_MS, by kind
         self.rated_claims: list[tuple[Job, int, int]] = []  # job, fence and time
         self.past_claims: set[tuple[str, int]] = set()  # job ID and fence of those that have left the window once
@@ -103,6 +104,7 @@ class ClaimOrder(Lanes):
 
     def set_time(self, now: int) -> None:
         """Set the clock, and end the delays and leases that are over."""
+        before = self.now
         self.now, previous = now, 0
         self.past_claims |= {(job.job_id, fence) for job, fence, at in self.rated_claims if at <= now - RATE_PERIOD_MS}
         due = [job for job in self.jobs.values() if 0 < job.timer <= now and not job.blocked_by]
@@ -114,6 +116,9 @@ class ClaimOrder(Lanes):
         for project, group in [name for name, ends_at in self.group_delays.items() if ends_at <= now]:
             del self.group_delays[project, group]
             self.last_change[project] = self.tick + 1
+        for job, until in self.stopping:
+            if before < until <= now:
+                self.last_change[job.project] = self.tick + 1
 
     def note_end(self, job: Job) -> None:
         """If a job has ended, remember to settle its dependents."""
@@ -155,6 +160,7 @@ class ClaimOrder(Lanes):
         """
         running = [job for job in self.jobs.values() if job.is_running()]
         by_kind, by_group = Counter(job.kind for job in running), Counter((job.project, job.group) for job in running)
+        by_group.update((job.project, job.group) for job, until in self.stopping if until > self.now)
         blocked = [job for job in ready if job.group and by_group[job.project, job.group] >= job.group_limit]
         blocked += [job for job in ready if (job.project, job.group) in self.group_delays]
         allowed = [job for job in ready if job not in blocked and by_kind[job.kind] < self.limits.get(job.kind, inf)]

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from shampoo_queue.contract import ALL_TOOLS, AttemptError
+from shampoo_queue.operations.demand import Demand
 from tests.contract.argument_cases import REQUIRED
 from tests.contract.helpers import MISSING
 from tests.system.model.arguments import INVALID_CALLS
@@ -91,6 +92,13 @@ def generate_call(world: World, rng: random.Random) -> Call:
         client_id, arguments["job_id"] = world.claims[label][0], f"${label}"
     fence_offsets = (0, 0, 0, -1) if tool in CLAIM_METHODS else (None, None, None, 0, -1)
     return Call(client_id, tool, arguments, request_id, rng.choice(fence_offsets))
+
+
+def generate_demand(rng: random.Random) -> Demand:
+    """Return a waiter's demand. Most find nothing, so that the waiter is registered."""
+    kinds = rng.choice([("",), *((kind,) for kind in KINDS), KINDS, ("l", "hidden-kind"), *[("hidden-kind",)] * 4])
+    projects = rng.choice((None, ("p", "hidden"), HIDDEN_PROJECTS))
+    return Demand(1, kinds, (600,) * len(kinds), projects=projects)
 
 
 def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> dict[str, dict[str, Any]]:

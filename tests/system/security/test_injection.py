@@ -9,6 +9,8 @@ from contextlib import closing
 import pytest
 
 from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.demand import Demand
+from shampoo_queue.operations.waiting import claim_or_register
 from shampoo_queue.storage.keys import GLOBAL_PROFILE, prefix
 from tests.server.helpers import read_metric, scrape
 from tests.support.audit import TEMPORARY_FAMILIES
@@ -51,7 +53,10 @@ def use_everywhere(queue: Queue, name: str, text: str) -> dict[str, str]:
     for target in (("holder", name), ("project", project), ("principal", name)):
         ops.drain(*target)
         ops.resume(*target)
-    queue.shampoo.execute(Caller(name, name).run_script("waiter_poll", "waiter", name))
+    ops.pause_kind(name)  # so that the claim registers its caller
+    demand = Demand(1, (name, "other kind"), (60, 60), projects=(project,), resume=text, prefetched=text)
+    assert not queue.shampoo.execute(claim_or_register(Caller(name, name), demand, "waiter"))
+    ops.resume_kind(name)
     return {"job": job_id, "lane": lane_id, "principal": name}
 
 

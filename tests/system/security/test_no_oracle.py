@@ -15,12 +15,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from shampoo_queue.contract import BY_NAME
+from shampoo_queue.operations.demand import Demand
 from tests.support.interfaces import Http, OpenInterface, Python
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, valkey
-from tests.system.security.calls import PROBES, WORKERS, generate_call, probe_hidden_entries
+from tests.system.security.calls import PROBES, WORKERS, generate_call, generate_demand, probe_hidden_entries
 from tests.system.security.worlds import (
-    KINDS,
     METHODS,
     Call,
     World,
@@ -34,9 +34,11 @@ Worlds = tuple[World, World]
 
 # Deliberate leaks that prove the comparisons can fail: Lua file, old text, new text.
 _READ = "local job = Records.read(ctx, job_id)"
+_WAKE_FOR_ANY_PROJECT = """if count <= 0 or not ctx.has_waiters then return 0 end
+if queue.project == 'hidden' then queue = Queues.get(ctx, 'p', queue.kind) end"""
 LEAKS = {
     "response": ("engine/records", "Auth.covers(ctx, job and job.project or '') and job", "job"),
-    "wakeup": ("engine/waiters", "and (star or grant)", ""),
+    "wakeup": ("engine/waiters", "if count <= 0 or not ctx.has_waiters then return 0 end", _WAKE_FOR_ANY_PROJECT),
     "write": ("engine/records", _READ, f"{_READ} if job then redis.call('HINCRBY', job.key, 'reads', 1) end"),
     "cost": ("engine/records", _READ, f"{_READ} if job then redis.call('EXISTS', job.key) end"),
 }
@@ -75,8 +77,11 @@ def compare_behavior(full: World, empty: World, steps: int, seed: str = "") -> N
 
 def compare_step(full: World, empty: World, rng: random.Random) -> None:
     if rng.random() < 0.2:
-        client_id, kind = rng.choice(WORKERS), rng.choice(("", *KINDS, *["hidden-kind"] * 4))
-        assert full.start_waiting(client_id, kind) == empty.start_waiting(client_id, kind)
+        full.clock.advance(0.001)
+        empty.clock.advance(0.001)
+        client_id, demand = rng.choice(WORKERS), generate_demand(rng)
+        claimed = full.start_waiting(client_id, demand)
+        assert claimed == empty.start_waiting(client_id, demand), f"response differs: {client_id} {demand}"
     # The extra millisecond keeps timers apart. Ties would be promoted in the order of their random job IDs.
     seconds = 0.001 + (rng.choice((3, 3, 3, 700)) if rng.random() < 0.15 else 0)
     full.clock.advance(seconds)
@@ -163,11 +168,15 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) ->
     scans = ("job_list", "queue_status")  # they filter a profile-wide index
     compare_costs(*worlds, exempt=scans)
     add_hidden_controls(*worlds)
-    # Every call reads whether the profile has any controls, so give both worlds some.
+    # Every call reads whether the profile has any controls or waiters, so give both worlds some.
     for world in worlds:
         world.queue.shampoo.ops.limit_kind("unused", 1)
         world.queue.shampoo.ops.rate_limit_kind("unused", "1/s")
         world.queue.shampoo.ops.change_setting("max_jobs", 1, project="unused")
+        world.queue.shampoo.ops.drain("project", "unused")
+        world.start_waiting("many", Demand.for_kind(1, "unused", 60))
+    # To find the next timer for its waiters, a call checks each rate limit of the profile, so give both as many.
+    worlds[1].queue.shampoo.ops.rate_limit_kind("also-unused", "1/s")
     # Calls that add, take or explain work also read the profile-wide quotas, drains and waiters.
     compare_costs(*worlds, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 

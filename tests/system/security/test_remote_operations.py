@@ -33,21 +33,27 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
     job = {"kind": "k", "project": project, "payload": "x"}
     options = {"priority": 1, "after": [job_id], "run_at": "2020-01-01T00:00:00Z", "unique_key": "u"}
     schedule = {**job, "cron": "0 0 1 1 *", "timezone": "UTC", "priority": 1}
+    stopped = {"claim": claim, "outcome": "stopped"}
+    kinds = {"count": 1, "kinds": ["k", "l"], "lease_seconds": [60, 60]}
+    slots = {"free": [1, 1], "pooled": 1, "pool_free": 1, "prefetched": job_id, "if_woken": False}
+    demand = kinds | slots | {"projects": [project], "isolate": True, "resume": f"{job_id} {fence}"}
     call_options = {"request_id": None, "fence": fence, "holder": "h"}
     return {
         "set_schedule": {"name": "s", "arguments": schedule},
         "call_tool": {"name": "job_renew", "arguments": {"job_id": job_id}, **call_options},
         "claim_many": {"count": 1, "kind": "k", "lease_seconds": 60},
+        "claim_or_register": {"demand": kinds | {"if_woken": True}, "waiter": "w"},
         "close_request": {"undo_claim": True},
         "create": {"arguments": job, "options": options, "request_id": None},
         "create_batch": {"new_jobs": [job | options]},
+        "exchange": {"outcomes": [stopped, released], "demand": demand, "waiter": "w", "cursor": "1:0"},
         "finish": {"item": completed},
         "finish_and_claim": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
         "finish_many": {"outcomes": [released]},
         "fire_schedules": {"declared": [schedule], "replace": True},
         "get_job": {"job_id": job_id},
         "get_lane": {"lane_id": lane_id},
-        "has_due_jobs": {"kinds": ["k"]},
+        "has_due_jobs": {"kinds": ["k"], "projects": [project]},
         "list_grants": {},
         "list_schedules": {},
         "delete_schedule": {"name": "s", "project": project},
@@ -56,8 +62,8 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
         "report_progress": {"reports": [[claim, {"fraction": 0.5, "message": "m"}]]},
         "return_to_queue": {"item": released},
         "send_heartbeat": {"worker_id": "w", "kinds": ["k"], "concurrency": 1, "running": 0},
-        "stop_waiting": {"waiter": "other"},
-        "wait_for_work": {"waiter": "w", "kinds": ["k"], "timeout": 0.01},
+        "unregister_waiter": {"waiter": "other", "interrupt": True},
+        "wait_for_wakeup": {"waiter": "w", "timeout": 0.01},
         "watch_job": {"job_id": job_id, "timeout": 0.01},
     }
 
@@ -109,6 +115,24 @@ def test_hidden_entries_look_missing_and_stay_unchanged(server: RunningServer, q
     stored = sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES)))
     assert observe("b" * 12, claim.job_id, claim.fence, MISSING if conductor else lane_id) == missing
     assert sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES))) == stored
+
+
+@pytest.mark.parametrize("group", [None, "g"])
+def test_hidden_job_cannot_be_resumed_or_reported_as_stopped(
+    server: RunningServer, queue: Queue, group: str | None
+) -> None:
+    owner, token = queue.principal("owner", "hidden", conductor=True), issue_token(queue, "eve", conductor=True)
+    owner.enqueue(kind="k", project="hidden", group=group)
+    claim = owner.job_claim()
+    if group:
+        owner.cancel(claim.job_id)
+    else:
+        queue.command("HSET", queue.key("job", claim.job_id), "expiries", 2)
+        owner.defer(claim, delay_seconds=60)
+    request = build_requests(claim.job_id, claim.fence, project="hidden")["exchange"]
+    assert post(server, token, "exchange", request).body.count(b"job_not_found") == 2
+    assert "job.expedited" not in queue.events()
+    assert queue.command("EXISTS", queue.key("group_stopping", "hidden", "g")) == bool(group)
 
 
 def test_request_id_of_another_principal_neither_replays_nor_undoes(server: RunningServer, queue: Queue) -> None:

@@ -20,6 +20,8 @@ from pydantic_core import to_jsonable_python
 from shampoo_queue.contract import AttemptError, JobClaimResult, Meta
 from shampoo_queue.contract.errors import CallError, QuotaExceeded
 from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.demand import Demand
+from shampoo_queue.operations.waiting import claim_or_register
 from tests.support.audit import TEMPORARY_FAMILIES
 from tests.support.interfaces import Http, Interface, Outcome, capture_outcome, iter_stored, normalize
 
@@ -37,15 +39,15 @@ GRANTS = {"boss": PROJECTS, "w": ("p",), "v": ("", "q"), "member": ("p",), "many
 # Schedule events name their profile and link to its previous event.
 _NOT_COMPARABLE = re.compile(r'^\["(profile", \["(?!schema)|timers"|kinds:|tokens?[:"])|"token\.issued"|scheduled"')
 # Scores in these indexes come from a profile-wide counter, so only their order is comparable.
-_ORDERED_FAMILIES = ("ready", "rotation", "grouped", "group_blocked")
+_ORDERED_FAMILIES = ("ready", "rotation", "grouped", "group_kinds")
 
 # Key TTLs follow the real clock, so they are extended. Registrations still expire by the fake one.
 _READ_WAKEUPS = """
 local woken = {}
-for n, key in ipairs(KEYS) do
-  redis.call('EXPIRE', key, 600)
-  woken[n] = key:find(':waiter:') and redis.call('HGET', key, 'woken') or false
+for _, key in ipairs(redis.call('KEYS', KEYS[1]:match('^.*}:') .. '*')) do
+  if redis.call('PTTL', key) > 0 then redis.call('EXPIRE', key, 600, 'GT') end
 end
+for n, key in ipairs(KEYS) do woken[n] = redis.call('HGET', key, 'woken') end
 return woken
 """
 
@@ -78,7 +80,6 @@ class World:
         self._counts = Counter[str]()
         self.clock = self.queue.stop_clock()
         self._waiter_keys = [self.queue.key("waiter", f"waiter-{client_id}") for client_id in GRANTS]
-        self._waiter_keys += [self.queue.key("waiting", kind) for kind in ("", *KINDS, "hidden-kind")]
 
     def add_label(self, noun: str, entry_id: str) -> None:
         self._counts[noun] += 1
@@ -130,14 +131,20 @@ class World:
         text = json.dumps(arguments)
         return self.interface.call(call.client_id, call.tool, text, request_id=call.request_id, fence=fence)
 
-    def start_waiting(self, client_id: str, kind: str, suffix: str = "") -> bool:
-        """Register a waiter, unless it has work. Return whether it does."""
-        poll = Caller(client_id, "h").run_script("waiter_poll", f"waiter-{client_id}{suffix}", kind)
-        _effect, next_poll_ms = self.queue.shampoo.execute(poll)
-        return bool(next_poll_ms < 0)
+    def start_waiting(self, client_id: str, demand: Demand, suffix: str = "") -> str | None:
+        """Register a waiter, unless it has work. Return the label of the job that it got."""
+        claim = self.queue.shampoo.execute(
+            claim_or_register(Caller(client_id, "h"), demand, f"waiter-{client_id}{suffix}")
+        )
+        if not claim:
+            return None
+        label = self._labels.get(claim.job_id, "hidden")
+        if label != "hidden":
+            self.claims[label] = client_id, claim.fence or 0
+        return label
 
     def wakeups(self) -> Any:
-        """Return the kind that each visible waiter has been woken for, if any."""
+        """Return the queue that each visible waiter has been woken for, if any."""
         return self.queue.command("EVAL", _READ_WAKEUPS, len(self._waiter_keys), *self._waiter_keys)
 
     def visible_data(self) -> list[str]:
@@ -180,8 +187,10 @@ def add_hidden_controls(full: World, empty: World) -> None:
     ops.rate_limit_kind("hidden-kind", "2/10s")
     ops.change_setting("max_jobs", 30, project="hidden")
     ops.drain("project", "hidden-q")
-    for kind in ("", "k"):
-        full.start_waiting("hidden-worker", kind, suffix=kind)
+    full.queue.principal("hidden-idler", "hidden-q")  # its project is drained, so it claims nothing
+    for kinds in (("",), ("k",), KINDS):
+        full.start_waiting("hidden-idler", Demand(1, kinds, (60,) * len(kinds)), suffix="".join(kinds))
+    assert not full.start_waiting("hidden-worker", Demand(1, ("l", "k:l"), (60, 60)))
     _align_event_numbers(full, empty)
 
 

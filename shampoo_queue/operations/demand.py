@@ -1,0 +1,101 @@
+"""What a claim asks for. The server chooses the jobs; see `lua/engine/claims.lua`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any
+
+import orjson
+
+from shampoo_queue.contract import BY_NAME, limit, validate_arguments
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.arguments import ScriptArgs, check_name
+
+ANY_KIND = ""
+
+
+@dataclass(slots=True)
+class Demand:
+    """The jobs that a caller has room for.
+
+    Attributes:
+        count: The most jobs to claim in total, from 1 to 100.
+        kinds: Up to 1,000 different kinds, or only `ANY_KIND`.
+        lease_seconds: The lease duration of each kind.
+        free: The most jobs to claim of each kind. By default only `count` limits them.
+        pooled: How many of the kinds, counted from the first, share a pool of slots.
+        pool_free: The most jobs to claim of those kinds together.
+        projects: Claim only from these projects. By default from all that the caller's grants cover.
+        isolate: End the batch with the first job that has to run alone, because its lease has expired twice.
+        resume: `<job ID> <fence>` of such a job that the caller has deferred. It moves to the front of its queue.
+        if_woken: Make this a prefetch, which claims one job, and only if its waiter was woken.
+        prefetched: The ID of the last job that a prefetch has returned, whose slot is not among the free ones.
+    """
+
+    count: int
+    kinds: tuple[str, ...]
+    lease_seconds: tuple[int, ...]
+    free: tuple[int, ...] | None = None
+    pooled: int | None = None
+    pool_free: int | None = None
+    projects: tuple[str, ...] | None = None
+    isolate: bool = False
+    resume: str | None = None
+    if_woken: bool = False
+    prefetched: str | None = None
+
+    @classmethod
+    def for_kind(cls, count: int, kind: str | None, lease_seconds: int) -> Demand:
+        """Return the demand for jobs of one kind, or of any."""
+        return cls(count, (kind or ANY_KIND,), (lease_seconds,))
+
+    def check(self) -> None:
+        """Raise `InvalidArgument` if a name is invalid. The script checks the numbers."""
+        if self.kinds != (ANY_KIND,):
+            check_kinds(self.kinds)
+        if self.projects is not None:
+            check_projects(self.projects)
+
+    def encode(self, waiter: str | None = None, cursor: str = "") -> ScriptArgs:
+        """Return the script arguments. With a `waiter`, a claim that leaves room registers it to be woken."""
+        fields: dict[str, Any] = {"kinds": self.kinds, "lease_seconds": self.lease_seconds}
+        for name in ("free", "pooled", "pool_free", "projects", "isolate", "resume", "if_woken", "prefetched"):
+            value = getattr(self, name)
+            if value is not None and value is not False:
+                fields[name] = value
+        if waiter:
+            fields["waiter"] = waiter
+        try:
+            return str(self.count), orjson.dumps(fields).decode(), cursor
+        except orjson.JSONEncodeError as error:  # a huge integer or a lone surrogate
+            raise InvalidArgument(f"invalid demand: {error}") from None
+
+    def lease_seconds_of(self, kind: str) -> int:
+        """Return the lease duration of a claimed job."""
+        position = self.kinds.index(kind) if kind in self.kinds else 0
+        return self.lease_seconds[position]
+
+
+@lru_cache(maxsize=32)  # a worker sends the same names with every claim
+def check_kinds(kinds: tuple[str, ...]) -> None:
+    """Raise `InvalidArgument` unless one claim can ask for these kinds."""
+    _check_count("kinds", kinds, limit("claim_kinds"))
+    for kind in kinds:
+        validate_arguments(BY_NAME["job_claim"], {"kind": kind})
+
+
+@lru_cache(maxsize=32)
+def check_projects(projects: tuple[str, ...]) -> None:
+    """Raise `InvalidArgument` unless one claim can ask for these projects."""
+    _check_count("projects", projects, limit("grants"))
+    for project in projects:
+        check_name("project", project, empty=True)
+    if "*" in projects:
+        raise InvalidArgument("'*' means every project, so it cannot be listed with others")
+
+
+def _check_count(label: str, names: Sequence[str], maximum: int) -> None:
+    if not 1 <= len(names) <= maximum or len(set(names)) < len(names):
+        raise InvalidArgument(f"a claim takes from 1 to {maximum:,} different {label}")

@@ -1,0 +1,75 @@
+"""The threads that do a worker's slow work, so that the dispatcher never waits for it."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from functools import partial
+from queue import SimpleQueue
+from typing import Any
+
+log = logging.getLogger("shampoo_queue.worker")
+
+
+def _log_error(error: BaseException) -> None:
+    log.error("unexpected error in %s; continuing", threading.current_thread().name, exc_info=error)
+
+
+class SerialThread(threading.Thread):
+    """Makes calls in order. Unlike the thread of an executor, it cannot keep the process alive."""
+
+    def __init__(self, name: str, on_error: Callable[[BaseException], None] = _log_error) -> None:
+        super().__init__(name=f"shampoo-{name}", daemon=True)
+        self._on_error = on_error
+        self._calls: SimpleQueue[partial[Any] | None] = SimpleQueue()
+
+    @property
+    def backlog(self) -> int:
+        """The number of calls that have not begun."""
+        return self._calls.qsize()
+
+    def submit(self, function: Callable[..., Any], *arguments: object) -> None:
+        """Queue a call."""
+        self._calls.put(partial(function, *arguments))
+
+    def run(self) -> None:
+        while call := self._calls.get():
+            try:
+                call()
+            except BaseException as error:
+                self._on_error(error)
+            del call  # free its arguments before waiting
+
+    def close(self, wait_seconds: float) -> None:
+        """Exit after the queued calls, and wait for that for a limited time."""
+        self._calls.put(None)
+        self.join(wait_seconds)
+
+
+class PeriodicThread(threading.Thread):
+    """Calls ``tick`` now and after each interval, until closed. Then it calls ``on_close``."""
+
+    def __init__(
+        self, name: str, seconds: float, tick: Callable[[], None], on_close: Callable[[], None] | None = None
+    ) -> None:
+        super().__init__(name=f"shampoo-{name}", daemon=True)
+        self._seconds = seconds
+        self._tick = tick
+        self._on_close = on_close
+        self._closed = threading.Event()
+
+    def run(self) -> None:
+        while not self._closed.is_set():
+            try:
+                self._tick()
+            except Exception as error:
+                _log_error(error)
+            self._closed.wait(self._seconds)
+        if self._on_close:
+            self._on_close()
+
+    def close(self, wait_seconds: float) -> None:
+        """Exit, and wait for that for a limited time."""
+        self._closed.set()
+        self.join(wait_seconds)

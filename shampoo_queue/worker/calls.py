@@ -1,0 +1,200 @@
+"""Carry out the state machine's calls to the queue, and post each reply back as an event.
+
+Each sort of call has its own thread, so a slow claim delays no renewal, and a long poll delays nothing.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Protocol, cast
+
+from shampoo_queue import systemd
+from shampoo_queue.client import Client
+from shampoo_queue.clock import now
+from shampoo_queue.contract import JobClaimResult, limit
+from shampoo_queue.contract.errors import CallError, Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.operations.batches import ExchangeReply, exchange, prefetch
+from shampoo_queue.operations.jobs import report_progress
+from shampoo_queue.operations.stats import has_due_jobs
+from shampoo_queue.operations.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
+from shampoo_queue.worker.background import SerialThread
+from shampoo_queue.worker.outage import OutageBackoff
+from shampoo_queue.worker.state.commands import CheckBacklog, Exchange, Leave, Listen, Renew, SendProgress
+from shampoo_queue.worker.state.machine import Machine
+from shampoo_queue.worker.telemetry import lifecycle_log, log
+
+JOIN_SECONDS = 1.0
+LISTEN_RETRY_SECONDS = 1.0
+WARNING_INTERVAL_SECONDS = 30.0
+
+QueueCommand = Exchange | Listen | Leave | CheckBacklog | Renew | SendProgress
+
+
+class Post(Protocol):
+    """Has the dispatcher thread call an event method of the machine, with the time as its last argument."""
+
+    def __call__(self, event: Callable[..., object], /, *arguments: object) -> None: ...
+
+
+class QueueCalls:
+    """A worker's calls to the queue.
+
+    Args:
+        before_claim: Called on the exchange thread before each claim.
+    """
+
+    def __init__(self, client: Client, machine: Machine, post: Post, before_claim: Callable[[], None]) -> None:
+        self.outage = OutageBackoff(on_recovery=lambda: post(machine.reconnected))
+        self._client = client
+        self._machine = machine
+        self._post = post
+        self._before_claim = before_claim
+        self._closed = threading.Event()
+        self._ready = False
+        self._warmed_up = False
+        self._logged_blocked = False
+        self._listen_failed = False
+        self._warn_at = now()
+        self._threads = {
+            name: SerialThread(name, on_error=self._abort) for name in ("exchange", "listen", "renew", "progress")
+        }
+
+    def start(self, first_call: Callable[[], None]) -> None:
+        """Start the threads. ``first_call`` precedes the first claim."""
+        self._threads["exchange"].submit(first_call)
+        for thread in self._threads.values():
+            thread.start()
+
+    def close(self) -> None:
+        """Let the threads exit."""
+        self._closed.set()
+        for thread in self._threads.values():
+            thread.close(JOIN_SECONDS)
+
+    def submit(self, command: QueueCommand) -> None:
+        """Begin a call."""
+        match command:
+            case Exchange():
+                self._threads["exchange"].submit(self._exchange, command)
+            case Listen():
+                self._threads["listen"].submit(self._listen, command)
+            case Leave():
+                self._threads["exchange"].submit(self._leave, command.waiter)
+            case CheckBacklog():
+                self._threads["exchange"].submit(self._check_backlog)
+            case Renew():
+                self._threads["renew"].submit(self._renew, command)
+            case SendProgress():
+                self._threads["progress"].submit(self._send_progress, command)
+
+    def _abort(self, error: BaseException) -> None:
+        log.error("a call to the queue failed unexpectedly", exc_info=error)
+        self._post(self._machine.abort, error)
+
+    def _exchange(self, command: Exchange) -> None:
+        try:
+            reply = self._send_exchange(command)
+        except ToolError as error:
+            retry_seconds = self.outage.record_failure(error) if isinstance(error, Unavailable | Internal) else 0.0
+            self._post(self._machine.exchange_failed, error, retry_seconds)
+            return
+        self.outage.record_success()
+        if not self._ready:
+            self._ready = True
+            systemd.notify("READY=1")
+        _results, claims, _cursor, _poll_seconds = reply
+        if claims and not self._warmed_up:
+            self._warm_up(claims[0])
+        self._post(self._machine.exchanged, reply)
+
+    def _send_exchange(self, command: Exchange) -> ExchangeReply:
+        try:
+            if command.unconfirmed:
+                return cast(ExchangeReply, self._client.resume(command.unconfirmed))
+            if command.demand:
+                self._before_claim()
+            operation = exchange(self._client.caller, command.outcomes, command.demand, command.waiter, command.cursor)
+            return self._client.execute(operation)
+        except NotDurable as error:  # the primary has applied it
+            return cast(ExchangeReply, error.result)
+
+    def _warm_up(self, claim: JobClaimResult) -> None:
+        """Load the renewal script now, before handlers compete for the GIL."""
+        self._warmed_up = True
+        with suppress(ToolError):
+            self._client.renew(claim)
+
+    def _listen(self, command: Listen) -> None:
+        caller = self._client.caller
+        claims: list[JobClaimResult] = []
+        try:
+            if command.demand:
+                woken, claims = self._client.execute(prefetch(caller, command.demand, command.waiter, POLL_SECONDS))
+            else:
+                woken = self._client.execute(wait_for_wakeup(caller, command.waiter, POLL_SECONDS))
+        except ToolError as error:
+            if not (self._listen_failed or self._closed.is_set()):
+                log.warning("cannot wait for notifications, so polling every second: %s", error.message)
+            self._listen_failed = True
+            self._closed.wait(LISTEN_RETRY_SECONDS)
+            self._post(self._machine.listen_failed, command, error)
+            return
+        self._listen_failed = False
+        self._post(self._machine.listened, command, woken, claims)
+
+    def _leave(self, waiter: str) -> None:
+        with suppress(ToolError):  # the registration expires by itself
+            self._client.execute(unregister_waiter(self._client.caller, waiter, interrupt=True))
+
+    def _check_backlog(self) -> None:
+        slots = self._machine.slots
+        try:
+            blocked = self._client.execute(has_due_jobs(self._client.caller, list(slots.handlers), slots.projects))
+        except ToolError:  # the next claim reports it
+            self._post(self._machine.backlog_checked, True)
+            return
+        if blocked and not self._logged_blocked:
+            self._logged_blocked = True
+            lifecycle_log.info(
+                "waiting for due jobs that are held back by a concurrency limit, a rate limit or a group delay"
+            )
+        self._post(self._machine.backlog_checked, blocked)
+
+    def _renew(self, command: Renew) -> None:
+        sent_at = now()
+        replies: Sequence[object]
+        try:
+            replies = self._client.renew_many([lease.claim for lease in command.leases])
+        except ToolError as error:
+            replies = [error] * len(command.leases)
+        self._warn_if_late(command)
+        self._post(self._machine.jobs.renewed, command.leases, replies, sent_at)
+        last = replies[-1]
+        if isinstance(last, Unavailable | Internal) and not isinstance(last, NotDurable):
+            self.outage.record_failure(last)
+        else:
+            self.outage.record_success()
+
+    def _warn_if_late(self, command: Renew) -> None:
+        lease = min(command.leases, key=lambda lease: lease.expires_at)
+        late_seconds = now() - lease.renew_at
+        if late_seconds > lease.handler.lease_seconds / 3 and not self.outage.active and now() >= self._warn_at:
+            self._warn_at = now() + WARNING_INTERVAL_SECONDS
+            log.warning(
+                "lease renewals are %.1f s late: Redis was slow or unreachable, the process was suspended, "
+                "or handlers are holding the GIL; use a longer lease, or runs_in='process' for CPU-bound handlers",
+                late_seconds,
+            )
+
+    def _send_progress(self, command: SendProgress) -> None:
+        changes = [(lease.claim, progress) for lease, progress in command.reports]
+        batch_size = limit("batch_jobs")
+        errors: list[CallError | None] = []
+        with suppress(ToolError):
+            for start in range(0, len(changes), batch_size):
+                errors += self._client.execute(
+                    report_progress(self._client.caller, changes[start : start + batch_size])
+                )
+        self._post(self._machine.jobs.progress_sent, command.reports, errors)

@@ -1,0 +1,79 @@
+"""The connection between a running handler and its lease. Everything here runs in the handler's thread."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+
+from shampoo_queue.client import Client
+from shampoo_queue.clock import now
+from shampoo_queue.contract import Progress
+from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.worker.job import Job, Lost, WorkerLink
+from shampoo_queue.worker.state.leases import EXPIRED, Lease
+
+
+def begin(lease: Lease) -> Job:
+    """Start an attempt in this thread and return its job, or raise `Lost` if the handler must not be called."""
+    job = lease.job
+    if job is None:
+        raise Lost(lease.stop_reason)
+    lease.thread_id = threading.get_ident()
+    lease.begin(now())
+    return job
+
+
+class LeaseLink(WorkerLink):
+    """Calls ``on_lost`` if the handler is the first to find that its job is gone."""
+
+    def __init__(self, lease: Lease, client: Client, on_lost: Callable[[Lease, str], None]) -> None:
+        self._lease = lease
+        self._client = client
+        self._on_lost = on_lost
+
+    @property
+    def client(self) -> Client:
+        return self._client
+
+    def is_lost(self) -> bool:
+        if self._lease.expires_at <= now():  # after a suspension, a handler can run before the dispatcher
+            self._lose(EXPIRED)
+        return bool(self._lease.stop_reason)
+
+    def report(self, progress: Progress) -> None:
+        self._lease.progress = progress
+
+    def check(self) -> None:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            self._renew_now()
+        else:
+            raise RuntimeError("job.check() would block the event loop: await job.acheck() instead")
+
+    async def acheck(self) -> None:
+        await asyncio.to_thread(self._renew_now)
+
+    def _renew_now(self) -> None:
+        lease = self._lease
+        if lease.stop_reason or lease.settled:
+            raise Lost(lease.stop_reason or "the job has ended")
+        sent_at = now()
+        try:
+            with suppress(NotDurable):  # the primary has applied the renewal
+                self._client.renew(lease.claim)
+        except (Unavailable, Internal):
+            raise
+        except ToolError as error:
+            self._lose(error.message)
+        else:
+            lease.extend(sent_at)
+        if lease.stop_reason:
+            raise Lost(lease.stop_reason)
+
+    def _lose(self, reason: str) -> None:
+        if not self._lease.stop_reason:
+            self._lease.stop_reason = reason
+            self._on_lost(self._lease, reason)

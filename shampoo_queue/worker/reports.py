@@ -1,0 +1,110 @@
+"""Carry out the state machine's reports: log lines, spans and job hooks.
+
+Logs and hooks each have a thread. A full pipe or a slow hook then delays new claims, but never a renewal.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextvars import Context
+from functools import partial
+from typing import Any
+
+from shampoo_queue import trace
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import JobAlreadyTerminal
+from shampoo_queue.operations.jobs import JobOutcome
+from shampoo_queue.worker.background import SerialThread
+from shampoo_queue.worker.hooks import Hooks, JobResult
+from shampoo_queue.worker.state.commands import Log, ReportDone, ReportFailure, ReportLost
+from shampoo_queue.worker.state.leases import Lease
+from shampoo_queue.worker.telemetry import log, log_failure, record_job_end, start_span, use_span
+
+FLUSH_SECONDS = 5.0
+MAX_PENDING_CALLS = 1000
+
+Report = Log | ReportDone | ReportFailure | ReportLost
+
+
+class Reporter:
+    """Tells hooks, logs and traces about jobs."""
+
+    def __init__(self, hooks: Hooks) -> None:
+        self._hooks = hooks
+        self._hook_thread = SerialThread("hooks")
+        self._log_thread = SerialThread("log")
+        self._warned = False
+
+    def start(self) -> None:
+        """Start the threads."""
+        self._hook_thread.start()
+        self._log_thread.start()
+
+    def close(self) -> None:
+        """Wait for pending log lines and hooks, up to `FLUSH_SECONDS` each."""
+        self._log_thread.close(FLUSH_SECONDS)
+        self._hook_thread.close(FLUSH_SECONDS)
+
+    def is_backlogged(self) -> bool:
+        """Return whether claiming should pause. Each pending call keeps a payload in memory."""
+        hooks_behind = self._hook_thread.backlog >= MAX_PENDING_CALLS
+        if hooks_behind and not self._warned:
+            self._warned = True
+            self.later(
+                log.warning, "job hooks are %d calls behind; claims wait for them to catch up", MAX_PENDING_CALLS
+            )
+        return hooks_behind or self._log_thread.backlog >= MAX_PENDING_CALLS
+
+    def later(self, write: Callable[..., object], *arguments: object) -> None:
+        """Make a call that writes to the log, in order with the others."""
+        self._log_thread.submit(write, *arguments)
+
+    def claimed(self, lease: Lease) -> None:
+        """Start a job's span, and run its `on_claim` hooks."""
+        claim, tracing = lease.claim, trace.find_api()
+        lease.middleware = self._hooks.middleware
+        if tracing or claim.meta.trace:
+            lease.span = tracing and start_span(tracing, claim)
+            lease.middleware = [partial(use_span, lease.span, claim.meta.trace), *lease.middleware]
+        for hook in self._hooks.on_claim:
+            self._hook_thread.submit(_call_hook, hook, lease.job)
+
+    def submit(self, report: Report) -> None:
+        """Carry out a report."""
+        match report:
+            case ReportDone():
+                for lease, outcome in report.outcomes:
+                    self._report_done(lease, outcome)
+            case ReportLost():
+                self._report_lost(report.lease, report.reason)
+            case ReportFailure():
+                level = logging.ERROR if report.final else logging.WARNING
+                self.later(log_failure, report.lease.claim, report.result, level)
+            case Log():
+                self.later(log.log, report.level, "%s", report.message)
+
+    def _report_done(self, lease: Lease, outcome: JobOutcome) -> None:
+        level = logging.DEBUG if outcome.outcome == "deferred" else logging.INFO
+        if lease.span or log.isEnabledFor(level):
+            self.later(record_job_end, lease, outcome.outcome, level)
+        for hook in self._hooks.on_done:
+            result = JobResult(outcome.outcome, lease.elapsed_seconds(now()), outcome.result_ref, outcome.reason)
+            self._hook_thread.submit(_call_hook, hook, lease.job, result)
+        lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection
+
+    def _report_lost(self, lease: Lease, reason: str) -> None:
+        if reason.endswith(JobAlreadyTerminal.details["cancelled"]):
+            self.later(record_job_end, lease, "cancelled")
+        else:
+            self.later(record_job_end, lease, "lost", logging.WARNING, reason)
+        for hook in self._hooks.on_lost:
+            self._hook_thread.submit(_call_hook, hook, lease.job)
+        lease.job = None
+
+
+def _call_hook(hook: Callable[..., Any], *arguments: object) -> None:
+    try:
+        Context().run(hook, *arguments)
+    except BaseException:
+        log.exception("hook %s failed", getattr(hook, "__qualname__", "?"))

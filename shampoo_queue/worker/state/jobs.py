@@ -1,0 +1,214 @@
+"""What happens to each job between its claim and its outcome."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Sequence
+
+from shampoo_queue.contract import JobClaimResult, Progress
+from shampoo_queue.contract.errors import CallError, Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.state import isolation
+from shampoo_queue.worker.state.commands import Command, Interrupt, Log, Refuse, Renew, SendProgress, Start
+from shampoo_queue.worker.state.isolation import Isolation
+from shampoo_queue.worker.state.leases import EXPIRED, Lease, Leases
+from shampoo_queue.worker.state.outbox import DRAINED, Outbox
+from shampoo_queue.worker.state.shutdown import Phase, Shutdown
+from shampoo_queue.worker.state.slots import STALLED_SECONDS, Slots
+
+STUCK_CHECK_SECONDS = 0.5
+NOT_STARTED = "not started"
+
+
+class Jobs:
+    """The jobs that a worker holds.
+
+    Args:
+        format_stack: Returns where a handler currently is.
+
+    Attributes:
+        failure: Why the worker cannot go on, once handlers hang or cannot be started.
+        check_at: When `check` next looks for handlers that hang.
+    """
+
+    def __init__(
+        self,
+        slots: Slots,
+        shutdown: Shutdown,
+        emit: Callable[[Command], None],
+        format_stack: Callable[[Lease], str],
+        now: float,
+    ) -> None:
+        self.slots = slots
+        self.leases = Leases()
+        self.outbox = Outbox(emit)
+        self.isolation = Isolation()
+        self.failure: str | None = None
+        self._shutdown = shutdown
+        self._emit = emit
+        self._format_stack = format_stack
+        self._failed_starts = Counter[str]()  # in a row, by kind
+        self.check_at = now
+        self._warn_at = now + STALLED_SECONDS
+
+    def accept(self, claims: Sequence[JobClaimResult], sent_at: float, more_coming: bool, now: float) -> list[Lease]:
+        """Start the claimed jobs that can run, and return their leases. This is the only place where a job starts.
+
+        Args:
+            sent_at: A time before their leases began.
+            more_coming: Whether another call is in flight, so that the worker may hold jobs besides these.
+        """
+        started = []
+        has_others = more_coming or len(claims) > 1 or bool(self.slots.running or self.outbox)
+        is_closed = self._shutdown.phase is not Phase.WORKING or self.isolation.is_running(self.slots.running)
+        for claim in claims:
+            handler = self.slots.handlers[claim.kind]
+            lease = Lease(claim, handler, sent_at)
+            must_run_alone = isolation.must_run_alone(claim)
+            if claim.attempts > handler.attempts:
+                self._refuse(lease)
+            elif is_closed or lease.expires_at <= now or not self.slots.has_room(handler):
+                self.outbox.defer(lease, NOT_STARTED)
+            elif must_run_alone and has_others:
+                self._emit(Log(logging.WARNING, f"deferring job {claim.job_id}: {isolation.REASON}"))
+                self.outbox.defer(lease, isolation.REASON, self.isolation.defer(lease, self.slots.running, now))
+            else:
+                if must_run_alone:
+                    self._emit(Log(logging.WARNING, f"running job {claim.job_id} alone: its lease has expired twice"))
+                    self.isolation.start(lease)
+                lease.accepted = True
+                self.slots.acquire(lease)
+                self.leases.add(lease, now)
+                started.append(lease)
+        if started:
+            self._emit(Start(started))
+        return started
+
+    def _refuse(self, lease: Lease) -> None:
+        lease.accepted = True
+        self._emit(Refuse(lease))
+        reason = f"no attempts left: the handler allows {lease.handler.attempts}, and the last did not finish"
+        self.outbox.add(lease, HandlerResult.failure("fail", "NoAttemptsLeft", reason))
+
+    # Events
+
+    def handler_returned(self, lease: Lease, result: HandlerResult, now: float) -> None:
+        """Free a handler's slot, and queue its result unless the job was lost or timed out."""
+        if not self.slots.release(lease):
+            self.slots.abandoned.discard(lease)
+        if not self.leases.settle(lease, now):
+            if lease.revoked:
+                self.outbox.confirm_stop(lease)
+        elif lease.started or lease.draining:
+            self._failed_starts.pop(lease.handler.kind, None)
+            self.outbox.add(lease, result)
+        else:
+            self._record_failed_start(lease, result)
+
+    def _record_failed_start(self, lease: Lease, result: HandlerResult) -> None:
+        """Defer the job, because the worker is at fault."""
+        handler, cause = lease.handler, result.traceback_text or result.reason
+        self._emit(Log(logging.ERROR, f"could not start job {lease.claim.job_id}: {cause}"))
+        self.outbox.defer(lease, NOT_STARTED)
+        self._failed_starts[handler.kind] += 1
+        if self._failed_starts[handler.kind] > handler.concurrency:  # one incident can hit every slot once
+            self.failure = f"cannot start handlers of kind {handler.kind!r}: {result.reason}"
+
+    def lost(self, lease: Lease, reason: str, now: float) -> None:
+        """Stop a handler whose job was cancelled, or whose lease has ended. It keeps its slot until it returns."""
+        if self.leases.settle(lease, now):
+            # Not by the reason: a job that is cancelled and retried at once is no longer cancelled.
+            lease.revoked = now < lease.expires_at
+            self.interrupt(lease, reason)
+            self.outbox.report_lost(lease, reason)
+
+    def renewed(self, leases: Sequence[Lease], replies: Sequence[object], sent_at: float, now: float) -> None:
+        """Record the replies to a `Renew`. A rejection loses the job; an outage is retried."""
+        for lease, reply in zip(leases, replies, strict=True):
+            if isinstance(reply, NotDurable) or not isinstance(reply, ToolError):  # the primary has applied it
+                lease.extend(sent_at)
+            elif isinstance(reply, Unavailable | Internal):
+                lease.retry_renewal(now)
+            else:
+                self.lost(lease, reply.message, now)
+        self.leases.renewing = False
+        self.leases.review_at = now
+
+    def progress_sent(
+        self, reports: Sequence[tuple[Lease, Progress | None]], errors: Sequence[CallError | None], now: float
+    ) -> None:
+        """Record the replies to a `SendProgress`. After an outage, which renewals deal with, some are missing."""
+        for (lease, progress), error in zip(reports, errors, strict=False):
+            if progress is not None:
+                lease.sent_progress = progress
+            if error:
+                self.lost(lease, error.message, now)
+        self.leases.reporting = False
+
+    # Deadlines
+
+    def check(self, now: float) -> None:
+        """Act on the deadlines that have passed."""
+        if now >= self.leases.review_at:
+            self._review_leases(now)
+        if now >= self.check_at:
+            self.check_at = now + STUCK_CHECK_SECONDS
+            for lease in self.slots.find_stuck(now):
+                self._abandon(lease)
+            self._warn_if_stalled(now)
+
+    def _review_leases(self, now: float) -> None:
+        review = self.leases.review(now)
+        for lease in review.expired:
+            self.lost(lease, EXPIRED, now)
+        for lease in review.timed_out:
+            self.leases.settle(lease, now)
+            reason = f"time limit of {lease.handler.time_limit:g} s exceeded"
+            stack = self._format_stack(lease)
+            self.interrupt(lease, reason)
+            self.outbox.add(lease, HandlerResult.failure("retry", "TimeLimitExceeded", reason, stack))
+        if review.to_renew:
+            self._emit(Renew(review.to_renew))
+        if review.to_report:
+            self._emit(SendProgress(review.to_report))
+
+    def _abandon(self, lease: Lease) -> None:
+        message = f"abandoning the handler of job {lease.claim.job_id}, which did not stop ({lease.stop_reason})"
+        self._emit(Log(logging.ERROR, f"{message}\n{self._format_stack(lease)}"))
+        too_many = self.slots.abandon(lease)
+        if too_many:
+            self.failure = f"{too_many} handlers of kind {lease.handler.kind!r} are stuck"
+
+    def _warn_if_stalled(self, now: float) -> None:
+        if now < self._warn_at:
+            return
+        for lease in self.slots.find_stalled(now):
+            self._warn_at = now + STALLED_SECONDS
+            message = f"all slots of kind {lease.handler.kind!r} have been busy for {lease.elapsed_seconds(now):.0f} s"
+            self._emit(Log(logging.WARNING, f"{message}; set time_limit if it can hang\n{self._format_stack(lease)}"))
+
+    # Stopping
+
+    def interrupt(self, lease: Lease, reason: str) -> None:
+        """Tell a handler to stop."""
+        lease.stop_reason = lease.stop_reason or reason
+        self._emit(Interrupt(lease))
+
+    def drain(self, leases: Sequence[Lease], now: float) -> None:
+        """Interrupt handlers for a shutdown, and defer at once the jobs that have not started."""
+        for lease in leases:
+            lease.draining = True
+            self.interrupt(lease, "the worker is stopping")
+            if not lease.started and self.leases.settle(lease, now):
+                self.slots.release(lease)
+                self.outbox.defer(lease, DRAINED)
+
+    def abandon_all(self, now: float) -> None:
+        """Return the jobs of a shutdown whose handlers still run."""
+        for lease in list(self.slots.running):
+            self._abandon(lease)
+            if self.leases.settle(lease, now):
+                self.outbox.add(lease, HandlerResult("retry"))
+            elif lease.revoked:
+                self.outbox.confirm_stop(lease)

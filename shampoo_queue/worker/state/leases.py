@@ -1,0 +1,146 @@
+"""The jobs that a worker holds, and when each must be renewed, checked or given up."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+from random import uniform
+from typing import Any, NamedTuple
+
+from shampoo_queue.contract import JobClaimResult, Progress
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.hooks import Middleware
+from shampoo_queue.worker.job import Job, Lost
+
+REVIEW_SECONDS = 0.25  # bounds how long a progress report waits
+CHECK_SECONDS = 2.0  # bounds how long a cancelled job goes unnoticed
+
+EXPIRED = "the lease expired before it could be renewed"
+
+
+class Lease:
+    """The worker's state for one claim. The handler's thread calls `begin`, and sets ``progress``.
+
+    The handler, its time limit and lease expiry race to decide the job's outcome. `Leases.settle` picks one.
+    """
+
+    def __init__(self, claim: JobClaimResult, handler: Handler, sent_at: float) -> None:
+        self.claim = claim
+        self.handler = handler
+        self.expires_at = sent_at + handler.usable_lease_seconds  # when the job counts as lost, unless renewed
+        self.renew_at = sent_at + handler.lease_seconds / 3
+        self.started_at = inf
+        self.timeout_at = inf  # when the handler exceeds its time limit
+        self.settled_at = inf  # when the outcome was decided
+        self.accepted = False  # whether the job's end is reported; false for one that is returned unseen
+        self.progress: Progress | None = None
+        self.sent_progress: Progress | None = None
+        self.stop_reason = ""  # why the handler must stop
+        self.revoked = False  # whether the job was taken away before its lease ran out, usually by a cancellation
+        self.draining = False  # whether a shutdown interrupted the handler
+        self.outcome_unknown = False  # whether the result was sent, but no reply arrived
+        # For the driver:
+        self.job: Job | None = None
+        self.middleware: Sequence[Middleware] = ()
+        self.span: Any = None
+        self.thread_id = 0  # of the thread that called the handler
+        self.task: Any = None  # while an async handler runs
+
+    @property
+    def started(self) -> bool:
+        """Whether the handler may have been called."""
+        return self.started_at != inf
+
+    @property
+    def settled(self) -> bool:
+        """Whether the outcome is decided."""
+        return self.settled_at != inf
+
+    def elapsed_seconds(self, now: float) -> float:
+        """Return the handler's running time, up to the moment the lease was settled."""
+        return max(0.0, min(now, self.settled_at) - self.started_at)
+
+    def begin(self, now: float) -> None:
+        """Start the attempt and its time limit, or raise `Lost` if the handler must not be called any more."""
+        # Set before the check: a thread that interrupts this lease and finds it unstarted may safely defer the job.
+        self.started_at = now
+        if self.stop_reason:
+            self.started_at = inf
+            raise Lost(self.stop_reason)
+        if self.handler.time_limit is not None:
+            self.timeout_at = now + self.handler.time_limit
+
+    def extend(self, sent_at: float) -> None:
+        """Restart the lease from when the renewal was *sent*: the server's lease cannot start earlier."""
+        self.expires_at = max(self.expires_at, sent_at + self.handler.usable_lease_seconds)
+        self.renew_at = sent_at + self.handler.lease_seconds / 3
+
+    def retry_renewal(self, now: float) -> None:
+        """Schedule another renewal after one that met an outage."""
+        self.renew_at = now + min(1.0, self.handler.lease_seconds / 10) * uniform(0.5, 1.0)
+
+
+class Review(NamedTuple):
+    """The leases that need attention."""
+
+    expired: list[Lease]
+    timed_out: list[Lease]
+    to_renew: list[Lease]
+    to_report: list[tuple[Lease, Progress | None]]
+
+
+class Leases:
+    """The leases whose outcome is open. At most one renewal and one progress report are in flight."""
+
+    def __init__(self) -> None:
+        self.review_at = inf
+        self.renewing = False
+        self.reporting = False
+        self._open: dict[Lease, None] = {}  # an ordered set
+        self._check_at = -inf
+
+    def add(self, lease: Lease, now: float) -> None:
+        """Keep a lease until it is settled."""
+        self._open[lease] = None
+        self.review_at = min(self.review_at, now + REVIEW_SECONDS, lease.renew_at)
+        if lease.handler.time_limit is not None:
+            self.review_at = min(self.review_at, now + lease.handler.time_limit)
+
+    def settle(self, lease: Lease, now: float) -> bool:
+        """Stop renewing a lease, and take the right to decide its outcome. Returns True only once."""
+        if lease not in self._open:
+            return False
+        del self._open[lease]
+        lease.settled_at = now
+        return True
+
+    def review(self, now: float) -> Review:
+        """Return what is due, and set ``review_at`` to when more will be."""
+        review = Review([], [], [], [])
+        check_all = not self.reporting and now >= self._check_at
+        self.review_at = now + REVIEW_SECONDS if self._open else inf
+        for lease in self._open:
+            if lease.expires_at <= now:
+                review.expired.append(lease)
+            elif lease.timeout_at <= now:
+                review.timed_out.append(lease)
+            else:
+                self._review_live(lease, review, check_all, now)
+        if check_all:
+            self._check_at = now + CHECK_SECONDS
+        self.renewing |= bool(review.to_renew)
+        self.reporting |= bool(review.to_report)
+        return review
+
+    def _review_live(self, lease: Lease, review: Review, check_all: bool, now: float) -> None:
+        self.review_at = min(self.review_at, lease.expires_at, lease.timeout_at)
+        if lease.renew_at > now:
+            self.review_at = min(self.review_at, lease.renew_at)
+        elif not self.renewing:
+            review.to_renew.append(lease)
+        if self.reporting:
+            return
+        if lease.progress != lease.sent_progress:
+            review.to_report.append((lease, lease.progress))
+        elif check_all and (not lease.started or lease.elapsed_seconds(now) >= CHECK_SECONDS / 2):
+            review.to_report.append((lease, None))

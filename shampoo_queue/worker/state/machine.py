@@ -1,0 +1,297 @@
+"""The worker as a state machine: events in, commands out.
+
+Its driver calls a method of `Machine` or of its `jobs` for each event, then `step`, and carries out the commands that
+this returns. It calls `step` again after further events, and at ``wake_at`` at the latest.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from math import inf
+
+from shampoo_queue.contract import JobClaimResult, limit
+from shampoo_queue.contract.errors import Internal, ToolError, Unauthenticated, Unavailable
+from shampoo_queue.operations.batches import ExchangeReply
+from shampoo_queue.operations.jobs import JobOutcome
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.hooks import WorkerFailed
+from shampoo_queue.worker.state.commands import CheckBacklog, Command, Exchange, Leave, Listen, Log
+from shampoo_queue.worker.state.jobs import Jobs
+from shampoo_queue.worker.state.leases import Lease
+from shampoo_queue.worker.state.outbox import Pending
+from shampoo_queue.worker.state.polling import Polling
+from shampoo_queue.worker.state.shutdown import Phase, Shutdown
+from shampoo_queue.worker.state.slots import Slots
+
+TICK_SECONDS = 1.0  # thread timeouts do not advance while the computer is suspended
+CATCH_UP_SECONDS = 0.1  # the longest that claims wait for a pool to start earlier jobs
+PAUSE_SECONDS = 0.005  # between checks while claims wait for that, or for hooks
+BURST_RECHECK_SECONDS = 1.0
+MIN_PREFETCH_LEASE_SECONDS = 30  # the wait before a prefetch counts against its lease
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """What a run's decisions depend on, besides its handlers. See `Worker.run`.
+
+    Attributes:
+        resend_seconds: For how long a call without a reply can be resent under its request ID.
+        can_prefetch: Whether the connection can pipeline a claim behind a wait. An HTTP client may be gone by then.
+    """
+
+    concurrency: int | None = None
+    projects: tuple[str, ...] | None = None
+    grace_seconds: float = 30.0
+    burst: bool = False
+    resend_seconds: float = 0.0
+    can_prefetch: bool = False
+
+
+@dataclass(slots=True)
+class _Call:
+    """An exchange without a reply."""
+
+    command: Exchange
+    batch: list[Pending]
+    first_sent_at: float
+    last_sent_at: float
+    was_idle: bool  # whether it asked for every slot, and left no outcome behind
+
+
+class Machine:
+    """One run of a worker.
+
+    Args:
+        waiter: The worker's ID as a waiter.
+        format_stack: Returns where a handler currently is.
+
+    Attributes:
+        wake_at: When `step` must be called next, if no event comes first.
+        error: What ended the run, if it failed.
+        hooks_backlogged: Set by the driver while claims must wait for hooks to catch up.
+    """
+
+    def __init__(
+        self,
+        handlers: Collection[Handler],
+        settings: Settings,
+        waiter: str,
+        format_stack: Callable[[Lease], str],
+        now: float,
+    ) -> None:
+        self._settings = settings
+        self._commands: list[Command] = []
+        self._call: _Call | None = None  # one at a time, so that claims never ask for the same slot twice
+        self._unconfirmed: deque[_Call] = deque()  # to be resent, because they may have claimed jobs
+        self._prefetched: str | None = None  # the ID of the last such job
+        self._retry_at = -inf  # set while exchanges fail
+        self._full_batches: deque[tuple[Lease, float]] = deque(maxlen=2)  # the last job of each, and when it arrived
+        self.slots = Slots(handlers, settings.concurrency, settings.projects)
+        self.shutdown = Shutdown(settings.grace_seconds)
+        self.jobs = Jobs(self.slots, self.shutdown, self._commands.append, format_stack, now)
+        self.polling = Polling(waiter, now)
+        shortest_lease = min(handler.lease_seconds for handler in handlers)
+        prefetches = settings.can_prefetch and shortest_lease >= MIN_PREFETCH_LEASE_SECONDS
+        self._prefetch = self.slots.any_job() if prefetches else None
+        self.wake_at = now
+        self.error: BaseException | None = None
+        self.hooks_backlogged = False
+
+    @property
+    def unsent(self) -> int:
+        """The number of outcomes that the queue has not confirmed."""
+        calls = [self._call, *self._unconfirmed]
+        return len(self.jobs.outbox) + sum(len(call.batch) for call in calls if call)
+
+    # Events
+
+    def exchanged(self, reply: ExchangeReply, now: float) -> None:
+        """Handle the reply to an `Exchange`."""
+        call = self._end_call()
+        self._retry_at = -inf
+        results, claims, cursor, poll_seconds = reply
+        self.jobs.outbox.settle(call.batch, results)
+        if call.command.demand is None:
+            return
+        self.polling.claim_answered("" if claims else cursor or "", poll_seconds, now)
+        started = self.jobs.accept(claims, call.first_sent_at, bool(self._unconfirmed), now)
+        if len(started) == limit("batch_jobs"):
+            self._full_batches.append((started[-1], now))
+        if claims or self.slots.running:
+            return
+        if self.jobs.isolation.has_deferred:
+            self.polling.claim_soon()
+        elif self._settings.burst and call.was_idle and poll_seconds is not None:
+            self._commands.append(CheckBacklog())
+
+    def exchange_failed(self, error: ToolError, retry_seconds: float, now: float) -> None:
+        """Handle an `Exchange` that failed as a whole. An outage is retried after ``retry_seconds``."""
+        call = self._end_call()
+        self.polling.claim_soon()
+        if isinstance(error, Unavailable | Internal):
+            self._retry_at = now + retry_seconds
+            if isinstance(error, Unavailable) and error.outcome_unknown:
+                call.command = replace(call.command, unconfirmed=error)
+                self._unconfirmed.appendleft(call)
+            else:
+                self.jobs.outbox.put_back(call.batch, error.outcome_unknown or bool(call.command.unconfirmed))
+        elif call.command.unconfirmed:
+            self._give_up(call)
+        else:
+            self.jobs.outbox.settle(call.batch, [error] * len(call.batch))
+            if isinstance(error, Unauthenticated) or not call.batch:
+                self.abort(error, now)
+
+    def listened(self, command: Listen, woken: bool, claims: Sequence[JobClaimResult], now: float) -> None:
+        """Handle the end of a `Listen`, and the job that it has prefetched, if any."""
+        self.polling.listened(woken)
+        if claims:
+            self._prefetched = claims[0].job_id
+            self.jobs.accept(claims, command.sent_at, bool(self._call or self._unconfirmed), now)
+
+    def listen_failed(self, command: Listen, error: ToolError, _now: float) -> None:
+        """Handle a `Listen` that failed. The next claim finds out whether the queue is down."""
+        self.polling.listened(woken=True)
+        if command.demand and isinstance(error, Unavailable) and error.outcome_unknown and error.resume:
+            resend = Exchange([], command.demand, unconfirmed=error)
+            self._unconfirmed.append(_Call(resend, [], command.sent_at, command.sent_at, was_idle=False))
+
+    def reconnected(self, now: float) -> None:
+        """Retry a failed exchange at once, because another call has reached the queue."""
+        self._retry_at = min(self._retry_at, now)
+
+    def backlog_checked(self, has_due_jobs: bool, now: float) -> None:
+        """End a burst run that has found nothing to claim, unless jobs wait for a limit."""
+        if has_due_jobs:
+            self.polling.claim_at = min(self.polling.claim_at, now + BURST_RECHECK_SECONDS)
+        elif not (self.slots.running or self._call):
+            self.shutdown.request(False, now)
+
+    def fail(self, problem: str, now: float) -> None:
+        """Shut down gracefully, and end the run with `WorkerFailed`."""
+        if self.shutdown.phase is Phase.WORKING:
+            self._commands.append(Log(logging.ERROR, f"stopping the worker: {problem}"))
+            self.error = WorkerFailed(problem)
+            self.shutdown.request(False, now)
+            # A failed worker may never get to the jobs that wait in its pools.
+            self.jobs.drain([lease for lease in self.slots.running if not lease.started], now)
+
+    def abort(self, error: BaseException, now: float) -> None:
+        """Interrupt all handlers after a fatal error, and stop. Their leases are left to expire."""
+        self.error = error
+        self.shutdown.abort()
+        for lease in self.slots.running:
+            self.jobs.leases.settle(lease, now)
+            self.jobs.interrupt(lease, "the worker failed")
+
+    # Decisions
+
+    def step(self, now: float) -> list[Command]:
+        """Return what to do now, and set ``wake_at``."""
+        self.wake_at = now + TICK_SECONDS
+        self.jobs.check(now)
+        if self.jobs.failure:
+            self.fail(self.jobs.failure, now)
+        if self.shutdown.phase is not Phase.WORKING:
+            self._advance_shutdown(now)
+        has_room = self._has_room(now)
+        if self._call is None and self.shutdown.phase is not Phase.STOPPED:
+            self._send(has_room, now)
+        if self.shutdown.phase is Phase.WORKING and self.polling.start_listening():
+            self._commands.append(Listen(self.polling.waiter, self._prefetch, now))
+        self.polling.watch(has_room, self._call.last_sent_at if self._call else None, now)
+        if self.slots.running:
+            self.wake_at = min(self.wake_at, self.jobs.check_at)
+        for deadline in (self.jobs.leases.review_at, self.shutdown.deadline):
+            if deadline > now:
+                self.wake_at = min(self.wake_at, deadline)
+        commands = self._commands.copy()
+        self._commands.clear()
+        return commands
+
+    def _has_room(self, now: float) -> bool:
+        if self.shutdown.phase is not Phase.WORKING:
+            return False
+        return not self.jobs.isolation.blocks_claims(self.slots.running, now) and self.slots.free > 0
+
+    def _send(self, has_room: bool, now: float) -> None:
+        """Start the next exchange if one is due: whatever has accumulated during the last."""
+        if now < self._retry_at:
+            self.wake_at = min(self.wake_at, self._retry_at)
+            return
+        while self._unconfirmed:
+            call = self._unconfirmed.popleft()
+            if now < call.first_sent_at + self._settings.resend_seconds:
+                self._begin_call(replace(call, last_sent_at=now))
+                return
+            self._give_up(call)
+        batch = self.jobs.outbox.take(now)
+        is_idle = not (self.slots.running or self.jobs.outbox)
+        outcomes = [outcome for _, outcome in batch]
+        if has_room and self._is_claim_due(bool(batch), now):
+            command = self._build_claim(outcomes, is_idle)
+        elif batch:
+            command = Exchange(outcomes, None)
+        else:
+            return
+        self._begin_call(_Call(command, batch, now, now, is_idle))
+
+    def _is_claim_due(self, has_outcomes: bool, now: float) -> bool:
+        if self.slots.take_freed() or has_outcomes:  # the server has yet to hear of the free slot
+            self.polling.claim_soon()
+        if now < self.polling.claim_at:
+            self.wake_at = min(self.wake_at, self.polling.claim_at)
+            return False
+        if self.hooks_backlogged or self._is_pool_behind(now):
+            self.wake_at = min(self.wake_at, now + PAUSE_SECONDS)
+            return False
+        return True
+
+    def _is_pool_behind(self, now: float) -> bool:
+        """Claims stay at most one batch ahead of a pool: a crash costs each claimed job an attempt, started or not."""
+        while self._full_batches:
+            last_job, arrived_at = self._full_batches[0]
+            if not last_job.started and now < arrived_at + CATCH_UP_SECONDS:
+                break
+            self._full_batches.popleft()
+        return len(self._full_batches) > 1
+
+    def _build_claim(self, outcomes: list[JobOutcome], is_idle: bool) -> Exchange:
+        cursor = self.polling.claim_sent()
+        if resumption := self.jobs.isolation.take_resumption(is_idle):
+            return Exchange(outcomes, resumption)
+        return Exchange(outcomes, self.slots.demand(self._prefetched), self.polling.waiter, cursor)
+
+    def _begin_call(self, call: _Call) -> None:
+        self._call = call
+        self._commands.append(call.command)
+
+    def _end_call(self) -> _Call:
+        call = self._call
+        assert call is not None
+        self._call = None
+        return call
+
+    def _give_up(self, call: _Call) -> None:
+        """Stop resending a call. Its outcomes are safe to send again in a new one."""
+        self.jobs.outbox.put_back(call.batch, outcome_unknown=True)
+        if call.command.demand:
+            self._commands.append(Log(logging.WARNING, "a claim got no reply; any leases that it took will expire"))
+
+    def _advance_shutdown(self, now: float) -> None:
+        in_outage = self._retry_at > -inf and self._call is None
+        if not in_outage and self.polling.leave(now):
+            self._commands.append(Leave(self.polling.waiter))
+        while phase := self.shutdown.advance(
+            has_jobs=bool(self.slots.running),
+            has_outcomes=bool(self.jobs.outbox or self._call or self._unconfirmed) or self.polling.is_leaving(now),
+            in_outage=in_outage,
+            now=now,
+        ):
+            if phase is Phase.INTERRUPTING:
+                self.jobs.drain(list(self.slots.running), now)
+            elif phase is Phase.FLUSHING:
+                self.jobs.abandon_all(now)

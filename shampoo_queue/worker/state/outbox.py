@@ -1,0 +1,143 @@
+"""The outcomes that a worker has yet to send, and what to do about each reply."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import (
+    InvalidArgument,
+    JobAlreadyTerminal,
+    JobNotClaimed,
+    LeaseExpired,
+    NotDurable,
+    QuotaExceeded,
+    ToolError,
+)
+from shampoo_queue.operations.batches import MAX_JOBS_PER_SCRIPT, OUTCOME_ERRORS
+from shampoo_queue.operations.jobs import JobOutcome, encode_outcome
+from shampoo_queue.storage.commands import MAX_BATCH_BYTES
+from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.state.commands import Command, Log, ReportDone, ReportFailure, ReportLost
+from shampoo_queue.worker.state.leases import Lease
+
+DRAINED = "drained"  # the reason of a deferral caused by shutdown
+MAX_ESCAPE_FACTOR = 6  # of text in the JSON of an HTTP request
+
+Pending = tuple[Lease, JobOutcome]
+
+
+class Outbox:
+    """Keeps each outcome until the queue has replied to it, or its lease has expired.
+
+    Attributes:
+        counts: Totals, keyed by `Stats` field.
+    """
+
+    def __init__(self, emit: Callable[[Command], None]) -> None:
+        self.counts = Counter[str]()
+        self._emit = emit
+        self._pending: deque[Pending] = deque()
+
+    def __len__(self) -> int:
+        return len(self._pending)
+
+    def add(self, lease: Lease, result: HandlerResult) -> None:
+        """Queue a handler's result.
+
+        An exception after a shutdown interrupt defers the job, unless it has started and may start only once.
+        """
+        if lease.draining and result.action == "retry":
+            if not lease.started or min(lease.handler.attempts, lease.claim.meta.max_attempts) > 1:
+                self.defer(lease, DRAINED)
+                return
+            reason = "interrupted by a worker shutdown during its only attempt"
+            result = HandlerResult.failure("fail", "Shutdown", reason)
+        outcome = result.to_outcome(lease.claim, lease.handler)
+        if result.action != "complete":
+            try:
+                encode_outcome(outcome)  # an invalid one would fail its whole batch
+            except InvalidArgument as error:
+                self.add(lease, HandlerResult.failure("fail", "InvalidResult", error.message))
+                return
+        if outcome.outcome == "failed" or result.action == "retry" or result.cause:
+            self._emit(ReportFailure(lease, result, final=outcome.outcome == "failed"))
+        self._pending.append((lease, outcome))
+
+    def defer(self, lease: Lease, reason: str, delay_seconds: float = 0.0) -> None:
+        """Queue a job's return, which refunds its attempt."""
+        self._pending.append((lease, JobOutcome(lease.claim, "deferred", reason=reason, delay_seconds=delay_seconds)))
+
+    def confirm_stop(self, lease: Lease) -> None:
+        """Free the group slot that a cancelled job has kept while its handler ran."""
+        if lease.claim.meta.group is not None:
+            self._pending.append((lease, JobOutcome(lease.claim, "stopped")))
+
+    def report_lost(self, lease: Lease, reason: str) -> None:
+        """Count and report a lost job, once."""
+        if lease.accepted:
+            lease.accepted = False
+            self.counts["lost"] += 1
+            self._emit(ReportLost(lease, reason))
+
+    def take(self, now: float) -> list[Pending]:
+        """Remove and return the oldest outcomes that fit one call. Drop results whose lease may have expired."""
+        batch: list[Pending] = []
+        size = 0
+        while self._pending and len(batch) < MAX_JOBS_PER_SCRIPT:
+            lease, outcome = self._pending[0]
+            size += _estimate_size(outcome)
+            if batch and size > MAX_BATCH_BYTES:
+                break
+            self._pending.popleft()
+            if lease.accepted and lease.expires_at <= now:
+                self.report_lost(lease, "the lease expired before the result could be sent")
+            else:
+                batch.append((lease, outcome))
+        return batch
+
+    def put_back(self, batch: Sequence[Pending], outcome_unknown: bool) -> None:
+        """Queue the outcomes of a call that failed, ahead of newer ones."""
+        for lease, _ in batch:
+            lease.outcome_unknown |= outcome_unknown
+        self._pending.extendleft(reversed(batch))
+
+    def settle(self, batch: Sequence[Pending], replies: Sequence[ToolError | None]) -> None:
+        """Act on the reply to each outcome."""
+        done = []
+        for (lease, outcome), reply in zip(batch, replies, strict=True):
+            if isinstance(reply, JobAlreadyTerminal | JobNotClaimed | LeaseExpired) and outcome.outcome != "stopped":
+                self.confirm_stop(lease)  # the rejection of a release does not say whether the job was cancelled
+            if reply is not None and not self._was_recorded(lease, outcome, reply):
+                self._reject(lease, outcome, reply)
+            elif lease.accepted:
+                lease.accepted = False
+                self.counts[outcome.outcome] += 1
+                done.append((lease, outcome))
+        if done:
+            self._emit(ReportDone(done))
+
+    def _was_recorded(self, lease: Lease, outcome: JobOutcome, error: ToolError) -> bool:
+        if isinstance(error, NotDurable):
+            message = f"the result of job {lease.claim.job_id} was written, but: {error.message}"
+            self._emit(Log(logging.WARNING, message))
+            return True
+        # An earlier call, whose reply was lost, has returned the job to the queue.
+        returned = lease.outcome_unknown and outcome.outcome in ("released", "deferred")
+        return returned and isinstance(error, JobNotClaimed | LeaseExpired)
+
+    def _reject(self, lease: Lease, outcome: JobOutcome, error: ToolError) -> None:
+        if isinstance(error, QuotaExceeded):
+            self.add(lease, HandlerResult.failure("fail", "QuotaExceeded", error.message))
+            return
+        self.report_lost(lease, error.message)
+        if not isinstance(error, OUTCOME_ERRORS):
+            self._emit(Log(logging.ERROR, f"the result of job {lease.claim.job_id} was rejected: {error.message}"))
+
+
+def _estimate_size(outcome: JobOutcome) -> int:
+    """Return an estimate of the bytes that an outcome adds to a request, on the high side."""
+    size = len(outcome.result or outcome.result_ref or "") * MAX_ESCAPE_FACTOR
+    return size + limit("error") if outcome.error else size

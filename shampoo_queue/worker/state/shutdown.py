@@ -1,0 +1,55 @@
+"""The phases of a shutdown."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from math import inf
+
+INTERRUPT_SECONDS = 2.0
+FLUSH_SECONDS = 5.0
+
+
+class Phase(Enum):
+    """In order. A phase ends at its deadline, or as soon as it has nothing to wait for."""
+
+    WORKING = auto()
+    GRACE = auto()  # no more claims; handlers may finish
+    INTERRUPTING = auto()  # handlers were told to stop
+    FLUSHING = auto()  # no handler has a slot; the last outcomes are being sent
+    STOPPED = auto()
+
+
+class Shutdown:
+    """The current phase, and its deadline."""
+
+    def __init__(self, grace_seconds: float) -> None:
+        self.phase = Phase.WORKING
+        self.deadline = inf
+        self._grace_seconds = grace_seconds
+        self._forced = False
+
+    def request(self, force: bool, now: float) -> None:
+        """Begin the shutdown. ``force`` skips the grace period, and does not wait for the end of an outage."""
+        if self.phase is Phase.WORKING:
+            self._enter(Phase.GRACE, now + self._grace_seconds)
+        self._forced |= force
+
+    def abort(self) -> None:
+        """Stop without waiting for anything."""
+        self._enter(Phase.STOPPED, inf)
+
+    def advance(self, *, has_jobs: bool, has_outcomes: bool, in_outage: bool, now: float) -> Phase | None:
+        """Enter the next phase and return it, if the current one is over."""
+        overdue = now >= self.deadline
+        if self.phase is Phase.GRACE and (overdue or self._forced or not has_jobs):
+            return self._enter(Phase.INTERRUPTING, now + INTERRUPT_SECONDS)
+        if self.phase is Phase.INTERRUPTING and (overdue or not has_jobs):
+            return self._enter(Phase.FLUSHING, now + FLUSH_SECONDS)
+        if self.phase is Phase.FLUSHING and (not has_outcomes or (in_outage and (overdue or self._forced))):
+            return self._enter(Phase.STOPPED, inf)
+        return None
+
+    def _enter(self, phase: Phase, deadline: float) -> Phase:
+        self.phase = phase
+        self.deadline = deadline
+        return phase

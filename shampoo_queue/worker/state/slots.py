@@ -1,0 +1,128 @@
+"""How many jobs a worker may run, and which handlers no longer count because they hang.
+
+Python cannot kill a thread or force a task to end; only a new process gets rid of one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from shampoo_queue.contract import limit
+from shampoo_queue.operations.demand import Demand
+from shampoo_queue.worker.handlers import DEFAULT_CONCURRENCY, Handler
+from shampoo_queue.worker.state.leases import Lease
+
+DEFAULT_THREADS = 16
+STUCK_SECONDS = 2.0  # for an interrupted handler to return
+CANCELLED_SECONDS = 600.0  # the same after a cancellation, which is no sign that anything is wrong
+MIN_STUCK_LIMIT = 5  # so that one job that hangs on each of its default attempts does not stop a worker
+STALLED_SECONDS = 300.0
+
+
+def count_threads(handlers: Collection[Handler], concurrency: int | None) -> int:
+    """Return the size of the pool that thread handlers share. A kind's threads beyond the default are added to it."""
+    wanted = [handler.concurrency for handler in handlers if handler.runs_in == "thread"]
+    extra = sum(max(0, threads - DEFAULT_CONCURRENCY) for threads in wanted)
+    return min(sum(wanted), concurrency or DEFAULT_THREADS + extra)
+
+
+class Slots:
+    """Counts running jobs against the limits of each kind, of the thread pool and of the worker."""
+
+    def __init__(
+        self, handlers: Collection[Handler], concurrency: int | None, projects: tuple[str, ...] | None
+    ) -> None:
+        threaded = [handler for handler in handlers if handler.runs_in == "thread"]
+        others = [handler for handler in handlers if handler.runs_in != "thread"]
+        self.handlers = {handler.kind: handler for handler in threaded + others}  # pooled kinds first, as in a `Demand`
+        self.projects = projects
+        self.running: dict[Lease, None] = {}  # an ordered set, oldest first
+        self.abandoned: set[Lease] = set()  # handlers that still run, but no longer have a slot
+        self._free = {kind: handler.concurrency for kind, handler in self.handlers.items()}
+        self._free_threads = count_threads(handlers, concurrency)
+        self.total = self._free_threads + sum(handler.concurrency for handler in others)
+        if concurrency:
+            self.total = min(self.total, concurrency)
+        self._pooled = len(threaded)
+        self._freed = False
+        self._kinds = tuple(self.handlers)
+        self._lease_seconds = tuple(handler.lease_seconds for handler in self.handlers.values())
+
+    @property
+    def free(self) -> int:
+        """How many more jobs may start in total."""
+        return self.total - len(self.running)
+
+    def has_room(self, handler: Handler) -> bool:
+        """Return whether a job of a kind may start."""
+        if handler.runs_in == "thread" and self._free_threads <= 0:
+            return False
+        return self._free[handler.kind] > 0 and self.free > 0
+
+    def any_job(self) -> Demand:
+        """Return the claim for one job of any of the worker's kinds."""
+        return Demand(1, self._kinds, self._lease_seconds, projects=self.projects, isolate=True)
+
+    def demand(self, prefetched: str | None) -> Demand:
+        """Return the claim that would fill the free slots. There must be one."""
+        return Demand(
+            count=min(self.free, limit("batch_jobs")),
+            kinds=self._kinds,
+            lease_seconds=self._lease_seconds,
+            free=tuple(self._free.values()),
+            pooled=self._pooled,
+            pool_free=self._free_threads,
+            projects=self.projects,
+            isolate=True,
+            prefetched=prefetched,
+        )
+
+    def acquire(self, lease: Lease) -> None:
+        """Count a job as running."""
+        self.running[lease] = None
+        self._count(lease.handler, -1)
+
+    def release(self, lease: Lease) -> bool:
+        """Free a job's slot. Returns False if it had none."""
+        if lease not in self.running:
+            return False
+        del self.running[lease]
+        self._count(lease.handler, 1)
+        self._freed = True
+        return True
+
+    def take_freed(self) -> bool:
+        """Return whether a slot has become free since the last call."""
+        freed = self._freed
+        self._freed = False
+        return freed
+
+    def _count(self, handler: Handler, change: int) -> None:
+        self._free[handler.kind] += change
+        if handler.runs_in == "thread":
+            self._free_threads += change
+
+    def find_stuck(self, now: float) -> list[Lease]:
+        """Return the handlers that were told to stop too long ago."""
+        stuck = []
+        for lease in self.running:
+            patience = CANCELLED_SECONDS if lease.revoked else STUCK_SECONDS
+            if now >= lease.settled_at + patience:
+                stuck.append(lease)
+        return stuck
+
+    def abandon(self, lease: Lease) -> int | None:
+        """Give a stuck handler's slot to another job. Returns how many of its kind are stuck, if that is too many."""
+        self.release(lease)
+        self.abandoned.add(lease)
+        count = sum(other.handler is lease.handler for other in self.abandoned)
+        return count if count > max(lease.handler.concurrency, MIN_STUCK_LIMIT) else None
+
+    def find_stalled(self, now: float) -> list[Lease]:
+        """Return the newest job of each kind that has no time limit, and has been without a free slot for long."""
+        newest = {lease.handler: lease for lease in self.running if lease.handler.time_limit is None}
+        return [
+            lease
+            for handler, lease in newest.items()
+            if not self.has_room(handler) and lease.elapsed_seconds(now) >= STALLED_SECONDS
+        ]

@@ -1,0 +1,229 @@
+"""Who gets a free slot of a concurrency limit, a rate limit or a group."""
+
+from __future__ import annotations
+
+import pytest
+
+from shampoo_queue import Client, JobOutcome
+from shampoo_queue.contract import JobClaimResult
+from tests.operations.helpers import Exchanged, exchange
+from tests.operations.waiters import Waiters
+from tests.support.queue import Clock, Queue
+
+
+class Contest:
+    """One slot, which the worker "first" holds. It has more jobs, but one for the worker "rival" is next in line.
+
+    The two serve different projects at a limit of kind "a", and different kinds in a group.
+    """
+
+    def __init__(self, queue: Queue, clock: Clock, slot: str) -> None:
+        self._clock, self._slot = clock, slot
+        conductor = queue.principal("c", "p", "q", conductor=True)
+        own_job = {"kind": "a", "project": "p"}
+        rival_job = {"kind": "a", "project": "q"}
+        if slot == "limit":
+            queue.shampoo.ops.limit_kind("a", 1)
+        elif slot == "rate":
+            queue.shampoo.ops.rate_limit_kind("a", "1/s")
+        else:
+            own_job = {"kind": "a", "project": "p", "group": "g"}
+            rival_job = {"kind": "b", "project": "p", "group": "g"}
+        conductor.create_many([own_job, rival_job, own_job, own_job])
+        self._kinds = {"first": "az", "rival": rival_job["kind"] + "z"}
+        self._clients = {
+            "first": queue.principal("first", "p"),
+            "rival": queue.principal("rival", rival_job["project"]),
+        }
+        (self._held,) = self.claim("first").claims
+
+    def claim(self, worker: str, *outcomes: JobOutcome) -> Exchanged:
+        return exchange(self._clients[worker], self._kinds[worker], outcomes=outcomes, waiter=worker)
+
+    def add_busy_rival(self) -> None:
+        """Make the rival a live worker that has no slot for the contested job."""
+        exchange(self._clients["rival"], self._kinds["rival"], free=(0, 1), waiter="rival")
+
+    def release_and_claim(self) -> Exchanged:
+        if self._slot == "rate":
+            self._clock.advance(1)
+        return self.claim("first", JobOutcome(self._held, "completed"))
+
+
+@pytest.fixture(params=["limit", "rate", "group"])
+def contest(request: pytest.FixtureRequest, queue: Queue, clock: Clock) -> Contest:
+    return Contest(queue, clock, request.param)
+
+
+def test_slot_is_kept_for_an_idle_rival(queue: Queue, contest: Contest) -> None:
+    assert not contest.claim("rival").claims
+    assert not contest.release_and_claim().claims
+    assert Waiters(queue).notifications("rival") == 1
+    assert not contest.claim("first").claims
+    assert contest.claim("rival").claims
+
+
+def test_busy_rival_can_take_the_kept_slot(clock: Clock, contest: Contest) -> None:
+    contest.add_busy_rival()
+    assert not contest.release_and_claim().claims
+    clock.advance(4)
+    assert not contest.claim("first").claims
+    assert contest.claim("rival").claims
+
+
+def test_slot_is_kept_for_a_busy_rival_for_5_seconds(clock: Clock, contest: Contest) -> None:
+    contest.add_busy_rival()
+    reply = contest.release_and_claim()
+    freed_at = clock.now
+    for _ in range(10):
+        if reply.poll_seconds:
+            clock.advance(reply.poll_seconds)
+            reply = contest.claim("first")
+    assert reply.claims
+    assert clock.now - freed_at == 5_000
+
+
+def test_rival_that_missed_its_turn_gets_a_longer_one(queue: Queue, clock: Clock) -> None:
+    queue.shampoo.ops.limit_kind("a", 1)
+    rival, worker = queue.principal("rival", "p"), queue.principal("worker", "q")
+    queue.principal("c", "p", "q", conductor=True).create_many({"project": name, "kind": "a"} for name in "pqqqqq")
+    for hold_seconds in (5, 10, 20, 20):
+        exchange(rival, "az", free=(0, 1), waiter="rival")
+        assert not worker.job_claim()
+        clock.advance(hold_seconds - 1)
+        assert not worker.job_claim()
+        clock.advance(1)
+        worker.complete(worker.job_claim())
+        clock.advance(60)
+
+
+@pytest.mark.parametrize("slot", ["limit", "group"])
+def test_busy_rivals_do_not_keep_a_slot_one_after_another(queue: Queue, clock: Clock, slot: str) -> None:
+    if slot == "limit":
+        queue.shampoo.ops.limit_kind("a", 1)
+        jobs = [{"project": project, "kind": "a"} for project in "pqr"]
+    else:
+        jobs = [{"project": "p", "kind": kind, "group": "g"} for kind in "abc"]
+    *rivals, own = jobs
+    for n, job in enumerate(rivals):
+        exchange(queue.principal(f"rival{n}", job["project"]), job["kind"] + "z", free=(0, 1), waiter=f"rival{n}")
+    queue.principal("c", "p", "q", "r", conductor=True).create_many(jobs)
+    worker = queue.principal("last", own["project"])
+    assert not exchange(worker, own["kind"] + "z", waiter="last").claims
+    clock.advance(5)
+    assert exchange(worker, own["kind"] + "z", waiter="last").claims
+
+
+def test_claim_for_both_kinds_keeps_the_order_of_a_group_after_a_missed_turn(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    exchange(client, "ab", free=(0, 0), waiter="w")
+    plain = client.enqueue(kind="b", project="p", priority=-1).job_id  # so that this kind is first in the rotation
+    first = client.enqueue(kind="a", project="p", group="g").job_id
+    client.enqueue(kind="b", project="p", group="g")
+    clock.advance(5)
+    claims = exchange(client, "ab", count=2, waiter="w").claims
+    assert [claim.job_id for claim in claims] == [first, plain]
+
+
+def test_rival_that_dies_while_idle_delays_the_slot_briefly(clock: Clock, contest: Contest) -> None:
+    assert not contest.claim("rival").claims
+    assert not contest.release_and_claim().claims
+    for _ in range(6):
+        clock.advance(1)
+        if contest.claim("first").claims:
+            return
+    pytest.fail("the slot is still kept")
+
+
+@pytest.mark.parametrize("rival", ["absent", "dead", "stopped"])
+def test_no_slot_is_kept_without_a_live_worker(queue: Queue, clock: Clock, contest: Contest, rival: str) -> None:
+    if rival != "absent":
+        assert not contest.claim("rival").claims
+    if rival == "dead":
+        clock.advance(31)
+    if rival == "stopped":
+        Waiters(queue).leave("rival", "rival")
+    assert contest.release_and_claim().claims
+
+
+@pytest.mark.parametrize("kinds", ["a", "ab", [""]], ids=["one kind", "several", "any"])
+def test_projects_of_one_worker_take_turns_at_a_limit(queue: Queue, clock: Clock, kinds: str) -> None:
+    client = queue.principal("c", "p", "q", "r", conductor=True)
+    queue.shampoo.ops.limit_kind("a", 1)
+    client.create_many({"kind": "a", "project": project} for project in "pppqqqrrr")
+    served: list[str] = []
+    outcomes: list[JobOutcome] = []
+    for _ in range(9):
+        reply = exchange(client, kinds, 4, outcomes=outcomes, waiter="w")
+        served += reply.projects
+        outcomes = [JobOutcome(claim, "completed") for claim in reply.claims]
+    assert "".join(served) == "pqrpqrpqr"
+
+
+def test_group_goes_by_priority_and_then_age_across_kinds(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("c", "", conductor=True)
+    for kind, priority in zip("aabcbc", (0, 0, 0, 0, 1, 2), strict=True):
+        client.enqueue(kind=kind, group="g", priority=priority)
+    served = ""
+    outcomes: list[JobOutcome] = []
+    for _ in range(6):
+        reply = exchange(client, "abc", 4, outcomes=outcomes, waiter="w")
+        served += reply.kinds
+        outcomes = [JobOutcome(claim, "completed") for claim in reply.claims]
+    assert served == "cbaabc"
+
+
+@pytest.fixture
+def client(queue: Queue, clock: Clock) -> Client:
+    return queue.principal("c", "", conductor=True)
+
+
+@pytest.fixture
+def cancelled(client: Client) -> JobClaimResult:
+    """The claim of a job that was cancelled with 6 seconds of its lease left. Another job waits in its group."""
+    client.create_many([{"kind": "a", "group": "g"}] * 2)
+    claim = client.job_claim(lease_seconds=6)
+    client.cancel(claim.job_id)
+    return claim
+
+
+def test_cancelled_job_keeps_its_groups_slot_until_it_has_stopped(
+    queue: Queue, client: Client, cancelled: JobClaimResult
+) -> None:
+    waiters = Waiters(queue)
+    assert waiters.waits("c", "idle")
+    for _ in range(2):  # reporting it again is harmless
+        (result,) = client.finish_many([JobOutcome(cancelled, "stopped")])
+        assert getattr(result, "state", result) == "failed"
+    assert waiters.notifications("idle") == 1
+    assert client.job_claim()
+
+
+@pytest.mark.usefixtures("cancelled")
+def test_cancelled_job_keeps_its_groups_slot_no_longer_than_its_lease(queue: Queue, clock: Clock) -> None:
+    waiters = Waiters(queue)
+    assert waiters.wait("c", "idle") == "6000"
+    clock.advance(5.999)
+    assert waiters.wait("c", "idle") == "1"
+    clock.advance(0.001)
+    assert waiters.wait("c", "idle") == "now"
+
+
+def test_stop_of_an_earlier_claim_frees_no_slot(client: Client, cancelled: JobClaimResult) -> None:
+    earlier = JobClaimResult(claimed=True, job_id=cancelled.job_id, meta=cancelled.meta._replace(fence=1))
+    client.finish_many([JobOutcome(earlier, "stopped")])
+    assert not client.job_claim()
+
+
+def test_stop_does_not_end_a_job_that_is_running(client: Client) -> None:
+    client.create_many([{"kind": "a", "group": "g"}] * 2)
+    claim = client.job_claim()
+    client.finish_many([JobOutcome(claim, "stopped")])
+    assert client.job(claim.job_id).status == "claimed"
+    assert not client.job_claim()
+
+
+def test_explain_shows_the_slot_of_a_cancelled_job(queue: Queue, client: Client, cancelled: JobClaimResult) -> None:
+    explanation = queue.shampoo.ops.explain(client.enqueue(kind="a", group="g").job_id)
+    assert (explanation.reason, explanation.until) == ("group_full", cancelled.lease_until)
+    assert queue.shampoo.ops.explain_claim("c").reason == "group_full"

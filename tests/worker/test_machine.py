@@ -1,0 +1,273 @@
+"""The state machine's decisions, with scripted replies. The simulation runs it against the real scripts."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any, TypeVar
+
+import pytest
+
+from shampoo_queue.contract import JobClaimResult, Meta
+from shampoo_queue.contract.errors import JobAlreadyTerminal, Unavailable
+from shampoo_queue.operations.demand import Demand
+from shampoo_queue.worker import WorkerFailed
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.state.commands import Command, Exchange, Leave, Listen, Log, Renew, Start
+from shampoo_queue.worker.state.leases import Lease
+from shampoo_queue.worker.state.machine import Machine, Settings
+from shampoo_queue.worker.state.shutdown import Phase
+from tests.worker.handlers import handle, handle_async
+
+C = TypeVar("C")
+_numbers = count(1)
+
+
+def claim(kind: str = "k", expiries: int = 0) -> JobClaimResult:
+    number = next(_numbers)
+    meta = Meta(fence=number, project="p", expiries=expiries)
+    return JobClaimResult(meta=meta, claimed=True, job_id=f"job-{number}", kind=kind, attempts=expiries + 1)
+
+
+class Driver:
+    """Steps a machine by hand, and collects its commands."""
+
+    def __init__(self, *handlers: Handler, **settings: Any) -> None:
+        self.now = 0.0
+        self.machine = Machine(handlers or [Handler("k", handle)], Settings(**settings), "waiter", lambda _: "", 0.0)
+        self.commands: list[Command] = self.machine.step(self.now)
+
+    def advance(self, seconds: float = 0.0) -> None:
+        """Step at each time that the machine asks for, and renew what it wants renewed."""
+        end = self.now + seconds
+        self.commands += self.machine.step(self.now)
+        while self.now < end:
+            for renewal in self.take(Renew):
+                self.machine.jobs.renewed(renewal.leases, [None] * len(renewal.leases), self.now, self.now)
+            self.now = min(end, self.machine.wake_at)
+            self.commands += self.machine.step(self.now)
+
+    def take(self, command_type: type[C]) -> list[C]:
+        taken: list[C] = [command for command in self.commands if isinstance(command, command_type)]
+        self.commands = [command for command in self.commands if not isinstance(command, command_type)]
+        return taken
+
+    def reply(self, *claims: JobClaimResult) -> Exchange:
+        """Answer the exchange in flight, registering the worker if it has room left, and return it."""
+        (command,) = self.take(Exchange)
+        waits = command.demand and command.waiter and len(claims) < command.demand.count
+        self.machine.exchanged(([None] * len(command.outcomes), list(claims), None, 8.0 if waits else None), self.now)
+        self.advance()
+        return command
+
+    def start(self, *claims: JobClaimResult) -> list[Lease]:
+        """Answer with these claims, and begin the handlers that the machine starts."""
+        self.reply(*claims)
+        leases = [lease for command in self.take(Start) for lease in command.leases]
+        for lease in leases:
+            lease.begin(self.now)
+        return leases
+
+    def finish(self, lease: Lease) -> None:
+        self.machine.jobs.handler_returned(lease, HandlerResult("complete"), self.now)
+        self.advance()
+
+    def wake(self) -> None:
+        (listen,) = self.take(Listen)
+        self.machine.listened(listen, True, [], self.now)
+        self.advance()
+
+
+@pytest.mark.parametrize(
+    ("kinds", "concurrency", "threads"),
+    [
+        ([8], None, 8),
+        ([8] * 40, None, 16),
+        ([2] * 40, None, 16),
+        ([50], None, 50),
+        ([20, 20, 8], None, 40),
+        ([8] * 40, 64, 64),
+        ([8] * 40, 3, 3),
+    ],
+)
+def test_thread_pool_grows_only_on_request(kinds: list[int], concurrency: int | None, threads: int) -> None:
+    handlers = [Handler(f"k{n}", handle, concurrency=limit) for n, limit in enumerate(kinds)]
+    demand = Driver(*handlers, concurrency=concurrency).reply().demand
+    assert demand and demand.count == demand.pool_free == threads
+
+
+def test_busy_threads_leave_room_for_async_jobs() -> None:
+    driver = Driver(Handler("async", handle_async, lease_seconds=60), *(Handler(kind, handle) for kind in "abc"))
+    driver.start(*(claim(kind) for kind in "ab" * 8))
+    driver.wake()
+    kinds, leases, free = ("a", "b", "c", "async"), (300, 300, 300, 60), (0, 0, 8, 8)
+    assert driver.reply().demand == Demand(8, kinds, leases, free, pooled=3, pool_free=0, isolate=True)
+
+
+def test_idle_worker_keeps_claiming_however_often_it_is_woken_for_nothing() -> None:
+    driver = Driver()
+    for _ in range(30):
+        driver.reply()
+        driver.wake()
+    for _ in range(30):
+        driver.reply()
+        driver.advance(6)
+        assert not driver.take(Exchange)
+        driver.advance(2)
+    assert len(driver.take(Exchange)) == 1
+
+
+def test_wakeup_during_a_claim_causes_another() -> None:
+    driver = Driver()
+    driver.reply()
+    driver.advance(8)
+    driver.wake()
+    driver.reply()
+    assert len(driver.take(Exchange)) == 1
+
+
+@pytest.mark.parametrize(("full", "healthy"), [(False, False), (True, True)])
+def test_worker_is_overdue_if_it_has_a_free_slot_and_does_not_claim(full: bool, healthy: bool) -> None:
+    driver = Driver(concurrency=1)
+    driver.start(*([claim()] if full else []))
+    driver.machine.hooks_backlogged = True
+    driver.advance(11)
+    assert (driver.now < driver.machine.polling.overdue_at) is healthy
+
+
+@pytest.mark.parametrize(
+    ("lease_seconds", "can_prefetch", "prefetches"), [(30, True, True), (29, True, False), (30, False, False)]
+)
+def test_prefetch_needs_a_long_lease_and_a_direct_connection(
+    lease_seconds: int, can_prefetch: bool, prefetches: bool
+) -> None:
+    driver = Driver(Handler("k", handle), Handler("l", handle, lease_seconds=lease_seconds), can_prefetch=can_prefetch)
+    driver.reply()
+    (listen,) = driver.take(Listen)
+    assert (listen.demand is not None) is prefetches
+
+
+def test_job_without_a_slot_is_returned_unstarted() -> None:
+    driver = Driver(concurrency=1, can_prefetch=True)
+    driver.reply()
+    (listen,) = driver.take(Listen)
+    driver.advance(8)
+    driver.machine.listened(listen, True, [claim()], driver.now)
+    assert len(driver.start(claim())) == 1
+    assert [outcome.outcome for outcome in driver.reply().outcomes] == ["deferred"]
+
+
+@pytest.mark.parametrize(("seconds", "resent"), [(1, True), (31, False)])
+def test_prefetch_without_a_reply_is_resent_while_its_request_id_lasts(seconds: float, resent: bool) -> None:
+    driver = Driver(can_prefetch=True, resend_seconds=30)
+    driver.reply()
+    (listen,) = driver.take(Listen)
+    error = Unavailable("timed out", outcome_unknown=True)
+    error.resume = object
+    driver.now += seconds
+    driver.machine.listen_failed(listen, error, driver.now)
+    driver.advance()
+    assert (driver.reply().unconfirmed is error) is resent
+
+
+def test_large_results_are_sent_in_several_calls() -> None:
+    driver = Driver()
+    for lease in driver.start(*(claim() for _ in range(8))):
+        driver.machine.jobs.handler_returned(lease, HandlerResult("complete", result=f'"{"x" * 600_000}"'), driver.now)
+    driver.advance()
+    assert [len(driver.reply().outcomes) for _ in range(8)] == [1] * 8
+
+
+def test_cancelled_handlers_keep_their_slots_for_ten_minutes() -> None:
+    driver = Driver()
+    for lease in driver.start(*(claim() for _ in range(8))):
+        driver.machine.jobs.lost(lease, JobAlreadyTerminal().message, driver.now)
+    driver.advance(599)
+    assert not (driver.take(Exchange) or driver.machine.slots.abandoned)
+    driver.advance(2)
+    assert len(driver.machine.slots.abandoned) == 8
+    (ninth,) = driver.start(claim())
+    driver.machine.jobs.lost(ninth, JobAlreadyTerminal().message, driver.now)
+    driver.advance(601)
+    assert isinstance(driver.machine.error, WorkerFailed)
+
+
+def test_shutdown_frees_the_group_slot_of_a_cancelled_handler_that_it_abandons() -> None:
+    driver = Driver(grace_seconds=1)
+    grouped = JobClaimResult(claimed=True, job_id="job", kind="k", attempts=1, meta=Meta(fence=1, group="g"))
+    (lease,) = driver.start(grouped)
+    driver.machine.jobs.lost(lease, JobAlreadyTerminal().message, driver.now)
+    driver.machine.shutdown.request(False, driver.now)
+    driver.advance(4)
+    assert [outcome.outcome for outcome in driver.reply().outcomes] == ["stopped"]
+
+
+def test_worker_wakes_to_replace_a_stuck_handler() -> None:
+    driver = Driver()
+    (lease,) = driver.start(claim())
+    driver.machine.jobs.lost(lease, "lease expired", driver.now)
+    stuck_at = driver.now + 2
+    driver.advance(1.9)
+    assert driver.machine.wake_at <= stuck_at + 0.5
+
+
+def test_jobs_whose_lease_expired_once_run_together() -> None:
+    assert len(Driver().start(*(claim(expiries=1) for _ in range(8)))) == 8
+
+
+def test_job_whose_lease_expired_twice_runs_alone() -> None:
+    driver, suspect = Driver(), claim(expiries=2)
+    (neighbor,) = driver.start(claim(), suspect)
+    deferral = driver.reply()
+    assert [(each.claim, each.outcome) for each in deferral.outcomes] == [(suspect, "deferred")]
+    assert deferral.demand is None
+    driver.finish(neighbor)
+    resumption = driver.reply(suspect)
+    assert resumption.demand and resumption.demand.resume == f"{suspect.job_id} {suspect.fence}"
+    ((alone,),) = (command.leases for command in driver.take(Start))
+    assert [suspect.job_id in log.message for log in driver.take(Log)] == [True, True]
+    driver.advance(100)
+    assert not driver.take(Exchange)
+    driver.finish(alone)
+    demand = driver.reply().demand
+    assert demand and demand.count == 8
+
+
+def test_slow_neighbor_idles_the_other_slots_only_for_a_while() -> None:
+    driver, suspect = Driver(), claim(expiries=2)
+    driver.start(claim(), suspect)
+    assert [outcome.delay_seconds for outcome in driver.reply().outcomes] == [30]
+    driver.advance(9)
+    assert not driver.take(Exchange)
+    driver.advance(21)
+    assert not driver.start(suspect)
+    deferral = driver.reply()
+    assert [outcome.delay_seconds for outcome in deferral.outcomes] == [60]
+    assert deferral.demand, "the neighbor has already outlasted the worker's patience"
+
+
+def test_every_deferred_job_is_resumed_in_turn_with_other_work() -> None:
+    driver, suspects = Driver(), [claim(expiries=2) for _ in range(3)]
+    (neighbor,) = driver.start(claim(), *suspects)
+    assert [outcome.delay_seconds for outcome in driver.reply().outcomes] == [30] * 3
+    driver.finish(neighbor)
+    demands = [driver.reply().demand for _ in range(6)]
+    resumed = [demand.resume.split()[0] if demand and demand.resume else None for demand in demands]
+    assert resumed[::2] == [suspect.job_id for suspect in suspects]
+    assert resumed[1::2] == [None] * 3
+    assert not driver.take(Exchange)
+
+
+def test_shutdown_goes_through_its_phases() -> None:
+    driver = Driver(grace_seconds=30)
+    driver.start(claim())
+    driver.machine.shutdown.request(False, driver.now)
+    phases = []
+    for seconds in (29, 1, 2):
+        driver.advance(seconds)
+        phases.append(driver.machine.shutdown.phase)
+    assert phases == [Phase.GRACE, Phase.INTERRUPTING, Phase.FLUSHING]
+    assert len(driver.take(Leave)) == 1
+    last = driver.reply()
+    assert ([outcome.outcome for outcome in last.outcomes], last.demand) == (["deferred"], None)
+    assert driver.machine.shutdown.phase is Phase.STOPPED
