@@ -2,8 +2,12 @@
 
 `runner` repeats rounds of three phases:
 
-1. The processes of the `fleet` run the `workload` and record each call in a `journal`, while `faults` are injected.
+1. Each `process` of the `fleet` runs a `workload` and records its calls in a `journal`, while `faults` are injected.
+   Some run real `workers`, busy or idle, connected to Redis or through ``shampoo serve``, which records their calls.
+   Every few seconds the faults pause for a check of `progress`: each worker must start new jobs within ten seconds.
 2. `history` joins the journals (see `decoding`) with the server's events. The `checker` tests each job and lane for
    `linearizability` against a sequential `model`, and separately for `invariants` and the `scheduling` rules.
 3. `cleanup` prunes the profile and runs the consistency checks.
+
+A run in which progress was never checked fails.
 """

@@ -18,7 +18,9 @@ from collections import Counter
 from pathlib import Path
 
 from shampoo_queue.transport import scripts
+from tests.soak.checker import Violation
 from tests.soak.faults import FAULTS
+from tests.soak.progress import BOUND_SECONDS
 from tests.soak.runner import Report, run_soak
 from tests.support.servers import valkey
 
@@ -56,6 +58,8 @@ def main(argv: list[str]) -> int:
             if args.report:
                 totals = {"seconds": round(time.monotonic() - started), **vars(report)}
                 args.report.write_text(json.dumps(run | totals, indent=2, default=str) + "\n")
+        if not (report.violations or report.counts["progress_checks"]):
+            report.violations.append(Violation("no progress", ["the progress check never ran"]))
     finally:
         if not report.violations:
             shutil.rmtree(directory, ignore_errors=True)
@@ -74,6 +78,8 @@ def _find_commit() -> str | None:
 
 def _print_summary(report: Report, directory: Path) -> None:
     print(f"faults: {_format_counts(report.faults) or 'none'}")
+    checks = report.counts["progress_checks"]
+    print(f"progress: {checks} checks, longest wait {report.longest_wait_seconds:.1f} s (bound: {BOUND_SECONDS:g} s)")
     print("memory in MiB (first round, peak, last round):")
     for name, samples in report.memory.items():
         print(f"  {name:12}", *(f"{size / 2**20:7.1f}" for size in (samples[0], max(samples), samples[-1])))

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain, compress, zip_longest
 
+from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.history import Entity, History
 from tests.soak.invariants import (
     check_concurrency_limits,
@@ -19,6 +20,7 @@ from tests.soak.invariants import (
 from tests.soak.linearizability import Counterexample, find_counterexample
 from tests.soak.model import ACCEPTED, UNKNOWN, Call, apply_to_job, apply_to_lane
 from tests.soak.scheduling import check_scheduling
+from tests.soak.workload import PROBE_PROJECT
 
 MAX_PRINTED_CALLS = 30
 COUNTED_ACTIONS = {"duplicate": "duplicates", "progress": "progress_calls", "cancel": "cancellations"}
@@ -106,8 +108,15 @@ def _count(history: History) -> Counter[str]:
             if call.action == "read_output":
                 counts.update(compress(OUTPUTS, call.result))
         counts["stopped_after_cancellation"] += len(entity.stopped_at)
-        counts["resumed_to_run_alone"] += sum(call.action == "resume" for call in entity.calls)
+        counts["resumed_to_run_alone"] += sum(
+            call.action == "resume" and call.client != "operator" for call in entity.calls
+        )
         counts["spanning_a_clock_step"] += _spans_clock_step(history, entity)
+        counts["calls_over_http"] += sum(call.client == TOKEN_OWNER for call in calls)
+        if entity.project != PROBE_PROJECT:
+            counts["completed_over_http"] += sum(
+                call.client == TOKEN_OWNER and call.action == "completed" for call in calls
+            )
         counts["events"] += len(entity.events)
         counts["concurrent_calls"] += _count_concurrent_calls(calls)
         counts["lost_replies"] += sum(call.result is UNKNOWN for call in entity.calls)

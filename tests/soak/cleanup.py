@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from shampoo_queue import JobOutcome, Shampoo, admin
+from shampoo_queue.contract.errors import JobNotDelayed
 from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations.retention import CannotPrune, Retention
 from shampoo_queue.operations.stats import measure_history
+from shampoo_queue.worker.state import isolation
 from tests.soak.journal import RecordingQueue
 from tests.soak.workload import BATCH_SIZE
 
@@ -31,6 +34,7 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
             if counts["exhausted"]:
                 queue.ops.cancel_many([job["job_id"] for job in _list_jobs(queue, "exhausted")], "no attempts left")
             elif any(counts[status] for status in ("queued", "delayed", "claimed", "expired")):
+                _end_isolation_delays(queue)
                 time.sleep(0.1)
             elif counts["blocked"]:
                 _cancel_requeued_dependents(queue)
@@ -38,6 +42,14 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
             else:
                 return []
         return [f"jobs are unfinished after {DRAIN_SECONDS:g} seconds: {counts}"]
+
+
+def _end_isolation_delays(queue: Shampoo) -> None:
+    """Bring back the jobs that a worker deferred to run them alone, and was stopped before it could."""
+    for job in list(_list_jobs(queue, "delayed")):
+        if queue.history(job["job_id"])[-1].reason == isolation.REASON:
+            with suppress(JobNotDelayed):
+                queue.ops.run_now(job["job_id"])
 
 
 def _cancel_requeued_dependents(queue: Shampoo) -> None:

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from tests.soak.model import ACCEPTED, UNKNOWN, Claim, Options
 
 ACTIONS = {"released": "release", "deferred": "defer", "stopped": "stop"}
+TOKEN_OWNER = "http"  # the only principal that has a token
 STATE, ATTEMPTS, CHANGED_AT = 5, 8, 17  # positions in a job's row
 
 
@@ -33,6 +34,8 @@ class Record(NamedTuple):
     def from_call(cls, start: int, script: str, arguments: Sequence[Any]) -> Record:
         """Build the record of a call that has no reply yet."""
         client, _, request_id, _, _, *rest = arguments
+        if client.startswith("\0"):
+            client = TOKEN_OWNER
         return cls(script, client, request_id, rest, start)
 
     @property

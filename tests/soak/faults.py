@@ -19,6 +19,7 @@ FAULTS = {
     "pause-client": 4,
     "kill-server": 1,
     "pause-server": 2,
+    "kill-http-server": 1,
     "disconnect": 5,
     "flush-scripts": 6,
     "step-clock": 1,
@@ -73,7 +74,7 @@ class FaultInjector:
             case "kill-client":
                 self._rng.choice(self._fleet.killable).restart()
             case "pause-client":
-                client = self._rng.choice(self._fleet.clients)
+                client = self._rng.choice(self._fleet.processes)
                 client.send_signal(signal.SIGSTOP)
                 self._resume_at[client] = time.monotonic() + self._rng.uniform(0, MAX_STALL_SECONDS)
             case "kill-server":
@@ -84,6 +85,8 @@ class FaultInjector:
                 self._server.pause()
                 time.sleep(self._rng.uniform(0, MAX_SERVER_PAUSE_SECONDS))
                 self._server.resume()
+            case "kill-http-server":
+                self._fleet.http_server.restart()
             case "disconnect":
                 self._server.call("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
             case "flush-scripts":

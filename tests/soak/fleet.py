@@ -8,31 +8,43 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from tests.soak.workload import RoundConfig, serve
+from tests.soak.decoding import TOKEN_OWNER
+from tests.soak.process import run_rounds
+from tests.soak.workload import RoundConfig, name_process
 
 # (workload, principal). Some processes share a principal, so that only fencing tokens distinguish their claims.
-LONG_LIVED = (("producer", "c1"), ("batch", "w1"), ("worker", "w3"), ("lanes", "c1"), ("pump", "w3"))
-KILLABLE = (("batch", "w2"), ("single", "w1"), ("worker", "w2"), ("lanes", "c2"))
+LONG_LIVED = (("producer", "c1"), ("batch", "w1"), ("idle", "w3"), ("lanes", "c1"), ("pump", "w3"), ("busy", "w3"))
+KILLABLE = (
+    ("batch", "w2"),
+    ("single", "w1"),
+    ("lanes", "c2"),
+    ("busy", "w4"),
+    ("busy", TOKEN_OWNER),
+    ("idle", TOKEN_OWNER),
+)
+PROBED_WORKLOADS = ("busy", "idle")
 TIMEOUT_SECONDS = 60.0  # longer than any client retries a call
 # Importing the package costs as much as thousands of calls, so new processes are forked from one that has done it.
 PROCESSES = multiprocessing.get_context("forkserver")
-PROCESSES.set_forkserver_preload(["tests.soak.runner"])
+PROCESSES.set_forkserver_preload(["tests.soak.runner", "shampoo_queue.server.run", "shampoo_queue.server.mcp.endpoint"])
 
 
 class ClientProcess:
-    """A process that runs one workload. `tests.soak.workload` describes the protocol."""
+    """A process that runs one workload. `tests.soak.process` describes the protocol."""
 
     def __init__(self, workload: str, principal: str, directory: Path) -> None:
-        self.name = f"{workload}-{principal}"
+        self.workload = workload
+        self.name = name_process(workload, principal)
         self.log = directory / f"{self.name}.log"
         self._arguments = workload, principal, self.log, dict(os.environ)
         self._sessions = 0
+        self.crashes: list[str] = []
         self._spawn()
 
     def _spawn(self) -> None:
         self._pipe, child_pipe = PROCESSES.Pipe()
         with child_pipe:
-            self.process = PROCESSES.Process(target=serve, args=(child_pipe, *self._arguments))
+            self.process = PROCESSES.Process(target=run_rounds, args=(child_pipe, *self._arguments))
             self.process.start()
 
     def start_round(self, config: RoundConfig) -> None:
@@ -64,9 +76,19 @@ class ClientProcess:
 
     def restart(self) -> None:
         """Kill the process and continue the round in a new one."""
+        self.replace()
+        self.start_round(self._config)
+
+    def replace(self) -> None:
+        """Kill the process, and start one that waits for a round."""
+        if not self.process.is_alive():
+            self.record_crash()
         self.kill()
         self._spawn()
-        self.start_round(self._config)
+
+    def record_crash(self) -> None:
+        """Note that the process has exited or hung."""
+        self.crashes.append(f"{self.name} exited with status {self.process.exitcode}, see {self.log}")
 
     def kill(self) -> None:
         """Send SIGKILL and reap the process."""
@@ -75,28 +97,34 @@ class ClientProcess:
 
 
 class Fleet:
-    """All client processes. The long-lived ones are never killed, so that memory leaks show."""
+    """All client processes and ``shampoo serve``. The long-lived ones are never killed, so that memory leaks show."""
 
     def __init__(self, directory: Path) -> None:
         self.long_lived = [ClientProcess(*spec, directory) for spec in LONG_LIVED]
         self.killable = [ClientProcess(*spec, directory) for spec in KILLABLE]
+        self.http_server = ClientProcess("serve", "operator", directory)
         self.clients = self.long_lived + self.killable
-        for client in self.clients:
-            client.expect("ready")
+        self.processes = [self.http_server, *self.clients]
+        self.worker_names = [client.name for client in self.clients if client.workload in PROBED_WORKLOADS]
+        for process in self.processes:
+            process.expect("ready")
 
     def start_round(self, config: RoundConfig) -> None:
         """Start every workload."""
-        for client in self.clients:
-            client.start_round(config)
+        for process in self.processes:
+            process.start_round(config)
 
     def stop_round(self) -> list[str]:
-        """Stop every workload, and return a message for each client that crashed or hung."""
+        """Stop every workload, and return a message for each process that crashed or hung."""
         for client in self.clients:
             client.send("stop")
-        failed = [client for client in self.clients if not client.expect("done")]
-        return [f"{client.name} exited with status {client.process.exitcode}, see {client.log}" for client in failed]
+        for client in self.clients:
+            if not client.expect("done"):
+                client.record_crash()
+        self.http_server.replace()  # last, because its workers need it to shut down
+        return [crash for process in self.processes for crash in process.crashes]
 
     def close(self) -> None:
-        """Kill every client."""
-        for client in self.clients:
-            client.kill()
+        """Kill every process."""
+        for process in self.processes:
+            process.kill()

@@ -13,7 +13,7 @@ from tests.soak.clock import RepeatedTimes
 from tests.soak.decoding import Event
 from tests.soak.history import EmptyClaim, Entity, History, ServerClock
 from tests.soak.model import ACCEPTED, Call, Options
-from tests.soak.workload import KIND_LIMITS, RATED_KIND
+from tests.soak.workload import KIND_LIMITS, PROBE_PROJECT, RATED_KIND
 
 EVENT_OF_ACTION = {
     "create": "created",
@@ -164,7 +164,8 @@ def find_missed_claims(history: History, traces: dict[str, list[Phase]]) -> Iter
     for job_id, job in history.jobs.items():
         for interval in _find_claimable_intervals(job, traces[job_id], history.clock):
             by_kind[job.kind].append(interval)
-            by_kind[""].append(interval)
+            if job.project != PROBE_PROJECT:  # most claims for any kind lack that grant
+                by_kind[""].append(interval)
     for kind, intervals in by_kind.items():
         intervals.sort()
         latest_ends = list(accumulate((end for _, end in intervals), max, initial=-inf))

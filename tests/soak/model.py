@@ -122,7 +122,7 @@ def _apply(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
         return ("job_already_terminal", job) if job.state in TERMINAL_STATES else _finish(job, "failed", now)
     if call.action == "requeue":
         return _requeue(job, call, now)
-    if call.action == "resume":  # a worker ends the delay of a job that it deferred to run it alone
+    if call.action == "resume":  # ends the delay of a job that a worker deferred to run it alone
         return _enqueue(job, call, now, job.attempts) if job.state == "queued" else ("not queued", job)
     return _use_claim(job, call, now)
 

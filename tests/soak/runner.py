@@ -19,10 +19,12 @@ from shampoo_queue import Shampoo
 from shampoo_queue.operations.stats import measure_history
 from tests.soak import cleanup, clock
 from tests.soak.checker import CheckResult, Violation, check_history
+from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.faults import FaultInjector
 from tests.soak.fleet import PROCESSES, Fleet
 from tests.soak.history import build_history, read_events
-from tests.soak.journal import read_journals
+from tests.soak.journal import RecordingQueue, read_journals
+from tests.soak.progress import ProgressChecks
 from tests.soak.receiver import run_receiver
 from tests.soak.workload import (
     CLAIMS_PER_SECOND,
@@ -33,10 +35,11 @@ from tests.soak.workload import (
     open_quorum,
     register_principals,
 )
-from tests.support.servers import Server
+from tests.support.servers import Server, free_port
 
 PROFILE = "soak"
 ROUND_SECONDS = 30.0
+FAULT_SECONDS = 5.0  # between two progress checks
 # Every write is on disk before it is acknowledged, so no fault may lose one.
 SERVER_OPTIONS: tuple[str, ...] = ("--appendonly", "yes", "--appendfsync", "always", "--maxmemory-policy", "noeviction")
 SERVER_OPTIONS += ("--latency-tracking", "no")  # it updates a histogram for every command of a script
@@ -51,6 +54,7 @@ class Report:
     rounds: int = 0
     counts: Counter[str] = field(default_factory=Counter)
     faults: Counter[str] = field(default_factory=Counter)
+    longest_wait_seconds: float = 0.0  # of a probe of the progress check
     memory: dict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     violations: list[Violation] = field(default_factory=list)
 
@@ -76,6 +80,7 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
         for kind, limit in KIND_LIMITS.items():
             queue.ops.limit_kind(kind, limit)
         queue.ops.rate_limit_kind(RATED_KIND, f"{CLAIMS_PER_SECOND}/s")
+        token = queue.registry.issue_token(TOKEN_OWNER).token
         injector = FaultInjector(fleet, server, faults, seed)
         report = Report(*_describe_server(server), faults=injector.counts)
         journals = directory / "journals"
@@ -84,12 +89,21 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
             report.rounds += 1
             shutil.rmtree(journals, ignore_errors=True)
             journals.mkdir()
-            round_seed = f"{seed}-{report.rounds}"
             config = RoundConfig(
-                server.url, PROFILE, str(journals), round_seed, open_quorum(queue), webhook_url, str(lua)
+                url=server.url,
+                profile=PROFILE,
+                directory=str(journals),
+                seed=f"{seed}-{report.rounds}",
+                quorum_id=open_quorum(queue),
+                webhook_url=webhook_url,
+                lua_folder=str(lua),
+                http_port=free_port(),
+                token=token,
             )
-            result = _run_round(queue, config, fleet, injector, min(ROUND_SECONDS, remaining))
-            report.counts.update(result.counts)
+            progress = ProgressChecks()
+            result = _run_round(queue, config, fleet, injector, progress, min(ROUND_SECONDS, remaining))
+            report.counts.update(result.counts, progress_checks=progress.runs, probes=progress.probes)
+            report.longest_wait_seconds = max(report.longest_wait_seconds, progress.longest_wait_seconds)
             report.violations = result.violations
             _sample_memory(report, fleet, server)
             if not report.violations:
@@ -106,24 +120,35 @@ def _describe_server(server: Server) -> tuple[str, str]:
 
 
 def _run_round(
-    queue: Shampoo, config: RoundConfig, fleet: Fleet, injector: FaultInjector, seconds: float
+    queue: Shampoo, config: RoundConfig, fleet: Fleet, injector: FaultInjector, progress: ProgressChecks, seconds: float
 ) -> CheckResult:
     last_event = queue.execute(measure_history(queue.profile))["newest"]
     injector.reset_clock()
     queue.client("c1").add_schedule(**SCHEDULE)
     fleet.start_round(config)
-    injector.run(seconds)
+    _alternate_faults_and_checks(config, fleet, injector, progress, seconds)
     problems = fleet.stop_round()
     queue.client("c1").remove_schedule(SCHEDULE["name"], project=SCHEDULE["project"])
     problems += cleanup.finish_remaining_jobs(config.url, config.profile, Path(config.directory))
     # A history is large and is freed all at once, so check it in a throwaway process without garbage collection.
     with ProcessPoolExecutor(1, PROCESSES, gc.disable) as pool:
         result = pool.submit(_check_round, config, last_event, injector.repeated_times).result()
-    if not problems and not result.violations:  # pruning would destroy the evidence
+    if not (problems or progress.problems or result.violations):  # pruning would destroy the evidence
         problems += cleanup.prune(queue)
     problems += cleanup.check_consistency(queue)
     result.violations[:0] = [Violation("end of round", [problem]) for problem in problems]
+    result.violations[:0] = [Violation("no progress", [problem]) for problem in progress.problems]
     return result
+
+
+def _alternate_faults_and_checks(
+    config: RoundConfig, fleet: Fleet, injector: FaultInjector, progress: ProgressChecks, seconds: float
+) -> None:
+    deadline = time.monotonic() + seconds
+    with RecordingQueue.open(config.url, config.profile, config.journal) as queue:
+        while not progress.problems and (remaining := deadline - time.monotonic()) > 0:
+            injector.run(min(FAULT_SECONDS, remaining))
+            progress.run(queue.client("c1"), fleet.worker_names)
 
 
 def _check_round(config: RoundConfig, after_event: int, repeated: clock.RepeatedTimes) -> CheckResult:

@@ -33,7 +33,7 @@ def test_short_soak_passes(options: list[str], tmp_path: Path, capsys: pytest.Ca
     status = main(["--minutes", "0.03", "--seed", "7", "--report", str(tmp_path / "report.json"), *options])
     output = capsys.readouterr().out
     assert status == 0, output
-    for counted in ("jobs", "lanes", "kill-client", "kill-server", "step-clock"):
+    for counted in ("jobs", "lanes", "progress checks", "calls over http", "kill-client", "kill-server", "step-clock"):
         assert re.search(rf"[1-9][\d,]* {counted}", output), output
     assert not list(tmp_path.glob("soak-*"))
     report = json.loads((tmp_path / "report.json").read_text())
@@ -46,7 +46,8 @@ def test_one_round_exercises_every_feature(tmp_path: Path) -> None:
     *_, report = run_soak(tmp_path, valkey(), seconds=20, seed=7, faults=[])
     assert report.violations == []
     scheduling = ("reused_keys", "claimed_dependents", "failed_dependents", "claims_at_the_rate_limit", "ticks")
-    assert [name for name in (*scheduling, *COUNTED_ACTIONS.values(), *OUTPUTS) if not report.counts[name]] == []
+    features = (*scheduling, "completed_over_http", "stopped_after_cancellation", *COUNTED_ACTIONS.values(), *OUTPUTS)
+    assert [name for name in features if not report.counts[name]] == []
 
 
 def test_violation_fails_the_run_and_prints_the_shortest_history_first(
@@ -64,3 +65,13 @@ def test_violation_fails_the_run_and_prints_the_shortest_history_first(
     assert re.search(r"cannot be next: .* w2 claim.* \(expected held by w1\)", first)
     (evidence,) = tmp_path.glob("soak-*")
     assert second.endswith(f"FAILED: 2 violations; journals, logs and data are in {evidence}\n")
+
+
+def test_run_without_a_progress_check_fails(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("tests.soak.__main__.run_soak", lambda *_: [Report()])
+
+    assert main([]) == 1
+
+    assert "violation: no progress: the progress check never ran" in capsys.readouterr().out

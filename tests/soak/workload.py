@@ -1,46 +1,41 @@
-"""The workloads, and the client process that runs one.
-
-The process sends ``ready`` and then receives two messages per round: a `RoundConfig`, and ``stop``. When the
-workload has stopped it sends ``done``. It exits on an unexpected exception, which the fleet reports as a violation.
-"""
+"""The workloads that call the client directly, and what all workloads share."""
 
 from __future__ import annotations
 
-import asyncio
-import gc
 import heapq
 import json
-import os
 import random
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
 from shampoo_queue import Client, EngineError, JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError, JobClaimResult
 from shampoo_queue.contract.errors import CallError
-from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.soak import clock
+from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.journal import RecordingQueue
 
 PROJECTS = ("p", "q")
-KINDS = ("batch", "single", "handler")
-KIND_LIMITS = {"limited": 3}  # only claims for any kind take these jobs
-RATED_KIND, CLAIMS_PER_SECOND = "rated", 10  # likewise
+PROBE_PROJECT = "probes"
+KINDS = ("batch", "single", "handler", "threaded")
+KIND_LIMITS = {"limited": 3}
+RATED_KIND, CLAIMS_PER_SECOND = "rated", 10  # only claims for any kind take these jobs
+RARE_KIND = "rare"  # for the idle workers
 SCHEDULE: dict[str, Any] = {"name": "every-second", "cron": "* * * * * *", "kind": "handler", "project": "p"}
 GROUP_COUNT = 12
 UNIQUE_KEY_COUNT = 20
 FAN_OUT = 130  # more dependents than one script settles
 CONDUCTORS = ("c1", "c2")
-WORKERS = ("w1", "w2", "w3", "cleanup")
+WORKERS = ("w1", "w2", "w3", "w4", TOKEN_OWNER, "cleanup")
+WITHOUT_PROBES = ("w1", "w2")  # they claim any kind, and would take the workers' probes
 ASSIGNEE = "w1"
 ROLES = {
     **dict.fromkeys(CONDUCTORS, "conductor"),
@@ -57,7 +52,8 @@ MAX_STALL_SECONDS = 2.2
 def register_principals(queue: Shampoo) -> None:
     """Add the principals that the workloads use."""
     for name in (*CONDUCTORS, *WORKERS):
-        queue.registry.add_principal(name, conductor=name in CONDUCTORS, grants=PROJECTS)
+        grants = PROJECTS if name in WITHOUT_PROBES else (*PROJECTS, PROBE_PROJECT)
+        queue.registry.add_principal(name, conductor=name in CONDUCTORS, grants=grants)
     queue.registry.add_principal("outsider", grants=["elsewhere"])
 
 
@@ -77,13 +73,27 @@ class RoundConfig:
     quorum_id: str
     webhook_url: str
     lua_folder: str
+    http_port: int
+    token: str
+
+    @property
+    def journal(self) -> Path:
+        """The file in which the client's calls are recorded."""
+        return Path(self.directory, f"{self.seed}.journal")
+
+
+def name_process(workload: str, principal: str) -> str:
+    """Return the name of a process in logs and probes."""
+    return f"{workload}-{principal}"
 
 
 class Session:
     """One client's connection and random generator for one round."""
 
-    def __init__(self, config: RoundConfig, principal: str) -> None:
+    def __init__(self, config: RoundConfig, workload: str, principal: str) -> None:
         self.config, self.principal = config, principal
+        self.name = name_process(workload, principal)
+        self.uses_http = principal == TOKEN_OWNER
         self.rng = random.Random(config.seed)
         self.parents: dict[str, deque[str]] = {project: deque(maxlen=50) for project in PROJECTS}
         self.next_burst_at = 0.0
@@ -92,22 +102,20 @@ class Session:
         self.queue = self._connect()
         self.client = self.queue.client(principal)
 
-    def _connect(self) -> RecordingQueue:
+    def _connect(self) -> Shampoo:
+        config = self.config
         # Clients that retry little or not at all produce calls with an unknown outcome.
         retry_seconds = self.rng.choice((0.0, 0.2, 20.0))
-        journal = Path(self.config.directory, f"{self.config.seed}.journal")
         while True:
             try:
+                if self.uses_http:  # the server records the calls
+                    url = f"http://127.0.0.1:{config.http_port}"
+                    return Shampoo.connect(url, token=config.token, retry_seconds=retry_seconds)
                 return RecordingQueue.open(
-                    self.config.url, self.config.profile, journal, retry_seconds=retry_seconds, operator="operator"
+                    config.url, config.profile, config.journal, retry_seconds=retry_seconds, operator="operator"
                 )
             except EngineError:
                 time.sleep(0.1)
-
-    def run(self, workload: str) -> None:
-        """Run a workload until `stopped` is set, then disconnect."""
-        with self.queue:
-            WORKLOADS[workload](self)
 
     @contextmanager
     def ignore_errors(self) -> Iterator[None]:
@@ -148,6 +156,8 @@ def _generate_batch(session: Session) -> list[dict[str, Any]]:
         session.next_burst_at = time.monotonic() + 3
         for job in jobs[-2 * CLAIMS_PER_SECOND :]:
             job["kind"] = RATED_KIND
+        for job in jobs[:3]:
+            job["kind"] = RARE_KIND
     if session.parents["p"] and rng.random() < 0.05:
         for job in jobs[1:FAN_OUT]:
             job |= {"project": "p", "after": [session.parents["p"][-1]]}
@@ -184,7 +194,7 @@ def _choose_group(rng: random.Random) -> dict[str, Any]:
 
 
 def _interfere(session: Session, job_id: str) -> None:
-    match session.rng.randrange(7):
+    match session.rng.randrange(8):
         case 0:
             session.client.enqueue(**_generate_job(session))
         case 1:
@@ -197,8 +207,18 @@ def _interfere(session: Session, job_id: str) -> None:
             session.queue.ops.requeue(job_id)
         case 4:
             session.client.cancel(job_id)
+        case 5:
+            _cancel_running_job(session)
         case _:
             session.client.job(job_id)
+
+
+def _cancel_running_job(session: Session) -> None:
+    """Cancel a job that has a slot of its group, which its worker must free by reporting that it has stopped."""
+    running = session.queue.ops.jobs(status="claimed", kind=session.rng.choice(("handler", "threaded")), limit=20)
+    grouped = [job["job_id"] for job in running.entries if job["group"]]
+    if grouped:
+        session.client.cancel(session.rng.choice(grouped))
 
 
 def update_lanes(session: Session) -> None:
@@ -229,7 +249,7 @@ def process_batches(session: Session) -> None:
     claims: Sequence[JobClaimResult] = ()
     with ThreadPoolExecutor(1) as pool:
         while not session.stopped.is_set():
-            outcomes = [_choose_outcome(rng, claim) for claim in claims if rng.random() > 0.002]
+            outcomes = [_choose_outcome(rng, claim) for claim in claims if not _abandons(rng, claim)]
             if claims and rng.random() < 0.3:
                 conflicting = [_choose_outcome(rng, claim) for claim in claims]
                 rival = pool.submit(client.finish_many, outcomes)
@@ -249,6 +269,11 @@ def process_batches(session: Session) -> None:
                 _, claims = client.finish_and_claim(outcomes, BATCH_SIZE, kind=kind, lease_seconds=LEASE_SECONDS)
             if not claims:
                 session.stopped.wait(0.02)
+
+
+def _abandons(rng: random.Random, claim: JobClaimResult) -> bool:
+    """A job that was abandoned once always is again, so that workers meet jobs that they must run alone."""
+    return claim.meta.expiries == 1 or rng.random() < 0.002
 
 
 def _choose_outcome(rng: random.Random, claim: JobClaimResult) -> JobOutcome:
@@ -299,83 +324,3 @@ def _finish(client: Client, rng: random.Random, claim: JobClaimResult) -> None:
         client.defer(claim, **_choose_group(rng))
     else:
         client.job_complete(job_id=claim.job_id, outcome="completed", fence=fence)
-
-
-def run_worker(session: Session) -> None:
-    """Run an ordinary `Worker` whose handler sometimes fails."""
-    worker, rng = Worker(grace_seconds=1), session.rng
-
-    @worker.handles("handler", lease_seconds=LEASE_SECONDS, concurrency=32, backoff=(0.1,))
-    async def handle(job: Job) -> object:
-        if rng.random() < 0.05:
-            job.progress(0.5, str(job.fence))
-        await asyncio.sleep(rng.uniform(0, 0.01))
-        if rng.random() < 0.02:
-            raise rng.choice((Fail("random failure"), Release(delay=0.1), ValueError()))
-        return rng.choice(("done", {"fence": job.fence}))
-
-    _run_until_stopped(session, worker, lambda: worker.run(session.queue, session.principal, signals=False))
-
-
-def run_pump(session: Session) -> None:
-    """Deliver webhooks to the local receiver."""
-    from shampoo_queue.pump import Pump, Sender, parse_networks  # only this client needs the HTTP stack
-
-    pump = Pump(sender=Sender(allowed=parse_networks(["127.0.0.0/8"])), lease_seconds=2, retry_schedule=[0.1] * 4)
-    _run_until_stopped(
-        session, pump.worker, lambda: pump.run(session.queue, session.principal, signals=False, grace_seconds=1)
-    )
-
-
-def _run_until_stopped(session: Session, worker: Worker, run: Callable[[], object]) -> None:
-    """Run a worker until the round ends, restarting it if the server was unreachable at start-up."""
-
-    def stop_with_session() -> None:
-        session.stopped.wait()
-        worker.stop()
-
-    while not session.stopped.is_set():
-        threading.Thread(target=stop_with_session, daemon=True).start()
-        with session.ignore_errors():
-            run()
-        session.stopped.wait(0.1)
-
-
-WORKLOADS = {
-    "producer": produce_jobs,
-    "lanes": update_lanes,
-    "batch": process_batches,
-    "single": process_single_jobs,
-    "worker": run_worker,
-    "pump": run_pump,
-}
-
-
-def _receive(pipe: Connection) -> Any:
-    try:
-        return pipe.recv()
-    except (EOFError, ConnectionError):
-        os._exit(0)  # the runner is gone
-
-
-def _run_round(pipe: Connection, workload: str, session: Session) -> None:
-    with ThreadPoolExecutor(1) as pool:
-        running = pool.submit(session.run, workload)
-        _receive(pipe)
-        session.stopped.set()
-        running.result()
-
-
-def serve(pipe: Connection, workload: str, principal: str, log: Path, environment: dict[str, str]) -> None:
-    """Run rounds until the pipe closes."""
-    os.setpgid(0, 0)  # Ctrl-C reaches only the runner, which then stops the clients
-    os.environ.clear()  # the fork server has the environment of the first run
-    os.environ.update(environment)
-    with log.open("ab") as file:
-        os.dup2(file.fileno(), 2)
-    gc.freeze()  # collections need not visit the imported modules
-    pipe.send("ready")
-    while True:
-        _run_round(pipe, workload, Session(_receive(pipe), principal))
-        gc.collect()  # the runner samples memory next, and garbage would look like a leak
-        pipe.send("done")
