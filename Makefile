@@ -11,10 +11,11 @@ LOWEST_PYTHON ?= python3.11
 LOWEST_VENV ?= build/venv-lowest
 TESTS ?= tests
 MINUTES ?= 10
+SEEDS ?= 2000
 FUZZ_SECONDS ?= 60
 
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
-  fuzz check generate docs bench wheel clean
+  simulate fuzz check generate docs bench wheel clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-18s%s\n", $$1, $$2 }' Makefile
@@ -55,6 +56,9 @@ mutants: $(VENV)/.test ## check that the tests catch deliberate bugs; MUTANTS=pa
 
 soak: $(VENV)/.test ## run a fleet under faults for MINUTES and check every result
 	$(BIN)/python -m tests.soak --minutes $(MINUTES)
+
+simulate: $(VENV)/.test ## run SEEDS simulated fleets and check that work gets done
+	$(BIN)/python -m tests.system.simulation --seeds $(SEEDS)
 
 fuzz: $(VENV)/.test ## fuzz each parser for FUZZ_SECONDS
 	$(PIP) install atheris==3.0.0

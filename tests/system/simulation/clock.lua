@@ -1,0 +1,30 @@
+-- Replaces lib/clock.lua. Keys expire by the fake clock too, so a run does not depend on how long it takes.
+local REAL_TTL_MS = '86400000'
+local Clock = {}
+local now, deadlines
+
+function Clock.now(prefix)
+  now, deadlines = tonumber(redis.call('GET', prefix .. 'test-clock')), 'test-deadlines:' .. prefix
+  for _, key in ipairs(redis.call('ZRANGE', deadlines, '-inf', now - 1, 'BYSCORE')) do
+    redis.call('DEL', key)
+    redis.call('ZREM', deadlines, key)
+  end
+  return now
+end
+
+-- Takes the place of redis.call in the modules that set a time to live or make a random choice.
+function Clock.call(command, key, ...)
+  if command == 'PEXPIRE' then
+    redis.call('ZADD', deadlines, now + ..., key)
+    return redis.call(command, key, REAL_TTL_MS)
+  elseif command == 'SET' and select(2, ...) == 'PX' then
+    local value, _, ttl_ms = ...
+    redis.call('ZADD', deadlines, now + ttl_ms, key)
+    return redis.call(command, key, value, 'PX', REAL_TTL_MS)
+  elseif command == 'HRANDFIELD' and select(2, ...) == 'WITHVALUES' then
+    return { unpack(redis.call('HGETALL', key), 1, 2 * ...) }
+  end
+  return redis.call(command, key, ...)
+end
+
+return Clock

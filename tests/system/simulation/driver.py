@@ -1,0 +1,263 @@
+"""Drives a real `Machine` as `Dispatcher` and `QueueCalls` do, with processes for threads and scripted handlers."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+from shampoo_queue.contract import Progress
+from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.operations.batches import exchange, prefetch, renew_many
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.jobs import report_progress
+from shampoo_queue.operations.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
+from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.state import commands
+from shampoo_queue.worker.state.leases import Lease
+from shampoo_queue.worker.state.machine import Machine, Settings
+from shampoo_queue.worker.state.shutdown import Phase
+from tests.system.simulation.ledger import EXPIRIES_TO_RUN_ALONE, Ledger
+from tests.system.simulation.loop import NEVER, Loop, Process, Wait
+from tests.system.simulation.network import Link
+from tests.system.simulation.records import Violation, Worker
+from tests.system.simulation.server import Server
+from tests.system.simulation.usage import Hold
+
+STUCK_MS = 2000  # after which an interrupted handler loses its slot, unless its job was cancelled
+
+
+class Driver:
+    """One worker process. Calls ``on_exit`` when it has stopped or crashed."""
+
+    def __init__(
+        self,
+        worker: Worker,
+        loop: Loop,
+        server: Server,
+        ledger: Ledger,
+        random: Random,
+        on_exit: Callable[[Driver], None],
+    ) -> None:
+        deployment = worker.deployment
+        self.worker = worker
+        self.link = Link(server, random, 40 if deployment.is_remote else 8, ledger.note_fault)
+        self._loop = loop
+        self._server = server
+        self._ledger = ledger
+        self._random = random
+        self._on_exit = on_exit
+        self._caller = Caller(deployment.principal, worker.name)
+        settings = Settings(
+            deployment.concurrency,
+            deployment.projects,
+            grace_seconds=random.choice([0.0, 1.0, 30.0]),
+            resend_seconds=29.0,
+            can_prefetch=not deployment.is_remote,
+        )
+        self._machine = Machine(deployment.handlers.values(), settings, worker.name, lambda _: "", self._now)
+        self._has_exited = False
+        self._in_outage = False
+        self._step_at = NEVER
+        self._deaf_until = 0
+        self._exchanges: deque[Process[None]] = deque()  # the first is running
+        self._handlers: dict[Lease, tuple[Hold, Wait]] = {}
+        self._isolation: Hold | None = None
+        self._step_later(0)
+
+    @property
+    def _now(self) -> float:
+        return self._loop.now / 1000
+
+    # Incidents
+
+    def stop(self) -> None:
+        self._post(self._machine.shutdown.request, False)
+
+    def crash(self) -> None:
+        self._ledger.note_fault()
+        self.link.is_closed = True
+        self._exit()
+
+    def hang_listener(self, duration_ms: int) -> None:
+        self._ledger.note_fault(duration_ms)
+        self._deaf_until = self._loop.now + duration_ms
+        self._server.disconnect(self.worker.name)
+
+    # The dispatcher
+
+    def _post(self, event: Callable[..., object], *arguments: object) -> None:
+        if not self._has_exited:
+            event(*arguments, self._now)
+            self._step_later(self._random.randint(0, 1))  # so that events sometimes share a step
+
+    def _step_later(self, delay_ms: int) -> None:
+        if self._loop.now + delay_ms < self._step_at:
+            self._step_at = self._loop.now + delay_ms
+            self._loop.call_later(delay_ms, self._step)
+
+    def _step(self) -> None:
+        if self._has_exited or self._loop.now != self._step_at:
+            return
+        self._step_at = NEVER
+        machine = self._machine
+        for command in machine.step(self._now):
+            self._carry_out(command)
+        if self._isolation and all(hold.end <= self._loop.now for hold, _ in self._handlers.values()):
+            self._isolation.release(self._loop.now)
+            self._isolation = None
+        if machine.error and "are stuck" not in str(machine.error):
+            raise Violation(f"{self.worker.name} has failed: {machine.error!r}")
+        if self._now >= machine.polling.overdue_at and not self._in_outage:
+            raise Violation(f"{self.worker.name} fails its health check")
+        if machine.shutdown.phase is not Phase.WORKING:
+            self.worker.working.release(self._loop.now)
+        if machine.shutdown.phase is Phase.STOPPED:
+            self._loop.call_later(1000, setattr, self.link, "is_closed", True)  # its threads get time to end
+            self._exit()
+        self._step_later(max(1, math.ceil(machine.wake_at * 1000) - self._loop.now))
+
+    def _exit(self) -> None:
+        if self._has_exited:
+            return
+        self._ledger.log(f"{self.worker.name} exits")
+        self._has_exited = True
+        self.worker.working.release(self._loop.now)
+        self._server.disconnect(self.worker.name)
+        self._on_exit(self)
+
+    def _carry_out(self, command: commands.Command) -> None:
+        match command:
+            case commands.Start():
+                for lease in command.leases:
+                    self._start(lease)
+            case commands.Interrupt():
+                self._interrupt(command.lease)
+            case commands.Exchange():
+                self._send_in_order(self._exchange(command))
+            case commands.Leave():
+                self._send_in_order(self._leave(command))
+            case commands.Listen():
+                self._loop.spawn(self._listen(command))
+            case commands.Renew():
+                self._loop.spawn(self._renew(command))
+            case commands.SendProgress():
+                self._loop.spawn(self._send_progress(command))
+
+    # Calls
+
+    def _send_in_order(self, call: Process[None]) -> None:
+        self._exchanges.append(call)
+        if len(self._exchanges) == 1:
+            self._loop.spawn(self._send_all())
+
+    def _send_all(self) -> Process[None]:
+        while self._exchanges:
+            yield from self._exchanges[0]
+            self._exchanges.popleft()
+
+    def _exchange(self, command: commands.Exchange) -> Process[None]:
+        if command.unconfirmed:
+            assert command.unconfirmed.resume
+            operation = command.unconfirmed.resume()
+        else:
+            operation = exchange(self._caller, command.outcomes, command.demand, command.waiter, command.cursor)
+        try:
+            reply = yield from self.link.execute(operation)
+        except ToolError as error:
+            self._in_outage = True
+            self._post(self._machine.exchange_failed, error, self._random.uniform(0.05, 1.0))
+            return
+        self._in_outage = False
+        self._note_isolation(reply[1])
+        self._post(self._machine.exchanged, reply)
+
+    def _listen(self, command: commands.Listen) -> Process[None]:
+        claims: list[Any] = []
+        if self._loop.now < self._deaf_until:
+            yield Wait(self._deaf_until - self._loop.now)
+        try:
+            if command.demand:
+                operation = prefetch(self._caller, command.demand, command.waiter, POLL_SECONDS)
+                woken, claims = yield from self.link.execute(operation)
+            else:
+                woken = yield from self.link.execute(wait_for_wakeup(self._caller, command.waiter, POLL_SECONDS))
+        except ToolError as error:
+            yield Wait(1000)
+            self._post(self._machine.listen_failed, command, error)
+            return
+        self._note_isolation(claims)
+        self._post(self._machine.listened, command, woken, claims)
+
+    def _leave(self, command: commands.Leave) -> Process[None]:
+        try:
+            yield from self.link.execute(unregister_waiter(self._caller, command.waiter, interrupt=True))
+        except ToolError:
+            return
+
+    def _renew(self, command: commands.Renew) -> Process[None]:
+        sent_at = self._now
+        replies = yield from self.link.execute(renew_many(self._caller, [lease.claim for lease in command.leases]))
+        self._post(self._machine.jobs.renewed, command.leases, replies, sent_at)
+
+    def _send_progress(self, command: commands.SendProgress) -> Process[None]:
+        reports = [(lease.claim, progress) for lease, progress in command.reports]
+        try:
+            errors = yield from self.link.execute(report_progress(self._caller, reports))
+        except ToolError:
+            errors = []
+        self._post(self._machine.jobs.progress_sent, command.reports, errors)
+
+    def _note_isolation(self, claims: list[Any]) -> None:
+        must_run_alone = any(self._ledger.jobs[claim.job_id].expiries >= EXPIRIES_TO_RUN_ALONE for claim in claims)
+        if must_run_alone and not self._isolation:
+            self._isolation = Hold(self._loop.now)
+            self.worker.isolating.add(self._isolation)
+
+    # Handlers
+
+    def _start(self, lease: Lease) -> None:
+        job = self._ledger.jobs[lease.claim.job_id]
+        hold = self._ledger.started(self.worker, job)
+        if not lease.stop_reason:
+            lease.begin(self._now)
+        if self._random.random() < 0.1:
+            lease.progress = Progress(0.5, "")
+        self._handlers[lease] = hold, Wait(job.plan.duration_ms)
+        self._loop.spawn(self._run_handler(lease))
+
+    def _run_handler(self, lease: Lease) -> Process[None]:
+        job = self._ledger.jobs[lease.claim.job_id]
+        claim = job.find_claim(lease.claim.meta.fence)
+        hold, work = self._handlers[lease]
+        action: Any = job.plan.actions[job.starts - 1] if job.starts <= len(job.plan.actions) else "complete"
+        was_cancelled = yield work
+        if self._has_exited:
+            return
+        if was_cancelled:
+            action = "retry"
+        elif job.plan.is_poison:
+            self.worker.poisoned_at = self._loop.now
+            self.crash()
+            return
+        if claim is not job.claims[-1] and not lease.stop_reason:
+            raise Violation(f"{job} has two live owners: {self.worker.name} was not told to stop")
+        job.deferred_starts += action == "defer"
+        del self._handlers[lease]
+        hold.release(self._loop.now)
+        self._ledger.handled(claim)
+        self._ledger.log(f"{self.worker.name} returns from {job}: {action}")
+        result = HandlerResult(action, delay_seconds=self._random.choice([0.0, 1.5]))
+        self._post(self._machine.jobs.handler_returned, lease, result)
+
+    def _interrupt(self, lease: Lease) -> None:
+        """A task ends at once. A thread runs on."""
+        if lease not in self._handlers:
+            return
+        hold, work = self._handlers[lease]
+        if lease.handler.runs_in == "async":
+            self._loop.call_later(1, self._loop.notify, work, True)
+        elif "cancel" not in lease.stop_reason:
+            hold.release(self._loop.now + STUCK_MS - 1)  # the machine's seconds are rounded

@@ -1,0 +1,95 @@
+"""Checks that nothing starves under a standing backlog, by counting how often a rival is served in its place."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import Any
+
+from tests.system.simulation.ledger import Ledger
+from tests.system.simulation.loop import Loop
+from tests.system.simulation.progress import PROMPT_MS
+from tests.system.simulation.records import Job, Violation
+
+MAX_OVERTAKES = 8  # calls of one worker that serve one rival, since the project, queue or job was last served
+
+
+class Fairness:
+    """Counts the claims that could have gone to a waiting job."""
+
+    def __init__(self, ledger: Ledger, loop: Loop) -> None:
+        self._ledger = ledger
+        self._loop = loop
+        self._overtakes: defaultdict[str, Counter[tuple[str, str]]] = defaultdict(Counter)
+
+    def check_claims(self, holder: str, demand: dict[str, Any], claimed: list[Job]) -> None:
+        """Record the jobs that one call has claimed."""
+        if holder in self._ledger.workers and "free" in demand:
+            for victim, rival in sorted(self._find_overtakes(holder, demand, claimed)):
+                self._overtakes[victim][holder, rival] += 1
+        for job in claimed:
+            for served in (_name_project(job), _name_queue(job), str(job)):
+                self._overtakes.pop(served, None)
+        for victim, counts in self._overtakes.items():
+            (worker, rival), count = counts.most_common(1)[0]
+            if count > MAX_OVERTAKES:
+                raise Violation(f"{victim} starves: {worker} has served {rival} {count} times in its place")
+
+    def _find_overtakes(self, holder: str, demand: dict[str, Any], claimed: list[Job]) -> set[tuple[str, str]]:
+        """Return pairs of what has waited and what was served."""
+        deployment = self._ledger.workers[holder].deployment
+        open_kinds = _find_open_kinds(demand)
+        overtakes = set()
+        for job in self._find_first_jobs():
+            plan = job.plan
+            was_asked_for = plan.kind in open_kinds and deployment.covers(plan.project, plan.kind)
+            limits = self._ledger.limits(plan)
+            for other in claimed:
+                is_same_project = other.plan.project == plan.project
+                if not limits:
+                    if was_asked_for and not is_same_project:
+                        overtakes.add((_name_project(job), _name_project(other)))
+                    elif was_asked_for and other.plan.priority <= plan.priority:
+                        overtakes.add((_name_queue(job), _name_queue(other)))
+                elif not (was_asked_for or self._has_idle_worker(job)):
+                    break
+                elif "group" not in limits and other.plan.kind == plan.kind and not is_same_project:
+                    overtakes.add((_name_project(job), _name_project(other)))
+                elif list(limits) == ["group"] and is_same_project and _is_behind_in_group(other, job):
+                    overtakes.add((str(job), "later jobs of its group"))
+        return overtakes
+
+    def _find_first_jobs(self) -> list[Job]:
+        """Return the next job of each queue and group, unless it is paused."""
+        now = self._loop.now
+        waiting = [job for job in self._ledger.jobs.values() if job.ready_at < now]
+        first: dict[tuple[str, str | None], Job] = {}
+        for job in sorted(waiting, key=lambda job: (-job.plan.priority, job.ready_at)):
+            first.setdefault((_name_queue(job), job.plan.group), job)
+        return [job for job in first.values() if not any(pause.count(now) for pause in self._ledger.pauses(job.plan))]
+
+    def _has_idle_worker(self, job: Job) -> bool:
+        now = self._loop.now
+        return any(worker.had_room(job, now - PROMPT_MS, now) for worker in self._ledger.workers.values())
+
+
+def _find_open_kinds(demand: dict[str, Any]) -> set[str]:
+    kinds = {kind for kind, free in zip(demand["kinds"], demand["free"], strict=True) if free}
+    if demand["pool_free"] == 0:
+        kinds -= set(demand["kinds"][: demand["pooled"]])
+    return kinds
+
+
+def _is_behind_in_group(claimed: Job, waiting: Job) -> bool:
+    if claimed.plan.group != waiting.plan.group:
+        return False
+    if claimed.plan.priority != waiting.plan.priority:
+        return claimed.plan.priority < waiting.plan.priority
+    return (claimed.due_at, claimed.number) > (waiting.ready_at, waiting.number)
+
+
+def _name_project(job: Job) -> str:
+    return f"project {job.plan.project}"
+
+
+def _name_queue(job: Job) -> str:
+    return f"queue {job.plan.project}:{job.plan.kind}"

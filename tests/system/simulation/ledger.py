@@ -1,0 +1,212 @@
+"""Follows every job through the calls that reach the server and the handlers that start, and checks each step.
+
+It reads the scripts' arguments and replies itself, so it also knows of the claims whose reply was lost.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from shampoo_queue.storage.commands import ScriptCall
+from tests.system.simulation.loop import NEVER, Loop
+from tests.system.simulation.records import Claim, Job, Violation, Worker
+from tests.system.simulation.scenario import JobPlan, Scenario
+from tests.system.simulation.server import EPOCH_MS
+from tests.system.simulation.usage import Hold, Usage
+
+EXPIRIES_TO_RUN_ALONE = 2
+
+
+class Ledger:
+    """The simulation's own records.
+
+    Attributes:
+        trace: Everything that has happened, in order.
+        faulty_until: When the latest fault ended, or will end.
+        on_claims: Called with the holder, the demand and the jobs of each call that has claimed any.
+    """
+
+    def __init__(self, scenario: Scenario, loop: Loop) -> None:
+        self.jobs: dict[str, Job] = {}
+        self.workers: dict[str, Worker] = {}
+        self.trace: list[str] = []
+        self.faulty_until = -NEVER
+        self.on_claims: Callable[[str, dict[str, Any], list[Job]], None] = lambda *_: None
+        self._kinds = scenario.kinds
+        self._loop = loop
+        self._usages: dict[str, Usage] = {}
+
+    def log(self, text: str) -> None:
+        self.trace.append(f"{self._loop.now / 1000:8.3f} {text}")
+
+    def note_fault(self, duration_ms: int = 0) -> None:
+        self.log("fault")
+        self.faulty_until = max(self.faulty_until, self._loop.now + duration_ms)
+
+    # Limits
+
+    def usage(self, name: str, limit: int = 1) -> Usage:
+        if name not in self._usages:
+            self._usages[name] = Usage(name, limit)
+        return self._usages[name]
+
+    def pauses(self, plan: JobPlan) -> list[Usage]:
+        return [self.usage(f"pause of {plan.kind}"), self.usage(f"pause of {plan.project}")]
+
+    def limits(self, plan: JobPlan) -> dict[str, Usage]:
+        """Return those of "concurrency", "rate" and "group" that apply to a job."""
+        kind = self._kinds[plan.kind]
+        limits = {}
+        if kind.limit:
+            limits["concurrency"] = self.usage(f"the concurrency limit of {kind.name}", kind.limit)
+        if kind.rate:
+            limits["rate"] = self.usage(f"the rate limit of {kind.name}", kind.rate[0])
+        if plan.group:
+            limits["group"] = self.usage(f"the limit of group {plan.project}:{plan.group}", plan.group_limit)
+        return limits
+
+    def _use(self, usage: Usage, hold: Hold, job: Job) -> None:
+        usage.add(hold)
+        if usage.count(hold.start) > usage.limit:
+            raise Violation(f"{job} exceeds {usage.name}")
+
+    # At the server
+
+    def observe(self, call: ScriptCall, reply: Any) -> None:
+        """Record a script call."""
+        _identity, holder, request_id, _slot, _digest, *arguments = map(str, call.arguments)
+        self.log(f"{holder} {call.script} {request_id} {arguments} -> {reply!r}")
+        if holder in self.workers:
+            self.workers[holder].calls += 1
+        if call.script == "finish_and_claim":
+            self._observe_exchange(holder, arguments, reply)
+        elif call.script == "job_renew" and isinstance(reply, list):
+            job_id, fence, lease_ms = arguments
+            self._renew(self.jobs[job_id], int(fence), int(lease_ms))
+
+    def _observe_exchange(self, holder: str, arguments: list[str], reply: Any) -> None:
+        is_claiming = arguments[0] != "0"
+        outcomes = arguments[3:] if is_claiming else arguments[1:]
+        is_written = isinstance(reply, list) and reply[0] == b"written"
+        statuses = reply[1].split(b",") if is_written else []
+        for n in range(len(outcomes) // 5):
+            job_id, outcome, fence, _result_ref, options = outcomes[5 * n : 5 * n + 5]
+            job = self.jobs[job_id]
+            claim = job.find_claim(int(fence))
+            if outcome == "stopped":
+                continue
+            self.handled(claim)
+            if is_written and statuses[n] == b"ok":
+                self._finish(job, claim, outcome, json.loads(options or "{}").get("delay_ms", 0))
+        if is_claiming and is_written:
+            self._observe_claims(holder, json.loads(arguments[1]), reply[2].decode())
+
+    def _observe_claims(self, holder: str, demand: dict[str, Any], entries: str) -> None:
+        if "resume" in demand:
+            job_id, fence = demand["resume"].split()
+            job = self.jobs[job_id]
+            if job.claims[-1].fence == int(fence):
+                job.due_at = min(job.due_at, self._loop.now)
+        claimed = []
+        for entry in filter(None, entries.split(",")):
+            job_id, fence, attempts, lease_until, *_ = entry.split(" ")
+            claimed.append(self.jobs[job_id])
+            self._claim(self.jobs[job_id], holder, int(fence), int(attempts), int(lease_until) - EPOCH_MS)
+        if claimed:
+            self.on_claims(holder, demand, claimed)
+
+    def _claim(self, job: Job, holder: str, fence: int, attempts: int, lease_until: int) -> None:
+        now = self._loop.now
+        previous = job.claims[-1] if job.claims else None
+        if previous and previous.lease.end > now:
+            raise Violation(f"{job} has two live owners: {previous.holder} and {holder}")
+        if job.ready_at > now or any(pause.count(now) for pause in self.pauses(job.plan)):
+            raise Violation(f"{job} was claimed although it is delayed, blocked, paused, exhausted or finished")
+        if previous and not previous.is_closed:
+            job.expiries += 1
+        job.attempts += 1
+        if attempts != job.attempts:
+            raise Violation(f"{job} is on attempt {job.attempts}, but the server says {attempts}")
+        self._check_lease(job, holder, lease_until - now)
+        claim = Claim(holder, fence, Hold(now, lease_until), Hold(now, lease_until))
+        job.claims.append(claim)
+        self.log(f"{holder} claims {job}")
+        _, period_seconds = self._kinds[job.plan.kind].rate or (0, 0)
+        holds = {"concurrency": claim.lease, "rate": Hold(now, now + period_seconds * 1000), "group": claim.group_slot}
+        for name, usage in self.limits(job.plan).items():
+            self._use(usage, holds[name], job)
+
+    def _check_lease(self, job: Job, holder: str, lease_ms: int) -> None:
+        if holder not in self.workers:
+            return
+        deployment = self.workers[holder].deployment
+        if not deployment.covers(job.plan.project, job.plan.kind):
+            raise Violation(f"{holder} got {job}, which is not among its kinds and projects")
+        if lease_ms != deployment.handlers[job.plan.kind].lease_seconds * 1000:
+            raise Violation(f"{job} got a lease of {lease_ms} ms, which is not that of its kind")
+
+    def _renew(self, job: Job, fence: int, lease_ms: int) -> None:
+        claim = job.find_claim(fence)
+        if claim.lease.end <= self._loop.now:
+            raise Violation(f"a lease of {job} was renewed after its end")
+        self._check_lease(job, claim.holder, lease_ms)
+        claim.lease.end = claim.group_slot.end = self._loop.now + lease_ms
+
+    def _finish(self, job: Job, claim: Claim, outcome: str, delay_ms: int) -> None:
+        now = self._loop.now
+        if claim is not job.claims[-1] or claim.is_closed:
+            raise Violation(f"an outcome of {job} was accepted from a former owner")
+        claim.is_closed = True
+        claim.lease.release(now)
+        claim.group_slot.release(now)
+        job.due_at = now + delay_ms
+        if outcome == "deferred":
+            job.attempts -= 1
+        elif outcome != "released":
+            job.state = outcome
+            job.ended_at = now
+
+    def cancelled(self, job: Job) -> None:
+        """Record a cancellation."""
+        job.state = "failed"
+        job.ended_at = self._loop.now
+        for claim in job.claims[-1:]:
+            claim.is_closed |= claim.lease.end > self._loop.now
+            claim.lease.release(self._loop.now)
+            if claim.is_handled:
+                claim.group_slot.release(self._loop.now)
+
+    # At the workers
+
+    def handled(self, claim: Claim) -> None:
+        """Record that a handler has returned, or that its job's outcome is decided."""
+        claim.is_handled = True
+        if claim.is_closed:
+            claim.group_slot.release(self._loop.now)
+
+    def started(self, worker: Worker, job: Job) -> Hold:
+        """Record the start of a handler, and return its hold on the worker's slots."""
+        now = self._loop.now
+        self.log(f"{worker.name} starts {job}")
+        allowed = min(job.plan.max_attempts, self._kinds[job.plan.kind].attempts)
+        job.starts += 1
+        if job.attempts > allowed or (allowed == 1 and job.starts - job.deferred_starts > 1):
+            raise Violation(f"{job} starts again, although it has used its {allowed} attempts")
+        hold = Hold(now)
+        worker.running = [(other, must_run_alone) for other, must_run_alone in worker.running if other.end > now]
+        worker.running.append((hold, job.expiries >= EXPIRIES_TO_RUN_ALONE))
+        if len(worker.running) > 1 and any(must_run_alone for _, must_run_alone in worker.running):
+            raise Violation(f"{job} starts on {worker.name}, where a job that has expired twice must run alone")
+        for usage in worker.slots[job.plan.kind]:
+            self._use(usage, hold, job)
+        return hold
+
+    def check_poison_damage(self) -> None:
+        """Check how many attempts the healthy jobs have lost to the crashes that poison jobs caused."""
+        for job in self.jobs.values():
+            expired = [claim for claim in job.claims if not claim.is_closed and claim.holder in self.workers]
+            lost = sum(self.workers[claim.holder].poisoned_at < claim.lease.end for claim in expired)
+            if lost > EXPIRIES_TO_RUN_ALONE and not job.plan.is_poison:
+                raise Violation(f"{job} has lost {lost} attempts to a poison job")

@@ -1,0 +1,59 @@
+"""Checks that a claimable job is claimed within a bound while a worker that may take it has a free slot."""
+
+from __future__ import annotations
+
+from tests.system.simulation.ledger import Ledger
+from tests.system.simulation.records import Job, Violation
+
+PROMPT_MS = 1000  # a few round trips, far less than a poll, so that a missing wake-up fails
+KEPT_TURN_MS = 5000 + 1000  # a slot that is kept for a busy worker, and the interval at which that is rechecked
+POLL_MS = 8000
+FAULT_MEMORY_MS = 10_000  # for how long a dead worker stays registered, and can be sent a wake-up
+
+
+def check_progress(ledger: Ledger, now: int) -> None:
+    """Raise `Violation` if a job has waited for longer than its bound."""
+    checked = set()
+    waiting = [job for job in ledger.jobs.values() if job.ready_at <= now - PROMPT_MS]
+    for job in sorted(waiting, key=lambda job: job.ready_at):
+        line = (job.plan.project, job.plan.kind, job.plan.group)
+        if line in checked:  # an older job stands for it
+            continue
+        checked.add(line)
+        if not _find_free_worker(ledger, job, now - PROMPT_MS, now):
+            continue
+        bound_ms = _find_bound(ledger, job, now)
+        worker = _find_free_worker(ledger, job, now - bound_ms, now)
+        if worker:
+            raise Violation(f"{job} has been claimable for {bound_ms} ms while {worker} had a free slot")
+
+
+def _find_free_worker(ledger: Ledger, job: Job, since: int, now: int) -> str | None:
+    """Return a worker that could have claimed a job at any time in an interval."""
+    if job.ready_at > since:
+        return None
+    limits = [*ledger.pauses(job.plan), *ledger.limits(job.plan).values()]
+    if any(usage.was_full(since, now) for usage in limits):
+        return None
+    return next((name for name, worker in ledger.workers.items() if worker.had_room(job, since, now)), None)
+
+
+def _find_bound(ledger: Ledger, job: Job, now: int) -> int:
+    bound_ms = PROMPT_MS
+    if _has_rival(ledger, job, now - KEPT_TURN_MS):
+        bound_ms += KEPT_TURN_MS
+    if ledger.faulty_until > now - bound_ms - POLL_MS - FAULT_MEMORY_MS:
+        bound_ms = POLL_MS + KEPT_TURN_MS + PROMPT_MS
+    return bound_ms
+
+
+def _has_rival(ledger: Ledger, job: Job, since: int) -> bool:
+    """Return whether another queue has had jobs under one of a job's limits, so that it may have been their turn."""
+    limits = ledger.limits(job.plan).values()
+    for other in ledger.jobs.values():
+        is_same_queue = (other.plan.project, other.plan.kind) == (job.plan.project, job.plan.kind)
+        if is_same_queue or other.ended_at < since:
+            continue
+        if any(usage in limits for usage in ledger.limits(other.plan).values()):
+            return True
+    return False

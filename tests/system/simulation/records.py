@@ -1,0 +1,107 @@
+"""What the simulation knows about each job, claim and worker."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from tests.system.simulation.loop import NEVER
+from tests.system.simulation.scenario import Deployment, JobPlan
+from tests.system.simulation.usage import Hold, Usage
+
+POOL_THREADS = 16
+KIND_THREADS = 8  # a kind's threads beyond these are added to the pool
+
+
+class Violation(AssertionError):
+    """A check has failed."""
+
+
+@dataclass(eq=False)
+class Claim:
+    """One lease of a job. ``group_slot`` outlasts ``lease`` if the job is cancelled while it runs."""
+
+    holder: str
+    fence: int
+    lease: Hold
+    group_slot: Hold
+    is_closed: bool = False  # by an outcome or a cancellation, as opposed to expiry
+    is_handled: bool = False  # whether its holder is done with it
+
+
+@dataclass(eq=False)
+class Job:
+    """A job. ``state`` stays "queued" during a claim, and until the job completes or fails."""
+
+    id: str
+    number: int
+    plan: JobPlan
+    due_at: int
+    parent: Job | None
+    state: str = "queued"
+    ended_at: int = NEVER
+    attempts: int = 0
+    expiries: int = 0
+    starts: int = 0
+    deferred_starts: int = 0  # by the handler itself
+    claims: list[Claim] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        return f"job {self.number} ({self.plan.project}:{self.plan.kind}, group {self.plan.group})"
+
+    @property
+    def ready_at(self) -> int:
+        """From when only a pause or a limit can keep the job from being claimed."""
+        if self.state != "queued" or self.attempts >= self.plan.max_attempts:
+            return NEVER
+        at = max(self.due_at, self.claims[-1].lease.end) if self.claims else self.due_at
+        if self.parent is None:
+            return at
+        return max(at, self.parent.ended_at) if self.parent.state == "completed" else NEVER
+
+    def status(self, now: int) -> str:
+        """Return "completed", "failed" or "exhausted" if the job has ended, or else "queued"."""
+        if self.state != "queued":
+            return self.state
+        if self.attempts >= self.plan.max_attempts and self.claims[-1].lease.end <= now:
+            return "exhausted"
+        if self.parent and self.parent.status(now) in ("failed", "exhausted"):
+            return "failed"
+        return "queued"
+
+    def find_claim(self, fence: int | None) -> Claim:
+        return next(claim for claim in self.claims if claim.fence == fence)
+
+
+class Worker:
+    """One process of a deployment.
+
+    Attributes:
+        running: For each handler that has a slot, its hold on it and whether it must run alone.
+        isolating: In use from when it gets a job that must run alone until it runs nothing.
+    """
+
+    def __init__(self, name: str, deployment: Deployment, now: int) -> None:
+        self.name = name
+        self.deployment = deployment
+        self.working = Hold(now)
+        self.poisoned_at = NEVER
+        self.calls = 0
+        self.running: list[tuple[Hold, bool]] = []
+        self.isolating = Usage("isolation", 1)
+        threads = [handler.concurrency for handler in deployment.handlers.values() if handler.runs_in == "thread"]
+        pool_size = POOL_THREADS + sum(max(0, count - KIND_THREADS) for count in threads)
+        pool = Usage(f"the threads of {name}", deployment.concurrency or pool_size)
+        total = Usage(f"the slots of {name}", deployment.concurrency or NEVER)
+        self.slots: dict[str, list[Usage]] = {}  # what a job of each kind uses
+        for kind, handler in deployment.handlers.items():
+            self.slots[kind] = [total, Usage(f"the slots of {name} for {kind}", handler.concurrency)]
+            if handler.runs_in == "thread":
+                self.slots[kind].append(pool)
+
+    def had_room(self, job: Job, since: int, now: int) -> bool:
+        """Return whether the worker could have started a job at any time in an interval."""
+        if not (self.working.start <= since and now < self.working.end):
+            return False
+        if not self.deployment.covers(job.plan.project, job.plan.kind):
+            return False
+        return not any(usage.was_full(since, now) for usage in (*self.slots[job.plan.kind], self.isolating))

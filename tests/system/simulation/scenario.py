@@ -1,0 +1,221 @@
+"""What a seed stands for: the fleet, the limits, the jobs and the incidents."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any
+
+from shampoo_queue.worker.handlers import Handler
+
+ACTIVE_MS = 40_000  # jobs arrive and incidents happen during this time
+FAULTS = ("lost wake-up", "dead listener", "lost request", "lost reply", "crash")
+ROUTINE_INCIDENTS = ("race", "cancel", "stop", "pause", "drain")
+
+
+@dataclass
+class Kind:
+    """A kind of job. ``rate`` is a number of claims and a period in seconds."""
+
+    name: str
+    attempts: int
+    time_limit: float | None
+    limit: int | None = None
+    rate: tuple[int, int] | None = None
+
+
+@dataclass
+class Deployment:
+    """The configuration of a worker, shared by its replicas and restarts."""
+
+    principal: str
+    grants: list[str]
+    projects: tuple[str, ...] | None
+    handlers: dict[str, Handler]
+    concurrency: int | None
+    is_remote: bool  # like a worker over HTTP: it is slower to reach, and does not prefetch
+    replicas: int
+
+    def covers(self, project: str, kind: str) -> bool:
+        """Return whether the worker may run the jobs of a queue."""
+        is_granted = "*" in self.grants or project in self.grants
+        return kind in self.handlers and is_granted and (self.projects is None or project in self.projects)
+
+
+@dataclass
+class JobPlan:
+    """A job, and what its handler does. ``actions`` are those of its first starts; after them it completes."""
+
+    project: str
+    kind: str
+    duration_ms: int = 10
+    priority: int = 0
+    delay_ms: int = 0
+    max_attempts: int = 5
+    group: str | None = None
+    group_limit: int = 1
+    has_parent: bool = False
+    is_poison: bool = False
+    actions: list[str] = field(default_factory=list)
+
+
+class Scenario:
+    """A random scenario. Each feature is absent from many, so that it does not hide the bugs of another.
+
+    Attributes:
+        arrivals: Batches of jobs, each after the time at which it is created.
+        incidents: Names from `FAULTS` and `ROUTINE_INCIDENTS`, each after its time.
+    """
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self.has_backlog = self._chance(0.4)
+        self._has_long_leases = self._chance(0.5)  # which workers need in order to prefetch
+        self.projects = [f"p{n}" for n in range(random.choice([1, 2, 3, 3, 5, 24]))]
+        self.kinds = {f"k{n}": self._draw_kind(f"k{n}") for n in range(random.choice([1, 2, 2, 3, 5, 12, 40]))}
+        layout = random.choice(["mixed", "mixed", "mixed", "by project", "by kind"])
+        if self._chance(0.8 if layout == "by project" else 0.4):
+            self._add_limits()
+        self.deployments = self._draw_deployments(layout)
+        self.arrivals = self._draw_arrivals()
+        if layout != "mixed" and self._chance(0.5):
+            self._occupy_workers()
+        self.incidents = self._draw_incidents()
+
+    def _chance(self, probability: float) -> bool:
+        return self._random.random() < probability
+
+    def _some(self, names: list[str]) -> list[str]:
+        return self._random.sample(names, self._random.randint(1, len(names)))
+
+    def _all_or_some(self, names: list[str]) -> list[str]:
+        return names if self._chance(0.6) else self._some(names)
+
+    def _draw_kind(self, name: str) -> Kind:
+        attempts = self._random.choice([1, 2, 5, 5, 5])
+        return Kind(name, attempts, time_limit=self._random.choice([None, None, None, 2.0]))
+
+    def _add_limits(self) -> None:
+        for name in self._some(list(self.kinds)[:4]):
+            if self._chance(0.7):
+                self.kinds[name].limit = self._random.randint(1, 3)
+            if self._chance(0.4):
+                self.kinds[name].rate = self._random.choice([(2, 1), (5, 2), (10, 5)])
+
+    def _draw_deployments(self, layout: str) -> list[Deployment]:
+        """Workers that have a project or a kind to themselves can only take turns if the server makes them."""
+        kinds = list(self.kinds)
+        if layout == "by project":
+            duties = [([project], kinds) for project in self.projects[:4]]
+        elif layout == "by kind":
+            duties = [(self.projects, [kind]) for kind in kinds[:4]]
+        else:
+            count = self._random.choice([1, 1, 2, 2, 3])
+            duties = [(self._all_or_some(self.projects), self._all_or_some(kinds)) for _ in range(count)]
+        return [self._draw_deployment(f"w{n}", *duty) for n, duty in enumerate(duties)]
+
+    def _draw_deployment(self, principal: str, projects: list[str], kinds: list[str]) -> Deployment:
+        random = self._random
+        unused = [f"unused{n}" for n in range(40)]
+        grants = random.choice([["*"], self.projects, projects, projects + unused])
+        is_limited_by_grants = "*" not in grants and grants != self.projects
+        names_projects = self._chance(0.2) or not (is_limited_by_grants or projects == self.projects)
+        return Deployment(
+            principal,
+            grants,
+            tuple(projects) if names_projects else None,
+            handlers={kind: self._draw_handler(self.kinds[kind]) for kind in kinds},
+            concurrency=random.choice([None, 1, 1, 2, 4] if self.has_backlog else [None, None, 1, 3, 20]),
+            is_remote=self._chance(0.3),
+            replicas=random.choice([1, 1, 1, 2]),
+        )
+
+    def _draw_handler(self, kind: Kind) -> Handler:
+        random = self._random
+        function: Any = random.choice([_thread_handler, _async_handler])
+        return Handler(
+            kind.name,
+            function,
+            concurrency=random.choice([1, 1, 2, 8] if self.has_backlog else [1, 2, 8, 10]),
+            lease_seconds=random.choice([30, 35, 45] if self._has_long_leases else [4, 6, 10, 30]),
+            time_limit=kind.time_limit,
+            attempts=kind.attempts,
+            backoff=(0.5, 3.0),
+        )
+
+    def _draw_arrivals(self) -> list[tuple[int, list[JobPlan]]]:
+        random = self._random
+        queues = [
+            (project, kind)
+            for project in self.projects
+            for kind in self.kinds
+            if any(deployment.covers(project, kind) for deployment in self.deployments)
+        ]
+        queues = random.sample(queues, min(len(queues), random.choice([3, 3, 6, 60])))
+        features = ("priority", "delay", "group", "parent", "failure", "slow")
+        shares = {feature: random.choice([0, 0, 0, 0.15, 0.5, 0.9]) for feature in features}
+        sizes = [random.choice([1, 1, 1, 2, 6]) for _ in range(20)]
+        arrivals = [(random.randrange(ACTIVE_MS), size) for size in sizes]
+        if self.has_backlog:
+            shares["slow"] /= 5
+            arrivals = [(random.randrange(2000), 100), *arrivals[:5]]
+        batches = [(at, [self._draw_job(queues, shares) for _ in range(size)]) for at, size in arrivals]
+        if self._chance(0.25):
+            queue = random.choice(queues)
+            for _ in range(random.choice([1, 1, 3])):
+                batches.append((random.randrange(ACTIVE_MS), self._draw_poisoned_batch(*queue)))
+        return batches
+
+    def _draw_poisoned_batch(self, project: str, kind: str) -> list[JobPlan]:
+        """The jobs share a queue, so their leases expire together and they meet again."""
+        jobs = [JobPlan(project, kind, duration_ms=self._random.randrange(1000, 1900)) for _ in range(5)]
+        poison = self._random.choice(jobs)
+        poison.is_poison = True
+        poison.duration_ms = self._random.choice([0, 10, 500])
+        return jobs
+
+    def _draw_job(self, queues: list[tuple[str, str]], shares: dict[str, float]) -> JobPlan:
+        random = self._random
+        project, kind = random.choice(queues)
+        job = JobPlan(project, kind, duration_ms=random.choice([1, 20, 200, 900]) + random.randrange(20))
+        job.has_parent = self._chance(shares["parent"])
+        if self._chance(shares["slow"]):
+            job.duration_ms = random.randrange(2000, 14_000)
+        if self._chance(shares["priority"]):
+            job.priority = random.choice([-1, 1, 5])
+        if self._chance(shares["delay"]):
+            job.delay_ms = random.randrange(1, 12_000)
+        if self._chance(shares["group"]):
+            job.group_limit = random.choice([1, 1, 2])
+            job.group = f"g{job.group_limit}"
+        if self._chance(shares["failure"]):
+            job.max_attempts = random.choice([1, 2, 5])
+            job.actions = random.choices(["retry", "release", "defer", "fail"], k=random.randint(0, 2))
+        return job
+
+    def _occupy_workers(self) -> None:
+        """Keep all workers but the last busy for a while, so that they miss their turns."""
+        self.kinds["long"] = Kind("long", attempts=5, time_limit=None)
+        jobs = []
+        for deployment in self.deployments[:-1]:
+            deployment.concurrency = 1
+            deployment.handlers["long"] = self._draw_handler(self.kinds["long"])
+            project = next(project for project in self.projects if deployment.covers(project, "long"))
+            jobs += [JobPlan(project, "long", duration_ms=20_000, priority=9) for _ in range(deployment.replicas)]
+        self.arrivals.append((self._random.randrange(5000), jobs))
+
+    def _draw_incidents(self) -> list[tuple[int, str]]:
+        random = self._random
+        names = [name for name in ROUTINE_INCIDENTS if self._chance(0.4)]
+        if self._chance(0.5):
+            names += self._some(list(FAULTS))
+        counts = {"race": 6, "cancel": 6}
+        return [(random.randrange(ACTIVE_MS), name) for name in names for _ in range(counts.get(name, 2))]
+
+
+def _thread_handler(_job: object) -> None:
+    """Never called: the simulation plays the handlers."""
+
+
+async def _async_handler(_job: object) -> None:
+    """Never called."""

@@ -1,0 +1,90 @@
+"""Run a few seeds, and show that they replay and that the checks catch bugs. `make simulate` runs many more."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.queue import Engine
+from tests.system.simulation.__main__ import main
+from tests.system.simulation.run import run_seed
+from tests.system.simulation.server import copy_scripts
+
+MAX_SEEDS = 200  # in which a planted fault must be found
+
+
+class Fault(NamedTuple):
+    """A bug, and part of the message that must report it.
+
+    ``target`` is a Lua file, in which ``old`` becomes ``new``, or a Python name, which gets the value ``new``.
+    The search starts at ``seed``, which finds the bug at once unless the scenarios or the scripts have changed.
+    """
+
+    message: str
+    seed: int
+    target: str
+    old: str
+    new: object
+
+
+STATE = "shampoo_queue.worker.state"
+FAULTS = {
+    "no wake-up": Fault("claimable for 1000 ms", 0, "engine/waiters.lua", "Waiters.notify(ctx, waiter, 'work')", ""),
+    "rare polls": Fault("health check", 0, f"{STATE}.polling.add_poll_jitter", "", lambda seconds: 2 * seconds),
+    "eager polls": Fault("is idle, but", 0, f"{STATE}.polling.POLL_SECONDS", "", 2.0),
+    "no project turns": Fault("served project", 41, "engine/claims.lua", "ring, ring.served)", "ring, 'p0')"),
+    "no kind turns": Fault("served queue", 49, "engine/claims.lua", "a.turn < b.turn", "a.n < b.n"),
+    "no kept turns": Fault(
+        "starves", 1651, "engine/turns.lua", "if Controls.is_drained", "if true or Controls.is_drained"
+    ),
+    "larger pool": Fault("exceeds the threads", 97, f"{STATE}.slots.DEFAULT_THREADS", "", 24),
+    "higher limit": Fault("exceeds the concurrency", 14, "engine/controls.lua", "limit - run", "1 + limit - run"),
+    "higher rate": Fault("exceeds the rate", 4, "engine/throttle.lua", "period_ms), '+inf'", "period_ms / 2), '+inf'"),
+    "early group slot": Fault("exceeds the limit of group", 31, "engine/groups.lua", " + stopping", ""),
+    "late group slot": Fault("claimable for", 22, f"{STATE}.outbox.Outbox.confirm_stop", "", lambda *_: None),
+    "first kind's lease": Fault("not that of its kind", 3, "engine/claims.lua", "seconds[n]", "seconds[1]"),
+    "no isolation": Fault("must run alone", 20, f"{STATE}.isolation.must_run_alone", "", lambda _: False),
+}
+
+
+def plant(fault: Fault, folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    scripts = copy_scripts(folder)
+    if fault.old:
+        text = (scripts / fault.target).read_text()
+        assert text.count(fault.old) == 1
+        (scripts / fault.target).write_text(text.replace(fault.old, str(fault.new)))
+    else:
+        monkeypatch.setattr(fault.target, fault.new)
+    return scripts
+
+
+@pytest.fixture(scope="module")
+def scripts(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return copy_scripts(tmp_path_factory.mktemp("simulation") / "lua")
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_seed_passes(engine: Engine, scripts: Path, seed: int) -> None:
+    report = run_seed(engine.url, scripts, seed)
+    assert report.violation is None, report.describe()
+
+
+def test_seed_replays_exactly(engine: Engine, scripts: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    report = run_seed(engine.url, scripts, 10)
+    assert main(["--first", "10", "--seeds", "1", "--trace"]) == 0  # in another process, on another server
+    output = capsys.readouterr()
+    assert output.err.splitlines() == report.trace
+    assert json.loads(output.out)["calls"] == report.calls > 100
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_planted_fault_is_caught(engine: Engine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    fault = FAULTS[name]
+    scripts = plant(fault, tmp_path / "lua", monkeypatch)
+    reports = (run_seed(engine.url, scripts, seed) for seed in range(fault.seed, fault.seed + MAX_SEEDS))
+    report = next((report for report in reports if fault.message in (report.violation or "")), None)
+    assert report is not None
+    assert f"--first {report.seed} --seeds 1" in report.describe()
