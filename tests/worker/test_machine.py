@@ -217,15 +217,16 @@ def test_jobs_whose_lease_expired_once_run_together() -> None:
 
 def test_job_whose_lease_expired_twice_runs_alone() -> None:
     driver, suspect = Driver(), claim(expiries=2)
-    (neighbor,) = driver.start(claim(), suspect)
+    assert not driver.start(claim(), suspect), "the neighbor could crash before the deferral is sent"
     deferral = driver.reply()
+    ((neighbor,),) = (command.leases for command in driver.take(Start))
     assert [(each.claim, each.outcome) for each in deferral.outcomes] == [(suspect, "deferred")]
     assert deferral.demand is None
     driver.finish(neighbor)
     resumption = driver.reply(suspect)
     assert resumption.demand and resumption.demand.resume == f"{suspect.job_id} {suspect.fence}"
     ((alone,),) = (command.leases for command in driver.take(Start))
-    assert [suspect.job_id in log.message for log in driver.take(Log)] == [True, True]
+    assert sum(suspect.job_id in log.message and "alone" in log.message for log in driver.take(Log)) == 2
     driver.advance(100)
     assert not driver.take(Exchange)
     driver.finish(alone)
@@ -235,7 +236,9 @@ def test_job_whose_lease_expired_twice_runs_alone() -> None:
 
 def test_slow_neighbor_idles_the_other_slots_only_for_a_while() -> None:
     driver, suspect = Driver(), claim(expiries=2)
-    driver.start(claim(), suspect)
+    driver.start(claim())
+    driver.wake()
+    driver.start(suspect)
     assert [outcome.delay_seconds for outcome in driver.reply().outcomes] == [30]
     driver.advance(9)
     assert not driver.take(Exchange)
@@ -248,8 +251,11 @@ def test_slow_neighbor_idles_the_other_slots_only_for_a_while() -> None:
 
 def test_every_deferred_job_is_resumed_in_turn_with_other_work() -> None:
     driver, suspects = Driver(), [claim(expiries=2) for _ in range(3)]
-    (neighbor,) = driver.start(claim(), *suspects)
-    assert [outcome.delay_seconds for outcome in driver.reply().outcomes] == [30] * 3
+    (neighbor,) = driver.start(claim())
+    driver.advance(10)  # so that the worker does not wait for it
+    for suspect in suspects:
+        driver.reply(suspect)
+    assert [outcome.delay_seconds for outcome in driver.reply().outcomes] == [30]
     driver.finish(neighbor)
     demands = [driver.reply().demand for _ in range(6)]
     resumed = [demand.resume.split()[0] if demand and demand.resume else None for demand in demands]

@@ -29,6 +29,7 @@ class Jobs:
 
     Attributes:
         failure: Why the worker cannot go on, once handlers hang or cannot be started.
+        postponed: Claims that wait for `accept_postponed`, and a time before their leases began.
         check_at: When `check` next looks for handlers that hang.
     """
 
@@ -49,6 +50,7 @@ class Jobs:
         self._emit = emit
         self._format_stack = format_stack
         self._failed_starts = Counter[str]()  # in a row, by kind
+        self.postponed: tuple[Sequence[JobClaimResult], float] | None = None
         self.check_at = now
         self._warn_at = now + STALLED_SECONDS
 
@@ -60,6 +62,9 @@ class Jobs:
             more_coming: Whether another call is in flight, so that the worker may hold jobs besides these.
         """
         started = []
+        if len(claims) > 1 and isolation.must_run_alone(claims[-1]):  # the server ends a batch with such a job
+            self.postponed = (claims[:-1], sent_at)
+            claims, more_coming = claims[-1:], True
         has_others = more_coming or len(claims) > 1 or bool(self.slots.running or self.outbox)
         is_closed = self._shutdown.phase is not Phase.WORKING or self.isolation.is_running(self.slots.running)
         for claim in claims:
@@ -84,6 +89,16 @@ class Jobs:
         if started:
             self._emit(Start(started))
         return started
+
+    def accept_postponed(self, now: float) -> None:
+        """Start the jobs that arrived with one that must run alone. Call this once its deferral has been sent.
+
+        Had one of them killed the worker before that, it would have cost that job a third attempt.
+        """
+        if self.postponed:
+            claims, sent_at = self.postponed
+            self.postponed = None
+            self.accept(claims, sent_at, True, now)
 
     def _refuse(self, lease: Lease) -> None:
         lease.accepted = True

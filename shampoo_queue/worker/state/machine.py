@@ -110,7 +110,7 @@ class Machine:
 
     def exchanged(self, reply: ExchangeReply, now: float) -> None:
         """Handle the reply to an `Exchange`."""
-        call = self._end_call()
+        call = self._end_call(now)
         self._retry_at = -inf
         results, claims, cursor, poll_seconds = reply
         self.jobs.outbox.settle(call.batch, results)
@@ -129,7 +129,7 @@ class Machine:
 
     def exchange_failed(self, error: ToolError, retry_seconds: float, now: float) -> None:
         """Handle an `Exchange` that failed as a whole. An outage is retried after ``retry_seconds``."""
-        call = self._end_call()
+        call = self._end_call(now)
         self.polling.claim_soon()
         if isinstance(error, Unavailable | Internal):
             self._retry_at = now + retry_seconds
@@ -213,7 +213,7 @@ class Machine:
         return commands
 
     def _has_room(self, now: float) -> bool:
-        if self.shutdown.phase is not Phase.WORKING:
+        if self.shutdown.phase is not Phase.WORKING or self.jobs.postponed:
             return False
         return not self.jobs.isolation.blocks_claims(self.slots.running, now) and self.slots.free > 0
 
@@ -269,10 +269,11 @@ class Machine:
         self._call = call
         self._commands.append(call.command)
 
-    def _end_call(self) -> _Call:
+    def _end_call(self, now: float) -> _Call:
         call = self._call
         assert call is not None
         self._call = None
+        self.jobs.accept_postponed(now)
         return call
 
     def _give_up(self, call: _Call) -> None:

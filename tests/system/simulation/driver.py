@@ -105,7 +105,8 @@ class Driver:
         machine = self._machine
         for command in machine.step(self._now):
             self._carry_out(command)
-        if self._isolation and all(hold.end <= self._loop.now for hold, _ in self._handlers.values()):
+        is_busy = machine.jobs.postponed or any(hold.end > self._loop.now for hold, _ in self._handlers.values())
+        if self._isolation and not is_busy:
             self._isolation.release(self._loop.now)
             self._isolation = None
         if machine.error and "are stuck" not in str(machine.error):
