@@ -153,6 +153,7 @@ function Groups.push(ctx, queue, group, job_id, score)
   if call('ZRANK', key, job_id) > 0 then return end
   Queues.register(ctx, queue)
   Groups.update_marker(ctx, queue, group)
+  ctx.check_timer_polls = true -- this may be the first job that waits for a timer of the group
 end
 
 -- Removes any number of waiting jobs.
@@ -194,7 +195,13 @@ end
 -- After a kind was served, lets the group's other kinds have the slots that are left.
 function Groups.pass_turn(ctx, queue, group)
   local kinds = call('ZRANGE', Groups.key(ctx, 'group_kinds', queue.project, group), '0', '1')
-  if kinds[2] or kinds[1] and kinds[1] ~= queue.kind then Groups.unblock(ctx, queue.project, group) end
+  local has_other_kinds = kinds[2] or kinds[1] and kinds[1] ~= queue.kind
+  if not has_other_kinds then return end
+  -- The demand still includes the jobs that were just taken, so keep no slot for it. A claim checks each marker again.
+  local demand = ctx.demand
+  ctx.demand = nil
+  Groups.unblock(ctx, queue.project, group)
+  ctx.demand = demand
 end
 
 function Groups.free_slots(ctx, project, group, job_ids)

@@ -136,7 +136,11 @@ local function wake_from(ctx, list, queue, count)
 end
 
 local function wake_idle(ctx, queue, count)
-  if Controls.is_drained(ctx, 'project', queue.project) or Controls.capacity(ctx, queue.kind) <= 0 then return 0 end
+  if Controls.is_drained(ctx, 'project', queue.project) then return 0 end
+  if Controls.capacity(ctx, queue.kind) <= 0 then
+    ctx.check_timer_polls = true -- this may be the first job that waits for the kind's rate
+    return 0
+  end
   local woken, allowance = 0, nil
   for list in Subscriptions.idle_lists(ctx, queue) do
     allowance = allowance or math.min(count, Turns.allowance(ctx, queue, count))

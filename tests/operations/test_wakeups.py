@@ -522,6 +522,20 @@ def test_only_a_worker_that_can_use_a_rate_limit_polls_for_it(
     assert waiters.notifications("bystander", b"poll") == 0
 
 
+@pytest.mark.parametrize("timer", ["rate", "group delay"])
+def test_first_job_that_waits_for_a_timer_gets_a_waiter_to_poll(
+    queue: Queue, conductor: Client, waiters: Waiters, timer: str
+) -> None:
+    group = "g" if timer == "group delay" else None
+    if timer == "rate":
+        queue.shampoo.ops.rate_limit_kind("k", "1/s")
+    conductor.enqueue(kind="k", project=PROJECT, group=group)
+    conductor.finish_many([JobOutcome(conductor.job_claim(), "completed", group_delay=1 if group else 0)])
+    assert waiters.wait("w", "one", "k") == str(POLL_MS)
+    conductor.enqueue(kind="k", project=PROJECT, group=group)
+    assert (waiters.notifications("one", b"poll"), waiters.wait("w", "one", "k")) == (1, "1000")
+
+
 def test_timers_of_many_other_queues_cause_one_poll_per_second(conductor: Client, waiters: Waiters) -> None:
     conductor.create_many({"kind": f"other{n}", "project": PROJECT, "delay_seconds": n / 100} for n in range(1, 40))
     assert waiters.wait("w", "one", "k") == "1000"

@@ -37,3 +37,10 @@ def test_group_with_many_kinds_stays_in_order(queue: Queue) -> None:
         (claim,) = harness.finish_and_claim("star", (), 2, None, 60)
         assert claim["job_id"] == job["job_id"]
         harness.call("star", "job_complete", {"job_id": job["job_id"], "outcome": "completed"})
+
+
+def test_claim_that_is_full_keeps_no_group_slot_for_its_kind(queue: Queue) -> None:
+    harness = Workload(queue, 2).harness
+    harness.create_many("conductor", [{"kind": kind, "project": "", "group": "g", "group_limit": 2} for kind in "aab"])
+    for kind in "ab":
+        assert harness.call("star", "job_claim", {"kind": kind})["claimed"]

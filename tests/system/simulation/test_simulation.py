@@ -66,7 +66,7 @@ def scripts(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return copy_scripts(tmp_path_factory.mktemp("simulation") / "lua")
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [*range(8), 1270, 1633])  # the last two have found bugs
 def test_seed_passes(engine: Engine, scripts: Path, seed: int) -> None:
     report = run_seed(engine.url, scripts, seed)
     assert report.violation is None, report.describe()
