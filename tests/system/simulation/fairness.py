@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.system.simulation.ledger import Ledger
 from tests.system.simulation.loop import Loop
-from tests.system.simulation.progress import PROMPT_MS
+from tests.system.simulation.progress import POLL_MS, PROMPT_MS
 from tests.system.simulation.records import Job, Violation
 
 MAX_OVERTAKES = 8  # calls of one worker that serve one rival, since the project, queue or job was last served
@@ -69,6 +69,8 @@ class Fairness:
 
     def _has_idle_worker(self, job: Job) -> bool:
         now = self._loop.now
+        if self._ledger.faulty_until > now - POLL_MS:  # a worker that has missed its wake-up looks busy until it polls
+            return False
         return any(worker.had_room(job, now - PROMPT_MS, now) for worker in self._ledger.workers.values())
 
 

@@ -95,20 +95,30 @@ class Ledger:
             job_id, outcome, fence, _result_ref, options = outcomes[5 * n : 5 * n + 5]
             job = self.jobs[job_id]
             claim = job.find_claim(int(fence))
-            if outcome == "stopped":
+            is_working = holder not in self.workers or self.workers[holder].working.end > self._loop.now
+            if outcome == "stopped" and is_working:  # a shutdown abandons the handlers that still run
                 continue
             self.handled(claim)
-            if is_written and statuses[n] == b"ok":
+            if is_written and statuses[n] == b"ok" and outcome != "stopped":
                 self._finish(job, claim, outcome, json.loads(options or "{}").get("delay_ms", 0))
-        if is_claiming and is_written:
-            self._observe_claims(holder, json.loads(arguments[1]), reply[2].decode())
+        if not (is_claiming and isinstance(reply, list)):
+            return
+        demand = json.loads(arguments[1])
+        if "resume" in demand:
+            self._resume(*demand["resume"].split(), is_written=is_written)
+        if is_written:
+            self._observe_claims(holder, demand, reply[2].decode())
+
+    def _resume(self, job_id: str, fence: str, is_written: bool) -> None:
+        job = self.jobs[job_id]
+        deferred = job.claims[-1]
+        if deferred.fence != int(fence) or job.state != "queued":
+            return
+        deferred.rate_slot.release(self._loop.now)  # it did no work
+        if is_written:
+            job.due_at = min(job.due_at, self._loop.now)
 
     def _observe_claims(self, holder: str, demand: dict[str, Any], entries: str) -> None:
-        if "resume" in demand:
-            job_id, fence = demand["resume"].split()
-            job = self.jobs[job_id]
-            if job.claims[-1].fence == int(fence):
-                job.due_at = min(job.due_at, self._loop.now)
         claimed = []
         for entry in filter(None, entries.split(",")):
             job_id, fence, attempts, lease_until, *_ = entry.split(" ")
@@ -130,11 +140,12 @@ class Ledger:
         if attempts != job.attempts:
             raise Violation(f"{job} is on attempt {job.attempts}, but the server says {attempts}")
         self._check_lease(job, holder, lease_until - now)
-        claim = Claim(holder, fence, Hold(now, lease_until), Hold(now, lease_until))
+        _, period_seconds = self._kinds[job.plan.kind].rate or (0, 0)
+        rate_slot = Hold(now, now + period_seconds * 1000)
+        claim = Claim(holder, fence, Hold(now, lease_until), Hold(now, lease_until), rate_slot)
         job.claims.append(claim)
         self.log(f"{holder} claims {job}")
-        _, period_seconds = self._kinds[job.plan.kind].rate or (0, 0)
-        holds = {"concurrency": claim.lease, "rate": Hold(now, now + period_seconds * 1000), "group": claim.group_slot}
+        holds = {"concurrency": claim.lease, "rate": rate_slot, "group": claim.group_slot}
         for name, usage in self.limits(job.plan).items():
             self._use(usage, holds[name], job)
 

@@ -40,20 +40,24 @@ def _find_free_worker(ledger: Ledger, job: Job, since: int, now: int) -> str | N
 
 def _find_bound(ledger: Ledger, job: Job, now: int) -> int:
     bound_ms = PROMPT_MS
-    if _has_rival(ledger, job, now - KEPT_TURN_MS):
+    rivals = _find_rivals(ledger, job, now - KEPT_TURN_MS)
+    if rivals:
         bound_ms += KEPT_TURN_MS
+    if any(pause.was_full(now - bound_ms, now) for rival in rivals for pause in ledger.pauses(rival.plan)):
+        bound_ms += KEPT_TURN_MS  # a rival that is resumed during another's turn gets its own
     if ledger.faulty_until > now - bound_ms - POLL_MS - FAULT_MEMORY_MS:
         bound_ms = POLL_MS + KEPT_TURN_MS + PROMPT_MS
     return bound_ms
 
 
-def _has_rival(ledger: Ledger, job: Job, since: int) -> bool:
-    """Return whether another queue has had jobs under one of a job's limits, so that it may have been their turn."""
+def _find_rivals(ledger: Ledger, job: Job, since: int) -> list[Job]:
+    """Return the recent jobs of other queues under one of a job's limits. It may have been their turn."""
     limits = ledger.limits(job.plan).values()
+    rivals = []
     for other in ledger.jobs.values():
         is_same_queue = (other.plan.project, other.plan.kind) == (job.plan.project, job.plan.kind)
         if is_same_queue or other.ended_at < since:
             continue
         if any(usage in limits for usage in ledger.limits(other.plan).values()):
-            return True
-    return False
+            rivals.append(other)
+    return rivals

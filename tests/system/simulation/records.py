@@ -24,6 +24,7 @@ class Claim:
     fence: int
     lease: Hold
     group_slot: Hold
+    rate_slot: Hold
     is_closed: bool = False  # by an outcome or a cancellation, as opposed to expiry
     is_handled: bool = False  # whether its holder is done with it
 
