@@ -105,11 +105,12 @@ class Ledger:
             return
         demand = json.loads(arguments[1])
         if "resume" in demand:
-            self._resume(*demand["resume"].split(), is_written=is_written)
+            self._resume(demand["resume"], is_written)
         if is_written:
             self._observe_claims(holder, demand, reply[2].decode())
 
-    def _resume(self, job_id: str, fence: str, is_written: bool) -> None:
+    def _resume(self, claim: str, is_written: bool) -> None:
+        job_id, fence = claim.split()
         job = self.jobs[job_id]
         deferred = job.claims[-1]
         if deferred.fence != int(fence) or job.state != "queued":
