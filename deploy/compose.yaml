@@ -83,7 +83,7 @@ services:
 
   worker:
     <<: *shampoo
-    command: [work, "examples.count_primes:app", --as, worker-1, --no-maintenance, --grace, "30"]
+    command: [work, "examples.count_primes:app", --as, worker-1, --grace, "30"]
     # Allow for --grace, plus time to release unfinished jobs.
     stop_grace_period: 60s
     # There is no port to probe. If the process hangs, its leases expire and other workers claim the jobs.

@@ -32,7 +32,7 @@ spec:
       containers:
         - name: worker
           image: shampoo_queue
-          args: [work, "examples.count_primes:app", --as, worker-1, --no-maintenance, --grace, "30",
+          args: [work, "examples.count_primes:app", --as, worker-1, --grace, "30",
                  --log-format, json, --health-host, 0.0.0.0, --health-port, "8080"]
           ports:
             - {name: health, containerPort: 8080}

@@ -176,3 +176,26 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "Redis uses 90% of maxmemory; job creation fails at the limit"
+
+  - name: Deletion stops
+    interval: 1m
+    input_series:
+      - { series: 'shampoo_retention_over_limits{profile="over", instance="a"}', values: "1x20" }
+      - { series: 'shampoo_retention_failing{profile="over", instance="a"}', values: "0x20" }
+      - { series: 'shampoo_retention_over_limits{profile="failing", instance="a"}', values: "0x20" }
+      - { series: 'shampoo_retention_failing{profile="failing", instance="a"}', values: "1x20" }
+      - { series: 'shampoo_retention_over_limits{profile="caught-up", instance="a"}', values: "1x10 0x9" }
+      - { series: 'shampoo_retention_failing{profile="caught-up", instance="a"}', values: "0x20" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ShampooRetentionBehind }
+      - eval_time: 20m
+        alertname: ShampooRetentionBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, profile: over }
+            exp_annotations:
+              summary: "over is over its retention limits or cannot delete, so Redis may fill up"
+              description: "Run `shampoo status` for the limit and the error, then `shampoo prune`."
+          - exp_labels: { severity: warning, profile: failing }
+            exp_annotations:
+              summary: "failing is over its retention limits or cannot delete, so Redis may fill up"
+              description: "Run `shampoo status` for the limit and the error, then `shampoo prune`."

@@ -60,6 +60,15 @@ groups:
         annotations:
           summary: "{{ $value }} jobs in {{ $labels.profile }} have corrupt records"
 
+      # The wait lets a profile catch up after a limit was lowered.
+      - alert: ShampooRetentionBehind
+        expr: max by (profile) (shampoo_retention_over_limits + shampoo_retention_failing) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.profile }} is over its retention limits or cannot delete, so Redis may fill up"
+          description: "Run `shampoo status` for the limit and the error, then `shampoo prune`."
+
       # increase() misses a counter's first sample, so also match series that are new.
       - alert: ShampooInternalErrors
         expr: >-

@@ -22,14 +22,11 @@ function Dependencies.parent_ended(ctx, parent_id, status)
   ctx.next_due, ctx.check_timer_polls = 0, true
 end
 
--- Makes a new or requeued job wait for its parents.
+-- Makes a new or requeued job wait for its parents, which engine.finished has marked with `has_dependents`.
 function Dependencies.link(ctx, job)
   for parent_id in job.blocked_by:gmatch('%S+') do
-    local key = ctx.prefix .. 'job:' .. parent_id
     call('ZADD', Dependencies.key(ctx, parent_id), job.last_event, job.id)
-    if redis.pcall('HEXISTS', key, 'state') == 1 then
-      call('HSET', key, 'extended', '1', 'has_dependents', '1')
-    else
+    if redis.pcall('HEXISTS', ctx.prefix .. 'job:' .. parent_id, 'state') ~= 1 then
       Dependencies.parent_ended(ctx, parent_id, 'missing')
     end
   end

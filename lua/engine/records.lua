@@ -7,13 +7,20 @@ local NUMBER = require('lib.codec').NUMBER
 local tonumber, try_call, unpack = tonumber, redis.pcall, unpack
 local Records = {}
 
+-- Returns the reply of a pcall that read a job. A key of the wrong type is a corrupt job. Any other error, such as an
+-- ACL denial, is raised. On fakeredis the error is not a Lua string.
+function Records.checked(reply)
+  if reply and reply.err and not tostring(reply.err):find('WRONGTYPE', 1, true) then error(reply) end
+  return reply
+end
+
 local function read_optional_fields(job)
-  local priority, max_attempts, group, group_limit, unique_key, blocked_by, has_dependents, watchers =
-    unpack(redis.call('HMGET', job.key, 'priority', 'max_attempts', 'group', 'group_limit', 'unique_key',
+  local priority, max_attempts, group, group_limit, unique_key, after, blocked_by, has_dependents, watchers =
+    unpack(redis.call('HMGET', job.key, 'priority', 'max_attempts', 'group', 'group_limit', 'unique_key', 'after',
       'blocked_by', 'has_dependents', 'watchers'))
   job.extended, job.priority, job.max_attempts = true, NUMBER[priority], max_attempts
   job.group, job.group_limit, job.unique_key = group, NUMBER[group_limit], unique_key
-  job.blocked_by, job.has_dependents, job.watchers = blocked_by, has_dependents, watchers
+  job.after, job.blocked_by, job.has_dependents, job.watchers = after, blocked_by, has_dependents, watchers
 end
 
 -- Returns the fields that a state change needs; unset ones are falsy. Returns nil for a missing or unreadable job.

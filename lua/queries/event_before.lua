@@ -1,4 +1,4 @@
--- Finds the last event before a point in time.
+-- Finds the last retained event before a point in time.
 -- Flags:     no-writes
 -- Arguments: 'ago' and a duration in ms, or 'at' and a timestamp
 -- Reply:     the event's number, or 0 if there is none
@@ -9,5 +9,5 @@ local Script = require('lib.script')
 
 return Script.query(function(ctx, mode, ms)
   if not ctx.star then return nil, 'DENIED' end
-  return History.search(ctx, mode == 'ago' and ctx.now - ms or tonumber(ms), History.bounds(ctx)) - 1
+  return History.last_before(ctx, mode == 'ago' and ctx.now - ms or tonumber(ms))
 end)

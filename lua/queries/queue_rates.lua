@@ -1,29 +1,21 @@
--- Finds the first event of the current minute and of those before it.
+-- Reads the activity in one page of the caller's projects. With star scope, the only page has the sum of all projects.
 -- Flags:     no-writes
--- Arguments: number of minutes
--- Reply:     time, the profile's key, the number after the newest event; per minute, oldest first: the number of its
---            first event and a fingerprint of that event. There are no minutes without star scope.
--- Cost:      O(log^2 N) per minute, for at most MAX_MINUTES
-local History = require('lib.history')
+-- Arguments: 'minute' or 'hour'; how many projects to skip
+-- Reply:     time, how many projects to skip for the next page (0 at the end), the rows of engine.rates
+-- Cost:      O(grants log grants), and two small hashes for each of at most PAGE_SIZE projects
+local Auth = require('lib.auth')
+local Metrics = require('engine.metrics')
+local Rates = require('engine.rates')
 local Script = require('lib.script')
-local int = require('lib.codec').int
-local MAX_MINUTES, MINUTE_MS = 60, 60000
+local PAGE_SIZE = 25
 
--- Searches for the middle minute first, which narrows the range of events for all the others.
-local function find_starts(ctx, rows, first_minute, last_minute, low, high)
-  if first_minute > last_minute then return end
-  local middle = math.floor((first_minute + last_minute) / 2)
-  local start = History.search(ctx, middle * MINUTE_MS, low, high)
-  local event = History.get(ctx, start)
-  find_starts(ctx, rows, first_minute, middle - 1, low, start)
-  rows[#rows + 1] = { start, event and event.entity_id .. ' ' .. int(event.at) or '' }
-  find_starts(ctx, rows, middle + 1, last_minute, start, high)
-end
-
-return Script.query(function(ctx, minutes)
-  if not ctx.star then return { ctx.now_text, ctx.profile_key, 0, {} } end
-  local rows, minute = {}, math.floor(ctx.now / MINUTE_MS)
-  local low, high = History.bounds(ctx)
-  find_starts(ctx, rows, minute - math.min(MAX_MINUTES, tonumber(minutes)) + 1, minute, low, high)
-  return { ctx.now_text, ctx.profile_key, high, rows }
+return Script.query(function(ctx, period, skip)
+  skip = tonumber(skip)
+  local recent = Metrics.read_recent(ctx)
+  if ctx.star and skip == 0 then return { ctx.now_text, 0, Rates.read(ctx, nil, period, recent) } end
+  local projects = Auth.projects(ctx)
+  table.sort(projects)
+  local last = math.min(#projects, skip + PAGE_SIZE)
+  local page = { unpack(projects, skip + 1, last) }
+  return { ctx.now_text, last < #projects and last or 0, Rates.read(ctx, page, period, recent) }
 end)

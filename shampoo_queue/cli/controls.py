@@ -207,7 +207,7 @@ def settings(project: str | None, assignments: tuple[str, ...]) -> None:
     """Show or change quotas and retention limits.
 
     VALUE is an integer, 'none' for no limit, or empty to restore the default. Nothing changes unless every assignment
-    is valid. Quotas apply from the next call, and retention limits from the next pruning pass.
+    is valid. Quotas apply from the next call, and retention limits gradually, or at once with 'shampoo prune'.
     """
     changes = _parse_assignments(assignments, for_project=project is not None)
     queue = connect()

@@ -1,4 +1,4 @@
-"""Files that must survive an interrupted command: JSON-lines exports, archives and saved scan progress."""
+"""Files that must survive an interrupted command: JSON-lines exports, cursors and saved scan progress."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 Lines = Iterable[Mapping[str, Any]]
 
-_LINE_PREFIX = b'{"cursor":"'  # of every line in an export or archive
+_LINE_PREFIX = b'{"cursor":"'  # of every line in an export
 _CURSOR = re.compile(re.escape(_LINE_PREFIX) + rb'([a-z]+:[0-9]+)"')
 
 
@@ -57,7 +57,7 @@ def print_lines(lines: Lines) -> None:
 
 @contextmanager
 def open_lines(path: str, *, exist_ok: bool, sync: bool) -> Iterator[tuple[Callable[[Lines], None], str | None]]:
-    """Open an export or archive. Yield a function that appends lines, and the cursor of the last complete line.
+    """Open an export. Yield a function that appends lines, and the cursor of the last complete line.
 
     A partial last line is removed. With ``sync``, each append reaches the disk before it returns.
 
@@ -81,7 +81,7 @@ def open_lines(path: str, *, exist_ok: bool, sync: bool) -> Iterator[tuple[Calla
                 last_line, partial_line = partial_line, b""
         cursor = _CURSOR.match(last_line)
         if (last_line and not cursor) or not _LINE_PREFIX.startswith(partial_line[: len(_LINE_PREFIX)]):
-            raise InvalidArgument(f"{path} is not an export or archive; it was left unchanged")
+            raise InvalidArgument(f"{path} is not an export; it was left unchanged")
         if partial_line:
             file.truncate(file.tell() - len(partial_line))
         yield append, cursor[1].decode() if cursor else None

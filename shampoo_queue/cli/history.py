@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
 
 import click
 from rich.text import Text
 
 from shampoo_queue import Event, Shampoo, contract
-from shampoo_queue.cli import render, streams
+from shampoo_queue.cli import files, render, streams
 from shampoo_queue.cli.options import Command, inspect
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
+from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.history import list_events
+from shampoo_queue.storage.commands import T
 
 PAGE_SIZE = contract.limit("history_page")
 DEFAULT_LIMIT = 100
 POLL_SECONDS = 1.0
-DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "group_delay_ms", "reason")
+DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "group_delay_ms", "reason", "missed")
 EVENT_COLORS = {
     **dict.fromkeys(("created", "requeued", "resumed", "group_resumed"), "cyan"),
     **dict.fromkeys(("claimed", "reclaimed", "released", "deferred"), "yellow"),
@@ -27,54 +34,175 @@ EVENT_COLORS = {
 }
 
 
+class _Page(NamedTuple):
+    """Events, and the ID to continue after. If Redis lost writes, that ID has gone back from ``rollback_from``."""
+
+    events: list[Event]
+    position: int
+    rollback_from: int | None = None
+
+
 @click.command(cls=Command)
 @click.argument("entity_id", metavar="[ID]", required=False)
 @click.option("--after", metavar="EVENT_ID", help="Start after this event.")
 @click.option("--since", metavar="WHEN", help="Start this long ago (90s, 15m, 2h, 7d) or at an ISO 8601 time.")
 @click.option("--all", "from_start", is_flag=True, help="With --follow, start at the oldest retained event.")
-@click.option("--limit", type=click.IntRange(1, 10**12), help=f"Default: {DEFAULT_LIMIT} events, or all with --follow.")
+@click.option("--limit", type=click.IntRange(1, 10**12), help=f"Default: {DEFAULT_LIMIT} events, or all of a stream.")
 @click.option("--follow", is_flag=True, help="Print new events as they happen.")
+@click.option("--resume", metavar="FILE", help="Append to FILE instead of printing, after the last event that it has.")
+@click.option("--cursor-file", metavar="FILE", help="Save the last event's ID in FILE, and start after it next time.")
 def history(
-    entity_id: str | None, after: str | None, since: str | None, from_start: bool, limit: int | None, follow: bool
+    entity_id: str | None,
+    *,
+    after: str | None,
+    since: str | None,
+    from_start: bool,
+    limit: int | None,
+    follow: bool,
+    resume: str | None,
+    cursor_file: str | None,
 ) -> None:
-    """Show or follow the event history.
+    """Show, follow or archive the event history.
 
     Lists the events of the profile, or of the job, lane, principal, quorum or task ID, oldest first. JSON output is a
-    single document, or one event per line with --follow.
+    single document, or a stream of one event per line with --follow, --resume or --cursor-file. The last two start at
+    the oldest retained event by default, and a position that they saved overrides --after and --since.
+
+    If retention has deleted events of the profile, a warning says so, and the next event has their number in 'missed'.
     """
     if sum([after is not None, since is not None, from_start]) > 1:
         raise click.UsageError("Specify at most one of --after, --since, --all.")
+    saves_position = bool(resume or cursor_file)
+    if saves_position and entity_id is not None:
+        raise click.UsageError("--resume and --cursor-file read the whole profile, and cannot be combined with an ID.")
     queue = inspect()
     if since is not None:
         after = queue.ops.event_before(since)
-    elif follow and after is None and not from_start:
+    elif follow and after is None and not (from_start or saves_position):
         after = str(_newest_event(queue))
-    events = iter_events(queue, entity_id, after, follow=follow)
-    if follow:
-        for event in islice(events, limit):
-            emit(event, [_describe_event(event)])
+    if not (follow or saves_position):
+        _print_document(iter_events(queue, entity_id, after), limit or DEFAULT_LIMIT)
         return
-    page = list(islice(events, limit or DEFAULT_LIMIT))
+
+    with ExitStack() as stack:
+        write: Callable[[_Page], None] = _print_page
+        if cursor_file:
+            after = _read_cursor(cursor_file) or after
+        if resume:
+            append, last_cursor = stack.enter_context(files.open_lines(resume, exist_ok=True, sync=True))
+            write = partial(_append_page, append)
+            if last_cursor:  # newer than the cursor file, if the process was killed between the two writes
+                after = _parse_line_cursor(resume, last_cursor)
+        for page in _iter_pages(queue, entity_id, after, follow=follow, limit=limit):
+            _warn_of_gaps(page.events)
+            if cursor_file:
+                with _defer_signals():
+                    write(page)
+                    files.write_atomically(cursor_file, f"{page.position}\n")
+            else:
+                write(page)
+
+
+def iter_events(queue: Shampoo, entity_id: str | None = None, after: int | str | None = None) -> Iterator[Event]:
+    """Yield the retained events, oldest first."""
+    for page in _iter_pages(queue, entity_id, after):
+        yield from page.events
+
+
+def _iter_pages(
+    queue: Shampoo, entity_id: str | None, after: int | str | None, *, follow: bool = False, limit: int | None = None
+) -> Iterator[_Page]:
+    """Yield up to `limit` events in pages. With `follow`, poll for new ones until stdout is closed."""
+
+    def read(query: Callable[[], T]) -> T:
+        return retry_during_outage(query) if follow else query()
+
+    remaining = limit or sys.maxsize
+    while True:
+        events = read(partial(queue.history, entity_id, after, min(remaining, PAGE_SIZE)))
+        if events:
+            after = events[-1]["id"]
+            remaining -= len(events)
+            yield _Page(events, events[-1]["id"])
+        elif after and (newest := read(partial(_newest_event, queue))) < int(after):
+            streams.log(f"warning: the history ends before event {after}, so Redis may have lost writes; continuing")
+            yield _Page([], newest, rollback_from=int(after))
+            after = newest
+        if not remaining:
+            return
+        if len(events) < PAGE_SIZE and (not follow or streams.wait_for_hangup(POLL_SECONDS)):
+            return
+
+
+def _print_document(events: Iterator[Event], limit: int) -> None:
+    page = list(islice(events, limit))
     emit_list("events", page, map(_describe_event, page))
+    _warn_of_gaps(page)
     if next(events, None):
         streams.log(f"more: --after {page[-1].id}")
 
 
-def iter_events(
-    queue: Shampoo, entity_id: str | None = None, after: int | str | None = None, *, follow: bool = False
-) -> Iterator[Event]:
-    """Yield events, oldest first. With `follow`, poll for new ones until stdout is closed."""
-    while True:
-        read_page = partial(queue.history, entity_id, after, PAGE_SIZE)
-        page = retry_during_outage(read_page) if follow else read_page()
-        yield from page
-        if page:
-            after = page[-1].id
-        elif follow and (newest := retry_during_outage(partial(_newest_event, queue))) < int(after or 0):
-            streams.log(f"warning: the history ends before event {after}, so Redis may have lost writes; continuing")
-            after = newest
-        if len(page) < PAGE_SIZE and (not follow or streams.wait_for_hangup(POLL_SECONDS)):
-            return
+def _print_page(page: _Page) -> None:
+    for event in page.events:
+        emit(event, map(_describe_event, [event]))
+
+
+def _append_page(append: Callable[[files.Lines], None], page: _Page) -> None:
+    if page.rollback_from:
+        append([{"cursor": f"history:{page.position}", "rollback_from": page.rollback_from}])
+    else:
+        append({"cursor": f"history:{event.id}", **event} for event in page.events)
+
+
+def _warn_of_gaps(events: list[Event]) -> None:
+    """Log one line for all gaps, because the oldest part of the history can have one before every event."""
+    after_gaps = [event for event in events if event.missed]
+    if after_gaps:
+        missed = render.pluralize(sum(event.missed for event in after_gaps), "event")
+        first = after_gaps[0].id - after_gaps[0].missed
+        last = after_gaps[-1].id - 1
+        streams.log(f"warning: gap in the history: retention deleted {missed} with IDs from {first} to {last}")
+
+
+def _read_cursor(path: str) -> str | None:
+    with files.file_errors(path):
+        if not Path(path).exists():
+            return None
+        cursor = Path(path).read_bytes().strip()
+    if not cursor.isdigit():
+        raise InvalidArgument(f"{path} does not contain an event ID; it was left unchanged")
+    return cursor.decode()
+
+
+def _parse_line_cursor(path: str, cursor: str) -> str:
+    part, _, position = cursor.partition(":")
+    if part != "history":
+        raise InvalidArgument(f"{path} ends with an export of {part}, not of the history")
+    return position
+
+
+@contextmanager
+def _defer_signals() -> Iterator[None]:
+    """Hold back SIGINT or SIGTERM until the block ends. A second signal acts at once, in case a write is stuck."""
+    received: list[int] = []
+
+    def restore() -> None:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+
+    def hold(number: int, _frame: object) -> None:
+        received.append(number)
+        restore()
+
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    for number in handlers:
+        signal.signal(number, hold)
+    try:
+        yield
+    finally:
+        restore()
+        if received:
+            signal.raise_signal(received[0])
 
 
 def _newest_event(queue: Shampoo) -> int:

@@ -64,10 +64,11 @@ def job() -> None:
 
 @job.command("list", params=[*_FILTERS, *_PAGING])
 def job_list(**options: Any) -> None:
-    """List jobs, most recently changed first.
+    """List jobs, most recently created first.
 
-    With --status, claimed and expired jobs are ordered by the end of their lease, and delayed jobs by due time.
-    A job that changes during the listing may be skipped or appear twice.
+    With --status, claimed and expired jobs are ordered by the end of their lease, delayed jobs by due time, and
+    blocked, failed, exhausted and damaged jobs by when they became so. In those orders, a job that changes during the
+    listing may be skipped or appear twice.
     """
     _print_listing("job", inspect().ops.jobs, **options)
 

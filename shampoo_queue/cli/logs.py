@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import logging
 import sys
+import time
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import lru_cache
 
 import click
 
@@ -35,20 +37,18 @@ class LogHandler(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            created, message = datetime.fromtimestamp(record.created, UTC), record.getMessage()
             traceback = logging.Formatter().formatException(record.exc_info) if record.exc_info else ""
             if self._as_json:
-                fields = {"time": created.isoformat(), "level": record.levelname, "logger": record.name}
-                extras = {name: value for name, value in vars(record).items() if name not in _STANDARD_FIELDS}
-                entry = {**fields, "pid": record.process, "message": message, "traceback": traceback or None, **extras}
-                streams.write_stderr(json.dumps({name: _redact(value) for name, value in entry.items()}) + "\n")
+                _write_json(record, traceback)
             else:
-                first, *rest = f"{message}\n{traceback}".split("\n")
-                lines = [f"{created.astimezone():%Y-%m-%dT%H:%M:%S} {record.levelname} {first}"]
-                lines += [f"  {line}" for line in rest if line]
-                self.write(*map(_redact, lines))
+                self._write_text(record, traceback)
         except Exception:
             self.handleError(record)
+
+    def _write_text(self, record: logging.LogRecord, traceback: str) -> None:
+        text = f"{_format_second(int(record.created))} {record.levelname} {record.getMessage()}\n{traceback}"
+        first, *rest = _redact_text(text).split("\n")
+        self.write(first, *[f"  {line}" for line in rest if line])
 
     def replace_console_handlers(self) -> None:
         """Take over the application's logging to stdout and stderr. Its other handlers stay."""
@@ -59,6 +59,24 @@ class LogHandler(logging.Handler):
                     logger.removeHandler(console)
                 if logger is logging.root or (consoles and not logger.propagate):
                     logger.addHandler(self)
+
+
+@lru_cache(maxsize=1)  # a busy worker logs thousands of lines with the same time
+def _format_second(timestamp: int) -> str:
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(timestamp))
+
+
+def _write_json(record: logging.LogRecord, traceback: str) -> None:
+    entry = {
+        "time": datetime.fromtimestamp(record.created, UTC).isoformat(),
+        "level": record.levelname,
+        "logger": record.name,
+        "pid": record.process,
+        "message": record.getMessage(),
+        "traceback": traceback or None,
+    }
+    entry |= {name: value for name, value in vars(record).items() if name not in _STANDARD_FIELDS}
+    streams.write_stderr(json.dumps({name: _redact(value) for name, value in entry.items()}) + "\n")
 
 
 def log_by_default(level: str, log_format: str) -> None:
@@ -80,7 +98,11 @@ def _has_no_other_handler(record: logging.LogRecord) -> bool:
 
 
 def _redact(value: object) -> object:
-    return value if isinstance(value, int | float | None) else redact_tokens(streams.redact_urls(str(value)))
+    return value if isinstance(value, int | float | None) else _redact_text(str(value))
+
+
+def _redact_text(text: str) -> str:
+    return redact_tokens(streams.redact_urls(text))
 
 
 def log_to_stderr(level: str | None, log_format: str) -> LogHandler:

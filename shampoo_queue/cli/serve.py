@@ -62,10 +62,7 @@ Exit status:
     help="Maximum concurrent requests and, separately, maximum waiting claims.",
 )
 @click.option("--grace", type=click.FloatRange(min=0), metavar="SECONDS", default=20, help="Shutdown grace period.")
-@click.option("--no-maintenance", is_flag=True, help="Leave pruning of old jobs and history to another process.")
-def serve(
-    limit_concurrency: int, grace: float, no_maintenance: bool, log_level: str | None, log_format: str, **options: Any
-) -> None:
+def serve(limit_concurrency: int, grace: float, log_level: str | None, log_format: str, **options: Any) -> None:
     """Serve the HTTP API, MCP, metrics and dashboard.
 
     Callers authenticate with a token from 'shampoo token issue', which determines their principal and profile. Several
@@ -86,7 +83,6 @@ def serve(
         concurrency=limit_concurrency,
         max_long_polls=limit_concurrency,
         grace_seconds=grace,
-        maintenance=not no_maintenance,
         environment=current().environment,
         **options,
     )

@@ -76,13 +76,47 @@ def _poll(queue: Shampoo, interval_seconds: float, report: Callable[[str], None]
 
 def _as_json(snapshot: Status) -> dict[str, Any]:
     result = asdict(snapshot)
-    result["throughput"]["minutes"] = [minute for minute in result["throughput"]["minutes"] if minute["events"]]
+    result["throughput"]["minutes"] = list(filter(_has_activity, result["throughput"]["minutes"]))
+    result["retention"]["warnings"] = list(_retention_warnings(snapshot.retention))
     return result
+
+
+def _has_activity(minute: Mapping[str, Any]) -> bool:
+    return any(count for name, count in minute.items() if name != "at")
+
+
+def _retention_warnings(retention: Mapping[str, Any]) -> Iterator[str]:
+    """Yield each problem with its remedy."""
+    if retention["error"]:
+        yield (
+            f"deletion of old jobs fails: {retention['error']}; "
+            "check the Redis ACL of every client, and run 'shampoo doctor'"
+        )
+    if retention["over_limits"]:
+        excesses = [
+            f"{name} by {_format_excess(name, excess)}" for name, excess in sorted(retention["over_limits"].items())
+        ]
+        yield f"over the retention limits: {', '.join(excesses)}; run 'shampoo prune'"
+    if retention["keep_jobs_too_low"]:
+        yield (
+            f"keep_jobs covers only {retention['keep_jobs_covers_seconds']:.0f} s of traffic, so a late retry or "
+            "result may find its job deleted; raise it with 'shampoo settings' to cover a minute"
+        )
+
+
+def _format_excess(setting: str, excess: int) -> str:
+    if setting.endswith("_bytes"):
+        return format_bytes(excess)
+    if setting.endswith("_seconds"):
+        return format_duration(excess)
+    return f"{excess:,}"
 
 
 def _overview(snapshot: Status, max_rows: int) -> Iterator[RenderableType]:
     yield from _server_lines(snapshot)
     yield from _control_lines(snapshot.controls)
+    for warning in _retention_warnings(snapshot.retention):
+        yield Text(streams.escape(warning), style="yellow")
     yield ""
     yield from _count_lines(snapshot)
     yield Group("", _throughput_table(snapshot.throughput))
@@ -145,7 +179,7 @@ def _throughput_table(throughput: Mapping[str, Any]) -> Table:
     recent = throughput["minutes"][-min(SPARKLINE_MINUTES, render.terminal_width() // 3) :]
     rows = []
     for name, color in (("created", "cyan"), ("completed", "green"), ("failed", "red")):
-        totals = {period: f"{'' if total['exact'] else '~'}{total[name]:,}" for period, total in periods.items()}
+        totals = {period: f"{total[name]:,}" for period, total in periods.items()}
         rows.append({"jobs": name, **totals, "trend": _sparkline([minute[name] for minute in recent], color)})
     return render.table(rows, numeric=periods, flexible={"trend"})
 

@@ -207,7 +207,7 @@ class QuotaExceeded(ToolError, code="quota_exceeded", message="quota exceeded", 
         "bytes": "the project has reached its limit on the total payload size of unfinished jobs",
         "payload": "the payload is larger than this profile allows",
         "schedules": "the project has reached its limit of schedules",
-        "memory": "Redis has no memory left for the result; prune finished jobs or raise maxmemory",
+        "memory": "Redis has no memory left for the result; lower the retention limits or raise maxmemory",
     }
 
 

@@ -35,7 +35,6 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "profile.paused": (),
     "profile.resumed": (),
     "profile.set": ("from", "to", "reason"),
-    "profile.pruned": ("to", "reason"),
     "profile.repaired": ("reason",),
     "profile.scheduled": ("project", "to", "reason"),
     "profile.unscheduled": ("project", "reason"),

@@ -10,6 +10,7 @@ import json
 import math
 import re
 import sys
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Any
 
@@ -45,12 +46,13 @@ class Event(dict[str, Any]):
     """One recorded change. Read fields as ``event["name"]`` or ``event.name`` (``from`` is ``event.from_``).
 
     ``id`` is the event's sequence number in the profile. Fields that do not apply are missing from the dict and are
-    None as attributes.
+    None as attributes. ``missed`` marks a gap in the profile's history: it is the number of events just before this
+    one that retention has deleted.
     """
 
     def __getattr__(self, name: str) -> Any:
         name = name.removesuffix("_")
-        if name in contract.EVENT_FIELDS or name == "id":
+        if name in contract.EVENT_FIELDS or name in ("id", "missed"):
             return self.get(name)
         raise AttributeError(name)
 
@@ -139,7 +141,8 @@ def events_after(
 ) -> Operation[list[Event]]:
     """Return the events that follow the event ID ``after``, oldest first, for the profile or one entity.
 
-    ``limit`` is clamped to 1..1,000. A shorter list means there are no more events.
+    ``limit`` is clamped to 1..1,000. A shorter list means there are no more events. In the profile's history, the
+    first event after a gap has ``missed``. One entity's history may lack its oldest events, without such a mark.
     """
     if after is not None and not re.fullmatch(r"[0-9]{1,18}", str(after)):
         raise InvalidArgument("after must be an event ID")
@@ -148,13 +151,23 @@ def events_after(
     limit, start = clamp("limit", limit, _MAX_PAGE_SIZE), str(after or "")
     if entity_id is None:
         page = yield from _read_events(operator, "event_list", encode_cursor(start), limit, "", "{}")
-    else:  # Chains only lead backwards, so the oldest events come last.
-        page = yield from _read_events(operator, "event_chain", "", sys.maxsize, "", entity_id, start)
+        mark_gaps(page.entries, int(after or 0))
+        return list(page.entries)
+    # Chains only lead backwards, so the oldest events come last.
+    page = yield from _read_events(operator, "event_chain", "", sys.maxsize, "", entity_id, start)
     return sorted(page.entries, key=lambda event: event["id"])[:limit]
 
 
+def mark_gaps(events: Iterable[dict[str, Any]], previous_id: int) -> None:
+    """Set ``missed`` wherever the IDs jump. The newest event is never deleted, so an event follows every gap."""
+    for event in events:
+        if missed := event["id"] - previous_id - 1:
+            event["missed"] = missed
+        previous_id = event["id"]
+
+
 def event_before(operator: Operator, since: str) -> Operation[str]:
-    """Return the ID of the last event before a point in time, or "0", to pass to `history(after=...)`.
+    """Return the ID of the last retained event before a point in time, or "0", for `history(after=...)`.
 
     ``since`` is a duration before the server's current time (``90s``, ``15m``, ``2h``, ``7d``), an ISO 8601 timestamp
     (UTC by default), or ``0`` for the start of the history.

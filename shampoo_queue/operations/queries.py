@@ -143,23 +143,23 @@ def list_jobs(
     limit: int = 100,
     cursor: str | None = None,
 ) -> Operation[Page[JobRecord]]:
-    """Return one page of jobs, most recently changed first.
+    """Return one page of jobs, most recently created first.
 
-    Some listings have their own index and order: a lane's jobs by creation, claimed and expired jobs by the end of
-    their lease, and exhausted and damaged jobs by when they became so, all latest first; delayed jobs next due first.
-    Those and failed jobs are listed without reading the history.
+    Without ``lane_id``, some statuses have their own index and order: claimed and expired jobs by the end of their
+    lease, and blocked, failed, exhausted and damaged jobs by when they became so, all latest first; delayed jobs next
+    due first.
 
     Args:
         status: `queued`, `delayed`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or `damaged`.
         project: Only jobs of this project; `""` selects untagged jobs.
         owner: Only jobs that this principal owns or finished.
         limit: The page size, clamped to 1..100.
-        cursor: The previous page's cursor. A job that changes between pages can be skipped, but no other.
+        cursor: The previous page's cursor. In those orders, a job that changes between pages can be skipped.
     """
     _check_choice("status", status, STATUSES)
     filters = json.dumps(check_filters(status=status, kind=kind, project=project, lane_id=lane_id, owner=owner))
     direction = None if lane_id else _INDEX_ORDER.get(status or "")
-    read = partial(_read_by_status, scope, filters, direction) if direction else partial(_read_by_event, scope, filters)
+    read = partial(_read_by_status, scope, filters, direction) if direction else partial(_read_in_order, scope, filters)
     # All projects share the index of damaged jobs, so the cursor of a short page could name a hidden job.
     seconds = math.inf if direction and status == "damaged" else PAGE_SECONDS
     limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor, with_job_id=bool(direction))
@@ -181,7 +181,7 @@ def _fill_page(
             return Page(tuple(found.values())[:limit], cursor, decode_timestamp(now))
 
 
-def _read_by_event(scope: Scope, filters: str, cursor: str, count: int) -> Operation[_Batch[JobRecord]]:
+def _read_in_order(scope: Scope, filters: str, cursor: str, count: int) -> Operation[_Batch[JobRecord]]:
     now, stop, rows = yield from run_query(scope, "job_list", cursor, str(count), filters)
     return now, decode_text(stop), {decode_text(position): parse_row(JobRecord, row) for position, row in rows}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -17,6 +17,7 @@ from shampoo_queue.operations.history import event_id
 from shampoo_queue.operations.queries import Scope, list_jobs, run_query
 from shampoo_queue.operations.rates import read_rates
 from shampoo_queue.operations.remote import remote
+from shampoo_queue.operations.retention import read_retention
 from shampoo_queue.storage.codec import (
     decode_hash,
     decode_info,
@@ -37,7 +38,7 @@ MAX_QUEUE_PAGES = 20
 _MAX_ROWS = 1_000
 _MEMORY_SAMPLE_SIZE = 20
 _QUOTAS = ("payload_max", "max_jobs", "max_bytes")
-_THROUGHPUT_FIELDS = ("events", "created", "claimed", "completed", "failed")
+_THROUGHPUT_FIELDS = ("created", "claimed", "completed", "failed")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,9 +50,11 @@ class Status:
         partial: A scan limit was reached, so counts may be too low.
         kinds: The 1,000 largest kinds.
         projects: The 1,000 largest projects, each with the fields of `ProjectCounts` and ``drained``.
-        throughput: Event counts for the last full ``minute``, the last ``hour`` and each of its ``minutes``.
+        throughput: Job counts for the last full ``minute``, the last ``hour`` and each of its ``minutes``.
         controls: The pauses, concurrency and rate limits, drains and quotas in effect.
         history: The number of ``events``, their estimated ``bytes``, and the ID of the ``newest``.
+        retention: The settings that are exceeded (``over_limits``, each with its excess), the ``error`` of the latest
+            step, ``keep_jobs_covers_seconds`` at the current traffic, and ``keep_jobs_too_low`` if that is under 60.
         scripts: A digest of this client's Lua scripts.
     """
 
@@ -65,6 +68,7 @@ class Status:
     throughput: dict[str, Any]
     controls: dict[str, Any]
     history: dict[str, Any]
+    retention: dict[str, Any]
     memory: dict[str, Any]
     engine: dict[str, Any]
     persistence: dict[str, Any]
@@ -174,11 +178,12 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     total: Mapping[str, Any] = counts.total
     stored = decode_hash((yield Command(("HGETALL", build_key(profile, "profile")))))
     history = yield from measure_history(profile)
+    retention = yield from read_retention(operator)
     controls = yield from Controls(operator, profile).controls()
     quotas = {name: decode_int(stored[name]) for name in _QUOTAS if stored.get(name, "").isdigit()}
     drained_projects = controls["drained"]["projects"]
     rates: Sequence[Mapping[str, Any]] = yield from read_rates(operator)
-    minutes = [{"at": row["at"], **{name: round(row[name]) for name in _THROUGHPUT_FIELDS}} for row in rates]
+    minutes = [{"at": row["at"], **{name: row[name] for name in _THROUGHPUT_FIELDS}} for row in rates]
     server = yield from _inspect_server(operator, profile)
     return Status(
         profile=profile,
@@ -195,6 +200,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         throughput={"minute": _sum_minutes(rates[-2:-1]), "hour": _sum_minutes(rates), "minutes": minutes},
         controls={"paused": stored.get("paused"), **controls, "quotas": quotas},
         history=history,
+        retention=asdict(retention),
         **server,
         scripts=scripts_digest,
         version=__version__,
@@ -264,6 +270,5 @@ def _inspect_server(operator: Operator, profile: str) -> Operation[dict[str, Any
     }
 
 
-def _sum_minutes(minutes: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    totals = {name: round(sum(row[name] for row in minutes)) for name in _THROUGHPUT_FIELDS}
-    return {**totals, "exact": all(row["sampled"] == row["events"] for row in minutes)}
+def _sum_minutes(minutes: Sequence[Mapping[str, Any]]) -> dict[str, int]:
+    return {name: sum(row[name] for row in minutes) for name in _THROUGHPUT_FIELDS}

@@ -151,9 +151,11 @@ def select_jobs(
     # Kind, project and lane never change, so a job selected only by those still matches whatever happens to it.
     guarded = any((*statuses, where.owner, where.error))
     filters = {"kind": where.kind, "project": where.project, "lane_id": where.lane_id, "owner": where.owner}
-    selection, deadline, started_at, newest_event = Selection(), clock.now() + seconds, "", 0
-    while statuses:
-        status, cursor, scanned_event = statuses.pop(), None, newest_event
+    selection = Selection()
+    deadline = clock.now() + seconds
+    started_at = ""
+    for status in reversed(statuses):
+        cursor = None
         while cursor != "":
             if len(selection.events) >= limit or clock.now() >= deadline:
                 selection.partial = True
@@ -165,9 +167,4 @@ def select_jobs(
             selection.events |= {job["job_id"]: job["event"] if guarded else 0 for job in jobs}
             selection.sample = [*selection.sample, *jobs][:_SAMPLE_SIZE]
             report("jobs found", len(selection.events), 0)
-            if status is None:
-                # A job that changes during a pass jumps to the front of this listing, so the front is read again.
-                statuses = [None] if jobs else statuses
-                newest_event = max([newest_event, *(job["event"] for job in page.entries)])
-                cursor = cursor if int(cursor or 0) > scanned_event else ""
     return selection

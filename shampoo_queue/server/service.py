@@ -52,7 +52,6 @@ class ServerConfig:
     concurrency: int = 1_000  # uploads and long polls do not count while they wait
     max_long_polls: int = 1_000  # each occupies a Redis connection
     grace_seconds: float = 20.0
-    maintenance: bool = False
     retry_seconds: float = 5.0  # how long a call is retried while Redis is unavailable
     environment: Environment = field(default_factory=Environment)  # decides the durability of writes
 

@@ -129,11 +129,16 @@ def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason
         return
     claim = lease.claim
     seconds = round(lease.elapsed_seconds(now()), 3)
-    fields = {"kind": claim.kind, "attempt": claim.attempts, "seconds": seconds, "outcome": outcome}
-    line = " ".join(f"{name}={quote(value)}" for name, value in fields.items())
-    if reason:
-        line += f" reason={quote(reason)}"
-    log.log(level, "job ended id=%s %s", quote(claim.job_id), line, extra={"job_id": claim.job_id, **fields})
+    line = f"id={quote(claim.job_id)} kind={quote(claim.kind)} attempt={claim.attempts} seconds={seconds}"
+    line += f" outcome={outcome} reason={quote(reason)}" if reason else f" outcome={outcome}"
+    extra = {
+        "job_id": claim.job_id,
+        "kind": claim.kind,
+        "attempt": claim.attempts,
+        "seconds": seconds,
+        "outcome": outcome,
+    }
+    log.log(level, "job ended %s", line, extra=extra)
 
 
 class HandlerTraceback(Exception):

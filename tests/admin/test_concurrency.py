@@ -12,11 +12,11 @@ from unittest.mock import patch
 import pytest
 
 from shampoo_queue import AttemptError, Shampoo, admin
-from shampoo_queue.client.background import Maintenance
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage.commands import Operation
-from tests.admin.helpers import codes, corrupt, create_batch, prune, repair
+from tests.admin.helpers import codes, corrupt, create_batch, hold_parent, prune, repair
 from tests.support.queue import Engine, Queue
+from tests.support.retention import prune_jobs, trim_history
 from tests.support.sample_profile import SampleProfile
 from tests.support.servers import Server, valkey
 
@@ -71,12 +71,54 @@ def test_no_false_findings_on_a_busy_queue(sample: SampleProfile, small_pages: N
         assert admin.doctor(shampoo, repair=True) == []
 
 
+@pytest.mark.parametrize("command", ["verify", "doctor"])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+def test_no_false_findings_while_deletion_runs(
+    sample: SampleProfile, small_pages: None, monkeypatch: pytest.MonkeyPatch, command: str, seed: int
+) -> None:
+    monkeypatch.setattr("shampoo_queue.admin.scan.Scanner.renew_lock", lambda _: None)  # as for a read-only user
+    rng = random.Random(seed)
+    hold_parent(sample)
+    prune(sample, keep_failed=1)
+
+    def action() -> None:
+        work(sample, rng)
+        prune_jobs(sample.queue)
+        if rng.random() < 0.05:
+            trim_history(sample.queue, rng.randrange(20, 150))
+
+    with interleaved(sample, action) as shampoo:
+        assert getattr(admin, command)(shampoo) == []
+
+
+def test_count_is_inconclusive_if_its_events_are_trimmed(sample: SampleProfile) -> None:
+    pages = admin.scan_pages(sample.shampoo, admin.ScanState("doctor"))
+    assert any(page.state.stage == "recount" for page in pages)
+    sample.worker.job_complete(job_id=sample.ids["claimed"], outcome="completed")
+    create_batch(sample)
+    trim_history(sample.queue, keep=1)
+    *_, last = pages
+    assert (last.state.found, last.state.inconclusive) == (0, 1)
+
+
+def test_excess_behind_the_scans_own_lock_is_not_reported(sample: SampleProfile) -> None:
+    corrupt(sample, "DEL timers")
+    prune(sample, keep_history=10)
+    pages = admin.scan_pages(sample.shampoo, admin.ScanState("doctor"), repair=True)
+    assert any(page.state.stage == "recount" for page in pages)
+    create_batch(sample, 1_100)
+    assert "over_limits" not in codes(finding for page in pages for finding in page.findings)
+
+
 def test_counters_are_repaired_exactly_on_a_busy_queue(sample: SampleProfile) -> None:
     rng = random.Random(0)
-    corrupt(sample, "HSET counts:p finished 1000 jobs 500 bytes 9000")
+    corrupt(
+        sample,
+        "HSET counts:p finished 1000 jobs 500 bytes 9000; HINCRBY profile completed_bytes 9; HDEL profile failed_bytes",
+    )
     with interleaved(sample, lambda: work(sample, rng)) as shampoo:
         findings = admin.doctor(shampoo, repair=True)
-    assert [finding.repaired for finding in findings] == [True] * 3
+    assert [finding.repaired for finding in findings] == [True] * 5
     assert sample.queue.problems() == []
 
 
@@ -158,10 +200,10 @@ def test_doctor_locks_out_pruning_and_other_repairs(sample: SampleProfile, monke
     with pytest.raises(Unavailable, match="held by 'doctor "):
         admin.doctor(shampoo, repair=True)
     assert admin.doctor(shampoo) == []
-    shampoo.execute(Maintenance(shampoo.profile).once())
+    prune_jobs(sample.queue)
     assert shampoo.ops.job(sample.ids["completed"])
     del pages  # an abandoned scan releases the lock too
-    shampoo.execute(Maintenance(shampoo.profile).once())
+    prune_jobs(sample.queue)
     assert shampoo.ops.job(sample.ids["completed"]) is None
 
 

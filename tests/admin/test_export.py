@@ -8,17 +8,23 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import admin
-from tests.admin.helpers import create_batch, json_lines, prune, read_events
+from shampoo_queue.operations.replay import family_of
+from tests.admin.helpers import create_batch, hold_parent, json_lines, prune, read_events
 from tests.support.cli import Cli
 from tests.support.queue import Queue
+from tests.support.retention import JobFactory, prune_jobs, set_retention, trim_history
 from tests.support.sample_profile import SampleProfile
 
 
 @pytest.mark.parametrize("pruned", [False, True])
 def test_every_job_and_event_is_exported(sample: SampleProfile, pruned: bool) -> None:
     create_batch(sample, 450)  # more than one page of each
+    expected_events = read_events(sample)
     if pruned:
-        prune(sample, keep_history=30, keep_jobs=1)
+        prune(sample, keep_jobs=0)
+        expected_events = [event for event in read_events(sample)[:-30] if family_of(event) != "job"]
+        trim_history(sample.queue, keep=30)
+        expected_events += read_events(sample)
     lines = json_lines(Cli(sample.queue).run("export").out)
     stored = sample.command("KEYS", sample.key("job", "*"))
     jobs, events = {line["job_id"]: line for line in lines[: len(stored)]}, lines[len(stored) :]
@@ -27,8 +33,9 @@ def test_every_job_and_event_is_exported(sample: SampleProfile, pruned: bool) ->
     assert jobs[sample.ids["claimed"]].items() >= expected.items()
     assert jobs[sample.ids["claimed"]]["lease_until"].endswith("Z")
     assert [(line["id"], line.get("prev", "")) for line in events] == [
-        (int(event["number"]), event["prev"]) for event in read_events(sample)
+        (int(event["number"]), event["prev"]) for event in expected_events
     ]
+    assert sum(line.get("missed", 0) for line in events) == events[-1]["id"] - len(events)
 
 
 def test_part_and_after_select_lines(sample: SampleProfile) -> None:
@@ -41,11 +48,46 @@ def test_part_and_after_select_lines(sample: SampleProfile) -> None:
     assert cli.run("export", "--after", "7").error == "2 invalid_argument"
 
 
-def test_job_that_changes_is_exported_again(sample: SampleProfile) -> None:
-    *_, page = admin.export_pages(sample.shampoo, "jobs:0")
-    sample.worker.job_claim(kind="queued")
-    (later,) = admin.export_pages(sample.shampoo, page[-1]["cursor"])
-    assert [(line["job_id"], line["state"]) for line in later] == [(sample.ids["queued"], "claimed")]
+def test_regular_runs_archive_each_finish_once(queue: Queue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.admin.export._JOBS_PER_PAGE", 2)
+    jobs, cli, path = JobFactory(queue), Cli(queue), tmp_path / "archive"
+    set_retention(queue, keep_jobs=0)
+    (slow,) = jobs.create(kind="slow")
+    finished = []
+    for _ in range(2):
+        finished += jobs.finish(3) + jobs.finish(2, "failed") + jobs.finish()
+        assert cli.run("export", "finished", "--resume", str(path)).status == 0
+        prune_jobs(queue)
+    retried = finished[3]
+    queue.shampoo.ops.requeue(retried)
+    for _ in range(2):
+        jobs.worker.complete(jobs.worker.job_claim())
+    assert cli.run("export", "finished", "--resume", str(path)).status == 0
+    assert [line["job_id"] for line in json_lines(path.read_bytes())] == [*finished, slow, retried]
+
+
+def test_held_parent_is_archived_once(sample: SampleProfile) -> None:
+    hold_parent(sample)
+    (page,) = admin.export_pages(sample.shampoo, "finished:0")
+    assert [line["result"] for line in page if line.get("kind") == "parent"] == ["1"]
+    sample.star.complete(sample.star.job_claim(kind="reader"))  # releases the parent
+    (page,) = admin.export_pages(sample.shampoo, page[-1]["cursor"])
+    assert [line["job_id"] for line in page] == [sample.ids["reader"]]
+
+
+@pytest.mark.parametrize(("state", "setting"), [("completed", "keep_jobs"), ("failed", "keep_failed")])
+def test_jobs_deleted_before_their_export_are_one_gap(queue: Queue, tmp_path: Path, state: str, setting: str) -> None:
+    jobs, cli, path = JobFactory(queue), Cli(queue), tmp_path / "archive"
+    (exported,) = jobs.finish(outcome=state)
+    assert cli.run("export", "finished", "--resume", str(path)).status == 0
+    *_, kept = jobs.finish(3, state)
+    set_retention(queue, **{setting: 1})
+    prune_jobs(queue)
+    result = cli.run("export", "finished", "--resume", str(path))
+    assert result.status == 1
+    assert f"{state} jobs were deleted before they were exported" in result.err
+    assert cli.run("export", "finished", "--resume", str(path)).status == 0
+    assert [line.get("job_id") or line["gap"] for line in json_lines(path.read_bytes())] == [exported, state, kept]
 
 
 def test_resume_completes_a_file_cut_at_any_point(sample: SampleProfile, tmp_path: Path) -> None:
@@ -65,7 +107,6 @@ def test_unrelated_file_is_left_unchanged(queue: Queue, tmp_path: Path, content:
     path.write_text(content)
     assert "File exists" in cli.run("export", "--out", str(path)).err
     assert cli.run("export", "--resume", str(path)).error == "2 invalid_argument"
-    assert cli.run("prune", "--archive", str(path)).error == "2 invalid_argument"
     assert path.read_text() == content
 
 

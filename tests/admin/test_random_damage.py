@@ -41,7 +41,7 @@ def possible_damage(key: str, key_type: str, content: Any, order: Callable[[str]
             yield from (("ZREM", key, member), ("ZADD", key, int(score), f"{member}x"))
             yield from (("ZINCRBY", key, change, member) for change in (-1, 100_000))
     elif key_type == "stream":
-        yield from (("XDEL", key, entry[0]) for entry in content)
+        yield from (("XDEL", key, entry[0]) for entry in content[1:])  # losing the first looks like a trim
         yield ("XADD", key, "0-*", "event", "job.created")
 
 

@@ -28,7 +28,7 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
     sample.boss.finish_many([JobOutcome(sample.boss.job_claim(kind="throttled"), "released", group_delay=60)])
     sample.shampoo.ops.run_now(grouped_id)
     events = read_events(sample)
-    assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.pruned", "profile.repaired"}
+    assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.repaired"}
     entities: dict[tuple[str, str], Fields] = {}
     for event in events:
         entity = (family_of(event), event["entity_id"])
@@ -44,6 +44,23 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
         assert compare(family, fields, record) == []
         for name in fields.keys() - {"first"}:
             assert compare(family, fields, record | {name: "other"}) == [(name, "other", fields[name])]
+
+
+def test_every_suffix_ends_in_the_stored_record(sample: SampleProfile) -> None:
+    histories: dict[tuple[str, str], list[StoredEvent]] = {}
+    for event in read_events(sample):
+        histories.setdefault((family_of(event), event["entity_id"]), []).append(event)
+    contents = sample.queue.contents()
+    for (family, entity_id), events in histories.items():
+        _, record = contents[sample.key("profile") if family == "profile" else sample.key(family, entity_id)]
+        for first in range(1, len(events)):
+            fields = replay.unknown(family, events[first]["prev"])
+            for event in events[first:]:
+                assert contradictions(fields, event) == []
+                fields = fold(fields, event)
+            assert compare(family, fields, record) == []
+            if family == "job":
+                assert compare(family, fields, record | {"attempts": "9"}) == [("attempts", "9", fields["attempts"])]
 
 
 BASE = dict.fromkeys(EVENT_FIELDS, "") | {"entity_id": "j", "actor": "a", "at": "5", "project": "p"}

@@ -1,22 +1,31 @@
-"""Verify detects changes to records, events and the checkpoint."""
+"""Verify detects changes to records and events, also after a trim."""
 
 from __future__ import annotations
 
-import json
 import tracemalloc
 
 import pytest
 
 from shampoo_queue import admin
-from tests.admin.helpers import codes, corrupt, create_batch, edit_event, prune, read_events
+from shampoo_queue.operations.replay import family_of
+from tests.admin.helpers import (
+    codes,
+    corrupt,
+    create_batch,
+    edit_event,
+    hold_parent,
+    prune,
+    read_events,
+    trim_up_to_last_event,
+)
 from tests.support.queue import Queue
+from tests.support.retention import trim_history
 from tests.support.sample_profile import SampleProfile
 
 # test_replay.py covers the comparison of every field.
 RECORD_DAMAGE = [
     ("record_altered", "HSET job:{claimed} owner x"),
     ("record_altered", "HDEL job:{cancelled} reason"),
-    ("record_altered", "HDEL job:{cancelled} cancelled"),
     ("record_altered", "HSET job:{cancelled} cancelled 2"),
     ("record_altered", "HSET job:{queued} cancelled 1"),
     ("record_altered", "HDEL job:{blocked} group priority"),
@@ -38,7 +47,7 @@ RECORD_DAMAGE = [
     ("record_lost", "DEL lane:{done_lane}"),
     ("record_lost", "DEL principal:idle"),
     ("wrong_type", "SET job:{queued} x"),
-    *(("wrong_type", f"SET {key} x") for key in ("profile", "history", "carried", "checkpoint")),
+    *(("wrong_type", f"SET {key} x") for key in ("profile", "history", "journal")),
 ]
 
 
@@ -51,10 +60,12 @@ def test_empty_profile_has_no_findings(queue: Queue) -> None:
 
 
 @pytest.mark.parametrize("keep", [1, 10, 40, 1000])
-def test_every_entity_is_compared_once(sample: SampleProfile, small_pages: None, keep: int) -> None:
+def test_every_entity_with_events_is_compared_once(sample: SampleProfile, small_pages: None, keep: int) -> None:
     create_batch(sample, 20)
-    entities = {(event["event"].split(".")[0], event["entity_id"]) for event in read_events(sample)}
-    prune(sample, keep_history=keep)
+    events = read_events(sample)
+    trim_history(sample.queue, keep)
+    retained = events[-keep:] + [event for event in events if family_of(event) != "job"]
+    entities = {(family_of(event), event["entity_id"]) for event in retained}
     *_, last = admin.scan_pages(sample.shampoo, admin.ScanState("verify"))
     assert (last.state.found, last.state.entities) == (0, len(entities))
 
@@ -62,10 +73,10 @@ def test_every_entity_is_compared_once(sample: SampleProfile, small_pages: None,
 @pytest.mark.parametrize("trimmed", [False, True])
 @pytest.mark.parametrize(("code", "damage"), RECORD_DAMAGE)
 def test_only_the_damaged_key_is_reported(sample: SampleProfile, code: str, damage: str, trimmed: bool) -> None:
-    if trimmed:
-        prune(sample, keep_history=1)
-    corrupt(sample, damage)
     key = damage.format(**sample.ids).split()[1]
+    if trimmed:
+        trim_up_to_last_event(sample, key)
+    corrupt(sample, damage)
     assert [(finding.code, finding.key) for finding in admin.verify(sample.shampoo)] == [(code, key)]
 
 
@@ -73,7 +84,9 @@ def test_only_the_damaged_key_is_reported(sample: SampleProfile, code: str, dama
     ("damage", "message"),
     [
         ("XDEL history 0-2", "event 2 is missing"),
-        ("XTRIM history MINID 0-21", "events 1 to 20 are missing"),
+        ("XDEL history 0-2 0-3", "events 2 to 3 are missing"),
+        ("XDEL journal 0-2", "event 2 is missing or differs from the history"),
+        ("DEL journal", "all events are missing"),
         ("DEL history", "all events are missing"),
         ("DEL history; DEL profile", "all events are missing"),
     ],
@@ -112,31 +125,38 @@ def test_edited_event(sample: SampleProfile, small_pages: None, field: str, valu
     assert codes(admin.verify(sample.shampoo)) == {code}
 
 
-@pytest.mark.parametrize(
-    ("code", "damage"),
-    [
-        ("checkpoint_invalid", "HSET checkpoint job:{queued} x"),
-        ("checkpoint_invalid", "HSET checkpoint job:{queued} []"),
-        ("checkpoint_invalid", "HDEL checkpoint job:{queued}"),
-        ("index_missing", "DEL carried"),
-        ("profile_mismatch", "HINCRBY profile checkpoint 2"),
-        ("profile_mismatch", "HSET profile checkpoint x"),
-        ("profile_mismatch", "HSET profile pruned 1000000"),
-        ("profile_mismatch", "HSET profile pruned ''"),
-    ],
-)
-def test_damaged_checkpoint_does_not_hide_other_findings(sample: SampleProfile, code: str, damage: str) -> None:
-    prune(sample, keep_history=10)
-    corrupt(sample, damage + "; DEL job:{claimed}")
-    assert codes(admin.verify(sample.shampoo)) == {code, "record_lost"}
+def test_failure_without_a_claim_needs_a_cause(sample: SampleProfile) -> None:
+    corrupt(sample, "HDEL job:{cancelled} cancelled")
+    assert codes(admin.verify(sample.shampoo)) == {"record_altered"}
 
 
-@pytest.mark.parametrize("change", [{"state": "completed"}, {"last_event": "1"}, {"last_event": "9999"}])
-def test_edited_checkpoint_entry(sample: SampleProfile, change: dict[str, str]) -> None:
-    prune(sample, keep_history=1)
-    entry = (sample.key("checkpoint"), f"job:{sample.ids['claimed']}")
-    sample.command("HSET", *entry, json.dumps(json.loads(sample.command("HGET", *entry)) | change))
-    assert "record_altered" in codes(admin.verify(sample.shampoo))
+def test_event_missing_from_the_journal_is_not_taken_for_trimmed(sample: SampleProfile, small_pages: None) -> None:
+    last_event = sample.command("HGET", sample.key("lane", sample.ids["done_lane"]), "last_event")
+    trim_history(sample.queue, keep=1)
+    corrupt(sample, f"XDEL journal 0-{last_event.decode()}")
+    assert codes(admin.verify(sample.shampoo)) == {"record_altered"}
+
+
+@pytest.mark.parametrize("keep", [1, 20])
+def test_full_journal_has_no_findings(sample: SampleProfile, small_pages: None, keep: int) -> None:
+    trim_history(sample.queue, keep=90)
+    corrupt(sample, f"XTRIM journal MAXLEN {keep}")
+    assert admin.doctor(sample.shampoo) == []
+
+
+def test_journal_may_be_trimmed_during_the_scan(sample: SampleProfile, small_pages: None) -> None:
+    trim_history(sample.queue, keep=1)
+    for page in admin.scan_pages(sample.shampoo, admin.ScanState("verify")):
+        assert page.findings == []
+        if position := page.state.history.journal_position:
+            corrupt(sample, f"XTRIM journal MINID 0-{min(position + 3, 60)}")
+
+
+@pytest.mark.parametrize("keep", [3, 1000])
+def test_held_parent_has_no_findings(sample: SampleProfile, keep: int) -> None:
+    hold_parent(sample)
+    trim_history(sample.queue, keep)
+    assert admin.doctor(sample.shampoo) == []
 
 
 @pytest.mark.parametrize("keep", [12, 1000])
@@ -144,13 +164,27 @@ def test_pruned_jobs_are_not_lost(sample: SampleProfile, small_pages: None, keep
     prune(sample, keep_jobs=0, keep_history=keep)
     assert sample.shampoo.ops.job(sample.ids["completed"]) is None
     assert admin.doctor(sample.shampoo) == []
-    corrupt(sample, "DEL job:{claimed}")
+    corrupt(sample, "DEL job:{deferred}")
     assert codes(admin.verify(sample.shampoo)) == {"record_lost"}
 
 
-def test_finished_job_in_the_pruned_range(sample: SampleProfile) -> None:
-    corrupt(sample, f"HSET profile pruned {len(read_events(sample))}")
-    assert codes(admin.verify(sample.shampoo)) == {"not_pruned"}
+def test_lost_job_without_events_is_found_through_the_indexes(sample: SampleProfile) -> None:
+    trim_history(sample.queue, keep=1)
+    corrupt(sample, "DEL job:{claimed}")
+    assert admin.verify(sample.shampoo) == []
+    assert ("index_stale", "jobs") in [(finding.code, finding.key) for finding in admin.doctor(sample.shampoo)]
+
+
+def test_deleted_successes_do_not_excuse_a_lost_failure(sample: SampleProfile) -> None:
+    hold_parent(sample)
+    corrupt(sample, "DEL job:{failed}")
+    assert codes(admin.verify(sample.shampoo)) == {"record_lost"}
+
+
+@pytest.mark.parametrize("field", ["completed_pruned", "failed_pruned"])
+def test_deletion_beyond_the_newest_event(sample: SampleProfile, field: str) -> None:
+    corrupt(sample, f"HSET profile {field} 1000000")
+    assert codes(admin.verify(sample.shampoo)) == {"profile_mismatch"}
 
 
 @pytest.mark.slow

@@ -44,6 +44,7 @@ def test_settings_are_changed_and_reset(cli: Cli) -> None:
     cli.done("settings", "keep_jobs=5", "keep_history=none")
     data = {row["name"]: row["value"] for row in cli.done("settings", "keep_jobs=")["settings"]}
     assert (data["keep_jobs"], data["keep_history"]) == (100_000, "none")
+    assert (data["keep_failed"], data["keep_failed_seconds"]) == (10_000, 30 * 86_400)
     output = plain(on_terminal(cli, "settings", columns=60)).splitlines()
     assert output[0].split()[:2] == ["setting", "value"] and max(map(len, output)) <= 60
     assert any(line.startswith("payload_max") and "1,048,576" in line for line in output)

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import re
+import signal
+from pathlib import Path
 from unittest.mock import patch
 
-from shampoo_queue.cli import streams
+import pytest
+
+from shampoo_queue.cli import files, streams
 from tests.cli.helpers import add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
 
@@ -62,3 +67,86 @@ def test_terminal_shows_one_line_per_event(cli: Cli) -> None:
     assert re.fullmatch(
         r"6 \S+Z job\.claimed \S+ queued -> claimed by w \(h 2\) project p attempts 1 fence \d+", lines[5]
     )
+
+
+def event_ids(output: bytes) -> list[int]:
+    return [event["id"] for event in json_lines(output)]
+
+
+def test_follow_continues_from_the_cursor_file(cli: Cli, tmp_path: Path) -> None:
+    command = ("history", "--follow", "--cursor-file", str(tmp_path / "cursor"))
+    assert event_ids(cli.run(*command, "--limit", "3").out) == [1, 2, 3]
+    add_jobs(cli)
+    assert event_ids(cli.run(*command, "--limit", "2", "--after", "1").out) == [4, 5]
+
+
+def test_cursor_does_not_pass_events_that_were_not_printed(cli: Cli, tmp_path: Path) -> None:
+    command = ("history", "--cursor-file", str(tmp_path / "cursor"))
+    assert cli.run(*command, stdout_errno=errno.ENOSPC).status != 0
+    assert event_ids(cli.run(*command).out) == [1, 2, 3, 4]
+
+
+def test_interrupt_while_printing_causes_no_duplicates(cli: Cli, tmp_path: Path) -> None:
+    command = ("history", "--cursor-file", str(tmp_path / "cursor"))
+    write_json = streams.write_json
+
+    def interrupt_after_the_second(event: dict[str, object]) -> None:
+        write_json(event)
+        if event["id"] == 2:
+            signal.raise_signal(signal.SIGINT)
+
+    with patch.object(streams, "write_json", interrupt_after_the_second):
+        first = cli.run(*command)
+    assert first.status == 130
+    assert event_ids(first.out + cli.run(*command).out) == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("lost_bytes", [0, 1, 30])
+def test_archive_has_each_event_once_after_a_kill(cli: Cli, tmp_path: Path, lost_bytes: int) -> None:
+    archive = tmp_path / "archive"
+    command = ("history", "--resume", str(archive), "--cursor-file", str(tmp_path / "cursor"))
+    cli.run(*command, "--limit", "1")
+    with patch.object(files, "write_atomically"):  # killed before the cursor was saved
+        cli.run(*command, "--limit", "2")
+    archive.write_bytes(archive.read_bytes()[: -lost_bytes or None])
+    assert cli.run(*command).status == 0
+    assert event_ids(archive.read_bytes()) == [1, 2, 3, 4]
+    archive.rename(tmp_path / "rotated")
+    add_jobs(cli)
+    cli.run(*command)
+    assert event_ids(archive.read_bytes()) == [5]
+
+
+def test_gaps_are_reported_once(cli: Cli, tmp_path: Path) -> None:
+    command = ("history", "--cursor-file", str(tmp_path / "cursor"))
+    assert cli.run(*command).err == ""
+    add_jobs(cli, 2)
+    cli.done("settings", "keep_history=10")  # event 7, which the journal keeps
+    add_jobs(cli, 400)
+    result = cli.run(*command)
+    setting, oldest, *rest = json_lines(result.out)
+    assert (setting["id"], setting["missed"], oldest["missed"]) == (7, 2, oldest["id"] - 8)
+    assert [event["id"] for event in rest if "missed" not in event] == list(range(oldest["id"] + 1, 408))
+    deleted = f"{oldest['id'] - 6} events with IDs from 5 to {oldest['id'] - 1}"
+    assert (result.status, result.err) == (0, f"warning: gap in the history: retention deleted {deleted}\n")
+    assert cli.run("history", "--limit", "1000").err == result.err
+    assert cli.run(*command).err == ""
+
+
+def test_archive_records_a_rollback_and_continues(cli: Cli, tmp_path: Path) -> None:
+    archive = tmp_path / "archive"
+    archive.write_text('{"cursor":"history:9","id":9}\n')
+    assert "lost writes" in cli.run("history", "--resume", str(archive)).err
+    add_jobs(cli)
+    cli.run("history", "--resume", str(archive))
+    _, rollback, event = json_lines(archive.read_bytes())
+    assert (rollback, event["id"]) == ({"cursor": "history:4", "rollback_from": 9}, 5)
+
+
+@pytest.mark.parametrize("option", ["--resume", "--cursor-file"])
+@pytest.mark.parametrize("content", ["notes\n", '{"cursor":"schedules:1"}\n'])
+def test_other_files_are_left_unchanged(cli: Cli, tmp_path: Path, option: str, content: str) -> None:
+    path = tmp_path / "file"
+    path.write_text(content)
+    assert cli.run("history", option, str(path)).error == "2 invalid_argument"
+    assert path.read_text() == content

@@ -6,6 +6,8 @@ import re
 
 import pytest
 
+from shampoo_queue.operations.retention import RetentionStatus
+from shampoo_queue.storage.commands import Operation
 from tests.cli.helpers import add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
 
@@ -79,10 +81,25 @@ def test_long_names_shrink_before_numbers(cli: Cli, columns: int) -> None:
     assert re.search(r"^w .* 1 +0 +\S+ s ago ", text, re.MULTILINE)
 
 
-def test_estimated_throughput_is_marked(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
-    totals = {"created": 9_102, "claimed": 0, "completed": 0, "failed": 0, "exact": False}
-    monkeypatch.setattr("shampoo_queue.operations.stats._sum_minutes", lambda _: totals)
-    assert plain(on_terminal(cli, "status")).count("~9,102") == 2
+def test_retention_problems_are_shown_with_their_remedies(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert cli.done("status")["retention"] == {
+        "over_limits": {},
+        "error": "",
+        "keep_jobs_covers_seconds": None,
+        "keep_jobs_too_low": False,
+        "warnings": [],
+    }
+
+    def read_retention(_: object) -> Operation[RetentionStatus]:
+        yield from ()
+        return RetentionStatus({"keep_jobs": 1_234, "keep_history_seconds": 7_200}, "NOPERM unlink", 12.0, True)
+
+    monkeypatch.setattr("shampoo_queue.operations.stats.read_retention", read_retention)
+    failing, over_limits, too_low = warnings = cli.done("status")["retention"]["warnings"]
+    assert "NOPERM unlink" in failing and "ACL" in failing
+    assert "keep_jobs by 1,234" in over_limits and "shampoo prune" in over_limits
+    assert "only 12 s" in too_low and "shampoo settings" in too_low
+    assert " ".join(warnings) in " ".join(plain(on_terminal(cli, "status")).split())
 
 
 def test_oldest_job_may_be_of_a_paused_kind(cli: Cli) -> None:

@@ -144,8 +144,8 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
         ("token.issued", ids["newer token"], "operator", {"to": "live", "reason": "w"}),
         ("token.revoked", ids["newer token"], "operator", {"from": "live", "to": "revoked", "reason": "w"}),
     ]  # fmt: skip
-    # Covered by the retention, doctor, schedule and triage tests.
-    elsewhere = {"profile.pruned", "profile.repaired", "profile.scheduled", "profile.unscheduled"}
+    # Covered by the doctor, schedule and triage tests.
+    elsewhere = {"profile.repaired", "profile.scheduled", "profile.unscheduled"}
     elsewhere |= {"job.expedited", "profile.group_resumed"}
     assert (
         {event.event for event in events}
@@ -278,5 +278,5 @@ def test_replaying_history_yields_the_current_state(queue: Queue, clock: Clock) 
     events = queue.shampoo.history(limit=1000)
     assert replay(events) == current
     for cut in range(0, len(events), 3):
-        checkpoint = replay(events[:cut])
-        assert {k: v for k, v in replay(events[cut:], checkpoint).items() if v} == current
+        earlier = replay(events[:cut])
+        assert {k: v for k, v in replay(events[cut:], earlier).items() if v} == current

@@ -10,10 +10,10 @@ import pytest
 from shampoo_queue import AttemptError, Client, JobOutcome, admin
 from shampoo_queue.admin.export import export_pages
 from shampoo_queue.contract import FailedAttempt
-from shampoo_queue.operations.retention import Retention
 from shampoo_queue.storage.codec import format_timestamp
 from tests.contract.helpers import rejected
 from tests.support.queue import Clock, Queue
+from tests.support.retention import prune_jobs
 
 ERROR = AttemptError("HTTPError", "bad gateway", "<p>\nüber\x00</p>", 502, 31)
 
@@ -96,8 +96,6 @@ def test_corrupt_errors_do_not_block_the_job(queue: Queue, client: Client, job_i
 
 def test_errors_are_pruned_with_their_job(queue: Queue, client: Client, job_id: str) -> None:
     client.fail(client.job_claim(), error=ERROR)
-    shampoo = queue.shampoo
-    shampoo.ops.change_setting("keep_jobs", 0)
-    retention = Retention(shampoo.operator, shampoo.profile)
-    shampoo.execute(retention.prune_jobs(shampoo.execute(retention.jobs_to_prune())))
+    queue.shampoo.ops.change_setting("keep_failed", 0)
+    assert prune_jobs(queue) == 1
     assert not queue.command("EXISTS", queue.key("errors", job_id))

@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.history import Event, job_history, list_events
+from shampoo_queue.operations.history import Event, job_history, lane_history, list_events
+from shampoo_queue.operations.queries import Scope
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD
 from tests.support.queue import Clock, Queue
@@ -15,11 +16,11 @@ from tests.support.sample_jobs import (
 )
 
 
-def all_events(queue: Queue, **options: Any) -> list[Event]:
+def all_events(queue: Queue, scope: Scope = WILDCARD, **options: Any) -> list[Event]:
     events: list[Event] = []
     cursor, more = None, True
     while more:
-        page = queue.shampoo.execute(list_events(WILDCARD, cursor=cursor, **options))
+        page = queue.shampoo.execute(list_events(scope, cursor=cursor, **options))
         events += page.entries
         cursor, more = page.cursor, bool(page.cursor)
     return events
@@ -85,3 +86,58 @@ def test_event_before_accepts_durations_and_timestamps(queue: Queue, clock: Cloc
     for invalid in ("", "yesterday", "5", "-5s", "5y", "1e9s", "9999-99-99"):
         with pytest.raises(InvalidArgument):
             ops.event_before(invalid)
+
+
+def trim_with_jobs(queue: Queue, clock: Clock) -> None:
+    """Add enough job events to push every earlier event out of the history."""
+    clock.advance(60)
+    queue.shampoo.ops.change_setting("keep_history", 150)
+    queue.create(queue.shampoo.client("c"), 600, project="p")
+
+
+def test_feed_is_the_journal_and_then_the_history(queue: Queue, clock: Clock) -> None:
+    conductor = queue.principal("c", "p", conductor=True)
+    queue.create(conductor, 3, project="p")  # events 3 to 5
+    for number in range(120):  # more than a page of the journal
+        queue.shampoo.registry.add_task(f"t{number}")
+    trim_with_jobs(queue, clock)
+    queue.shampoo.registry.add_task("in both streams")
+    oldest = 728 - queue.command("XLEN", queue.key("history"))
+    expected = [1, 2, *range(6, 127), *range(oldest, 728)]
+    assert oldest > 127
+    for size in (1, 41, 1_000):
+        events: list[Event] = []
+        while page := queue.shampoo.history(after=events[-1].id if events else None, limit=size):
+            events += page
+        assert [event.id for event in events] == expected
+        assert {event.id: event.missed for event in events if event.missed} == {6: 3, oldest: oldest - 127}
+        assert [event.id for event in all_events(queue, queue.shampoo.operator, limit=size)] == expected[::-1]
+    assert queue.shampoo.history(after=oldest - 2, limit=1)[0].missed == 1
+    assert queue.shampoo.history(after=oldest - 1, limit=1)[0].missed is None
+
+
+def test_only_jobs_lose_their_events_to_job_traffic(queue: Queue, clock: Clock) -> None:
+    conductor, registry = queue.principal("c", "p", conductor=True), queue.shampoo.registry
+    quorum_id = registry.open_quorum("p", ["c"])
+    lane_id = conductor.lane_create(quorum_id=quorum_id).lane_id
+    conductor.add_schedule("nightly", "0 0 * * *", project="p")
+    entities = ["c", quorum_id, lane_id, registry.issue_token("c").token_id]
+    (job_id,) = queue.create(conductor, project="p")
+    before = [queue.shampoo.history(entity) for entity in entities]
+    trim_with_jobs(queue, clock)
+    assert all(before)
+    assert [queue.shampoo.history(entity) for entity in entities] == before
+    assert queue.events(queue.profile) == ["profile.scheduled", "profile.set"]
+    (created,) = queue.shampoo.execute(lane_history(conductor.caller, lane_id)).entries
+    assert created.event == "lane.created"
+    assert queue.shampoo.execute(job_history(conductor.caller, job_id)).entries == ()
+    queue.shampoo.client("c").job_claim()
+    assert queue.events(job_id) == ["job.claimed"]
+
+
+def test_event_before_searches_the_journal(queue: Queue, clock: Clock) -> None:
+    queue.principal("c", "p", conductor=True)
+    clock.advance(60)
+    queue.shampoo.registry.add_task("third")
+    trim_with_jobs(queue, clock)
+    assert [queue.shampoo.ops.event_before(since) for since in ("150s", "90s", "30s")] == ["0", "2", "3"]

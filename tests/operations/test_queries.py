@@ -128,7 +128,9 @@ def test_job_filters_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     stored = {job_id: job | {"status": expected_status(job, clock.now)} for job_id, job in stored_jobs(queue).items()}
     assert {job["status"] for job in stored.values()} == set(STATUSES) - {"damaged"}
-    newest_first = sorted(stored, key=lambda job_id: -int(stored[job_id]["last_event"]))
+    by_change = sorted(stored, key=lambda job_id: -int(stored[job_id]["last_event"]))
+    creations = read_pages(lambda **page: queue.shampoo.execute(list_events(WILDCARD, **page)), event="job.created")
+    by_creation = [event["entity_id"] for event in creations]
     cases: list[dict[str, str]] = [
         {},
         *({"status": status} for status in STATUSES),
@@ -143,6 +145,7 @@ def test_job_filters_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
     ]
     for filters in cases:
         jobs = read_pages(queue.shampoo.ops.jobs, limit=7, **filters)
+        newest_first = by_change if filters.get("status") == "failed" else by_creation
         expected = [job_id for job_id in newest_first if filters.items() <= stored[job_id].items()]
         assert sorted(ids(jobs)) == sorted(expected), filters
         if filters.get("status") in (None, "queued", "completed", "failed"):

@@ -55,7 +55,7 @@ def test_deep_queue(unaudited: Queue) -> None:
     unaudited.principal("other", "b").claim_many(50)
 
     check(list_jobs(WILDCARD), commands=270)
-    check(list_jobs(PROJECT_A), calls=7, commands=30)
+    check(list_jobs(PROJECT_A), calls=16, commands=270)
     check(list_jobs(WILDCARD, owner="nobody"), calls=22, commands=270)
     check(list_jobs(WILDCARD, lane_id=lane_id), commands=10)
     check(list_events(PROJECT_A), calls=7, commands=30)

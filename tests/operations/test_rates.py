@@ -1,98 +1,140 @@
-"""Per-minute rates: exact counts, sampling and caching."""
+"""Rates by minute and by hour, from the buckets that the scripts write."""
+
+from collections.abc import Callable
+from typing import Any
 
 import pytest
 
-from shampoo_queue.contract.errors import Denied
-from shampoo_queue.operations.rates import read_rates
+from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.rates import Window, read_rates
+from shampoo_queue.operations.retention import Retention
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue
-from tests.support.sample_jobs import (
-    add_principals,
-)
+from tests.support.sample_jobs import add_principals
+
+HOUR = 3_600
+IDLE = {"created": 0, "claimed": 0, "completed": 0, "failed": 0, "runs": 0, "wait_ms": None, "run_ms": None}
 
 
-def test_rates_match_a_known_history(queue: Queue, clock: Clock) -> None:
+def start_hour(clock: Clock) -> int:
+    clock.set((clock.now // 3_600_000 + 1) * 3_600_000)
+    return clock.now
+
+
+@pytest.fixture(params=["recent", "stored"])
+def settle(request: pytest.FixtureRequest, queue: Queue) -> Callable[[], None]:
+    """A function that leaves the counts where they are, or makes the scripts move them into the buckets."""
+
+    def store() -> None:
+        queue.command("HSET", queue.key("metrics"), *(word for n in range(10_001) for word in (f"failed - {n}", "1")))
+        queue.shampoo.execute(Retention(queue.shampoo.operator, queue.profile).prune_step())  # resets the totals
+        assert not queue.command("EXISTS", queue.key("metrics_recent"))
+
+    return store if request.param == "stored" else lambda: None
+
+
+def created(queue: Queue, window: Window, caller: Caller = WILDCARD) -> list[int]:
+    return [bucket["created"] for bucket in queue.shampoo.execute(read_rates(caller, window))]
+
+
+@pytest.mark.parametrize("engine", ["embedded", "memory"], indirect=True)
+def test_rates_match_known_activity(queue: Queue, clock: Clock, settle: Callable[[], None]) -> None:
     clients = add_principals(queue)
-    clock.advance(60)
-    started_ms = clock.now
-    queue.create(clients["boss"], 4, project="a")
+    started_ms = start_hour(clock)
+    *_, last_id = queue.create(clients["boss"], 4, project="a")
     clock.set(started_ms + 59_999)
     claim = clients["a"].job_claim()
-    clock.set(started_ms + 60_000)
+    clock.set(started_ms + 60_001)
     clients["a"].complete(claim)
     claim = clients["a"].job_claim()
     clock.advance(121)
     clients["a"].fail(claim)
+    clients["boss"].cancel(last_id)
+    settle()
 
-    idle = {"created": 0, "claimed": 0, "completed": 0, "failed": 0, "wait_ms": None, "run_ms": None}
-    expected = [
-        {"events": 5, "created": 4, "claimed": 1, "wait_ms": 59_999},
-        {"events": 2, "completed": 1, "claimed": 1, "wait_ms": 60_000, "run_ms": 1},
-        {"events": 0},
-        {"events": 1, "failed": 1, "run_ms": 121_000},
+    expected: list[dict[str, Any]] = [
+        {"created": 4, "claimed": 1, "wait_ms": 59_999},
+        {"completed": 1, "runs": 1, "claimed": 1, "wait_ms": 60_001, "run_ms": 2},
+        {},
+        {"failed": 2, "runs": 1, "run_ms": 121_000},
     ]
-    minutes = queue.shampoo.execute(read_rates(WILDCARD))
-    assert len(minutes) == 60
-    assert list(map(dict, minutes[-4:])) == [
-        {"at": format_timestamp(started_ms + n * 60_000), "sampled": row["events"], **idle, **row}
-        for n, row in enumerate(expected)
-    ]
+    hour = {"created": 4, "claimed": 2, "completed": 1, "failed": 2, "runs": 2, "wait_ms": 60_000, "run_ms": 60_501}
+    for caller in (WILDCARD, PROJECT_A):
+        minutes = queue.shampoo.execute(read_rates(caller))
+        assert list(map(dict, minutes[-4:])) == [
+            {"at": format_timestamp(started_ms + n * 60_000), **IDLE, **row} for n, row in enumerate(expected)
+        ]
+        assert dict(queue.shampoo.execute(read_rates(caller, "day"))[-1]) == {"at": minutes[-4]["at"], **hour}
 
 
-def test_busy_minute_is_sampled_until_queries_catch_up(unaudited: Queue) -> None:
-    clock = unaudited.stop_clock()
+def test_buckets_leave_their_window_and_their_slots_are_reused(
+    queue: Queue, clock: Clock, settle: Callable[[], None]
+) -> None:
+    boss = add_principals(queue)["boss"]
+    start_hour(clock)
+    queue.create(boss, 1, project="a")
+    clock.advance(HOUR - 1)
+    assert created(queue, "hour") == [1] + [0] * 59
+    clock.advance(1)
+    queue.create(boss, 2, project="a")
+    clock.advance(60)
+    queue.create(boss, 3, project="a")
+    settle()
+    assert created(queue, "hour") == [0] * 58 + [2, 3]
+    clock.advance(22 * HOUR)
+    assert created(queue, "day") == [1, 5] + [0] * 22
+    for _ in range(2):
+        clock.advance(HOUR)
+        queue.create(boss, 4, project="a")
+        settle()
+    clock.advance(60)
+    queue.create(boss, 1, project="a")
+    settle()
+    assert created(queue, "day") == [0] * 22 + [4, 5]
+
+
+def test_clock_that_steps_back_loses_no_counts(queue: Queue, clock: Clock, settle: Callable[[], None]) -> None:
+    boss = add_principals(queue)["boss"]
+    started_ms = start_hour(clock)
+    for minute in (0, 1, 0, 1, 2):
+        clock.set(started_ms + minute * 60_000)
+        queue.create(boss, project="a")
+        settle()
+    assert created(queue, "hour")[-3:] == [2, 2, 1]
+
+
+def test_rates_outlast_the_jobs_and_the_history(unaudited: Queue) -> None:
+    unaudited.stop_clock()
     clients = add_principals(unaudited)
-    clock.advance(60)
-    clients["boss"].create_many([{"kind": "k", "project": "a"}] * 1_000)
-    for _ in range(20):  # A regular pattern, which evenly spaced samples could miss.
-        clients["a"].complete_many((claim, None) for claim in clients["a"].claim_many(50))
-    clock.advance(60)
-    for sampled, tolerance in ((1_000, 0.15), (1_000, 0.15), (3_000, 0)):
-        minute, _ = unaudited.shampoo.execute(read_rates(WILDCARD, minutes=2, catch_up_calls=2))
-        assert (minute["events"], minute["sampled"]) == (3_000, sampled)
-        assert [minute["created"], minute["claimed"], minute["completed"]] == pytest.approx([1_000] * 3, rel=tolerance)
+    for name in ("keep_jobs", "keep_history"):
+        unaudited.shampoo.ops.change_setting(name, 1)
+    clients["boss"].create_many([{"kind": "k", "project": "a"}] * 300)
+    while claims := clients["a"].claim_many(50):
+        clients["a"].complete_many((claim, None) for claim in claims)
+    assert unaudited.command("XLEN", unaudited.key("history")) < 300
+    minute = unaudited.shampoo.execute(read_rates(PROJECT_A))[-1]
+    assert (minute["created"], minute["claimed"], minute["completed"]) == (300, 300, 300)
 
 
-def test_only_new_events_are_read_again(queue: Queue, clock: Clock) -> None:
-    conductor = add_principals(queue)["boss"]
-    for _ in range(3):
-        clock.advance(60)
-        queue.create(conductor, 2, project="a")
-
-    def read() -> tuple[int, list[float]]:
+def test_each_caller_sees_the_sum_of_its_projects(queue: Queue, clock: Clock) -> None:
+    projects = ["", "all", "all:", "a", "a:b", *(f"p{n}" for n in range(55))]
+    boss = queue.principal("boss", *projects, conductor=True)
+    boss.create_many([{"kind": kind, "project": project} for project in projects for kind in "kl"])
+    assert 0 < queue.command("HLEN", queue.key("metrics_recent")) <= 100, "some counts are in buckets, and some are not"
+    grants = {"star": ["*"], "none": [], "untagged": [""], "two": ["all:", "a"], "many": projects[1:]}
+    seen = {}
+    for client_id, granted in grants.items():
+        queue.principal(client_id, *granted)
         calls: list[int] = []
-        rates = queue.shampoo.execute(after_each_step(read_rates(WILDCARD, minutes=3), calls.append))
-        return len(calls), [minute["created"] for minute in rates]
-
-    assert read() == (4, [2, 2, 2])
-    assert read() == (1, [2, 2, 2])
-    queue.create(conductor, project="a")
-    assert read() == (2, [2, 2, 3])
+        rates = queue.shampoo.execute(after_each_step(read_rates(Caller(client_id)), calls.append))
+        seen[client_id] = rates[-1]["created"], len(calls)
+    assert seen == {"star": (120, 1), "none": (0, 1), "untagged": (2, 1), "two": (4, 1), "many": (118, 3)}
 
 
-def test_cached_rates_still_need_a_wildcard_grant(queue: Queue) -> None:
-    add_principals(queue)
-    assert queue.shampoo.execute(read_rates(WILDCARD))
-    rates = queue.shampoo.execute(read_rates(PROJECT_A))
-    assert rates == []
-
-
-def test_grant_revoked_during_the_query_hides_the_rates(queue: Queue) -> None:
-    add_principals(queue)
-    query = after_each_step(read_rates(WILDCARD), lambda _: queue.shampoo.registry.revoke("star", "*"))
-    with pytest.raises(Denied):
-        queue.shampoo.execute(query)
-
-
-def test_recreated_profile_does_not_reuse_cached_rates(unaudited: Queue) -> None:
-    for created, claimed in ((2, 0), (1, 1)):  # Same event IDs and timestamps, different events.
-        clock = unaudited.stop_clock()
-        clients = add_principals(unaudited)
-        clock.advance(60)
-        unaudited.create(clients["boss"], created, project="a")
-        if claimed:
-            clients["a"].job_claim()
-        (minute,) = unaudited.shampoo.execute(read_rates(WILDCARD, minutes=1))
-        assert (minute["created"], minute["claimed"]) == (created, claimed)
-        unaudited.command("DEL", *unaudited.snapshot())
+@pytest.mark.parametrize("key", [("metrics",), ("metrics_recent",), ("rates", "open", "all", "")])
+def test_corrupt_counts_do_not_stop_jobs(unaudited: Queue, key: tuple[str, ...]) -> None:
+    clients = add_principals(unaudited)
+    unaudited.command("SET", unaudited.key(*key), "not a hash")
+    clients["boss"].create_many([{"kind": f"k{n}", "project": "a"} for n in range(110)])
+    assert len(clients["a"].claim_many(100)) == 100

@@ -9,9 +9,9 @@ import pytest
 
 from shampoo_queue import Client, JobOutcome, admin
 from shampoo_queue.admin.export import export_pages
-from shampoo_queue.operations.retention import Retention
 from tests.contract.helpers import rejected
 from tests.support.queue import Queue
+from tests.support.retention import prune_jobs
 
 LARGEST = f'"{"é" * (2**19 - 1)}"'
 
@@ -48,8 +48,6 @@ def test_large_results_are_written_and_exported_one_at_a_time(queue: Queue, clie
 
 def test_result_is_pruned_with_its_job(queue: Queue, client: Client, job_id: str) -> None:
     client.complete(client.job_claim(), result="1")
-    shampoo = queue.shampoo
-    shampoo.ops.change_setting("keep_jobs", 0)
-    retention = Retention(shampoo.operator, shampoo.profile)
-    shampoo.execute(retention.prune_jobs(shampoo.execute(retention.jobs_to_prune())))
+    queue.shampoo.ops.change_setting("keep_jobs", 0)
+    assert prune_jobs(queue) == 1
     assert not queue.command("EXISTS", queue.key("result", job_id))

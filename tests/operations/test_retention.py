@@ -1,375 +1,324 @@
-"""Pruning finished jobs and trimming the history."""
+"""Writes delete old jobs and events in bounded steps, and never what is still needed."""
 
-import json
-import re
-from dataclasses import replace
-from typing import Any
+from collections.abc import Callable
+from typing import Literal
 
 import pytest
 
-from shampoo_queue import admin
-from shampoo_queue.client.background import Maintenance
+from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract.errors import JobNotFound
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.rates import read_rates
-from shampoo_queue.operations.retention import Batch, CannotPrune, Retention, Totals
-from shampoo_queue.operations.stats import measure_history
-from tests.operations.helpers import after_each_step, all_jobs
+from shampoo_queue.operations.retention import Step, read_retention
+from shampoo_queue.operations.workers import send_heartbeat
 from tests.support.queue import Clock, Queue
-from tests.support.retention import (
-    JobFactory,
-    Pruner,
-    prune_jobs,
-    set_retention,
-    stored_job_ids,
-    trim_history,
-)
-from tests.support.sample_jobs import (
-    create_sample_jobs,
-    stored_jobs,
-)
+from tests.support.retention import JobFactory, Pruner, profile_fields, prune_jobs, set_retention, stored_job_ids
+from tests.support.sample_jobs import create_sample_jobs, stored_jobs
 
 DAY = 86_400
+EVENTS_PER_STEP = 100
+LIMITS_OF = [("completed", "keep_jobs"), ("failed", "keep_failed")]
+
+State = Literal["completed", "failed"]
 
 
-def stream(queue: Queue) -> dict[int, dict[bytes, bytes]]:
-    entries = queue.command("XRANGE", queue.key("history"), "-", "+")
-    return {
-        int(entry_id.split(b"-")[1]): dict(zip(fields[::2], fields[1::2], strict=True)) for entry_id, fields in entries
-    }
+@pytest.fixture
+def jobs(queue: Queue) -> JobFactory:
+    return JobFactory(queue)
 
 
-def checkpoint(queue: Queue) -> dict[str, Any]:
-    _, snapshots, _ = queue.snapshot()[queue.key("checkpoint")]
-    return {entity: json.loads(snapshot) for entity, snapshot in snapshots.items()}
+def event_numbers(queue: Queue) -> list[int]:
+    return [int(entry_id.split(b"-")[1]) for entry_id, _ in queue.command("XRANGE", queue.key("history"), "-", "+")]
 
 
-# Jobs
+def approach_step(jobs: JobFactory) -> None:
+    """Write events until the next one makes a step due. This adds no job."""
+    quorum_id = jobs.queue.shampoo.registry.open_quorum("p")
+    newest = event_numbers(jobs.queue)[-1]
+    for _ in range(-(newest + 1) % EVENTS_PER_STEP):
+        jobs.conductor.lane_create(quorum_id=quorum_id)
 
 
-def test_keep_jobs_seconds(queue: Queue, clock: Clock) -> None:
-    jobs = JobFactory(queue)
-    set_retention(queue, keep_jobs_seconds=DAY)
-    jobs.finish(3, payload="x")
+def trigger_step(jobs: JobFactory) -> str:
+    """Make a `job_create` run a step, and return the ID of its job."""
+    approach_step(jobs)
+    return jobs.create(kind="trigger")[0]
+
+
+def finish_in_batches(jobs: JobFactory, count: int, outcome: State = "completed") -> None:
+    jobs.conductor.create_many([{"kind": "k", "project": "p"}] * count)
+    jobs.worker.finish_many([JobOutcome(claim, outcome) for claim in jobs.worker.claim_many(count, kind="k")])
+
+
+def count_finished(queue: Queue, state: State = "completed") -> int:
+    return int(queue.command("ZCARD", queue.key("finished", state)))
+
+
+# Limits
+
+
+@pytest.mark.parametrize("engine", ["memory", "embedded", "redis7"], indirect=True)
+@pytest.mark.parametrize(("state", "setting"), LIMITS_OF)
+def test_tools_alone_keep_a_profile_near_its_limits(queue: Queue, jobs: JobFactory, state: State, setting: str) -> None:
+    set_retention(queue, **{setting: 5, "keep_history": 50})
+    for _ in range(12):
+        newest = jobs.finish(10, state)
+        assert 5 <= count_finished(queue, state) <= 5 + EVENTS_PER_STEP // 2
+        assert len(event_numbers(queue)) <= 50 + 2 * EVENTS_PER_STEP  # only whole nodes of 100 events are freed
+    assert stored_job_ids(queue) >= set(newest[-5:])
+
+
+@pytest.mark.parametrize(("suffix", "value"), [("", 2), ("_bytes", 2_000), ("_bytes", 2_999)])
+@pytest.mark.parametrize(("state", "setting"), LIMITS_OF)
+def test_size_limits_delete_the_oldest_jobs(
+    queue: Queue, jobs: JobFactory, state: State, setting: str, suffix: str, value: int
+) -> None:
+    finished = jobs.finish(5, state, payload="x" * 1_000)
+    set_retention(queue, **{setting + suffix: value})
+    trigger = trigger_step(jobs)
+    assert stored_job_ids(queue) == {*finished[3:], trigger}
+
+
+@pytest.mark.parametrize(("state", "setting"), LIMITS_OF)
+def test_age_counts_from_when_a_job_finished(
+    queue: Queue, clock: Clock, jobs: JobFactory, state: State, setting: str
+) -> None:
+    set_retention(queue, **{f"{setting}_seconds": DAY})
+    old = jobs.finish(3, state)
+    (recent,) = jobs.create()
     clock.advance(DAY - 1)
-    recent = jobs.finish(2)
-    assert prune_jobs(queue) == 0
+    jobs.worker.job_complete(job_id=jobs.worker.job_claim().job_id, outcome=state)
+    first_trigger = trigger_step(jobs)
+    assert stored_job_ids(queue) == {*old, recent, first_trigger}
     clock.advance(1)
-    assert prune_jobs(queue) == 3
-    assert stored_job_ids(queue) == set(recent)
+    second_trigger = trigger_step(jobs)
+    assert stored_job_ids(queue) == {recent, first_trigger, second_trigger}
 
 
-@pytest.mark.parametrize(("setting", "value"), [("keep_jobs", 2), ("keep_jobs_bytes", 2_500)])
-def test_size_limits_prune_the_oldest_jobs(queue: Queue, setting: str, value: int) -> None:
-    finished = JobFactory(queue).finish(5, payload="x" * 1_000)
-    set_retention(queue, **{setting: value})
-    assert [prune_jobs(queue), prune_jobs(queue)] == [3, 0]
+def test_large_job_makes_a_step_due(queue: Queue, jobs: JobFactory) -> None:
+    set_retention(queue, keep_jobs_bytes=150_000)
+    finished = jobs.finish(5, payload="x" * 65_536)
     assert stored_job_ids(queue) == set(finished[3:])
-    assert not queue.command("EXISTS", queue.key("payload", finished[0]))
-    assert Pruner(queue.shampoo).count_finished() == (2, 2_000)
 
 
-def test_totals_span_projects_and_empty_queues_are_removed(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.retention.BATCH_SIZE", 2)
-    projects = ("", "a", "a:b", "a;", "ab")
-    client = queue.principal("c", *projects, conductor=True)
-    client.create_many([{"kind": kind, "project": project, "payload": "xy"} for project in projects for kind in "klm"])
-    client.complete_many((claim, None) for claim in client.claim_many(15))
-    assert Pruner(queue.shampoo).count_finished() == (15, 30)
-    set_retention(queue, keep_jobs=0)
-    assert prune_jobs(queue) == 15
-    assert not {key.split(":")[2] for key in queue.contents()} & {"counts", "queues", "timers"}
+def test_heartbeat_ages_out_an_idle_profile(queue: Queue, clock: Clock, jobs: JobFactory) -> None:
+    set_retention(queue, keep_jobs_seconds=DAY)
+    jobs.finish()
+    clock.advance(DAY)
+    jobs.worker.execute(send_heartbeat(jobs.worker.caller, "worker", ["k"], 4, 0))
+    assert stored_job_ids(queue) == set()
 
 
-def test_unfinished_jobs_are_never_pruned(queue: Queue, clock: Clock) -> None:
+def test_successes_of_any_size_cannot_evict_failures(queue: Queue, clock: Clock, jobs: JobFactory) -> None:
+    set_retention(queue, keep_jobs=1, keep_jobs_bytes=1, keep_jobs_seconds=1, keep_failed=3, keep_failed_bytes=30)
+    failed = jobs.finish(3, "failed", payload="x" * 10)
+    clock.advance(DAY)
+    finish_in_batches(jobs, 100)
+    jobs.finish(2, payload="x" * 65_536)
+    assert stored_job_ids(queue) == set(failed)
+
+
+def test_old_events_are_trimmed_except_the_newest(queue: Queue, clock: Clock, jobs: JobFactory) -> None:
+    jobs.finish()
+    set_retention(queue, keep_history_seconds=DAY)
+    clock.advance(DAY)
+    jobs.create(2)
+    before = event_numbers(queue)
+    assert Pruner(queue.shampoo).prune()["events"] == len(before) - 2
+    assert event_numbers(queue) == before[-2:]
+    clock.advance(DAY)
+    Pruner(queue.shampoo).prune()
+    assert event_numbers(queue) == before[-1:]
+
+
+def test_job_traffic_does_not_push_out_other_events(queue: Queue, jobs: JobFactory) -> None:
+    set_retention(queue, keep_history=10)
+    lane_id = jobs.conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
+    (job_id,) = jobs.create(kind="waiting")
+    finish_in_batches(jobs, 100)
+    assert (queue.events(lane_id), queue.events(job_id)) == (["lane.created"], [])
+    assert [job["job_id"] for job in queue.shampoo.ops.jobs(kind="waiting").entries] == [job_id]
+    assert jobs.worker.job_claim().job_id == job_id
+
+
+# What is deleted
+
+
+def test_unfinished_jobs_are_never_deleted(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     queue.shampoo.ops.requeue(queue.shampoo.ops.jobs(status="failed").entries[0]["job_id"])
     unfinished = {job_id for job_id, job in stored_jobs(queue).items() if job["state"] in ("queued", "claimed")}
-    set_retention(queue, keep_jobs_seconds=0, keep_jobs=0, keep_jobs_bytes=0)
-    assert prune_jobs(queue) == 11
+    set_retention(queue, keep_jobs=0, keep_failed=0)
+    prune_jobs(queue)
     assert stored_job_ids(queue) == unfinished
 
 
-@pytest.mark.parametrize("new_state", ["queued", "failed"])
-def test_job_changed_after_selection_is_kept(queue: Queue, new_state: str) -> None:
-    jobs, pruner = JobFactory(queue), Pruner(queue.shampoo)
-    changed, _ = jobs.finish(2, "failed")
-    set_retention(queue, keep_jobs=0)
-    batch = pruner.jobs_to_prune()
-    assert len(batch.jobs) == 2
-    queue.shampoo.ops.requeue(changed)
-    if new_state == "failed":
-        jobs.worker.fail(jobs.worker.job_claim())
-    assert pruner.prune_jobs(batch) == Totals(jobs=1, job_bytes=0)
-    assert stored_job_ids(queue) == {changed}
+@pytest.mark.parametrize(("state", "setting"), LIMITS_OF)
+def test_wrong_index_entry_is_dropped_and_deletes_nothing(
+    queue: Queue, jobs: JobFactory, state: State, setting: str
+) -> None:
+    (other_state,) = jobs.finish(outcome="failed" if state == "completed" else "completed")
+    claimed, queued = jobs.create(2)
+    jobs.worker.job_claim()
+    queue.command("ZADD", queue.key("finished", state), 1, claimed, 2, queued, 3, other_state, 4, "missing")
+    set_retention(queue, **{setting: 0})
+    assert prune_jobs(queue) == 0
+    assert stored_job_ids(queue) == {claimed, queued, other_state}
+    assert count_finished(queue, state) == 0
 
 
-def test_stale_batches_are_rejected(queue: Queue) -> None:
-    JobFactory(queue).finish(3)
-    set_retention(queue, keep_jobs=1, keep_history=1)
-    pruner = Pruner(queue.shampoo)
-    jobs, events = pruner.jobs_to_prune(), pruner.events_to_trim()
-    assert pruner.trim_history(events)
-    assert not pruner.trim_history(events)
-    assert pruner.prune_jobs(jobs) == Totals(jobs=2, job_bytes=0)
-    assert not pruner.prune_jobs(jobs)
-
-
-def test_pruned_job_is_not_found_and_leaves_its_lane(queue: Queue) -> None:
-    jobs = JobFactory(queue)
+def test_deleted_job_is_not_found_and_leaves_its_lane(queue: Queue, jobs: JobFactory) -> None:
     lane_id = jobs.conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
-    pruned, kept = queue.create(jobs.conductor, 2, lane_id=lane_id)
+    deleted, kept = queue.create(jobs.conductor, 2, lane_id=lane_id)
     jobs.worker.complete(jobs.worker.job_claim())
     set_retention(queue, keep_jobs=0)
     assert prune_jobs(queue) == 1
     assert queue.command("ZRANGE", queue.key("jobs_of", lane_id), 0, -1) == [kept.encode()]
     with pytest.raises(JobNotFound):
-        jobs.worker.job_complete(job_id=pruned, outcome="completed")
+        jobs.worker.job_complete(job_id=deleted, outcome="completed")
 
 
-def test_job_scan_is_batched_and_does_not_start_over(queue: Queue) -> None:
-    jobs, pruner = JobFactory(queue), Pruner(queue.shampoo)
-    jobs.conductor.create_many([{"kind": "k", "project": "p"}] * 600)
-    jobs.worker.complete_many((claim, None) for claim in jobs.worker.claim_many(450))
-    set_retention(queue, keep_jobs=10)
-    dry_run = [pruner.jobs_to_prune()]
-    while dry_run[-1].more:
-        dry_run.append(pruner.jobs_to_prune(dry_run[-1]))
-    sizes = [len(batch.jobs) for batch in dry_run]
-    assert sizes[0] == 0 and max(sizes) <= 200
-    assert prune_jobs(queue) == sum(sizes) == 440
-    batch = pruner.jobs_to_prune()
-    assert (batch.after, batch.jobs, batch.more) == (dry_run[-1].upto, (), False)
+@pytest.mark.parametrize(("state", "setting"), LIMITS_OF)
+def test_limits_span_projects_and_empty_queues_leave_no_key(queue: Queue, state: State, setting: str) -> None:
+    projects = ("", "a", "a:b", "a;", "ab")
+    client = queue.principal("c", *projects, conductor=True)
+    client.create_many([{"kind": kind, "project": project, "payload": "xy"} for project in projects for kind in "klm"])
+    client.finish_many([JobOutcome(claim, state) for claim in client.claim_many(15)])
+    set_retention(queue, **{setting: 1})
+    assert prune_jobs(queue) == 14
+    set_retention(queue, **{setting: 0})
+    assert prune_jobs(queue) == 1
+    lasting = {key.split(":")[2] for key, (_, _, ttl) in queue.snapshot().items() if ttl < 0}
+    assert lasting <= {"profile", "history", "journal", "principal", "principals", "metrics", "metrics_recent"}
 
 
-def test_jobs_with_trimmed_events_are_pruned_in_order(queue: Queue) -> None:
-    jobs = JobFactory(queue)
-    finished = [jobs.finish()[0] for _ in range(6)]
-    set_retention(queue, keep_history=4)  # Cuts through the last job's events.
-    trim_history(queue)
-    set_retention(queue, keep_jobs=2)
-    assert prune_jobs(queue) == 4
-    assert stored_job_ids(queue) == set(finished[4:])
+# Parents
+
+
+def complete_parent(client: Client) -> str:
+    claim = client.job_claim(kind="parent")
+    client.complete(claim, result="42")
+    return claim.job_id
+
+
+def add_dependent(client: Client, parent: str) -> str:
+    return client.enqueue(kind="child", project="p", after=[parent]).job_id
+
+
+@pytest.mark.parametrize("completed_first", [False, True])
+def test_parent_is_held_until_its_last_dependent_ends(queue: Queue, jobs: JobFactory, completed_first: bool) -> None:
+    client = jobs.conductor
+    (parent,) = jobs.create(kind="parent")
+    if completed_first:
+        complete_parent(client)
+    dependents = [add_dependent(client, parent) for _ in range(3)]
+    if not completed_first:
+        complete_parent(client)
     set_retention(queue, keep_jobs=0)
+    endings: list[Callable[[], object]] = [
+        lambda: client.complete(client.job_claim(kind="child")),
+        lambda: client.fail(client.job_claim(kind="child")),
+        lambda: queue.shampoo.ops.cancel(dependents[2], "unwanted"),
+    ]
+    for end_dependent in endings:
+        prune_jobs(queue)
+        assert queue.command("GET", queue.key("result", parent)) == b"42"
+        assert queue.problems() == []
+        end_dependent()
+    prune_jobs(queue)
+    assert stored_job_ids(queue) == set(dependents[1:])
+
+
+def test_requeued_dependent_holds_its_parent_again(queue: Queue, jobs: JobFactory) -> None:
+    client = jobs.conductor
+    jobs.create(kind="parent")
+    parent = complete_parent(client)
+    dependent = add_dependent(client, parent)
+    client.fail(client.job_claim())
+    queue.shampoo.ops.requeue(dependent)
+    set_retention(queue, keep_jobs=0)
+    assert prune_jobs(queue) == 0
+    client.complete(client.job_claim())
     assert prune_jobs(queue) == 2
-    assert not queue.problems()
-    jobs.finish(2)
-    trim_history(queue)
-    assert not checkpoint(queue).keys() & {f"job:{job_id}" for job_id in finished}
 
 
-# Events
-
-
-@pytest.mark.parametrize("engine", ["memory", "embedded", "redis7"], indirect=True)
-def test_keep_history_seconds_replaces_events_with_snapshots(queue: Queue, clock: Clock) -> None:
-    jobs = JobFactory(queue)
-    (job_id,) = jobs.finish()
-    set_retention(queue, keep_history_seconds=DAY)
-    clock.advance(DAY)
-    jobs.create(2)
-    before = list(stream(queue))
-    assert trim_history(queue) == len(before) - 2
-    assert list(stream(queue)) == before[-2:]
-    snapshots = checkpoint(queue)
-    assert snapshots.keys() == {f"job:{job_id}", "principal:c", "principal:w", f"profile:{queue.profile}"}
-    assert snapshots[f"job:{job_id}"].items() >= {"state": "completed", "owner": "w", "attempts": "1"}.items()
-
-
-def test_keep_history_leaves_room_and_keeps_the_newest_event(queue: Queue) -> None:
-    JobFactory(queue).finish(4)
-    set_retention(queue, keep_history=6)
-    before = list(stream(queue))
-    trim_history(queue)
-    assert list(stream(queue)) == before[-5:]
-    set_retention(queue, keep_history_seconds=0, keep_history=1)
-    trim_history(queue)
-    assert list(stream(queue)) == [before[-1] + 2]
-
-
-def test_keep_history_bytes(queue: Queue) -> None:
-    JobFactory(queue).finish(20)
-    max_bytes = queue.shampoo.execute(measure_history(queue.profile))["bytes"] // 2
-    set_retention(queue, keep_history_bytes=max_bytes)
-    trim_history(queue)
-    assert max_bytes - 500 < queue.shampoo.execute(measure_history(queue.profile))["bytes"] <= max_bytes
-
-
-def test_queries_work_after_trimming(queue: Queue, clock: Clock) -> None:
-    jobs = JobFactory(queue)
-    job_ids = jobs.finish(4) + jobs.create(3, kind="other")
-    clock.advance(60)
-    job_ids += jobs.finish(2)
-    set_retention(queue, keep_history=3)
-    trim_history(queue)
-    for size in (1, 3, 100):
-        assert [job["job_id"] for job in all_jobs(queue, Caller("w"), limit=size)] == job_ids[::-1]
-    assert (queue.events(job_ids[0]), queue.events(job_ids[-1])) == ([], ["job.completed"])
-    rates = queue.shampoo.execute(read_rates(queue.shampoo.operator, minutes=2))
-    assert [(minute["events"], minute["completed"]) for minute in rates] == [(0, 0), (2, 1)]
-    queue.principal("stranger", "elsewhere")
-    assert all_jobs(queue, Caller("stranger")) == []
-
-
-def test_idle_profile_stops_pruning(queue: Queue, clock: Clock) -> None:
-    JobFactory(queue).finish(8)
-    set_retention(queue, keep_history=10, keep_jobs=3, keep_history_seconds=DAY)
-
-    def run_pass() -> int:
-        jobs, events = prune_jobs(queue), trim_history(queue)
-        Pruner(queue.shampoo).release_lock("test", jobs, events)
-        return jobs + events
-
+@pytest.mark.parametrize(("setting", "value"), [("keep_jobs", 2), ("keep_jobs_bytes", 20)])
+def test_held_parent_counts_against_no_limit(queue: Queue, jobs: JobFactory, setting: str, value: int) -> None:
+    jobs.create(kind="parent", payload="x" * 1_000)
+    parent = complete_parent(jobs.conductor)
+    dependent = add_dependent(jobs.conductor, parent)
+    set_retention(queue, **{setting: value})
     for _ in range(2):
-        assert run_pass() > 0
-        assert run_pass() == 0
-        clock.advance(2 * DAY)
-    assert run_pass() == 0
+        finished = jobs.finish(3, payload="x" * 10)
+        prune_jobs(queue)
+        assert stored_job_ids(queue) == {parent, dependent, *finished[1:]}
 
 
-def test_many_events_are_trimmed_in_batches_up_to_the_newest(queue: Queue) -> None:
-    set_retention(queue, keep_history=1)
-    JobFactory(queue).conductor.create_many([{"kind": "k", "project": "p"}] * 505)
-    assert trim_history(queue) > 500
-    assert len(stream(queue)) == 1
+# When steps run
 
 
-def test_script_keeps_the_newest_event(queue: Queue) -> None:
-    JobFactory(queue).finish()
-    set_retention(queue, keep_history=2)
-    pruner = Pruner(queue.shampoo)
-    batch = pruner.events_to_trim()
-    assert not pruner.trim_history(replace(batch, upto=max(stream(queue))))
-    assert pruner.trim_history(batch)
+def test_rejected_call_deletes_nothing(queue: Queue, jobs: JobFactory) -> None:
+    jobs.finish(2)
+    set_retention(queue, keep_jobs=0)
+    approach_step(jobs)
+    before = queue.contents()
+    with pytest.raises(JobNotFound):
+        jobs.worker.job_complete(job_id="6f2f1a52-0000-4000-8000-000000000000", outcome="completed")
+    assert queue.contents() == before
+    trigger = jobs.create()
+    assert stored_job_ids(queue) == set(trigger)
 
 
-@pytest.mark.parametrize("step", range(8))
-def test_concurrent_trim_is_not_reported_as_corruption(
-    queue: Queue, step: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.retention.BATCH_SIZE", 20)
-    JobFactory(queue).create(60)
-    set_retention(queue, keep_history=10)
-    pruner, steps = Pruner(queue.shampoo), iter(range(100))
-
-    def trim_once(_: int) -> None:
-        if next(steps) == step:
-            assert pruner.trim_history(pruner.events_to_trim())
-
-    batch: Batch | None = None
-    while batch is None or batch.more:
-        operation = Retention(queue.shampoo.operator, queue.profile).events_to_trim(batch)
-        batch = queue.shampoo.execute(after_each_step(operation, trim_once))
-    assert batch.upto == max(stream(queue)) - 9
+def test_paused_profile_loses_nothing(queue: Queue, jobs: JobFactory) -> None:
+    finished = jobs.finish(2)
+    set_retention(queue, keep_jobs=0)
+    approach_step(jobs)
+    queue.shampoo.ops.pause_profile("backup")  # its event makes a step due
+    assert stored_job_ids(queue) == set(finished)
+    queue.shampoo.ops.resume_profile()
+    assert prune_jobs(queue) == 2
 
 
-@pytest.mark.parametrize("keep_history", [1, 60])
-def test_verify_and_doctor_pass_after_each_step(queue: Queue, clock: Clock, keep_history: int) -> None:
-    create_sample_jobs(queue, clock)
-    for settings in ({"keep_history": keep_history}, {"keep_jobs": 4}, {"keep_jobs": 0, "keep_history_seconds": 0}):
-        set_retention(queue, **settings)
-        Pruner(queue.shampoo).release_lock("test", prune_jobs(queue), trim_history(queue))
-        findings = admin.verify(queue.shampoo) + admin.doctor(queue.shampoo)
-        assert [finding for finding in findings if finding.key != "test-clock"] == []
+def test_maintenance_lock_suspends_steps_until_it_expires(queue: Queue, clock: Clock, jobs: JobFactory) -> None:
+    finished, pruner = jobs.finish(2), Pruner(queue.shampoo)
+    set_retention(queue, keep_jobs=0)
+    assert pruner.acquire_lock("doctor", 25)
+    trigger = trigger_step(jobs)
+    assert pruner.prune_step() == Step(0, 0, "suspended", "")
+    assert stored_job_ids(queue) == {*finished, trigger}
+    clock.advance(25)
+    assert prune_jobs(queue) == 2
 
 
-# Corrupt data
+def test_failing_step_is_recorded_and_does_not_fail_the_call(queue: Queue, jobs: JobFactory) -> None:
+    finished = jobs.finish(2)
+    set_retention(queue, keep_jobs=0)
+    queue.command("SET", queue.key("finished", "failed"), "not an index")
+    trigger = trigger_step(jobs)
+    assert stored_job_ids(queue) == {*finished, trigger}
+    assert "WRONGTYPE" in profile_fields(queue)["retention_error"]
+    assert Pruner(queue.shampoo).prune_step().status == "failed"
+
+    queue.command("DEL", queue.key("finished", "failed"))
+    assert "WRONGTYPE" in queue.shampoo.execute(read_retention(queue.shampoo.operator)).error
+    trigger_step(jobs)
+    assert count_finished(queue) == 0
+    assert queue.shampoo.execute(read_retention(queue.shampoo.operator)).error == ""
 
 
-@pytest.mark.parametrize("damage", ["XDEL 0-1", "XDEL 0-3", "XADD 0-* event unknown"])
-def test_damaged_history_is_not_trimmed(unaudited: Queue, damage: str) -> None:
-    JobFactory(unaudited).finish()
-    set_retention(unaudited, keep_history=2)
-    command, *arguments = damage.split()
-    unaudited.command(command, unaudited.key("history"), *arguments)
-    events = stream(unaudited)
-    pruner = Pruner(unaudited.shampoo)
-    with pytest.raises(CannotPrune, match="missing or malformed"):
-        pruner.events_to_trim()
-    assert stream(unaudited) == events
+def test_work_per_call_is_bounded_after_lowering_a_limit(queue: Queue, jobs: JobFactory) -> None:
+    finish_in_batches(jobs, 1_000)
+    set_retention(queue, keep_jobs=10)
+    assert count_finished(queue) == 1_000
+    trigger_step(jobs)
+    assert count_finished(queue) == 800
+    jobs.create(kind="large", payload="x" * 65_536)
+    jobs.worker.complete(jobs.worker.job_claim(kind="large"), result='"' + "x" * 200_000 + '"')  # four steps are due
+    assert count_finished(queue) == 801 - 600
+    assert prune_jobs(queue) == 191
 
 
-def test_unreadable_snapshot_stops_trimming(unaudited: Queue) -> None:
-    JobFactory(unaudited).finish()
-    set_retention(unaudited, keep_history=1)
-    unaudited.command("HSET", unaudited.key("checkpoint"), "principal:w", "{")
-    with pytest.raises(CannotPrune, match="unreadable"):
-        Pruner(unaudited.shampoo).events_to_trim()
-
-
-def test_checkpoint_keeps_a_lost_job_but_not_a_pruned_one(unaudited: Queue) -> None:
-    jobs = JobFactory(unaudited)
-    set_retention(unaudited, keep_jobs=0, keep_history=2)
-    jobs.finish()
-    prune_jobs(unaudited)
-    lost, _ = jobs.create(2)
-    unaudited.command("DEL", unaudited.key("job", lost))
-    trim_history(unaudited)
-    assert [entity for entity in checkpoint(unaudited) if entity.startswith("job:")] == [f"job:{lost}"]
-
-
-@pytest.mark.parametrize("trimmed", [False, True])
-@pytest.mark.parametrize("state", ["completed", "failed"])
-def test_live_job_edited_to_look_finished_is_kept(unaudited: Queue, trimmed: bool, state: str) -> None:
-    jobs = JobFactory(unaudited)
-    finished, requeued = jobs.finish(2, "failed")
-    claimed, queued, impostor = jobs.create(3)
-    jobs.worker.job_claim()
-    unaudited.shampoo.ops.requeue(requeued)
-    set_retention(unaudited, keep_jobs=0, keep_history=1)
-    if trimmed:
-        trim_history(unaudited)
-    live = {requeued, claimed, queued, impostor}
-    for job_id in live:
-        unaudited.command("HSET", unaudited.key("job", job_id), "state", state)
-    last_event = stored_jobs(unaudited)[finished]["last_event"]
-    unaudited.command("HSET", unaudited.key("job", impostor), "last_event", last_event)
-    assert prune_jobs(unaudited) == 1
-    assert stored_job_ids(unaudited) == live
-
-
-def test_prune_script_checks_the_history_itself(unaudited: Queue) -> None:
-    jobs, pruner = JobFactory(unaudited), Pruner(unaudited.shampoo)
-    jobs.finish()
-    (live,) = jobs.create()
-    unaudited.command("HSET", unaudited.key("job", live), "state", "completed")
-    set_retention(unaudited, keep_jobs=0)
-    batch = pruner.jobs_to_prune()
-    forged = replace(batch.jobs[0], job_id=live, event=int(stored_jobs(unaudited)[live]["last_event"]))
-    assert pruner.prune_jobs(replace(batch, jobs=(forged,))) == Totals(jobs=0, job_bytes=0)
-    assert live in stored_job_ids(unaudited)
-
-
-@pytest.mark.parametrize("edit", [{"state": "claimed"}, {"last_event": "1"}, "{", "[]", None], ids=str)
-def test_job_is_kept_unless_its_snapshot_confirms_it_finished(
-    unaudited: Queue, edit: dict[str, str] | str | None
-) -> None:
-    job_id, _ = JobFactory(unaudited).finish(2)
-    set_retention(unaudited, keep_jobs=0, keep_history=1)
-    trim_history(unaudited)
-    pruner = Pruner(unaudited.shampoo)
-    selected_earlier = pruner.jobs_to_prune()
-    key, entity = unaudited.key("checkpoint"), f"job:{job_id}"
-    if edit is None:
-        unaudited.command("HDEL", key, entity)
-    else:
-        snapshot = edit if isinstance(edit, str) else json.dumps(checkpoint(unaudited)[entity] | edit)
-        unaudited.command("HSET", key, entity, snapshot)
-    assert pruner.prune_jobs(selected_earlier) == Totals(jobs=1, job_bytes=0)
-    assert stored_job_ids(unaudited) == {job_id}
-
-
-@pytest.mark.parametrize(
-    ("field", "value"),
-    [("pruned", ""), ("pruned", "07"), ("pruned", "9999"), ("checkpoint", "1e3"), ("checkpoint", "9999")],
-)
-def test_corrupt_counter_stops_all_deletion(
-    unaudited: Queue, field: str, value: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    finished = JobFactory(unaudited).finish(3)
-    set_retention(unaudited, keep_jobs=0, keep_history=2)
-    unaudited.command("HSET", unaudited.key("profile"), field, value)
-    events = stream(unaudited)
-    Maintenance(unaudited.profile).poll(unaudited.shampoo.execute)
-    assert re.search(f"{field}.*run shampoo doctor", caplog.messages[-1])
-    assert (stored_job_ids(unaudited), stream(unaudited)) == (set(finished), events)
+def test_backlog_of_failures_does_not_stop_the_deletion_of_successes(queue: Queue, jobs: JobFactory) -> None:
+    finish_in_batches(jobs, 250, "failed")
+    finish_in_batches(jobs, 150)
+    set_retention(queue, keep_jobs=0, keep_failed=0)
+    assert Pruner(queue.shampoo).prune_step() == Step(200, 0, "more", "")
+    assert (count_finished(queue, "failed"), count_finished(queue)) == (150, 50)

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.operations.rates import read_totals, update_totals
+from shampoo_queue.operations.rates import read_totals
 from tests.server.helpers import (
     CLAIM,
     issue_token,
@@ -20,12 +20,6 @@ from tests.support.http_server import RunningServer
 from tests.support.programs import require
 from tests.support.queue import Clock, Queue
 from tests.support.servers import wait_until
-
-
-@pytest.fixture(autouse=True)
-def wait_for_totals(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make scrapes complete even on a busy machine."""
-    monkeypatch.setattr("shampoo_queue.server.metrics._UPDATE_WAIT_SECONDS", 30)
 
 
 def test_scraping_requires_the_metrics_scope(server: RunningServer, queue: Queue, worker: str) -> None:
@@ -96,7 +90,6 @@ def test_wait_and_run_times_exclude_delays(server: RunningServer, queue: Queue, 
     assert read_metric(text, "shampoo_job_run_seconds_sum", "kind") == {"k": 21}
     buckets = read_metric(text, "shampoo_job_run_seconds_bucket", "le")
     assert [buckets[bound] for bound in ("0.5", "1.0", "10.0", "30.0", "+Inf")] == [0, 1, 1, 2, 2]
-    assert read_metric(text, "shampoo_job_metrics_timestamp_seconds") == {"": clock.now / 1000}
 
 
 def complete_and_count(shampoo: Shampoo, *kinds: str) -> dict[str, int]:
@@ -104,18 +97,48 @@ def complete_and_count(shampoo: Shampoo, *kinds: str) -> dict[str, int]:
     for kind in kinds:
         boss.job_create(kind=kind)
         boss.complete(boss.job_claim())
-    shampoo.execute(update_totals(shampoo.operator))
-    return {kind: totals["completed"] for kind, totals in shampoo.execute(read_totals(shampoo.profile)).kinds.items()}
+    return {kind: totals["completed"] for kind, totals in shampoo.execute(read_totals(shampoo.operator)).items()}
 
 
-def test_outcome_kinds_are_bounded_and_unused_ones_make_room(queue: Queue, clock: Clock) -> None:
+def test_outcome_kinds_are_capped_and_none_leaves_other(queue: Queue) -> None:
     queue.principal("boss", "", conductor=True)
-    kinds = [f"kind-{n}" for n in range(80)]
-    assert complete_and_count(queue.shampoo, *kinds) == dict.fromkeys(kinds[:50], 1) | {"other": 30}
-    clock.advance(80_000)
-    complete_and_count(queue.shampoo, "kind-0")
-    clock.advance(10_000)
-    assert complete_and_count(queue.shampoo, "new") == {"kind-0": 2, "new": 1}
+    kinds = [f"kind {n}" for n in range(110, 0, -1)]
+    named = dict.fromkeys(kinds[:100], 1)
+    assert complete_and_count(queue.shampoo, *kinds) == named | {"other": 10}
+    assert complete_and_count(queue.shampoo, *[kinds[-1]] * 5, "a new kind") == named | {"other": 16}
+
+
+def test_totals_restart_when_their_hash_is_too_large(queue: Queue) -> None:
+    queue.principal("boss", "", conductor=True)
+    queue.command("HSET", queue.key("metrics"), *(word for n in range(10_001) for word in (f"failed - {n}", "1")))
+    assert complete_and_count(queue.shampoo, *["k"] * 40).keys() == {"k"}
+
+
+def test_scrape_only_reads(server: RunningServer, queue: Queue) -> None:
+    queue.principal("boss", "", conductor=True)
+    complete_and_count(queue.shampoo, "k")
+    token = issue_token(queue, "scraper", scope="metrics")
+    before = queue.contents()
+    assert server.request("GET", "/metrics", token=token).status == 200
+    assert queue.contents() == before
+
+
+def test_retention_problems_are_reported(queue: Queue, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.server.metrics.CACHE_SECONDS", 0)
+    queue.principal("boss", "", conductor=True)
+    complete_and_count(queue.shampoo, "k")
+
+    def read_gauges() -> list[float]:
+        text = scrape(server, queue)
+        return [read_metric(text, f"shampoo_retention_{name}")[""] for name in ("over_limits", "failing")]
+
+    with RunningServer(queue.engine.url) as server:
+        assert read_gauges() == [0, 0]
+        clock.advance(8 * 86_400)
+        assert read_gauges() == [1, 0]
+        queue.command("HSET", queue.key("profile"), "retention_error", "NOPERM")
+        assert read_gauges() == [1, 1]
+        queue.command("HDEL", queue.key("profile"), "retention_error")
 
 
 def test_outcomes_are_counted_in_memory() -> None:

@@ -6,10 +6,11 @@ from contextlib import ExitStack
 
 import pytest
 
+from shampoo_queue.server.retention import RetentionTask
 from shampoo_queue.storage.keys import GLOBAL_PROFILE, build_key
 from tests.server.helpers import CREATE, pause_writes
 from tests.support.http_server import RunningServer, read_response
-from tests.support.queue import Queue
+from tests.support.queue import Clock, Queue
 from tests.support.servers import wait_until
 
 
@@ -34,8 +35,7 @@ def test_long_poll_waits_under_the_callers_holder(server: RunningServer, queue: 
 
 @pytest.mark.integration
 def test_last_of_many_profiles_is_pruned(queue: Queue, conductor: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.client.background.INTERVAL_SECONDS", 0.01)
-    monkeypatch.setattr("shampoo_queue.client.background.MIN_PAUSE_SECONDS", 0)
+    monkeypatch.setattr("shampoo_queue.server.retention.INTERVAL_SECONDS", 0.01)
     clock, client = queue.stop_clock(), queue.shampoo.client("boss")
     job_id = client.job_create(kind="k").job_id
     client.complete(client.job_claim())
@@ -43,7 +43,33 @@ def test_last_of_many_profiles_is_pruned(queue: Queue, conductor: str, monkeypat
     index, earlier = build_key(GLOBAL_PROFILE, "profiles"), [f"0-{n}" for n in range(260)]
     queue.command("SADD", index, *earlier)
     try:
-        with RunningServer(queue.engine.url, maintenance=True):
+        with RunningServer(queue.engine.url):
             wait_until(lambda: not queue.command("EXISTS", queue.key("job", job_id)), "the job is pruned")
     finally:
         queue.command("SREM", index, *earlier)
+
+
+@pytest.mark.parametrize(("pass_seconds", "left"), [(0, 250), (3_600, 0)])
+def test_retention_pass_ends_when_its_time_is_up(
+    queue: Queue, clock: Clock, monkeypatch: pytest.MonkeyPatch, pass_seconds: int, left: int
+) -> None:
+    monkeypatch.setattr("shampoo_queue.server.retention.PASS_SECONDS", pass_seconds)
+    boss = queue.principal("boss", "", conductor=True)
+    boss.create_many([{"kind": "k"}] * 450)
+    while claims := boss.claim_many(100):
+        boss.complete_many((claim, None) for claim in claims)
+    clock.advance(8 * 86_400)
+    RetentionTask(queue.profile).poll(queue.shampoo.execute)
+    assert queue.command("ZCARD", queue.key("finished", "completed")) == left
+
+
+def test_failed_retention_step_is_logged_once(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
+    queue.principal("boss")
+    queue.command("SET", queue.key("finished", "failed"), "not a sorted set")
+    task = RetentionTask(queue.profile)
+    for _ in range(2):
+        task.poll(queue.shampoo.execute)
+    (message,) = caplog.messages
+    assert queue.profile in message and "WRONGTYPE" in message
+    queue.command("DEL", queue.key("finished", "failed"))
+    task.poll(queue.shampoo.execute)

@@ -60,6 +60,8 @@ def main(argv: list[str]) -> int:
                 args.report.write_text(json.dumps(run | totals, indent=2, default=str) + "\n")
         if not (report.violations or report.counts["progress_checks"]):
             report.violations.append(Violation("no progress", ["the progress check never ran"]))
+        if not (report.violations or report.counts["deleted_jobs"]):
+            report.violations.append(Violation("retention", ["no job was deleted"]))
     finally:
         if not report.violations:
             shutil.rmtree(directory, ignore_errors=True)

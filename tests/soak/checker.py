@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain, compress, zip_longest
 
-from tests.soak.decoding import TOKEN_OWNER
+from tests.soak.decoding import DELETED, TOKEN_OWNER
 from tests.soak.history import Entity, History
 from tests.soak.invariants import (
     check_concurrency_limits,
@@ -107,6 +107,7 @@ def _count(history: History) -> Counter[str]:
         for call in entity.calls:
             if call.action == "read_output":
                 counts.update(compress(OUTPUTS, call.result))
+        counts["deleted_jobs"] += entity.deletion is not None
         counts["stopped_after_cancellation"] += len(entity.stopped_at)
         counts["resumed_to_run_alone"] += sum(
             call.action == "resume" and call.client != "operator" for call in entity.calls
@@ -117,7 +118,7 @@ def _count(history: History) -> Counter[str]:
             counts["completed_over_http"] += sum(
                 call.client == TOKEN_OWNER and call.action == "completed" for call in calls
             )
-        counts["events"] += len(entity.events)
+        counts["events"] += sum(event.name != DELETED for event in entity.events)
         counts["concurrent_calls"] += _count_concurrent_calls(calls)
         counts["lost_replies"] += sum(call.result is UNKNOWN for call in entity.calls)
         counts["rejections"] += sum(isinstance(call.result, str) and call.result != ACCEPTED for call in entity.calls)

@@ -1,4 +1,4 @@
-"""After a round: finish the remaining jobs, prune, and check the stored data. Each step returns its problems."""
+"""After a round: finish the remaining jobs and check the stored data. Each step returns its problems."""
 
 from __future__ import annotations
 
@@ -10,21 +10,35 @@ from pathlib import Path
 from shampoo_queue import JobOutcome, Shampoo, admin
 from shampoo_queue.contract.errors import JobNotDelayed
 from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations.retention import CannotPrune, Retention
-from shampoo_queue.operations.stats import measure_history
 from shampoo_queue.worker.state import isolation
+from tests.soak.decoding import Event
 from tests.soak.journal import RecordingQueue
+from tests.soak.recorder import read_events
 from tests.soak.workload import BATCH_SIZE
 
 DRAIN_SECONDS = 60.0  # longer than any lease or delay in the workload
-KEEP_JOBS = 500
-KEEP_EVENTS = 2_000
+
+
+class _LastEvents:
+    """The last recorded event of each job. The profile's own history may have lost it."""
+
+    def __init__(self, queue: Shampoo) -> None:
+        self._queue = queue
+        self._by_job: dict[str, Event] = {}
+        self._read_upto = 0
+
+    def find(self, job_id: str) -> Event:
+        for event in read_events(self._queue, self._read_upto):
+            self._by_job[event.entity_id] = event
+            self._read_upto = event.number
+        return self._by_job[job_id]
 
 
 def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
     """Complete every claimable job and cancel those that can never run, recording the calls in `directory`."""
     with RecordingQueue.open(url, profile, directory / "cleanup.journal", operator="operator") as queue:
         client = queue.client("cleanup")
+        last_events = _LastEvents(queue)
         deadline = time.monotonic() + DRAIN_SECONDS
         while time.monotonic() < deadline:
             claims = client.claim_many(BATCH_SIZE)
@@ -34,29 +48,29 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
             if counts["exhausted"]:
                 queue.ops.cancel_many([job["job_id"] for job in _list_jobs(queue, "exhausted")], "no attempts left")
             elif any(counts[status] for status in ("queued", "delayed", "claimed", "expired")):
-                _end_isolation_delays(queue)
+                _end_isolation_delays(queue, last_events)
                 time.sleep(0.1)
             elif counts["blocked"]:
-                _cancel_requeued_dependents(queue)
+                _cancel_requeued_dependents(queue, last_events)
                 time.sleep(0.1)
             else:
                 return []
         return [f"jobs are unfinished after {DRAIN_SECONDS:g} seconds: {counts}"]
 
 
-def _end_isolation_delays(queue: Shampoo) -> None:
+def _end_isolation_delays(queue: Shampoo, last_events: _LastEvents) -> None:
     """Bring back the jobs that a worker deferred to run them alone, and was stopped before it could."""
     for job in list(_list_jobs(queue, "delayed")):
-        if queue.history(job["job_id"])[-1].reason == isolation.REASON:
+        if last_events.find(job["job_id"]).reason == isolation.REASON:
             with suppress(JobNotDelayed):
                 queue.ops.run_now(job["job_id"])
 
 
-def _cancel_requeued_dependents(queue: Shampoo) -> None:
+def _cancel_requeued_dependents(queue: Shampoo, last_events: _LastEvents) -> None:
     """Cancel the jobs that were requeued after a parent had failed. No other job may stay blocked."""
     for job in list(_list_jobs(queue, "blocked")):
         parents = filter(None, map(queue.ops.job, job["blocked_by"]))
-        if queue.history(job["job_id"])[-1].event == "job.requeued" and any(
+        if last_events.find(job["job_id"]).name == "job.requeued" and any(
             parent["state"] == "failed" and int(parent["event"]) < int(job["event"]) for parent in parents
         ):
             queue.ops.cancel_many([job["job_id"]], "its parent was not requeued")
@@ -68,30 +82,6 @@ def _list_jobs(queue: Shampoo, status: str) -> Iterator[JobRecord]:
         page = queue.ops.jobs(status=status, cursor=cursor)
         yield from page.entries
         cursor = page.cursor
-
-
-def prune(queue: Shampoo) -> list[str]:
-    """Prune to the retention limits."""
-    retention = Retention(queue.operator, queue.profile)
-    jobs, more = None, True
-    while more:
-        jobs = queue.execute(retention.jobs_to_prune(jobs))
-        if jobs.upto > jobs.after:
-            queue.execute(retention.prune_jobs(jobs))
-        more = jobs.more
-    more = True
-    while more:
-        try:
-            events = queue.execute(retention.events_to_trim())
-        except CannotPrune as error:
-            return [str(error)]
-        queue.execute(retention.trim_history(events))
-        more = events.more
-    finished_jobs, _ = queue.execute(retention.count_finished())
-    retained_events = queue.execute(measure_history(queue.profile))["events"]
-    if finished_jobs > KEEP_JOBS or retained_events > KEEP_EVENTS:
-        return [f"{finished_jobs} finished jobs and {retained_events} events remain after pruning"]
-    return []
 
 
 def check_consistency(queue: Shampoo) -> list[str]:

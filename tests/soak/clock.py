@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import shutil
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from shampoo_queue.transport import scripts
 from tests.support.servers import Server
 
 OFFSET_KEY = "soak-clock-offset"
@@ -18,15 +16,9 @@ end
 """
 
 
-def copy_scripts(folder: Path) -> None:
-    """Write a copy of the scripts that uses the adjustable clock."""
-    shutil.copytree(scripts.folder(), folder)
+def install(folder: Path) -> None:
+    """Make a copy of the scripts use the adjustable clock."""
     (folder / "lib" / "clock.lua").write_text(_NOW + "return { now = now }\n")
-
-
-def use_scripts(profile: str, folder: Path) -> None:
-    """Make this process use the copy, if one was made."""
-    scripts.folder_overrides[profile] = folder if folder.exists() else None
 
 
 def step_back(server: Server, ms: int) -> tuple[int, int]:

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from tests.soak.model import ACCEPTED, UNKNOWN, Claim, Options
 
 ACTIONS = {"released": "release", "deferred": "defer", "stopped": "stop"}
+DELETED = "job.deleted"  # only `recorder` writes this event
 TOKEN_OWNER = "http"  # the only principal that has a token
 STATE, ATTEMPTS, CHANGED_AT = 5, 8, 17  # positions in a job's row
 
@@ -50,7 +51,7 @@ class Record(NamedTuple):
 
 
 class Event(NamedTuple):
-    """A job or lane event from the server's history."""
+    """A job or lane event from the server's history, or the deletion of a job."""
 
     name: str
     entity_id: str
@@ -59,9 +60,10 @@ class Event(NamedTuple):
     attempts: int
     fence: int
     request_id: str
-    number: int  # its position in the whole history
+    number: int  # its position among all recorded events
     version: int = 0  # its position among the entity's events, from 1
     holder: str = ""
+    reason: str = ""
 
     @classmethod
     def from_entry(cls, entry_id: bytes, fields: list[bytes]) -> Event:
@@ -70,9 +72,9 @@ class Event(NamedTuple):
         actor, request_id, holder = caller.split("\t", 2)
         attempts, _, fence = claim.partition(" ")
         number = int(entry_id.removeprefix(b"0-"))
-        return cls(
-            name, entity_id, actor, int(at_ms), int(attempts or 0), int(fence or 0), request_id, number, 0, holder
-        )
+        event = cls(name, entity_id, actor, int(at_ms), int(attempts or 0), int(fence or 0), request_id, number)
+        optional = dict(zip(fields[14::2], fields[15::2], strict=True))
+        return event._replace(holder=holder, reason=optional.get(b"reason", b"").decode())
 
     @property
     def is_tick(self) -> bool:

@@ -9,20 +9,17 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import accumulate, starmap
+from itertools import accumulate
 from math import inf
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from shampoo_queue import Shampoo
-from shampoo_queue.storage.commands import Command, Operation
-from shampoo_queue.storage.keys import build_key
 from tests.soak.clock import RepeatedTimes
-from tests.soak.decoding import DECODERS, Event, Item, Record, find_empty_kinds, merge_repeats
+from tests.soak.decoding import DECODERS, DELETED, Event, Item, Record, find_empty_kinds, merge_repeats
 from tests.soak.model import ACCEPTED, ACTIONS_WITHOUT_EVENT, UNKNOWN, Call
 from tests.soak.workload import ROLES, SCHEDULE
 
 MIN_RETRY_DELAY_NS = 10_000_000  # the library never resends a call sooner
-IMPLIED_ACTIONS = {"job.created": "create", "job.expedited": "resume"}
+IMPLIED_ACTIONS = {"job.created": "create", "job.expedited": "resume", DELETED: "delete"}
 
 
 class ServerClock:
@@ -62,6 +59,13 @@ class Entity:
     project: str = ""
     stopped_at: dict[int, int] = field(default_factory=dict)  # by fence: the earliest time of the outcome "stopped"
 
+    @property
+    def deletion(self) -> Event | None:
+        """The event with which retention deleted the job."""
+        if self.events and self.events[-1].name == DELETED:
+            return self.events[-1]
+        return None
+
 
 class EmptyClaim(NamedTuple):
     """A claim that returned no job. An empty `kind` means any."""
@@ -83,27 +87,16 @@ class History:
     dropped_calls: int = 0
 
 
-def read_events(queue: Shampoo, after: int) -> Iterator[Event]:
-    """Yield the job and lane events after an event ID, except ``job.reclaimed``, which accompanies a claim's own."""
-    while page := queue.execute(_read_page(queue.profile, after)):
-        for event in starmap(Event.from_entry, page):
-            after = event.number
-            if event.name.startswith(("job.", "lane.")) and event.name != "job.reclaimed":
-                yield event
-
-
-def _read_page(profile: str, after: int) -> Operation[Any]:
-    return (yield Command(("XRANGE", build_key(profile, "history"), f"0-{after + 1}", "+", "COUNT", 1000)))
-
-
 def build_history(records: Iterable[Record], events: Iterable[Event], repeated: RepeatedTimes) -> History:
     """Group calls and events by job and lane."""
     history = History(repeated=repeated)
     by_request = defaultdict(list)
     for raw_event in events:
+        if raw_event.name == DELETED and raw_event.entity_id not in history.jobs:  # it is from an earlier round
+            continue
         entity = (history.jobs if raw_event.name.startswith("job") else history.lanes)[raw_event.entity_id]
         entity.events.append(raw_event._replace(version=len(entity.events) + 1))
-        if raw_event.is_tick or raw_event.actor == "system" or raw_event.name == "job.expedited":
+        if raw_event.is_tick or raw_event.actor == "system" or raw_event.name in ("job.expedited", DELETED):
             _add_implied_call(entity, entity.events[-1])
         else:
             by_request[raw_event.request_id].append(entity.events[-1])
@@ -147,6 +140,8 @@ def _add_item(
     entity = (history.lanes if record.script.startswith("lane") else history.jobs)[item.entity_id]
     if item.kind:
         entity.kind, entity.project = item.kind, item.project
+    if event and entity.deletion and item.result == "job_not_found" and _may_have_lost_reply(record):
+        item = item._replace(result=UNKNOWN)  # the first attempt wrote the event, and the retry came too late
     entity.calls.append(_build_call(record, item, event, history.clock, uncertain_leases))
 
 
@@ -159,7 +154,7 @@ def _select_lease(call: Call, kind: str) -> Call:
 
 
 def _add_implied_call(job: Entity, event: Event) -> None:
-    """Add a call for a tick, a dependent's failure or a resumed job. `scheduling` checks the first two for a reason."""
+    """Add a call for a tick, a dependent's failure, a resumed job or a deletion. `scheduling` checks their causes."""
     action = IMPLIED_ACTIONS.get(event.name, "cancel")
     at_ms = event.at_ms
     job.calls.append(Call(0, inf, event.actor, "system", action, 0, 0, ACCEPTED, at_ms, at_ms, event.version))
@@ -177,9 +172,9 @@ def _match_events(record: Record, events: list[Event]) -> Iterator[tuple[Item, E
         yield item, event if event and item.fence in (0, event.fence) else None
 
 
-def _may_have_lost_reply(renewal: Record) -> bool:
-    """Renewals have no request ID, so each retry takes effect, but at most one reply is recorded."""
-    return not renewal.succeeded or renewal.end - renewal.start > MIN_RETRY_DELAY_NS
+def _may_have_lost_reply(record: Record) -> bool:
+    """At most one reply is recorded, although an earlier attempt may have taken effect, as each of a renewal does."""
+    return not record.succeeded or record.end - record.start > MIN_RETRY_DELAY_NS
 
 
 def _build_call(

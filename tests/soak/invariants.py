@@ -10,7 +10,7 @@ from math import inf
 from typing import NamedTuple
 
 from tests.soak.clock import RepeatedTimes
-from tests.soak.decoding import Event
+from tests.soak.decoding import DELETED, Event
 from tests.soak.history import EmptyClaim, Entity, History, ServerClock
 from tests.soak.model import ACCEPTED, Call, Options
 from tests.soak.workload import KIND_LIMITS, PROBE_PROJECT, RATED_KIND
@@ -25,6 +25,7 @@ EVENT_OF_ACTION = {
     "completed": "completed",
     "failed": "failed",
     "cancel": "failed",
+    "delete": "deleted",
     "set_state": "state_changed",
     "review": "reviewed",
     "merge": "merged",
@@ -55,7 +56,7 @@ class Phase(NamedTuple):
 
 
 def trace_job(job: Entity, repeated: RepeatedTimes) -> list[Phase]:
-    """Return a job's phases, in order."""
+    """Return a job's phases, in order. Its deletion ends the last one."""
     calls = {call.version: call for call in job.calls}
     renewals = {call.fence: call for call in job.calls if call.action == "renew" and call.result == ACCEPTED}
     phases: list[Phase] = []
@@ -63,6 +64,8 @@ def trace_job(job: Entity, repeated: RepeatedTimes) -> list[Phase]:
     for event in job.events:
         call = calls.get(event.version)
         state, until = "queued", call.due_at if call else 0
+        if event.name == DELETED:
+            continue
         match event.name:
             case "job.created" if call:
                 options = call.options

@@ -104,11 +104,15 @@ def apply_to_job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None
 
 def _apply(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
     if call.action == "create":
+        if call.options.after and call.result == "job_not_found":  # `scheduling` checks that a parent was deleted
+            return call.result, job
         return (
             ("already exists", job) if job else (ACCEPTED, Job("queued", now, call.due_at, call.options.max_attempts))
         )
     if job is None or call.role == "outsider":
         return "job_not_found", job
+    if call.action == "delete":
+        return (ACCEPTED, None) if job.state in TERMINAL_STATES else ("unfinished", job)
     if call.action == "read":
         return (job.state, job.attempts, job.changed_at), job
     if call.action == "read_output":  # the workload's progress message is the fence of its attempt

@@ -16,13 +16,12 @@ from pathlib import Path
 from redis import ResponseError
 
 from shampoo_queue import Shampoo
-from shampoo_queue.operations.stats import measure_history
-from tests.soak import cleanup, clock
+from tests.soak import cleanup, clock, recorder, retention
 from tests.soak.checker import CheckResult, Violation, check_history
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.faults import FaultInjector
 from tests.soak.fleet import PROCESSES, Fleet
-from tests.soak.history import build_history, read_events
+from tests.soak.history import build_history
 from tests.soak.journal import RecordingQueue, read_journals
 from tests.soak.progress import ProgressChecks
 from tests.soak.receiver import run_receiver
@@ -65,9 +64,10 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
     After a violation, `directory` contains the round's journals, the logs and the server's data.
     """
     lua = directory / "lua"
+    recorder.copy_scripts(lua)
     if "step-clock" in faults:
-        clock.copy_scripts(lua)
-    clock.use_scripts(PROFILE, lua)
+        clock.install(lua)
+    recorder.use_scripts(PROFILE, lua)
     with (
         Server(binary, directory, *SERVER_OPTIONS) as server,
         run_receiver() as webhook_url,
@@ -75,8 +75,8 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
         Shampoo.connect(server.url, profile=PROFILE) as queue,
     ):
         register_principals(queue)
-        queue.ops.change_setting("keep_jobs", cleanup.KEEP_JOBS)
-        queue.ops.change_setting("keep_history", cleanup.KEEP_EVENTS)
+        for setting, limit in retention.LIMITS.items():
+            queue.ops.change_setting(setting, limit)
         for kind, limit in KIND_LIMITS.items():
             queue.ops.limit_kind(kind, limit)
         queue.ops.rate_limit_kind(RATED_KIND, f"{CLAIMS_PER_SECOND}/s")
@@ -101,14 +101,15 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
                 token=token,
             )
             progress = ProgressChecks()
-            result = _run_round(queue, config, fleet, injector, progress, min(ROUND_SECONDS, remaining))
+            result = _run_round(queue, server, config, fleet, injector, progress, min(ROUND_SECONDS, remaining))
             report.counts.update(result.counts, progress_checks=progress.runs, probes=progress.probes)
             report.longest_wait_seconds = max(report.longest_wait_seconds, progress.longest_wait_seconds)
             report.violations = result.violations
-            _sample_memory(report, fleet, server)
             if not report.violations:
+                server.call("DEL", recorder.EVENTS_KEY)
                 with suppress(ResponseError):  # a rewrite is already running
-                    server.call("BGREWRITEAOF")  # or every restart would replay the pruned rounds
+                    server.call("BGREWRITEAOF")  # or every restart would replay the earlier rounds
+            _sample_memory(report, fleet, server)
             yield report
 
 
@@ -120,44 +121,57 @@ def _describe_server(server: Server) -> tuple[str, str]:
 
 
 def _run_round(
-    queue: Shampoo, config: RoundConfig, fleet: Fleet, injector: FaultInjector, progress: ProgressChecks, seconds: float
+    queue: Shampoo,
+    server: Server,
+    config: RoundConfig,
+    fleet: Fleet,
+    injector: FaultInjector,
+    progress: ProgressChecks,
+    seconds: float,
 ) -> CheckResult:
-    last_event = queue.execute(measure_history(queue.profile))["newest"]
     injector.reset_clock()
     queue.client("c1").add_schedule(**SCHEDULE)
     fleet.start_round(config)
-    _alternate_faults_and_checks(config, fleet, injector, progress, seconds)
+    overruns = _alternate_faults_and_checks(server, config, fleet, injector, progress, seconds)
     problems = fleet.stop_round()
     queue.client("c1").remove_schedule(SCHEDULE["name"], project=SCHEDULE["project"])
     problems += cleanup.finish_remaining_jobs(config.url, config.profile, Path(config.directory))
     # A history is large and is freed all at once, so check it in a throwaway process without garbage collection.
     with ProcessPoolExecutor(1, PROCESSES, gc.disable) as pool:
-        result = pool.submit(_check_round, config, last_event, injector.repeated_times).result()
-    if not (problems or progress.problems or result.violations):  # pruning would destroy the evidence
-        problems += cleanup.prune(queue)
+        result = pool.submit(_check_round, config, injector.repeated_times).result()
+    overruns += retention.check_limits(server, PROFILE)
     problems += cleanup.check_consistency(queue)
+    result.violations += [Violation("retention", [overrun]) for overrun in overruns]
     result.violations[:0] = [Violation("end of round", [problem]) for problem in problems]
     result.violations[:0] = [Violation("no progress", [problem]) for problem in progress.problems]
     return result
 
 
 def _alternate_faults_and_checks(
-    config: RoundConfig, fleet: Fleet, injector: FaultInjector, progress: ProgressChecks, seconds: float
-) -> None:
+    server: Server, config: RoundConfig, fleet: Fleet, injector: FaultInjector, progress: ProgressChecks, seconds: float
+) -> list[str]:
+    """Return a message for each retention limit that was found exceeded."""
+    overruns: list[str] = []
     deadline = time.monotonic() + seconds
     with RecordingQueue.open(config.url, config.profile, config.journal) as queue:
         while not progress.problems and (remaining := deadline - time.monotonic()) > 0:
             injector.run(min(FAULT_SECONDS, remaining))
             progress.run(queue.client("c1"), fleet.worker_names)
+            overruns += retention.check_limits(server, PROFILE)
+    return overruns
 
 
-def _check_round(config: RoundConfig, after_event: int, repeated: clock.RepeatedTimes) -> CheckResult:
+def _check_round(config: RoundConfig, repeated: clock.RepeatedTimes) -> CheckResult:
     with Shampoo.connect(config.url, profile=config.profile) as queue:
         records = read_journals(Path(config.directory))
-        return check_history(build_history(records, read_events(queue, after_event), repeated))
+        return check_history(build_history(records, recorder.read_events(queue), repeated))
 
 
 def _sample_memory(report: Report, fleet: Fleet, server: Server) -> None:
+    sizes = retention.measure_bounded_keys(server, PROFILE)
+    report.memory["bounded keys"].append(sizes.total())
+    if sizes.total() > retention.MAX_BYTES:
+        report.violations.append(Violation("retention", [f"too many bytes remain: {dict(sizes.most_common(5))}"]))
     info = server.call("INFO", "memory")
     report.memory["stored data"].append(info["used_memory_dataset"])
     report.memory["server"].append(info["used_memory_rss"])

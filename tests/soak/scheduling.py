@@ -1,4 +1,4 @@
-"""Checks across jobs: unique keys, dependencies, the rate limit and the schedule."""
+"""Checks across jobs: unique keys, dependencies, deleted parents, the rate limit and the schedule."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import chain
 
-from tests.soak.history import History
+from tests.soak.history import Entity, History
 from tests.soak.invariants import Phase
+from tests.soak.model import Options
 from tests.soak.workload import CLAIMS_PER_SECOND, RATED_KIND
 
 Problems = Iterator[tuple[str, str]]  # job ID and message
@@ -15,7 +16,14 @@ Problems = Iterator[tuple[str, str]]  # job ID and message
 
 def check_scheduling(history: History, timeline: list[Phase], counts: Counter[str]) -> Problems:
     """Yield the violations, and add to `counts` how often each rule applied."""
-    checks = (_check_unique_keys, _check_dependencies, _check_rate, _check_ticks)
+    checks = (
+        _check_unique_keys,
+        _check_dependencies,
+        _check_held_parents,
+        _check_missing_parents,
+        _check_rate,
+        _check_ticks,
+    )
     return chain.from_iterable(check(history, timeline, counts) for check in checks)
 
 
@@ -62,6 +70,37 @@ def _check_dependencies(history: History, timeline: list[Phase], counts: Counter
             counts["failed_dependents"] += 1
             if failed.isdisjoint(parents):
                 yield job_id, "failed although no parent had"
+
+
+def _check_held_parents(history: History, timeline: list[Phase], counts: Counter[str]) -> Problems:
+    unfinished_since: dict[str, int] = {}
+    for phase in timeline:
+        job_id, number = phase.event.entity_id, phase.event.number
+        start = unfinished_since.setdefault(job_id, number)
+        if phase.state != "finished":
+            continue
+        del unfinished_since[job_id]
+        for parent in _find_parents(history, phase.options):
+            if not parent.deletion or parent.events[-2].name != "job.completed":
+                continue
+            counts["deleted_parents"] += 1
+            if start < parent.deletion.number < number:
+                yield job_id, f"its completed parent {parent.deletion.entity_id} was deleted before it had finished"
+
+
+def _check_missing_parents(history: History, timeline: list[Phase], counts: Counter[str]) -> Problems:
+    for job_id, job in history.jobs.items():
+        for call in job.calls:
+            if call.action != "create" or call.result != "job_not_found":
+                continue
+            counts["missing_parents"] += 1
+            deletions = [parent.deletion for parent in _find_parents(history, call.options)]
+            if not any(deletion and deletion.at_ms <= call.latest_ms for deletion in deletions):
+                yield job_id, "rejected although no parent had been deleted"
+
+
+def _find_parents(history: History, options: Options) -> list[Entity]:
+    return [history.jobs[parent_id] for parent_id in options.after if parent_id in history.jobs]
 
 
 def _check_rate(history: History, timeline: list[Phase], counts: Counter[str]) -> Problems:

@@ -15,9 +15,11 @@ from tests.soak.checker import CheckResult, check_history
 from tests.soak.cleanup import finish_remaining_jobs
 from tests.soak.clock import RepeatedTimes
 from tests.soak.decoding import DECODERS, Event, Record, merge_repeats
-from tests.soak.history import build_history, read_events
+from tests.soak.history import build_history
 from tests.soak.journal import RecordingQueue, read_journals
+from tests.soak.recorder import copy_scripts, read_events, use_scripts
 from tests.soak.workload import open_quorum, register_principals
+from tests.support.retention import Pruner
 
 CLAIMS = 2  # position in a finish_and_claim reply
 FENCE, ATTEMPTS, LEASE_UNTIL = 1, 2, 3  # positions in one claim
@@ -71,8 +73,8 @@ class Recording:
     def edit_output(self, position: int, value: Any, nth: int) -> None:
         self.records[self.find_record("job_get", nth)].reply[position] = value
 
-    def swap_events(self) -> None:
-        first, second = self.find_event("job.released"), self.find_event("job.completed")
+    def swap_events(self, first_name: str, second_name: str) -> None:
+        first, second = self.find_event(first_name), self.find_event(second_name)
         self.events[first], self.events[second] = self.events[second], self.events[first]
 
     def complete_twice(self) -> None:
@@ -129,22 +131,33 @@ def leave_unfinished_jobs(queue: Shampoo) -> None:
     client.create_many([{"kind": "k", "project": "p"}] * 30)
 
 
+def delete_completed_jobs(queue: Shampoo, job_id: str) -> None:
+    queue.ops.change_setting("keep_jobs", 0)
+    Pruner(queue).prune()
+    with pytest.raises(ToolError):
+        queue.client("c1").job(job_id)
+
+
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> Recording:
     directory = tmp_path_factory.mktemp("soak")
     url = f"embedded://{directory}"
+    copy_scripts(directory / "lua")
+    use_scripts("recording", directory / "lua")
     with RecordingQueue.open(url, "recording", directory / "calls.journal") as queue:
         register_principals(queue)
         job_id, lane_id = run_job(queue), run_lane(queue)
         leave_unfinished_jobs(queue)
         assert finish_remaining_jobs(url, "recording", directory) == []
-        return Recording(read_journals(directory), list(read_events(queue, 0)), job_id, lane_id)
+        delete_completed_jobs(queue, job_id)
+        return Recording(read_journals(directory), list(read_events(queue)), job_id, lane_id)
 
 
 def test_real_recording_passes(original: Recording) -> None:
     result = original.check()
     assert result.violations == []
-    assert (result.counts["jobs"], result.counts["lanes"], result.counts["rejections"]) == (33, 1, 2)
+    assert (result.counts["jobs"], result.counts["lanes"], result.counts["rejections"]) == (33, 1, 3)
+    assert result.counts["deleted_jobs"] == 31
     assert result.counts["empty_claims"] >= 2  # a single claim and a batch
 
 
@@ -153,7 +166,10 @@ JOB_CORRUPTIONS: dict[str, Callable[[Recording], object]] = {
     "missing claim event": lambda r: r.drop_event("job.claimed"),
     "missing release event": lambda r: r.drop_event("job.released"),
     "missing completion event": lambda r: r.drop_event("job.completed"),
-    "swapped events": Recording.swap_events,
+    "lost without a deletion": lambda r: r.drop_event("job.deleted"),
+    "deleted while unfinished": lambda r: r.swap_events("job.completed", "job.deleted"),
+    "not found before its deletion": lambda r: r.set_reply("job_get", "job_not_found", nth=1),
+    "swapped events": lambda r: r.swap_events("job.released", "job.completed"),
     "double completion": Recording.complete_twice,
     "second owner": Recording.add_second_owner,
     "event without a call": lambda r: r.records.pop(r.find_record("release")),

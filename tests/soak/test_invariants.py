@@ -116,6 +116,25 @@ def test_dependents_follow_their_parent(outcome: str, message: str) -> None:
     assert find_messages(history) == {UNFINISHED, message}
 
 
+@pytest.mark.parametrize("at", [4_500, 5_500])
+def test_completed_parent_outlasts_its_dependents(at: int) -> None:
+    history = build_job_history(
+        parent=COMPLETED.call(at, "operator", "delete"),
+        dependent=create(after=["parent"]).claim(4_000, "w1", 1).call(5_000, "w1", "completed"),
+    )
+    early = {"its completed parent parent was deleted before it had finished"}
+    assert find_messages(history) == (early if at < 5_000 else set())
+
+
+@pytest.mark.parametrize("at", [3_500, 4_500])
+def test_only_a_deleted_parent_is_missing(at: int) -> None:
+    history = build_job_history(
+        parent=COMPLETED.call(4_000, "operator", "delete"),
+        rejected=Timeline().call(at, "c1", "create", "job_not_found").amend(options=Options(after=["parent"])),
+    )
+    assert find_messages(history) == ({"rejected although no parent had been deleted"} if at < 4_000 else set())
+
+
 @pytest.mark.parametrize("at", [2_999, 3_000])
 def test_rate_limit(at: int) -> None:
     history = build_job_history(**{str(n): CLAIMED for n in range(CLAIMS_PER_SECOND)}, last=QUEUED.claim(at, "w1", 1))

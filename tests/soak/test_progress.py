@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -47,7 +48,7 @@ def test_late_start_is_caught(client: Client, monkeypatch: pytest.MonkeyPatch) -
         """Only the handlers, which run on other threads, see the later time."""
         return 0.0 if threading.current_thread() is threading.main_thread() else BOUND_SECONDS + 1
 
-    monkeypatch.setattr("tests.soak.progress.time", SimpleNamespace(monotonic=read_clock))
+    monkeypatch.setattr("tests.soak.progress.time", SimpleNamespace(monotonic=read_clock, sleep=time.sleep))
     checks = ProgressChecks()
 
     checks.run(client, ["tested"])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import tempfile
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -46,7 +47,15 @@ def test_one_round_exercises_every_feature(tmp_path: Path) -> None:
     *_, report = run_soak(tmp_path, valkey(), seconds=20, seed=7, faults=[])
     assert report.violations == []
     scheduling = ("reused_keys", "claimed_dependents", "failed_dependents", "claims_at_the_rate_limit", "ticks")
-    features = (*scheduling, "completed_over_http", "stopped_after_cancellation", *COUNTED_ACTIONS.values(), *OUTPUTS)
+    deletion = ("deleted_jobs", "deleted_parents", "missing_parents")
+    features = (
+        *scheduling,
+        *deletion,
+        "completed_over_http",
+        "stopped_after_cancellation",
+        *COUNTED_ACTIONS.values(),
+        *OUTPUTS,
+    )
     assert [name for name in features if not report.counts[name]] == []
 
 
@@ -75,3 +84,11 @@ def test_run_without_a_progress_check_fails(
     assert main([]) == 1
 
     assert "violation: no progress: the progress check never ran" in capsys.readouterr().out
+
+
+def test_run_without_a_deletion_fails(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr("tests.soak.__main__.run_soak", lambda *_: [Report(counts=Counter(progress_checks=1))])
+
+    assert main([]) == 1
+
+    assert "violation: retention: no job was deleted" in capsys.readouterr().out

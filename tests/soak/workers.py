@@ -150,7 +150,7 @@ def run_http_server(session: Session) -> None:
         async def execute(self, operation: Operation[T]) -> T:
             return await super().execute(journal.record(operation))
 
-    command = ["--url", config.url, "serve", "--port", str(config.http_port), "--no-maintenance"]
+    command = ["--url", config.url, "serve", "--port", str(config.http_port)]
     with patch("shampoo_queue.server.backend.AsyncShampoo", RecordingBackend):
         while run_command([*command, "--log-level", "warning"]) == ExitStatus.UNAVAILABLE:  # Redis is down
             time.sleep(0.1)

@@ -19,7 +19,7 @@ from typing import Any
 from shampoo_queue import Client, EngineError, JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError, JobClaimResult
 from shampoo_queue.contract.errors import CallError
-from tests.soak import clock
+from tests.soak import recorder
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.journal import RecordingQueue
 
@@ -98,7 +98,7 @@ class Session:
         self.parents: dict[str, deque[str]] = {project: deque(maxlen=50) for project in PROJECTS}
         self.next_burst_at = 0.0
         self.stopped = threading.Event()
-        clock.use_scripts(config.profile, Path(config.lua_folder))
+        recorder.use_scripts(config.profile, Path(config.lua_folder))
         self.queue = self._connect()
         self.client = self.queue.client(principal)
 

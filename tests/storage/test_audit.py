@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue import AttemptError
 from shampoo_queue.storage.keys import BY_NAME
 from tests.support import audit
-from tests.support.retention import set_retention, trim_history
+from tests.support.retention import prune_jobs, set_retention, trim_history
 from tests.support.sample_profile import SampleProfile, sample, sample_cache
 
 __all__ = ["sample", "sample_cache"]
@@ -21,6 +21,8 @@ TRANSIENT = {
     "damaged",
     "ended_parents",
     "group_delays",
+    "metrics",  # counts of jobs that may be gone, so nothing can confirm them
+    "metrics_recent",
     "operators",
     "rate_log",
     "rechecks",
@@ -28,7 +30,7 @@ TRANSIENT = {
     *audit.TEMPORARY_FAMILIES,
 }
 # Fields with no second source to compare against.
-UNVERIFIABLE_FIELDS = {"result_ref", "result_commit", "expires_at", "group_limit", "checkpoint", *audit.LANE_LINKS}
+UNVERIFIABLE_FIELDS = {"result_ref", "result_commit", "expires_at", "group_limit", *audit.LANE_LINKS}
 
 
 def corruptions(key_type: str, content: Any) -> Iterator[Any]:
@@ -42,8 +44,10 @@ def corruptions(key_type: str, content: Any) -> Iterator[Any]:
             yield content | {name: "x"}
     elif key_type == "string":
         yield content + "x"
+    elif key_type == "stream":
+        yield [content[0], *content[2:]]  # without its first event, it would look trimmed
     else:
-        yield content[1:]
+        yield list(content)[1:]
         if key_type == "zset":
             (member, score), *rest = content
             yield [(member + "x", score), *rest]
@@ -52,11 +56,14 @@ def corruptions(key_type: str, content: Any) -> Iterator[Any]:
 
 @pytest.mark.parametrize("family", sorted(BY_NAME.keys() - TRANSIENT))
 def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
-    if family in ("blocked", "dependents"):
+    if family in ("blocked", "dependents", "readers"):
         sample.boss.enqueue(kind="k", project="p", after=sample.queue.create(sample.boss, project="p"))
-    if family in ("carried", "checkpoint"):
-        set_retention(sample.queue, keep_history=60)
-        trim_history(sample.queue)
+    if family == "held":
+        parent = sample.star.job_claim()
+        sample.boss.enqueue(kind="k", project="p", after=[parent.job_id])
+        sample.star.complete(parent)
+        set_retention(sample.queue, keep_jobs=0)
+        prune_jobs(sample.queue)
     if family == "result":
         sample.star.complete(sample.star.job_claim(), result="1")
     if family == "errors":
@@ -71,6 +78,23 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
     edits = ((key_type, faulty, ttl) for faulty in corruptions(key_type, content) if faulty)
     for value in (("list", ["x"], ttl), (key_type, content, 1000), *edits):
         assert audit.problems(profile, snapshot | {key: value}), value
+
+
+def test_history_can_be_trimmed_at_any_event(sample: SampleProfile) -> None:
+    key, snapshot = sample.key("history"), sample.queue.snapshot()
+    _, entries, _ = snapshot[key]
+    for first in range(len(entries)):
+        assert audit.problems(sample.queue.profile, snapshot | {key: ("stream", entries[first:], -1)}) == []
+
+
+@pytest.mark.parametrize("field", ["state", "attempts", "owner", "fence", "last_event"])
+def test_job_is_compared_with_its_retained_events(sample: SampleProfile, field: str) -> None:
+    job_id = sample.star.job_claim().job_id
+    trim_history(sample.queue, keep=1)
+    snapshot = sample.queue.snapshot()
+    snapshot[sample.key("job", job_id)][1][field] = "2000"
+    problems = audit.problems(sample.queue.profile, snapshot)
+    assert any(f"job {job_id} differs from its history" in problem for problem in problems)
 
 
 @pytest.mark.parametrize(

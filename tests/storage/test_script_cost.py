@@ -61,6 +61,8 @@ def fill(queue: Queue, size: int) -> str:
         worker.complete_many([(claim, None) for claim in worker.claim_many(100)])
         worker.claim_many(100, lease_seconds=3_600)
     conductor.create_many([{**job, "delay_seconds": 3_600}] * size)
+    # Every hundredth event runs a retention step, which must fall on the same calls for each size.
+    conductor.create_many([job] * (100 - queue.command("XLEN", queue.key("history")) % 100))
     return quorum_id
 
 
@@ -172,7 +174,7 @@ def test_batch_with_many_parents_is_split(engine: Engine, tmp_path: Path) -> Non
         client = queue.principal("c", "", conductor=True)
         with metered(queue, tmp_path) as costs:
             client.create_many([{"kind": "child", "after": queue.create(client, 100)}] * 30)
-        assert 400 < costs["job_create commands"] < 5_000
+        assert 400 < costs["job_create commands"] < 6_000
 
 
 def measure_enqueue(engine: Engine, folder: Path, tenants: int) -> Counter[str]:

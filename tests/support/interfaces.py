@@ -213,7 +213,7 @@ OpenInterface = Callable[[str], Interface]
 @contextmanager
 def spawn_server(queue: Queue, *options: str) -> Iterator[tuple[subprocess.Popen[bytes], str]]:
     """Run ``shampoo serve`` in a subprocess. Yields the process and its URL."""
-    argv = [*PROGRAM, "serve", "--json", "--port", "0", "--no-maintenance", *options]
+    argv = [*PROGRAM, "serve", "--json", "--port", "0", *options]
     with subprocess.Popen(argv, env=Cli(queue).environment(), stdout=subprocess.PIPE) as process:
         try:
             assert process.stdout

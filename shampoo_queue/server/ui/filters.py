@@ -76,12 +76,10 @@ def format_duration(seconds: float) -> str:
     return f"{seconds // 86_400} d {seconds // 3_600 % 24} h"
 
 
-def format_milliseconds(milliseconds: float | None, exact: bool = True) -> str:
-    """Format a measured duration, or a dash for None. Estimates get two significant digits."""
+def format_milliseconds(milliseconds: float | None) -> str:
+    """Format a measured duration, or a dash for None."""
     if milliseconds is None:
         return "–"
-    if not exact:
-        return f"about {format_milliseconds(_round_estimate(milliseconds))}"
     if milliseconds < 1_000:
         return f"{milliseconds:.0f} ms"
     if milliseconds < 60_000:
@@ -89,13 +87,9 @@ def format_milliseconds(milliseconds: float | None, exact: bool = True) -> str:
     return re.sub(r" 0 (s|min|h)$", "", format_duration(milliseconds / 1_000))
 
 
-def format_count(number: float, exact: bool = True) -> str:
-    """Format a number with thousands separators. Estimates get two significant digits."""
-    return f"{number:,.0f}" if exact else f"about {_round_estimate(number):,.0f}"
-
-
-def _round_estimate(number: float) -> float:
-    return float(f"{number:.2g}")
+def format_count(number: float) -> str:
+    """Format a number with thousands separators."""
+    return f"{number:,.0f}"
 
 
 def format_datetime(timestamp: str) -> str:

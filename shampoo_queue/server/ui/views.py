@@ -35,7 +35,8 @@ async def show_overview(page: Page) -> Response:
     """Show job counts, throughput, active leases, the backlog and Redis health."""
     counts = await page.user.run(stats.count_jobs)
     claims = await page.user.execute(queries.list_claims(page.user.caller, limit=_OVERVIEW_ROWS))
-    last_hour = await page.user.run(rates.read_rates)
+    window: rates.Window = "day" if page.get("window") == "day" else "hour"
+    buckets = await page.user.run(rates.read_rates, window=window)
     backlog = sorted((row for row in counts.kinds if row["oldest_since"]), key=lambda row: str(row["oldest_since"]))
     started_at = time.perf_counter()
     role = await page.user.verify()
@@ -46,11 +47,11 @@ async def show_overview(page: Page) -> Response:
         counts=counts,
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,
-        show_charts=bool(last_hour),
-        throughput=charts.ThroughputChart(last_hour),
-        wait_times=charts.DurationChart(last_hour, "wait_ms"),
-        run_times=charts.DurationChart(last_hour, "run_ms"),
-        rows=charts.tabulate(last_hour),
+        window=window,
+        throughput=charts.ThroughputChart(buckets),
+        wait_times=charts.DurationChart(buckets, "wait_ms"),
+        run_times=charts.DurationChart(buckets, "run_ms"),
+        rows=charts.tabulate(buckets),
         redis=await page.user.queue.execute(stats.read_info()) if role.all_projects else None,
         round_trip_ms=round_trip_ms,
     )
@@ -103,7 +104,7 @@ async def show_schedules(page: Page) -> Response:
 
 
 async def show_jobs(page: Page) -> Response:
-    """Show one page of jobs, most recently changed first, or go to the job that ``id`` names."""
+    """Show one page of jobs, most recently created first, or go to the job that ``id`` names."""
     if job_id := page.request.query_params.get("id", "").strip():
         return redirect(build_job_url(job_id.lower()))
     filters = page.read_filters(*_JOB_FILTERS)

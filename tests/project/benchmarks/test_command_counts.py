@@ -3,38 +3,42 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any
 
 from benchmarks.harness import Server, run_server
-from shampoo_queue import JobOutcome, Shampoo
+from shampoo_queue import JobOutcome
+from tests.support.queue import Engine, Queue
 from tests.support.servers import valkey
 
 JOB: dict[str, Any] = {"kind": "build", "project": "web", "payload": "." * 100}
 
 # Includes the commands that scripts call. If a change adds commands, justify it with `make bench BENCH=cost`.
 EXPECTED = {
-    "create_many of 25": 110,
-    "job_create": 14,
+    "create_many of 25": 112,
+    "job_create": 16,
     "job_claim, nothing queued": 11,
-    "job_claim, any kind": 17,
+    "job_claim, any kind": 18,
     "renew": 8,
-    "job_release": 15,
-    "job_claim": 16,
-    "job_complete": 13,
+    "job_release": 16,
+    "job_claim": 17,
+    "job_complete": 16,
     "claim_many of 20": 93,
-    "finish_many of 20": 70,
-    "lane_create": 15,
+    "finish_many of 20": 73,
+    "lane_create": 17,
     "lane_list of 1": 11,
-    "lane_set_state": 15,
-    "lane_review": 9,
-    "lane_merge": 9,
+    "lane_set_state": 17,
+    "lane_review": 11,
+    "lane_merge": 11,
 }
 
 
-def count_commands(server: Server, queue: Shampoo, quorum_id: str) -> dict[str, int]:
+def count_commands(server: Server, queue: Queue, quorum_id: str) -> dict[str, int]:
     """Run every operation once and return its command count."""
-    client = queue.client("conductor")
+    client = queue.shampoo.client("conductor")
     counts = {}
+    # Start just after a retention step, so that the next one, a hundred events later, is not counted.
+    client.create_many([JOB] * (100 - queue.command("XLEN", queue.key("history")) % 100))
 
     def count(name: str, operation: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         before = server.count_commands()
@@ -61,13 +65,13 @@ def count_commands(server: Server, queue: Shampoo, quorum_id: str) -> dict[str, 
 
 
 def test_command_counts_are_fixed_and_independent_of_queue_size() -> None:
-    with run_server(valkey()) as server, Shampoo.connect(server.url) as queue:
-        queue.registry.add_principal("conductor", conductor=True, grants=["web"])
-        quorum_id = queue.registry.open_quorum("web", ["conductor"])
+    with run_server(valkey()) as server, closing(Queue(Engine("valkey", server.url, lambda: None))) as queue:
+        queue.stop_clock()  # the first counts in each minute cost more
+        client = queue.principal("conductor", "web", conductor=True)
+        quorum_id = queue.shampoo.registry.open_quorum("web", ["conductor"])
         count_commands(server, queue, quorum_id)  # loads the scripts
         assert count_commands(server, queue, quorum_id) == EXPECTED
 
-        client = queue.client("conductor")
         client.create_many([JOB] * 2_000)
         for _ in range(100):
             client.lane_create(quorum_id=quorum_id)

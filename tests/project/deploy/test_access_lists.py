@@ -17,11 +17,11 @@ import pytest
 from redis.exceptions import ResponseError
 
 from shampoo_queue import Shampoo
-from shampoo_queue.client.background import Maintenance
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import NotDurable, Unavailable
 from shampoo_queue.operations.demand import Demand
 from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.operations.retention import Retention
 from shampoo_queue.operations.waiting import claim_or_register
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
@@ -61,6 +61,7 @@ DIRECTORIES = words("token-directory profile-directory")
 CLIENT_WRITES = words(
     "joined quorum quorums "
     "blocked dependents ended_parents "
+    "finished held jobs journal metrics metrics_recent rates readers "
     "profile history job jobs_of payload queues ready kinds rotation delayed leases last_leases timers expired "
     "exhausted failed damaged grouped group_leases group_slots group_kinds group_delays unblocking counts running "
     "unique rate_log ring ring_cursors rechecks turn group_stopping "
@@ -70,12 +71,12 @@ CLIENT_WRITES = words(
 CLIENT_COMMANDS = words(
     "exists get getrange hexists hget hgetall hkeys hlen hmget hrandfield lrange scard srandmember strlen type "
     "xlen xrange xrevrange zcard zcount zinter zmscore zrange zrank zscore "
-    "blpop del hdel hincrby hset lpop pexpire rpush sadd set setnx srem xadd zadd zrem zremrangebyrank "
+    "blpop del hdel hincrby hset lpop pexpire rpush sadd set setnx srem unlink xadd xtrim zadd zrem zremrangebyrank "
     "evalsha fcall info script|load time"
 )
 READER_COMMANDS = words("@read evalsha fcall info script|load time")
 OPERATOR_COMMANDS = words(
-    "eval persist unlink xtrim function|list latency|history latency|latest memory|stats slowlog|get slowlog|len"
+    "eval persist function|list latency|history latency|latest memory|stats slowlog|get slowlog|len"
 )
 EXPECTED = {
     "client": Permissions(
@@ -85,9 +86,9 @@ EXPECTED = {
     ),
     "read": Permissions(commands=READER_COMMANDS | {"eval_ro"}, readable=set(PROFILE_KEYS), writable=set()),
     "server": Permissions(
-        commands=CLIENT_COMMANDS | words("smembers unlink xtrim"),
+        commands=CLIENT_COMMANDS | {"smembers"},
         readable=(set(PROFILE_KEYS) - {"cli", "operators"}) | DIRECTORIES | {"session"},
-        writable=CLIENT_WRITES | words("token carried checkpoint maintenance metrics session kind limits"),
+        writable=CLIENT_WRITES | words("token maintenance session kind limits"),
     ),
     "operator": Permissions(
         commands=CLIENT_COMMANDS | READER_COMMANDS | OPERATOR_COMMANDS,
@@ -249,6 +250,11 @@ def make_schedule_due(scenario: Scenario) -> None:
     scenario.queue.command("HSET", scenario.queue.key("schedule", "p", "s"), "version", "1", "next_at", "1")
 
 
+def exceed_retention_limit(scenario: Scenario) -> None:
+    scenario.fail_job()
+    scenario.queue.shampoo.ops.change_setting("keep_failed", 0)
+
+
 def open_quorum(scenario: Scenario) -> None:
     scenario.quorum = scenario.queue.shampoo.registry.open_quorum("p", ["w"])
 
@@ -277,12 +283,10 @@ SCRIPT_CASES = {
     "schedule_fire": ScriptCase("client", "|p:s|1|1|2900000000000|{new_id}", make_schedule_due),
     "schedule_remove": ScriptCase("client", "|p|s", make_schedule_due, caller="c"),
     "schedule_set": ScriptCase("client", "p|s|1||* * * * *|UTC|k||", caller="c"),
-    "history_trim": ScriptCase("server", "0|1"),
-    "job_prune": ScriptCase("server", "0|1"),
+    "retention_step": ScriptCase("server", "", exceed_retention_limit),
     "job_requeue": ScriptCase("server", "operator|{job}|", Scenario.fail_job, caller="token"),
     "job_run_now": ScriptCase("server", "{job}", delay_job, caller="token"),
     "kind_set": ScriptCase("server", "k|paused|1|", grant_all_projects, caller="token"),
-    "metrics_update": ScriptCase("server", "operator|1000"),
     "maintenance_lock": ScriptCase("server", "u|60000"),
     "token_revoke": ScriptCase("server", "{token_id}", caller="token"),
     "drain_set": ScriptCase("operator", "holder|host|drained"),
@@ -323,15 +327,18 @@ def test_script_is_denied_before_any_write_or_runs_to_completion(
     command = ("FCALL", script.function) if scripting == "functions" else ("EVALSHA", script.sha)
     server.call("SCRIPT", "LOAD", script.text)
 
-    def run_as(role: str, caller: str) -> None:
+    def run_as(role: str, caller: str) -> Any:
         header = (caller, "h", "~0123456789ab.0.1", "0123456789ab.0", "0" * 24)
         with server.client(username=role, password=role) as client:
-            client.execute_command(*command, 1, queue.key("profile"), *header, *arguments)
+            return client.execute_command(*command, 1, queue.key("profile"), *header, *arguments)
 
     denied = [(role, caller) for role in BY_PRIVILEGE[: BY_PRIVILEGE.index(case.role)]]
     if case.caller == "token":
         denied += [("client", "c"), ("server", "c")]  # without a token, this is an operator action
     before = queue.contents()
+    if name == "retention_step":  # a reader passes the guard, and a step returns its error instead of raising it
+        denied.remove(("read", caller))
+        assert run_as("read", caller)[1:4] == [0, 0, b"failed"]
     for attempt in denied:
         with pytest.raises(ResponseError) as raised:
             run_as(*attempt)
@@ -421,15 +428,14 @@ def test_role_can_run_inspection_commands(server: Server, urls: dict[str, str], 
 
 @pytest.mark.usefixtures("scripting")
 def test_operator_can_run_maintenance_commands(server: Server, urls: dict[str, str], scenario: Scenario) -> None:
-    scenario.fail_job()
+    exceed_retention_limit(scenario)
     registry = scenario.queue.shampoo.registry
-    scenario.queue.shampoo.ops.change_setting("keep_jobs", 0)
     revoke = f"token revoke -- {registry.issue_token('w').token_id}"
     with assert_no_denials(server):
-        for command in ("doctor --repair", "prune", "expire", "scripts list", "token issue w", revoke):
+        for command in ("prune", "doctor --repair", "expire", "scripts list", "token issue w", revoke):
             result = Cli(scenario.queue).run(*command.split(), env={"SHAMPOO_URL": urls["operator"]})
             assert result.status == 0, (command, result.err)
-    assert "profile.pruned" in scenario.queue.events()
+    assert not server.call("EXISTS", scenario.queue.key("job", scenario.job))
 
 
 @pytest.mark.usefixtures("scripting")
@@ -439,8 +445,7 @@ def test_server_role_covers_api_metrics_sessions_and_pruning(
     shampoo = scenario.queue.shampoo
     shampoo.registry.grant("c", "*")
     api_token, dashboard_token = (shampoo.registry.issue_token("c", scope=scope) for scope in ("tools", "ops:write"))
-    shampoo.ops.change_setting("keep_jobs", 0)
-    scenario.fail_job()
+    exceed_retention_limit(scenario)
 
     async def revoke() -> None:
         context = await http.service.auth.identify(dashboard_token.token)
@@ -455,8 +460,61 @@ def test_server_role_covers_api_metrics_sessions_and_pruning(
         asyncio.run_coroutine_threadsafe(revoke(), http.uvicorn.loop).result(60)
         assert http.call("job_claim", {}, api_token.token).status == 401
         with Shampoo.connect(urls["server"], profile=PROFILE) as restricted:
-            restricted.execute(Maintenance(PROFILE).once())
-    assert "profile.pruned" in scenario.queue.events()
+            assert not restricted.execute(Retention(restricted.operator, PROFILE).prune_step()).error
+    assert not server.call("EXISTS", scenario.queue.key("job", scenario.job))
+
+
+def run_jobs_of_every_shape(shampoo: Shampoo, lane_id: str) -> None:
+    """Finish 300 jobs, so that retention meets lanes, groups, failures and parents of both outcomes."""
+    conductor, worker = shampoo.client("c"), shampoo.client("w")
+    for _ in range(6):
+        jobs = [{"kind": "k", "project": "p", "lane_id": lane_id, "group": f"g{number}"} for number in range(50)]
+        conductor.create_many(jobs)
+        for number in range(50):
+            claim = worker.job_claim(kind="k")
+            if number < 2:
+                conductor.enqueue(kind="dependent", project="p", after=[claim.job_id])
+            if number % 2:
+                worker.fail(claim)
+            else:
+                worker.complete(claim)
+
+
+def lower_retention_limits(scenario: Scenario) -> None:
+    scenario.create_lane()
+    for name, value in (("keep_jobs", 5), ("keep_failed", 5), ("keep_history", 100), ("max_jobs", 1_000)):
+        scenario.queue.shampoo.ops.change_setting(name, value)
+    scenario.queue.shampoo.ops.limit_kind("k", 5)
+
+
+@pytest.mark.parametrize("role", ["client", "server", "operator"])
+@pytest.mark.usefixtures("scripting")
+def test_role_alone_keeps_a_profile_at_its_limits(
+    server: Server, urls: dict[str, str], scenario: Scenario, role: str
+) -> None:
+    queue = scenario.queue
+    lower_retention_limits(scenario)
+    with assert_no_denials(server), Shampoo.connect(urls[role], profile=PROFILE) as shampoo:
+        run_jobs_of_every_shape(shampoo, scenario.lane)
+    # At most 100 events follow the last step, and each job has two of them. Outcomes alternate.
+    assert server.call("ZCARD", queue.key("finished", "completed")) <= 5 + 26
+    assert server.call("ZCARD", queue.key("finished", "failed")) <= 5 + 26
+    assert server.call("XLEN", queue.key("history")) <= 300
+    assert server.call("ZCARD", queue.key("held")) >= 5
+    assert queue.problems() == []
+
+
+def test_denied_deletion_is_recorded_and_fails_no_call(server: Server, scenario: Scenario) -> None:
+    queue = scenario.queue
+    lower_retention_limits(scenario)
+    url = create_user(server, "client", read_rule("client", PROFILE).replace("+unlink", ""))
+    with Shampoo.connect(url, profile=PROFILE) as shampoo:
+        run_jobs_of_every_shape(shampoo, scenario.lane)
+    assert server.call("ZCARD", queue.key("finished", "completed")) == 150
+    assert re.search("can't run this command|unlink", server.call("HGET", queue.key("profile"), "retention_error"))
+    assert Cli(queue).done("prune")["jobs"] > 250
+    assert not server.call("HEXISTS", queue.key("profile"), "retention_error")
+    assert queue.problems() == []
 
 
 def test_missing_permission_is_not_mistaken_for_corruption(

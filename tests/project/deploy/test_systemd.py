@@ -113,7 +113,7 @@ def test_service_runs_with_its_acl_role_and_notifies_systemd(command: str, role:
             "NOTIFY_SOCKET": manager.getsockname(),
             "WATCHDOG_USEC": "200000",
         }
-        arguments = expand_arguments(command) + (["--no-maintenance"] if role == "client" else [])
+        arguments = expand_arguments(command)
         with assert_no_denials(server), spawn(SHAMPOO, *arguments, env=env, cwd=tmp_path) as process:
             wait_for_notification(manager, b"READY=1")
             if role == "client":

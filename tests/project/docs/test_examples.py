@@ -12,6 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from types import ModuleType
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -72,7 +73,8 @@ def test_operator_guide(guide: str, queue: Queue, conductor: Client) -> None:
     commands = find_commands(f"docs/how-to/{guide}.md", "shampoo")
     assert commands
     for arguments in commands:
-        result = Cli(queue).run(*(job_id if word == "JOB" else word for word in arguments))
+        with patch("shampoo_queue.cli.streams.wait_for_hangup", return_value=True):  # ends --follow
+            result = Cli(queue).run(*(job_id if word == "JOB" else word for word in arguments))
         assert result.status == 0, (arguments, result.err)
 
 

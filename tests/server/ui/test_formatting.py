@@ -11,8 +11,16 @@ from shampoo_queue.server.ui import charts, filters
 
 
 def minute(**overrides: Any) -> dict[str, Any]:
-    defaults = {"created": 0.0, "claimed": 0.0, "completed": 0.0, "failed": 0.0, "wait_ms": None, "run_ms": None}
-    return {"at": "2026-11-30T18:00:00.000Z", "events": 0, "sampled": 0, **defaults, **overrides}
+    defaults = {
+        "created": 0.0,
+        "claimed": 0.0,
+        "completed": 0.0,
+        "failed": 0.0,
+        "runs": 1,
+        "wait_ms": None,
+        "run_ms": None,
+    }
+    return {"at": "2026-11-30T18:00:00.000Z", **defaults, **overrides}
 
 
 def test_bars_are_stacked_on_the_baseline() -> None:
@@ -22,7 +30,6 @@ def test_bars_are_stacked_on_the_baseline() -> None:
     assert chart.axis_max == 15
     assert chart.created.count(",") == 3
     assert chart.totals == {"created": 13.0, "claimed": 0, "completed": 3.0, "failed": 1.0}
-    assert chart.exact
 
 
 def test_minutes_without_data_are_gaps() -> None:
@@ -44,7 +51,7 @@ def test_no_minutes_plot_nothing() -> None:
     "value, top", [(0.2, 1), (7, 7), (10, 10), (11, 12), (101, 120), (4_100, 5_000), (90_001, 100_000)]
 )
 def test_axis_maximum_is_a_round_number(value: float, top: int) -> None:
-    assert charts.DurationChart([minute(wait_ms=float(value))], "wait_ms").axis_max_ms == max(1, top)
+    assert charts.DurationChart([minute(wait_ms=float(value), claimed=1)], "wait_ms").axis_max_ms == max(1, top)
 
 
 @pytest.mark.parametrize(
@@ -54,18 +61,8 @@ def test_durations_use_two_units(seconds: float, text: str) -> None:
     assert filters.format_duration(seconds) == text
 
 
-def test_sampled_figures_are_marked_as_estimates() -> None:
-    exact, sampled = minute(completed=1_234.0, events=9, sampled=9), minute(completed=1_000.0, events=9, sampled=3)
-    chart = charts.ThroughputChart([exact, sampled])
-    assert filters.format_count(chart.totals["completed"], chart.exact) == "about 2,200"
-    rows = charts.tabulate([exact, *[minute()] * 4, sampled | {"at": "2026-11-30T18:05:00.000Z"}]).values()
-    assert [filters.format_count(row.totals["completed"], row.exact) for row in rows] == ["1,234", "about 1,000"]
-    assert filters.format_milliseconds(1_234.0, False) == "about 1.2 s"
-    assert filters.format_milliseconds(None, False) == "–"
-
-
 def test_hour_without_jobs_is_empty() -> None:
-    assert charts.ThroughputChart([minute(), minute(events=3, sampled=3)]).empty
+    assert charts.ThroughputChart([minute(), minute()]).empty
     assert not charts.ThroughputChart([minute(failed=1.0)]).empty
     assert charts.DurationChart([minute()], "run_ms").empty
 

@@ -53,6 +53,14 @@ def test_empty_page_links_to_older_results(queue: Queue, sign_in: SignIn, monkey
     assert pages > 0
 
 
+def test_job_page_says_when_its_earlier_events_are_gone(queue: Queue, sign_in: SignIn) -> None:
+    ada, boss = sign_in("ada", "p"), queue.principal("boss", "p", conductor=True)
+    queue.shampoo.ops.change_setting("keep_history", 10)
+    job_ids = queue.create(boss, 300, project="p")
+    assert "no longer retained" in check_page(ada.get(f"/ui/jobs/{job_ids[0]}")).text
+    assert "no longer retained" not in check_page(ada.get(f"/ui/jobs/{job_ids[-1]}")).text
+
+
 def test_lane_lists_only_its_own_jobs(queue: Queue, sign_in: SignIn) -> None:
     ada, boss = sign_in("ada", "p"), queue.principal("boss", "p", conductor=True)
     lane = boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id

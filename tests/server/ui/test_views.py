@@ -22,6 +22,7 @@ def list_pages(queue: Queue) -> list[str]:
         "/ui/jobs?status=failed&kind=embed&cursor=99",
         "/ui/history?event=lane.&actor=a&cursor=9",
         "/tools?q=x",
+        "/ui?window=day",
     ]
     return [*fixed, *filtered, *(f"/ui/jobs/{item}" for item in jobs[-9:]), *(f"/ui/lanes/{item}" for item in lanes)]
 
@@ -143,6 +144,18 @@ def test_overview_shows_counts(queue: Queue, sign_in: SignIn) -> None:
         assert expected in content
     assert "worker h/7" in content
     assert "7 jobs were created, 1 completed, 0 failed" in content, "the chart has a text alternative"
+
+
+def test_charts_cover_the_users_projects_for_an_hour_or_a_day(queue: Queue, clock: Clock, sign_in: SignIn) -> None:
+    boss = queue.principal("boss", "p", "q", conductor=True)
+    queue.create(boss, 2, project="p")
+    clock.advance(5 * 3_600)
+    queue.create(boss, 3, project="p")
+    queue.create(boss, 4, project="q")
+    for browser, in_hour, in_day in ((sign_in("ada", "*"), 7, 9), (sign_in("bob", "p"), 3, 5)):
+        hour, day = browser.get("/ui").text, browser.get("/ui?window=day").text
+        assert f">{in_hour} jobs were created" in hour and 'href="/ui?window=day"' in hour
+        assert f">{in_day} jobs were created" in day and "jobs per hour, last day" in day
 
 
 def test_lanes_are_named_by_branch_task_or_project(queue: Queue, sign_in: SignIn) -> None:

@@ -98,12 +98,13 @@ class Services:
             self._receiver.responding.set()
 
     def wait_until_finished(self) -> None:
-        """Wait until every job created so far has run and is completed."""
+        """Wait until every job created so far has run and is completed. Retention may have deleted some."""
 
         def finished() -> bool:
             self._check_running()
             with suppress(Unavailable):
-                return self._queue.shampoo.ops.status().jobs["completed"] == self._created
+                counts = self._queue.shampoo.ops.status().jobs
+                return {status for status, count in counts.items() if count} == {"completed", "finished"}
             return False
 
         wait_until(finished, "every job is completed")

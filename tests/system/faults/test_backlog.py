@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.retention import prune_jobs, set_retention, trim_history
+from tests.support.retention import Pruner, set_retention
 from tests.support.servers import Server
 from tests.support.writes import JOB, Scenario
 from tests.system.faults.helpers import OpenScenario
@@ -51,8 +51,7 @@ def test_pruning_is_split_into_short_scripts(server: Server, open_scenario: Open
     scenario.conductor.create_many([JOB] * 10_000)
     scenario.worker.complete_many((claim, None) for claim in scenario.worker.claim_many(10_000))
     set_retention(scenario.queue, keep_jobs=0, keep_history=500)
-    for prune in (prune_jobs, trim_history):
-        server.call("CONFIG", "RESETSTAT")
-        deleted = prune(scenario.queue)
-        assert deleted >= 10_000
-        assert deleted / command_counts(server)["fcall"] <= 1_000
+    server.call("CONFIG", "RESETSTAT")
+    deleted = Pruner(scenario.queue.shampoo).prune()
+    assert deleted["jobs"] >= 9_800  # changing a setting may run one step
+    assert deleted["jobs"] / command_counts(server)["fcall"] <= 200

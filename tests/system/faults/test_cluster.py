@@ -6,9 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from shampoo_queue import admin
 from tests.support.client_modes import MODES, ClientMode
 from tests.support.cluster import move_slot, owns_slot
 from tests.support.load import Load, RetryingLoad
+from tests.support.retention import set_retention, stored_job_ids
 from tests.support.servers import Cluster, wait_until
 from tests.support.writes import Session, call_every_tool
 from tests.system.faults.helpers import OpenScenario, both_servers, no_leaked_connections
@@ -56,3 +58,26 @@ def test_load_survives_a_manual_failover_and_then_a_crash(
         replicated_load.wait_for_progress()
     replicated_load.created += load.created
     replicated_load.drain_and_check(queue)
+
+
+@both_servers
+def test_deletion_continues_after_a_failover(
+    binary: str, tmp_path: Path, cleanup: ExitStack, open_scenario: OpenScenario
+) -> None:
+    cluster = cleanup.enter_context(Cluster(binary, tmp_path, replicas=1))
+    queue = open_scenario(cluster.url).queue
+    set_retention(queue, keep_jobs=5, keep_history=10)
+    primary = next(node for node in cluster.nodes if owns_slot(node, queue.slot))
+    replica = cluster.nodes[cluster.nodes.index(primary) + 3]
+
+    # One thread, because others could get a job deleted before the retry of its completion.
+    with Load(cluster.url, queue.profile, threads=1) as load:
+        load.wait_for_progress(rounds=50)
+        replica.call("CLUSTER", "FAILOVER")
+        wait_until(lambda: owns_slot(replica, queue.slot), "the replica takes over")
+        load.wait_for_progress(rounds=50)
+
+    assert (load.errors, load.completed) == ([], load.created)
+    stored = stored_job_ids(queue)
+    assert set(load.created[-5:]) <= stored <= set(load.created[-40:])
+    assert [*admin.verify(queue.shampoo), *admin.doctor(queue.shampoo)] == []

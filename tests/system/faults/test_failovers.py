@@ -1,4 +1,7 @@
-"""A worker, a pump and an HTTP server run through failovers together, and finish every job."""
+"""A worker, a pump and an HTTP server run through failovers together, and finish every job.
+
+The retention limits are so low that jobs are deleted throughout.
+"""
 
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -8,6 +11,8 @@ import pytest
 
 from shampoo_queue.storage.keys import GLOBAL_PROFILE
 from tests.support.cluster import move_slot, owns_slot
+from tests.support.queue import Queue
+from tests.support.retention import set_retention, stored_job_ids
 from tests.support.servers import Cluster, SentinelTrio, Server, wait_until
 from tests.system.faults.helpers import OpenScenario, wait_for_replication
 from tests.system.faults.services import Services
@@ -22,6 +27,12 @@ pytestmark = pytest.mark.parametrize(
     indirect=["binary"],
 )
 Fault = Callable[[Server], None]
+MAX_STORED_JOBS = 50  # of 72; one step follows the 200th event
+
+
+def start_services(queue: Queue, folder: Path, cleanup: ExitStack) -> Services:
+    set_retention(queue, keep_jobs=3, keep_history=10)
+    return Services(queue, folder, cleanup)
 
 
 def run_jobs(services: Services) -> None:
@@ -41,7 +52,8 @@ def lose_primary_while_busy(services: Services, fault: Fault, primary: Server, r
 
 def test_sentinel(binary: str, fault: Fault, tmp_path: Path, cleanup: ExitStack, open_scenario: OpenScenario) -> None:
     sentinel = cleanup.enter_context(SentinelTrio(binary, tmp_path))
-    services = Services(open_scenario(sentinel.url).queue, tmp_path, cleanup)
+    queue = open_scenario(sentinel.url).queue
+    services = start_services(queue, tmp_path, cleanup)
     run_jobs(services)
 
     wait_for_replication(sentinel.replica, sentinel.primary)
@@ -50,6 +62,7 @@ def test_sentinel(binary: str, fault: Fault, tmp_path: Path, cleanup: ExitStack,
     run_jobs(services)
 
     lose_primary_while_busy(services, fault, sentinel.primary, sentinel.replica)
+    assert len(stored_job_ids(queue)) <= MAX_STORED_JOBS
 
 
 def test_cluster(binary: str, fault: Fault, tmp_path: Path, cleanup: ExitStack, open_scenario: OpenScenario) -> None:
@@ -60,7 +73,7 @@ def test_cluster(binary: str, fault: Fault, tmp_path: Path, cleanup: ExitStack, 
     second = cluster.nodes[cluster.nodes.index(first) + 3]
     while not owns_slot(first, queue.slot):
         move_slot(cluster, queue.slot)
-    services = Services(queue, tmp_path, cleanup)
+    services = start_services(queue, tmp_path, cleanup)
     run_jobs(services)
 
     second.call("CLUSTER", "FAILOVER")
@@ -68,3 +81,4 @@ def test_cluster(binary: str, fault: Fault, tmp_path: Path, cleanup: ExitStack, 
     run_jobs(services)
 
     lose_primary_while_busy(services, fault, second, first)
+    assert len(stored_job_ids(queue)) <= MAX_STORED_JOBS

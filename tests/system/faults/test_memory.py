@@ -4,10 +4,9 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.client.background import Maintenance
 from shampoo_queue.contract.errors import Unavailable
 from tests.support.load import full_history
-from tests.support.retention import prune_jobs, set_retention, trim_history
+from tests.support.retention import profile_fields, prune_jobs, set_retention, stored_job_ids
 from tests.support.servers import Server, wait_until
 from tests.support.writes import ALL_WRITES, JOB, Session
 from tests.system.faults import injection
@@ -69,7 +68,7 @@ def test_large_create_near_the_limit_is_atomic(server: Server, open_scenario: Op
 
 @both_servers
 @pytest.mark.parametrize(("payload_bytes", "headroom"), [(16_384, 4 * MIB), (200, MIB // 2)])
-def test_full_server_drains_and_maintenance_frees_memory(
+def test_full_server_drains_and_pruning_frees_memory(
     payload_bytes: int, headroom: int, start_server: StartServer, open_scenario: OpenScenario
 ) -> None:
     server = start_server("--lazyfree-lazy-user-del", "no", "--latency-tracking", "no")
@@ -94,11 +93,25 @@ def test_full_server_drains_and_maintenance_frees_memory(
         assert {event.entity_id for event in full_history(queue) if event.event == "job.completed"} == created
         assert scenario.ops.expire() == 0
         set_retention(queue, keep_jobs=5, keep_history=100)
-        queue.shampoo.execute(Maintenance(queue.profile).once())
-        assert queue.events()[-1] == "profile.pruned"
+        assert prune_jobs(queue) == len(created) - 5
 
     with injection.configured(server, "maxmemory", limit):
         queue.create(scenario.conductor, 10, **job)
+
+
+@both_servers
+def test_draining_a_full_server_deletes_jobs_and_events(server: Server, open_scenario: OpenScenario) -> None:
+    scenario = open_scenario(server.url)
+    queue, worker = scenario.queue, scenario.worker
+    set_retention(queue, keep_jobs=5, keep_failed=5, keep_history=100)
+    scenario.conductor.create_many([JOB] * 500)
+    with injection.out_of_memory(server):
+        while claims := worker.claim_many(50):
+            worker.complete_many((claim, None) for claim in claims[1:])
+            worker.fail(claims[0])
+    assert len(stored_job_ids(queue)) <= 110
+    assert len(full_history(queue)) <= 300
+    assert "retention_error" not in profile_fields(queue)
 
 
 def test_volatile_eviction_loses_no_job(start_server: StartServer, open_scenario: OpenScenario) -> None:
@@ -115,13 +128,11 @@ def test_retention_bounds_memory_and_keeps_unfinished_jobs(server: Server, open_
     scenario = open_scenario(server.url)
     queue = scenario.queue
     scenario.claim_job()
+    set_retention(queue, keep_jobs=100, keep_jobs_bytes=MIB, keep_history=200)
     baseline = used_memory(server)
     scenario.conductor.create_many(JOB | {"kind": "other", "payload": payload} for payload in ["", "x" * 65_536] * 150)
-    scenario.worker.complete_many((claim, None) for claim in scenario.worker.claim_many(300, kind="other"))
     assert used_memory(server) > baseline + 9 * MIB
-    set_retention(queue, keep_jobs=100, keep_jobs_bytes=MIB, keep_history=200)
-    assert prune_jobs(queue) >= 200
-    trim_history(queue)
+    scenario.worker.complete_many((claim, None) for claim in scenario.worker.claim_many(300, kind="other"))
     wait_until(lambda: used_memory(server) < baseline + 4 * MIB, "the memory is freed")
     assert scenario.worker.complete(scenario.claim).state == "completed"
     assert scenario.worker.job_claim().job_id == scenario.other_job

@@ -10,13 +10,17 @@ from shampoo_queue import Client, JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError, JobClaimResult, Meta, Result
 from shampoo_queue.contract.errors import CallError
 from tests.support.queue import Queue
+from tests.support.retention import prune_jobs
 from tests.system.model.model import Model, Response
 from tests.system.model.order import RATE_PERIOD_MS, Job
 from tests.system.model.registry import Fields, Rejected, format_time
+from tests.system.model.retention import EVENTS_PER_STEP
 
 JOB_FIELDS = ("kind", "project", "state", "owner", "holder", "attempts", "fence", "result_ref", "reason", "payload")
 OPTION_FIELDS = ("priority", "max_attempts", "group", "group_limit", "unique_key", "after", "status")
 OPERATIONS = {"completed": "job_complete", "failed": "job_complete", "released": "job_release", "deferred": "job_defer"}
+RETENTION = {"keep_jobs": 2, "keep_failed": 3, "keep_history": 20}  # so low that every step deletes
+EVENTS_PER_NODE = 100  # at most; a step trims only whole nodes of the stream
 
 
 class Harness:
@@ -27,6 +31,8 @@ class Harness:
         self.model = Model(self.clock.now)
         self.trace: list[str] = []
         self.diverged = False
+        for name, value in RETENTION.items():
+            self.operate("change_setting", name, value)
 
     def advance(self, ms: int) -> None:
         """Move both clocks."""
@@ -40,7 +46,7 @@ class Harness:
         # Dependents fail, and a delayed group rejoins the rotation, only when a script notices.
         if self.model.ended or len(self.model.group_delays) < delayed_groups:
             self.expire()
-            self.model.settle_dependents()
+            self._settle(len(self.model.events))
 
     def call(self, client_id: str, tool: str, arguments: Fields, **options: Any) -> Any:
         """Call a tool. The options are `request_id`, `fence` and `holder`."""
@@ -137,6 +143,10 @@ class Harness:
         self.trace.append("operator expire")
         self.queue.shampoo.ops.expire()
 
+    def prune(self) -> None:
+        """Run a retention step, as a heartbeat does."""
+        self._check("operator prune", lambda: prune_jobs(self.queue), lambda _: self._prune_model())
+
     def compare_state(self) -> None:
         """Compare jobs, lanes, events and the registry with the model, then audit the raw keys."""
         shampoo, model = self.queue.shampoo, self.model
@@ -147,10 +157,8 @@ class Harness:
         for lane_id, lane in model.lanes.items():
             expected = lane | _format_times(lane, "created_at", "changed_at")
             self._compare_fields(shampoo.ops.lane(lane_id) or {}, expected)
-        events = read_history(shampoo)
-        self.assert_equal([event["event"] for event in events], [event["event"] for event in model.events])
-        for event, expected in zip(events, model.events, strict=True):
-            self._compare_fields(event, expected | _format_times(expected, "at"))
+        self._compare_stored_jobs()
+        self._compare_events(0)
         self.assert_equal(
             [(p.client_id, p.live, p.conductor, list(p.grants)) for p in shampoo.registry.principals()],
             [(client_id, p.live, p.conductor, sorted(p.grants)) for client_id, p in model.principals.items()],
@@ -168,6 +176,20 @@ class Harness:
             self.diverged = True
             raise AssertionError("\n".join((*self.trace, f"actual:   {actual}", f"expected: {expected}")))
 
+    def _compare_stored_jobs(self) -> None:
+        keys = self.queue.command("KEYS", self.queue.key("job", "*"))
+        self.assert_equal({key.decode().rpartition(":")[2] for key in keys}, set(self.model.jobs))
+
+    def _compare_events(self, after: int) -> None:
+        """Compare the events after a number. Only a job's may be missing, and not among the newest."""
+        events = {int(event.id): event for event in read_history(self.queue.shampoo, after)}
+        newest = len(self.model.events)
+        self.assert_equal(max(events), newest)
+        for number, expected in enumerate(self.model.events[after:], after + 1):
+            may_be_trimmed = expected["event"].startswith("job.") and number <= newest - RETENTION["keep_history"]
+            if number in events or not may_be_trimmed:
+                self._compare_fields(events.get(number, {}), expected | _format_times(expected, "at"))
+
     def _compare_fields(self, actual: Mapping[str, Any], expected: Fields) -> None:
         """Compare the expected fields, treating missing, empty and zero alike."""
         self.assert_equal(*({name: fields.get(name) or None for name in expected} for fields in (actual, expected)))
@@ -183,11 +205,33 @@ class Harness:
     def _check(self, description: str, run: Callable[[], Any], predict: Callable[[Any], Any]) -> Any:
         """`predict` receives the actual result only to learn generated IDs and chosen jobs."""
         self.model.tick += 1
+        events_before = len(self.model.events)
         actual = capture(run)
         self.trace.append(f"{description} -> {actual}")
         self.assert_equal(actual, capture(lambda: predict(actual)))
-        self.model.settle_dependents()
+        self._settle(events_before)
         return actual
+
+    def _settle(self, events_before: int) -> None:
+        """End a call on the model. Its events are compared now, because a later step trims them."""
+        model = self.model
+        model.settle_dependents()
+        events_after = len(model.events)
+        if events_after > events_before:
+            self._compare_events(events_before)
+        if events_after // EVENTS_PER_STEP > events_before // EVENTS_PER_STEP:
+            model.coverage["call deletes jobs"] += bool(self._prune_model())
+            self._settle(events_after)
+
+    def _prune_model(self) -> int:
+        """Follow a step that the queue has run, and return how many jobs it must have deleted."""
+        deleted = self.model.prune()
+        self._compare_stored_jobs()
+        stored_events = self.queue.command("XLEN", self.queue.key("history"))
+        assert stored_events <= RETENTION["keep_history"] + EVENTS_PER_NODE
+        if self.model.ended:
+            self.expire()  # the dependents of a deleted job fail only when a script notices
+        return deleted
 
 
 def capture(operation: Callable[[], Any]) -> Any:
@@ -212,10 +256,10 @@ def find_new_id(actual: Response | Fields | str) -> str:
     return result.get("job_id") or result.get("lane_id", "") if isinstance(result, dict) else ""
 
 
-def read_history(shampoo: Shampoo) -> list[Any]:
-    """Return all events, oldest first."""
+def read_history(shampoo: Shampoo, after: int = 0) -> list[Any]:
+    """Return the retained events after a number, oldest first."""
     events: list[Any] = []
-    while page := shampoo.history(after=events[-1].id if events else None, limit=1000):
+    while page := shampoo.history(after=events[-1].id if events else str(after), limit=1000):
         events += page
     return events
 
@@ -241,7 +285,8 @@ def _operate(shampoo: Shampoo, action: str, args: Sequence[Any]) -> Any:
         case "add_task", (task_id,):
             registry.add_task(task_id)
             return None
-    return getattr(shampoo.ops if action in ("requeue", "cancel", "limit_kind") else registry, action)(*args)
+    is_operation = action in ("requeue", "cancel", "limit_kind", "change_setting")
+    return getattr(shampoo.ops if is_operation else registry, action)(*args)
 
 
 def _call_method(client: Client, operation: str, fields: Fields, fence: int | None) -> Any:

@@ -7,6 +7,7 @@ from tests.system.model.registry import Fields, Rejected, format_time, require
 
 OPTIONAL_FIELDS = ("payload", "priority", "max_attempts", "unique_key", "after")
 KEPT_ERRORS = 5
+ENDINGS = {"failed": "failed", "exhausted": "is exhausted", "missing": "is missing"}
 
 
 class Jobs(ClaimOrder):
@@ -62,11 +63,12 @@ class Jobs(ClaimOrder):
                     if job.state == "queued" and not job.blocked_by and job.timer <= self.now:
                         self.make_ready(job)
                 elif job.state == "queued":
-                    self.coverage["failure passed down a chain"] += bool(self.jobs[parent_id].blocked_by)
+                    parent = self.jobs.get(parent_id)
+                    self.coverage["failure passed down a chain"] += bool(parent and parent.blocked_by)
                     self._fail_dependent(job, parent_id, status)
 
     def _fail_dependent(self, job: Job, parent_id: str, status: str) -> None:
-        self._finish(job, "failed", f"dependency {parent_id} {'failed' if status == 'failed' else 'is exhausted'}")
+        self._finish(job, "failed", f"dependency {parent_id} {ENDINGS[status]}")
         self._record_job_event(job, "job.failed", "queued", "system", job.reason)
 
     def job_claim(self, fields: Fields) -> Fields:
@@ -194,6 +196,11 @@ class Jobs(ClaimOrder):
         if not job.fence and job.timer > self.now:
             job.first_run_at = job.timer
         job.state, job.lease_until, job.timer, job.reason = state, 0, 0, reason
+        job.finished_by = len(self.events)
+        for parent_id in job.after:
+            if parent_id in self.jobs and not self.has_readers(parent_id):
+                self.coverage["held parent released"] += self.jobs[parent_id].is_held
+                self.jobs[parent_id].is_held = False
 
     def _get_visible_job(self, fields: Fields) -> Job:
         job = self.jobs.get(fields["job_id"])
@@ -221,6 +228,9 @@ class Jobs(ClaimOrder):
         job.first_run_at = 0
         self._enqueue(job, schedule)
         self._record_job_event(job, "job.requeued", previous, "operator")
+        for parent_id in job.blocked_by:
+            if parent_id not in self.jobs:
+                self.note_missing(parent_id)
 
     def cancel(self, job_id: str, reason: str, actor: str = "operator") -> None:
         job = self._get_job(job_id)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+from collections import Counter
 from typing import Any
 
 from hypothesis import strategies as st
@@ -51,9 +52,10 @@ states = st.sampled_from(("open", "in_progress", "in_progress", "done", "done", 
 class QueueMachine(RuleBasedStateMachine):
     """Uses few names, so that operations collide. Some rules pick arguments that are likely to succeed."""
 
-    def __init__(self, engine: Engine, coverage: set[tuple[str, str]]) -> None:
+    def __init__(self, engine: Engine, coverage: set[tuple[str, str]], situations: Counter[str]) -> None:
         super().__init__()
         self.coverage = coverage
+        self.situations = situations
         self.queue = Queue(engine)
         self.harness = Harness(self.queue)
         self.model = self.harness.model
@@ -76,8 +78,8 @@ class QueueMachine(RuleBasedStateMachine):
         return result
 
     def pick_job(self, index: int) -> str:
-        """Return a recent job ID, or sometimes an unknown one."""
-        return pick(list(self.model.jobs), index)
+        """Return a recent job ID, or sometimes a deleted or unknown one."""
+        return pick([*self.model.deleted, *self.model.jobs], index)
 
     def pick_claimed(self, index: int) -> str:
         """Like `pick_job`, but prefer claimed jobs."""
@@ -285,6 +287,12 @@ class QueueMachine(RuleBasedStateMachine):
     def expire(self) -> None:
         self.harness.expire()
 
+    @rule(keep_jobs=st.sampled_from((0, 0, 1)), keep_failed=st.sampled_from((0, 0, 1)))
+    def prune(self, keep_jobs: int, keep_failed: int) -> None:
+        self.harness.operate("change_setting", "keep_jobs", keep_jobs)
+        self.harness.operate("change_setting", "keep_failed", keep_failed)
+        self.harness.prune()
+
     # Lanes
 
     @rule(
@@ -429,6 +437,9 @@ class QueueMachine(RuleBasedStateMachine):
         for client_id in ("dan", "eve", "ann", "fay"):
             self.claim_all(client_id)
         self.harness.compare_state()
+        self.prune(keep_jobs=0, keep_failed=0)
+        self.harness.compare_state()
+        self.situations.update(self.model.coverage)
 
 
 def pick(ids: list[str], index: int) -> str:

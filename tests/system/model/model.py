@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from tests.system.model.arguments import normalize_arguments
 from tests.system.model.registry import Fields, Rejected, format_time, require
-from tests.system.model.schedules import Schedules
+from tests.system.model.retention import Retention
 
 IDEMPOTENCY_WINDOW_MS = 600_000
 
@@ -23,7 +23,7 @@ class Response(NamedTuple):
     replayed: bool
 
 
-class Model(Schedules):
+class Model(Retention):
     """Adds validation, authentication and request IDs to the tools. `now` is the server time in milliseconds."""
 
     def __init__(self, now: int) -> None:
@@ -75,9 +75,8 @@ class Model(Schedules):
     def _replay(self, original: Response) -> Response:
         result, fence, _ = original
         if "claimed" in result:
-            job = self.jobs[result["job_id"]]
-            current = job.is_running() and job.fence == fence
-            if not (current and self.principal.covers(job.project)):
+            job = self.jobs.get(result["job_id"])
+            if not (job and job.is_running() and job.fence == fence and self.principal.covers(job.project)):
                 return Response({"claimed": False}, None, True)
             result = result | {"lease_until": format_time(job.lease_until)}  # it may have been renewed
         return Response(result, fence, True)

@@ -26,6 +26,8 @@ class Job:
     after: Sequence[str] = ()
     blocked_by: list[str] = field(default_factory=list)
     queued_by: int = 0  # the position of the event that last queued it
+    finished_by: int = 0  # the position of the event that last finished it
+    is_held: bool = False  # whether it is kept only for its unfinished dependents
     state: str = "queued"
     owner: str = ""
     holder: str = ""
@@ -124,6 +126,13 @@ class ClaimOrder(Lanes):
         """If a job has ended, remember to settle its dependents."""
         if job.has_ended() and any(job.job_id in other.blocked_by for other in self.jobs.values()):
             self.ended.append((len(self.events), job.job_id, job.status))
+
+    def note_missing(self, parent_id: str) -> None:
+        """Remember to fail the jobs that wait for a deleted one."""
+        self.ended.append((len(self.events), parent_id, "missing"))
+
+    def has_readers(self, parent_id: str) -> bool:
+        return any(parent_id in job.after and not job.is_terminal() for job in self.jobs.values())
 
     def make_ready(self, job: Job) -> None:
         """Put a job at the back of its priority, and its project at the back of each rotation that it is not in."""

@@ -19,6 +19,7 @@ def test_random_workload_matches_the_model(queue: Queue, project_count: int, see
     workload.harness.compare_state()
     events = Counter(event["event"] for event in workload.model.events)
     assert events["job.claimed"] > 50 and events["job.reclaimed"] and events["job.deferred"] and events["job.requeued"]
+    assert workload.model.coverage["call deletes jobs"] >= 3
 
 
 @pytest.mark.parametrize("kind", [None, "build"])

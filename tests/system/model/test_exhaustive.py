@@ -88,6 +88,15 @@ def group_steps(harness: Harness) -> Iterator[Step]:
     yield from (partial(harness.advance, ms) for ms in (LEASE_MS, -LEASE_MS))
 
 
+def retention_steps(harness: Harness) -> Iterator[Step]:
+    yield harness.prune
+    yield partial(harness.call, "worker", "job_claim", LEASE)
+    for job_id in [*harness.model.deleted, *harness.model.jobs]:
+        yield partial(harness.call, "worker", "job_complete", {"job_id": job_id, "outcome": "completed"})
+        yield partial(harness.operate, "cancel", job_id, "obsolete")
+        yield partial(harness.operate, "requeue", job_id)
+
+
 def request_id_steps(harness: Harness) -> Iterator[Step]:
     job_id, fence = find_job(harness, JOBS[0])
     for client_id, request_id in (("conductor", "r1"), ("worker", "r1"), ("worker", "r2")):
@@ -173,6 +182,18 @@ def test_two_kinds_in_one_group(harness: Harness, depth: int, states: int) -> No
         "conductor", [{"kind": "k", "max_attempts": 1, **shared}, {"kind": "l", "priority": 1, **shared}]
     )
     assert Explorer(harness, group_steps, fingerprint_jobs).explore(depth) >= states
+
+
+def fingerprint_dependencies(model: Model) -> Hashable:
+    return frozenset((job.kind, job.status, job.is_held, bool(job.blocked_by)) for job in model.jobs.values())
+
+
+def test_parent_and_dependent_under_deletion(harness: Harness) -> None:
+    for setting in ("keep_jobs", "keep_failed"):
+        harness.operate("change_setting", setting, 0)
+    parent_id = harness.call("conductor", "job_create", JOBS[0])["job_id"]
+    harness.call_method("conductor", "job_create", {"kind": "l", "project": "p", "after": [parent_id]})
+    assert Explorer(harness, retention_steps, fingerprint_dependencies).explore(depth=10) >= 18
 
 
 def lane_steps(harness: Harness) -> Iterator[Step]:

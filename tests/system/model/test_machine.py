@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections import Counter
 from functools import partial
 from typing import Any
 
@@ -28,7 +29,8 @@ from tests.system.model.machine import QueueMachine
 )
 def test_random_operations_match_the_model(engine: Engine, examples: int, steps: int) -> None:
     coverage: set[tuple[str, str]] = set()
-    machine: Any = partial(QueueMachine, engine, coverage)
+    situations = Counter[str]()
+    machine: Any = partial(QueueMachine, engine, coverage, situations)
     run_state_machine_as_test(
         seed(int(os.environ.get("SHAMPOO_SEED", "1")))(machine),
         settings=settings(
@@ -42,3 +44,4 @@ def test_random_operations_match_the_model(engine: Engine, examples: int, steps:
     )
     assert {tool for tool, _ in coverage} == {tool.name for tool in TOOLS}
     assert len(coverage) >= 25, "the rules reach too few distinct results and errors"
+    assert situations["completed job deleted"] and situations["failed job deleted"]

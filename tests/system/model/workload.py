@@ -70,7 +70,7 @@ class Workload:
 
 
 class SchedulingWorkload(Workload):
-    """Adds unique keys, dependencies, rate limits, schedules, results, errors, progress and cancellation."""
+    """Adds unique keys, dependencies, rate limits, schedules, results, errors, progress, cancellation and pruning."""
 
     def __init__(self, queue: Queue, project_count: int, seed: int = 0) -> None:
         super().__init__(queue, project_count, seed)
@@ -114,6 +114,8 @@ class SchedulingWorkload(Workload):
                 job = rng.choice(claimed)
                 outcome = {"job_id": job.job_id, "outcome": "completed", "result": str(job.fence)}
                 harness.call_method(rng.choice((job.owner, client_id)), "job_complete", outcome, job.fence)
+            case 17 if rng.random() < 0.5:
+                harness.prune()
             case _ if recent:
                 harness.call_method(client_id, "job_get", {"job_id": rng.choice(recent + claimed).job_id})
 

@@ -51,8 +51,7 @@ def record(interface: Interface, cases: Iterable[Case]) -> list[str]:
 
     stored = [
         serialize([key, entry])
-        for key, entry in iter_stored(interface.queue, "token", "tokens", "replay", "history")
-        if not (key == "profile" and entry[0] in ("head", "history_bytes"))  # these depend on random IDs
+        for key, entry in iter_stored(interface.queue, "token", "tokens", "replay", "history", "journal")
     ]
     return [*(serialize(vars(outcome)) for outcome in outcomes), *map(serialize, events), *sorted(stored)]
 

@@ -142,6 +142,9 @@ def worlds(tmp_path: Path) -> Iterator[Worlds]:
 
 def measure_cost(world: World, call: Call) -> Counter[str]:
     """Count the Redis commands that a call runs, including those inside scripts, and the bytes of its replies."""
+    # Now and then a call does upkeep for the whole profile, whatever its arguments. Keep that out of the count.
+    world.queue.command("DEL", world.queue.key("metrics"), world.queue.key("metrics_recent"))
+    world.queue.command("HSET", world.queue.key("profile"), "hold_until", 2**50)
     world.queue.command("CONFIG", "RESETSTAT")
     world.observe(call)
     info = world.queue.command("INFO", "commandstats", "stats").decode()
@@ -177,6 +180,7 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) ->
         world.start_waiting("many", Demand.for_kind(1, "unused", 60))
     # To find the next timer for its waiters, a call checks each rate limit of the profile, so give both as many.
     worlds[1].queue.shampoo.ops.rate_limit_kind("also-unused", "1/s")
+    worlds[0].queue.shampoo.registry.add_task("unused")  # so that the same calls write every hundredth event
     # Calls that add, take or explain work also read the profile-wide quotas, drains and waiters.
     compare_costs(*worlds, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 

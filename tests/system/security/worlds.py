@@ -38,6 +38,8 @@ GRANTS = {"boss": PROJECTS, "w": ("p",), "v": ("", "q"), "member": ("p",), "many
 # Profile-wide bookkeeping and lower bounds depend on when any call last ran, and token IDs are random.
 # Schedule events name their profile and link to its previous event.
 _NOT_COMPARABLE = re.compile(r'^\["(profile", \["(?!schema)|timers"|kinds:|tokens?[:"])|"token\.issued"|scheduled"')
+# Any call may move the recent metrics of all projects into the totals by kind.
+_IGNORED_FAMILIES = (*TEMPORARY_FAMILIES, "metrics", "metrics_recent")
 # Scores in these indexes come from a profile-wide counter, so only their order is comparable.
 _ORDERED_FAMILIES = ("ready", "rotation", "grouped", "group_kinds")
 
@@ -149,7 +151,7 @@ class World:
 
     def visible_data(self) -> list[str]:
         lines, ranks = [], Counter[str]()
-        for key, entry in iter_stored(self.queue, *TEMPORARY_FAMILIES):
+        for key, entry in iter_stored(self.queue, *_IGNORED_FAMILIES):
             line = self._normalize((key, entry))
             if "hidden" in line or _NOT_COMPARABLE.search(line):
                 continue
@@ -160,7 +162,7 @@ class World:
         return sorted(lines)
 
     def hidden_data(self) -> list[str]:
-        lines = map(self._normalize, iter_stored(self.queue, *TEMPORARY_FAMILIES))
+        lines = map(self._normalize, iter_stored(self.queue, *_IGNORED_FAMILIES))
         return sorted(line for line in lines if "hidden" in line)
 
     def _normalize(self, value: Any) -> str:

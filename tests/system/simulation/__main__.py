@@ -52,6 +52,7 @@ def main(argv: list[str]) -> int:
         "first": args.first,
         "seeds": len(reports),
         "jobs": sum(report.jobs for report in reports),
+        "deleted": sum(report.deleted for report in reports),
         "calls": sum(report.calls for report in reports),
         "simulated_seconds": round(sum(report.seconds for report in reports)),
         "seconds": round(time.monotonic() - started_at, 1),

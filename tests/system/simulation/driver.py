@@ -258,7 +258,8 @@ class Driver:
         if lease not in self._handlers:
             return
         hold, work = self._handlers[lease]
+        was_cancelled = "cancel" in lease.stop_reason or "not found" in lease.stop_reason  # and then deleted
         if lease.handler.runs_in == "async":
             self._loop.call_later(1, self._loop.notify, work, True)
-        elif "cancel" not in lease.stop_reason:
+        elif not was_cancelled:
             hold.release(self._loop.now + STUCK_MS - 1)  # the machine's seconds are rounded

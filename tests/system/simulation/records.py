@@ -27,6 +27,7 @@ class Claim:
     rate_slot: Hold
     is_closed: bool = False  # by an outcome or a cancellation, as opposed to expiry
     is_handled: bool = False  # whether its holder is done with it
+    stopping_until: int = 0  # after a cancellation, until when the server keeps the slot unless it is told more
 
 
 @dataclass(eq=False)
@@ -44,6 +45,7 @@ class Job:
     expiries: int = 0
     starts: int = 0
     deferred_starts: int = 0  # by the handler itself
+    is_deleted: bool = False
     claims: list[Claim] = field(default_factory=list)
 
     def __str__(self) -> str:

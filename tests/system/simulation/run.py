@@ -19,6 +19,8 @@ from shampoo_queue.operations.caller import Caller
 from shampoo_queue.operations.jobs import JobOutcome
 from tests.support import audit
 from tests.support.queue import Engine, Queue
+from tests.support.retention import prune_jobs, set_retention
+from tests.system.simulation import retention
 from tests.system.simulation.driver import Driver
 from tests.system.simulation.fairness import Fairness
 from tests.system.simulation.ledger import Ledger
@@ -31,6 +33,8 @@ from tests.system.simulation.server import Server
 from tests.system.simulation.usage import Hold
 
 CHECK_MS = 500
+PRUNE_MS = 10_000  # stands in for the heartbeats, each of which runs a retention step
+RETENTION_CHECK_MS = 2000
 MAX_RUN_MS = 1_800_000
 MAX_CALLS = 20_000  # ends a run that spins
 SETTLE_MS = 46_000  # outlasts every incident, and the timer that the longest lease leaves behind
@@ -47,6 +51,7 @@ class Report:
     violation: str | None
     trace: list[str]
     jobs: int
+    deleted: int
     calls: int
     seconds: float
 
@@ -70,7 +75,9 @@ def run_seed(url: str, scripts: Path, seed: int) -> Report:
             simulation.server.close()
             queue.close()
     ledger = simulation.ledger
-    return Report(seed, violation, ledger.trace, len(ledger.jobs), simulation.calls, simulation.loop.now / 1000)
+    deleted = sum(job.is_deleted for job in ledger.jobs.values())
+    seconds = simulation.loop.now / 1000
+    return Report(seed, violation, ledger.trace, len(ledger.jobs), deleted, simulation.calls, seconds)
 
 
 @contextmanager
@@ -119,6 +126,7 @@ class Simulation:
             self.loop.call_later(at, self._create, plans)
         for at, name in scenario.incidents:
             self.loop.call_later(at, self._cause, name)
+        self.loop.spawn(self._prune())
         self._run_for(ACTIVE_MS)
         while unfinished := self._find_unfinished():
             if self.loop.now > MAX_RUN_MS:
@@ -126,12 +134,14 @@ class Simulation:
             self._run_for(2000)
         self.ledger.check_poison_damage()
         self._run_for(SETTLE_MS)
+        retention.check_survivors(self.ledger, self.loop.now)
         self._check_idle_fleet()
         self._check_keys()
 
     def _set_up(self) -> None:
         """Configure the profile. This is the only place that does."""
         scenario = self._scenario
+        set_retention(self._queue, **retention.LIMITS)
         self._queue.principal("producer", *scenario.projects, FOREIGN, conductor=True)
         for deployment in scenario.deployments:
             self._queue.principal(deployment.principal, *deployment.grants)
@@ -148,8 +158,16 @@ class Simulation:
         for _ in range(duration_ms // CHECK_MS):
             self.loop.run_for(CHECK_MS)
             check_progress(self.ledger, self.loop.now)
+            if self.loop.now % RETENTION_CHECK_MS == 0:
+                retention.check_deletions(self._queue, self.ledger, self.loop.now)
+                retention.check_bounds(self._queue)
             if self.calls > MAX_CALLS:
                 raise Violation(f"the fleet spins: it has made {self.calls} calls")
+
+    def _prune(self) -> Process[None]:
+        while True:
+            yield Wait(PRUNE_MS)
+            self.server.administer(prune_jobs, self._queue)
 
     def _find_unfinished(self) -> list[Job]:
         return [job for job in self.ledger.jobs.values() if job.status(self.loop.now) == "queued"]
@@ -275,11 +293,14 @@ class Simulation:
                 raise Violation(f"{worker.name} is idle, but has made {worker.calls - before} calls in {IDLE_MS} ms")
 
     def _check_keys(self) -> None:
+        retention.check_deletions(self._queue, self.ledger, self.loop.now)
         snapshot = self._queue.snapshot()
         problems = audit.problems(self._queue.profile, snapshot)
         if problems:
             raise Violation(f"the key audit has found: {problems[0]}")
         for job in self.ledger.jobs.values():
+            if job.is_deleted:
+                continue
             _, fields, _ = snapshot[self._queue.key("job", job.id)]
             status = job.status(self.loop.now)
             if status != "exhausted" and fields["state"] != status:

@@ -31,6 +31,7 @@ class Fault(NamedTuple):
 
 
 STATE = "shampoo_queue.worker.state"
+UNLINK_NEWEST_JOB = "unlink(ctx, { { id = call('ZRANGE', ctx.prefix .. 'jobs', -1, -1)[1] }, unpack(jobs) })\n"
 FAULTS = {
     "no wake-up": Fault("claimable for 1000 ms", 0, "engine/waiters.lua", "Waiters.notify(ctx, waiter, 'work')", ""),
     "rare polls": Fault("health check", 0, f"{STATE}.polling.add_poll_jitter", "", lambda seconds: 2 * seconds),
@@ -46,6 +47,11 @@ FAULTS = {
     "early group slot": Fault("exceeds the limit of group", 31, "engine/groups.lua", " + stopping", ""),
     "late group slot": Fault("claimable for", 22, f"{STATE}.outbox.Outbox.confirm_stop", "", lambda *_: None),
     "first kind's lease": Fault("not that of its kind", 3, "engine/claims.lua", "seconds[n]", "seconds[1]"),
+    "no steps": Fault("after a step was due", 0, "lib/events.lua", "sub(number, -2) == '00'", "false"),
+    "no held parents": Fault("depends on it", 0, "engine/retention.lua", "Finished.has_readers(ctx, job_id)", "false"),
+    "early deletion": Fault(
+        "although it is unfinished", 0, "engine/retention.lua", "  unlink(ctx, jobs)\n", UNLINK_NEWEST_JOB
+    ),
     "no isolation": Fault("must run alone", 20, f"{STATE}.isolation.must_run_alone", "", lambda _: False),
 }
 
@@ -66,10 +72,11 @@ def scripts(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return copy_scripts(tmp_path_factory.mktemp("simulation") / "lua")
 
 
-@pytest.mark.parametrize("seed", [*range(8), 1270, 1633])  # the last two have found bugs
+@pytest.mark.parametrize("seed", [*range(8), 105, 154, 1270, 1633])  # the last four have found bugs
 def test_seed_passes(engine: Engine, scripts: Path, seed: int) -> None:
     report = run_seed(engine.url, scripts, seed)
     assert report.violation is None, report.describe()
+    assert report.deleted > report.jobs / 2
 
 
 def test_seed_replays_exactly(engine: Engine, scripts: Path, capsys: pytest.CaptureFixture[str]) -> None:

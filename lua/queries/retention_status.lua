@@ -1,0 +1,58 @@
+-- Reports whether retention keeps up. Operators only.
+-- Flags:     no-writes
+-- Arguments: none
+-- Reply:     the error of the latest step, or ''; the age in ms of the oldest job that `keep_jobs` keeps, or -1 while
+--            that limit is not reached; per limit that is exceeded by more than its slack: the setting and the excess
+-- Cost:      O(log N)
+local Finished = require('engine.finished')
+local History = require('lib.history')
+local Retention = require('engine.retention')
+local Script = require('lib.script')
+local int = require('lib.codec').int
+local call, floor = redis.call, math.floor
+
+-- Well above what accumulates between two steps: 100 events, or as many jobs of up to 64 KiB.
+-- The history is trimmed in whole nodes, and an idle profile relies on heartbeats or `shampoo serve`.
+local SLACK_JOBS, SLACK_EVENTS, SLACK_BYTES, SLACK_SECONDS = 500, 1000, 16 * 2 ^ 20, 3600
+
+local function check(overruns, setting, excess, slack)
+  if excess > slack then table.insert(overruns, { setting, floor(excess) }) end
+end
+
+-- Returns when the job at a rank finished, counted from the oldest. Returns nil if there is none.
+local function finished_at(ctx, state, rank)
+  local job_id = call('ZRANGE', Finished.key(ctx, state), int(rank), int(rank))[1]
+  return job_id and tonumber(redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'changed_at'))
+end
+
+local function check_jobs(ctx, overruns, setting, state, excess)
+  check(overruns, setting, excess.jobs, SLACK_JOBS)
+  check(overruns, setting .. '_bytes', excess.bytes, SLACK_BYTES)
+  local oldest_at = finished_at(ctx, state, 0)
+  if oldest_at then check(overruns, setting .. '_seconds', (excess.before - oldest_at) / 1000, SLACK_SECONDS) end
+end
+
+local function check_history(ctx, overruns, profile)
+  local length = call('XLEN', ctx.history_key)
+  if length <= 1 then return end -- the newest event always stays
+  check(overruns, 'keep_history', length - profile.keep_history, SLACK_EVENTS)
+  local oldest = History.parse(call('XRANGE', ctx.history_key, '-', '+', 'COUNT', '1')[1])
+  local age_seconds = (ctx.now - oldest.at) / 1000
+  check(overruns, 'keep_history_seconds', age_seconds - profile.keep_history_seconds, SLACK_SECONDS)
+end
+
+local function covered_ms(ctx, completed)
+  if completed.jobs < 0 then return -1 end
+  local oldest_kept_at = finished_at(ctx, 'completed', completed.jobs)
+  return oldest_kept_at and math.max(0, ctx.now - oldest_kept_at) or -1
+end
+
+return Script.query(function(ctx)
+  if not ctx.operator then return nil, 'DENIED' end
+  local profile, overruns = Retention.read(ctx), {}
+  local completed = Retention.excess(ctx, profile, 'completed')
+  check_jobs(ctx, overruns, 'keep_jobs', 'completed', completed)
+  check_jobs(ctx, overruns, 'keep_failed', 'failed', Retention.excess(ctx, profile, 'failed'))
+  check_history(ctx, overruns, profile)
+  return { profile.retention_error or '', covered_ms(ctx, completed), overruns }
+end)

@@ -1,0 +1,29 @@
+"""Report a profile on which retention does not keep up."""
+
+from __future__ import annotations
+
+from shampoo_queue.admin.reads import WRONG_TYPE, key
+from shampoo_queue.admin.scan import Scanner
+from shampoo_queue.contract.states import FINISHED_STATES
+from shampoo_queue.operations.retention import read_retention
+from shampoo_queue.operations.settings import SETTINGS
+
+_PRUNE = "run 'shampoo prune'"
+
+
+def check_limits(scanner: Scanner) -> bool:
+    """Report a failed step and exceeded limits. The scan's own lock suspends deletion, so this must run early."""
+    state = scanner.state
+    if WRONG_TYPE in scanner.read(*(("ZCARD", key("finished", name)) for name in FINISHED_STATES)):
+        return False  # reported with the other keys
+    status = scanner.queue.execute(read_retention(scanner.queue.operator))
+    if status.error:
+        advice = f"remove the cause, such as a command that a client's ACL lacks, and {_PRUNE}"
+        scanner.report_damage("retention_failed", "profile", f"deletion failed: {status.error}", advice)
+    if state.passes == 1:
+        state.over_limits = set(status.over_limits)
+    for name, excess in status.over_limits.items():
+        if name in state.over_limits:  # any other excess has built up behind the lock
+            message = f"{name} is exceeded by {excess:,} {SETTINGS[name].unit}"
+            scanner.report_damage("over_limits", "profile", message, _PRUNE)
+    return False

@@ -1,0 +1,46 @@
+"""Apply the age limits of profiles that nobody writes to. Steps are atomic, so several servers need no lock."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import cache
+
+from shampoo_queue.client.background import ListProfiles, PeriodicTask
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable
+from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.retention import Retention
+from shampoo_queue.storage.commands import Operation
+
+INTERVAL_SECONDS = 60.0
+PASS_SECONDS = 1.0  # per profile; the next pass continues with a larger backlog
+
+
+class RetentionTask(PeriodicTask):
+    """Runs retention steps for one profile."""
+
+    quiet_errors = (Unavailable, EngineError)  # The server reports outages, and a pause stops deletion.
+
+    def __init__(self, profile: str) -> None:
+        super().__init__(f"apply the retention limits of profile {profile}", INTERVAL_SECONDS)
+        self._profile = profile
+
+    def once(self) -> Operation[list[str]]:
+        """Run steps until the profile is within its limits or the time is up."""
+        retention = Retention(Operator("retention"), self._profile)
+        deadline = now() + PASS_SECONDS
+        step = yield from retention.prune_step()
+        while step.status == "more" and now() < deadline:
+            step = yield from retention.prune_step()
+        return [f"cannot {self._action}: {step.error}"] if step.status == "failed" else []
+
+
+async def run_retention(list_profiles: ListProfiles) -> None:
+    """Run a pass for every listed profile once a minute, one profile at a time, until cancelled."""
+    get_task = cache(RetentionTask)
+    while True:
+        await asyncio.sleep(INTERVAL_SECONDS)
+        with suppress(ShampooError):
+            for profile, queue in (await list_profiles()).items():
+                await get_task(profile).poll_async(queue.execute)

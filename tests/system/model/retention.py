@@ -1,0 +1,48 @@
+"""The model of retention: which jobs a step deletes."""
+
+from __future__ import annotations
+
+from tests.system.model.order import Job
+from tests.system.model.schedules import Schedules
+
+EVENTS_PER_STEP = 100
+
+
+class Retention(Schedules):
+    """Only the limits on the number of jobs are modeled."""
+
+    def __init__(self, now: int) -> None:
+        super().__init__(now)
+        self.settings: dict[str, int] = {}
+        self.deleted: list[str] = []
+
+    def change_setting(self, name: str, value: int) -> bool:
+        if self.settings.get(name) == value:
+            return False
+        self.settings[name] = value
+        self.events.append({"event": "profile.set", "reason": name, "to": str(value), "at": self.now})
+        return True
+
+    def prune(self) -> int:
+        """Run a step, and return how many jobs it deleted."""
+        deleted_before = len(self.deleted)
+        for job in self._find_excess("failed", self.settings["keep_failed"]):
+            self._delete(job)
+            self.note_missing(job.job_id)
+        for job in self._find_excess("completed", self.settings["keep_jobs"]):
+            if self.has_readers(job.job_id):
+                self.coverage["parent held"] += 1
+                job.is_held = True
+            else:
+                self._delete(job)
+        return len(self.deleted) - deleted_before
+
+    def _find_excess(self, state: str, limit: int) -> list[Job]:
+        jobs = [job for job in self.jobs.values() if job.state == state and not job.is_held]
+        jobs.sort(key=lambda job: job.finished_by, reverse=True)
+        return jobs[limit:]
+
+    def _delete(self, job: Job) -> None:
+        self.coverage[f"{job.state} job deleted"] += 1
+        del self.jobs[job.job_id]
+        self.deleted.append(job.job_id)
