@@ -64,6 +64,16 @@ class Workload:
         if len(handled) != jobs:
             raise BenchmarkError(f"the worker ran {len(handled)} jobs, expected {jobs}")
 
+    def life_cycle(self, jobs: int) -> None:
+        """Create and run jobs in batches."""
+        self.bulk_create(jobs)
+        self.worker_drain(jobs)
+
+    def single_life_cycle(self, jobs: int) -> None:
+        """Create, claim and complete jobs with three calls each."""
+        self.single_create(jobs)
+        self.single_claim_complete(jobs)
+
 
 class Callgrind:
     """Counts a server's user-space instructions. Machine load barely affects the result."""
@@ -99,7 +109,7 @@ def run_callgrind(options: Options, snapshot: Path | None = None) -> Iterator[Ca
 
 
 def measure_instructions(options: Options) -> Table:
-    """Measure single and batched operations on a small backlog."""
+    """Measure single and batched operations on a small backlog, and then whole jobs at the retention limits."""
     jobs = options.scaled(500)
     with run_callgrind(options) as callgrind, connect(callgrind.server) as queue:
         add_principals(queue)
@@ -113,7 +123,18 @@ def measure_instructions(options: Options) -> Table:
         }
         for step in steps:
             step(WARM_UP_JOBS)
-        return {step.__name__: callgrind.measure(step, count) for step, count in steps.items()}
+        table = {step.__name__: callgrind.measure(step, count) for step, count in steps.items()}
+        limit_retention(queue, jobs)
+        workload.life_cycle(3 * jobs)  # reaches the limits
+        table["life_cycle"] = callgrind.measure(workload.life_cycle, 3 * jobs)
+        table["single_life_cycle"] = callgrind.measure(workload.single_life_cycle, jobs)
+        return table
+
+
+def limit_retention(queue: Shampoo, jobs: int) -> None:
+    """Keep few finished jobs and their events, so that each further job costs a deletion."""
+    queue.ops.change_setting("keep_jobs", jobs)
+    queue.ops.change_setting("keep_history", 3 * jobs)
 
 
 def connect(server: Server) -> Shampoo:

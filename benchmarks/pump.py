@@ -67,7 +67,7 @@ def _run_pump(options: Options, uri: str, jobs: int) -> Row:
         run_command(
             *(sys.executable, "-m", "shampoo_queue.cli", "--url", server.url, "--profile", PROFILE, "pump", "--burst"),
             *("--as", "worker", "--allow-network", f"{HOST}/32", "--per-host", str(PER_HOST)),
-            *("--secrets", str(secrets), "--no-maintenance"),
+            *("--secrets", str(secrets)),
         )
         started_at = datetime.fromisoformat(queue.history(after=last_created, limit=1)[0]["at"])
         ended_at = datetime.fromisoformat(queue.ops.jobs(limit=1).entries[0]["changed_at"])

@@ -32,6 +32,7 @@ class Queue:
     title: str = "shampoo_queue"
     setup: str = ""
     job_share: float = 1.0  # slower queues get fewer jobs, so that each is timed for a few seconds
+    charted: bool = True
 
     @property
     def version(self) -> str:
@@ -42,9 +43,19 @@ class Queue:
         return str(re.findall(rf'{self.title.lower()}(?:==|": ")([\w.]+)', pins)[0])
 
 
+_APP = "python with_shampoo_app.py"
+_WORK = "python -m shampoo_queue.cli work with_shampoo_app:app"
+_RAW = "python with_shampoo.py"
+
 QUEUES = {
-    "shampoo": Queue("python with_shampoo.py", "python with_shampoo.py threads", has_bulk=True, setup="8 threads"),
-    "shampoo-async": Queue("python with_shampoo.py", "python with_shampoo.py async", has_bulk=True, setup="200 tasks"),
+    "shampoo": Queue(_APP, f"{_WORK} --log-level warning", has_bulk=True, setup="8 threads"),
+    "shampoo-async": Queue(_APP, f"env BENCH_ASYNC=1 {_WORK} --log-level warning", has_bulk=True, setup="200 tasks"),
+    "shampoo-logged": Queue(_APP, _WORK, has_bulk=True, setup="8 threads, a log line per job", charted=False),
+    "shampoo-async-logged": Queue(
+        _APP, f"env BENCH_ASYNC=1 {_WORK}", has_bulk=True, setup="200 tasks, a log line per job", charted=False
+    ),
+    "shampoo-raw": Queue(_RAW, f"{_RAW} threads", has_bulk=True, setup="raw API, 8 threads"),
+    "shampoo-raw-async": Queue(_RAW, f"{_RAW} async", has_bulk=True, setup="raw API, 200 tasks", charted=False),
     "bullmq": Queue(
         "node with_bullmq.js",
         "node with_bullmq.js work",

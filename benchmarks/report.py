@@ -39,7 +39,7 @@ METRICS = (
     Metric("bulk create/s", "Create in bulk", "jobs per second, for queues with a bulk call"),
 )
 
-PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH = 440, 185, 180
+PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH = 480, 225, 180
 MARGIN, HEADING_HEIGHT, ROW_HEIGHT = 20, 46, 23
 OUTLIER_FACTOR = 10  # a latency this far above the median is cut off, or it would flatten the other bars
 # The chart has its own background, because a page's theme need not match the system's.
@@ -69,7 +69,8 @@ def publish(benchmark: str, table: Table, conditions: str) -> None:
     """Replace the text between the benchmark's markers, if the page has them."""
     results = format_table(table)
     if benchmark == "peers":
-        (DOCS / "images" / "benchmarks.svg").write_text("\n".join(_draw_chart(table)) + "\n", "utf-8")
+        charted = {name: row for name, row in table.items() if QUEUES[name].charted}
+        (DOCS / "images" / "benchmarks.svg").write_text("\n".join(_draw_chart(charted)) + "\n", "utf-8")
         rows = {
             f"{QUEUES[name].title} {QUEUES[name].version}, {QUEUES[name].setup}": row for name, row in table.items()
         }

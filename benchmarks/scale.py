@@ -13,7 +13,7 @@ from functools import partial
 
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS
 
-from benchmarks.cost import JOB, Workload, add_principals
+from benchmarks.cost import JOB, Workload, add_principals, limit_retention
 from benchmarks.harness import HOST, BenchmarkError, Options, Row, Server, Table, find_free_port, median_row, run_server
 from benchmarks.typed import raw_async
 from shampoo_queue import Shampoo
@@ -25,7 +25,7 @@ JOIN_SECONDS = 60
 
 
 def measure_scale(options: Options) -> Table:
-    """Create and then run jobs from three processes, in each layout."""
+    """Create, run and delete jobs from three processes, in each layout."""
     layouts = {
         "1 profile, 1 server": (_run_standalone, [PROFILES[0]] * len(PROFILES)),
         "3 profiles, 1 server": (_run_standalone, list(PROFILES)),
@@ -41,6 +41,7 @@ def measure_scale(options: Options) -> Table:
                 for profile in set(profiles):
                     with Shampoo.connect(url, profile=profile) as queue:
                         add_principals(queue)
+                        limit_retention(queue, WARM_UP_JOBS)
                 measure = partial(_measure, pool, url, nodes, profiles)
                 measure(WARM_UP_JOBS)
                 table[label] = median_row([measure(jobs) for _ in range(options.rounds)])

@@ -1,8 +1,8 @@
-"""shampoo_queue producer, or a worker when the argument is ``threads`` or ``async``."""
+"""shampoo_queue's raw API: a producer, or a worker when the argument is ``threads`` or ``async``."""
 
 import sys
 
-from common import URL, handle, produce
+from common import KEEP_FINISHED, URL, handle, produce
 
 from shampoo_queue import Shampoo, ToolError
 from shampoo_queue.worker import Job, Worker
@@ -10,7 +10,15 @@ from shampoo_queue.worker import Job, Worker
 KIND, PROJECT = "noop", "project"
 
 
+def limit_retention(queue: Shampoo) -> None:
+    """Lower the limits until the warm-up reaches them. Each measured job then costs a deletion, as after long use."""
+    if not KEEP_FINISHED:
+        queue.ops.change_setting("keep_jobs", 1_000)
+        queue.ops.change_setting("keep_history", 1_000)
+
+
 def run_producer(queue: Shampoo) -> None:
+    limit_retention(queue)
     queue.registry.add_principal("producer", conductor=True, grants=[PROJECT])
     queue.registry.add_principal("worker", grants=[PROJECT])
     client = queue.client("producer")
