@@ -11,7 +11,10 @@ local RANGES = {
   max_attempts = { 1, Limits.attempts },
   group_limit = { 1, Limits.group_limit },
 }
-local LENGTHS = { lane_id = Limits.link, group = Limits.group, reason = Limits.reason, unique_key = Limits.unique_key }
+local LENGTHS = {
+  lane_id = Limits.link, project = Limits.project, group = Limits.group, reason = Limits.reason,
+  unique_key = Limits.unique_key,
+}
 local Options = { NONE = {} }
 
 -- Whether a number is whole and in a range. Accepts false for a number that could not be parsed.

@@ -3,6 +3,7 @@
 -- Arguments: number of jobs to claim; unless it is 0: the demand (see engine.demand) and a cursor;
 --            then per outcome: job ID, 'completed', 'failed', 'released', 'deferred' or 'stopped', fence, result_ref,
 --            options. Without outcomes, an empty cursor may be left out.
+--            The options of 'stopped' are the claim's `project` and `group`.
 -- Reply:     effect; per outcome, separated by commas: 'ok', 'idempotent', or '!' and its error; if claiming: claims
 --            (separated by commas), more (1 or 0), cursor, quarantined, the ms until the next poll if the demand's
 --            waiter was registered (else -1), and the items of contents; see engine.claims and engine.waiters.
@@ -11,6 +12,7 @@
 -- Cost:      O(log N) per job, for at most Limits.batch_jobs outcomes and as many claims; O(kinds) per project;
 --            one step of engine.cascade
 -- Retry:     returns the first results, and those of the claims that are still live
+local Auth = require('lib.auth')
 local Cascade = require('engine.cascade')
 local Claims = require('engine.claims')
 local Controls = require('engine.controls')
@@ -79,6 +81,13 @@ local function acknowledge_stop(ctx, job, fence)
   return job.group and Groups.end_stopping(ctx, job, fence) and 'ok' or 'idempotent'
 end
 
+-- Stands in for a cancelled job that retention has deleted, whose slot is still in use. The reply is the same for a job
+-- outside the caller's grants, because only the named project is touched.
+local function deleted_job(ctx, job_id, options)
+  local project = options.project or ''
+  return options.group and Auth.covers(ctx, project) and { id = job_id, project = project, group = options.group }
+end
+
 local HANDLERS = {
   completed = complete, failed = complete, released = release, deferred = defer, stopped = acknowledge_stop,
 }
@@ -87,9 +96,9 @@ local function finish(ctx, job_id, outcome, fence, result_ref, encoded_options)
   local options, problem = Options.decode(ctx, encoded_options)
   if not options then return nil, problem end
   if not HANDLERS[outcome] or #result_ref > Limits.result_ref then return nil, 'INVALID_ARGUMENT outcome' end
-  if outcome == 'stopped' and options ~= Options.NONE then return nil, 'INVALID_ARGUMENT outcome' end
+  if outcome == 'stopped' and options.group_delay_ms then return nil, 'INVALID_ARGUMENT outcome' end
   if options.result and (outcome ~= 'completed' or options.error) then return nil, 'INVALID_ARGUMENT outcome' end
-  local job = Records.read_visible(ctx, job_id)
+  local job = Records.read_visible(ctx, job_id) or outcome == 'stopped' and deleted_job(ctx, job_id, options)
   if not job then return nil, 'JOB_NOT_FOUND' end
   local result, rejection = HANDLERS[outcome](ctx, job, fence, options, outcome, result_ref)
   if options.group_delay_ms and result == 'ok' and job.group then

@@ -37,6 +37,7 @@ from shampoo_queue.operations.arguments import (
     encode_job_options,
     encode_payload,
     encode_reason,
+    is_unicode,
     new_id,
 )
 from shampoo_queue.operations.caller import Caller
@@ -230,9 +231,9 @@ def outcome_options(item: JobOutcome) -> Fields:
         raise InvalidArgument("only a deferred job can be given a group")
     if item.outcome != "completed" and item.result is not None:
         raise InvalidArgument("only a completed job can be given a result")
-    options: dict[str, Any] = {}
     if item.outcome == "stopped":
-        return options
+        return _stop_options(item.claim.meta)
+    options: dict[str, Any] = {}
     if item.group_delay:
         options["group_delay_ms"] = encode_delay("group_delay", item.group_delay)
     if item.outcome == "completed":
@@ -246,6 +247,15 @@ def outcome_options(item: JobOutcome) -> Fields:
     if item.error is not None and item.outcome != "deferred":
         options["error"] = encode_error(item.error)
     return options
+
+
+def _stop_options(meta: Meta) -> Fields:
+    """Name the slot to free, because retention may have deleted the cancelled job."""
+    if meta.group is None:
+        return {}
+    if not (is_unicode(meta.project) and is_unicode(meta.group)):
+        raise InvalidArgument("the claim's project and group must be text")
+    return {"project": meta.project, "group": meta.group} if meta.project else {"group": meta.group}
 
 
 def _pack_outcome(job_id: str, outcome: str, fence: str, result_ref: str, options: Fields | None) -> ScriptArgs:

@@ -141,7 +141,7 @@ def dump_json(value: Any) -> str:
 
 def _simplify(value: Any) -> Any:
     if isinstance(value, JobClaimResult):  # without its payload
-        meta = {"fence": value.fence, "lease_seconds": value.meta.lease_seconds}
+        meta = {name: getattr(value.meta, name) for name in ("fence", "lease_seconds", "project", "group")}
         return {"claimed": value.claimed, "job_id": value.job_id, "meta": meta}
     if isinstance(value, Iterable):
         return dict(value) if isinstance(value, Mapping) else list(value)

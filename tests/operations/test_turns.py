@@ -6,9 +6,11 @@ import pytest
 
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract import JobClaimResult
+from shampoo_queue.contract.errors import JobNotFound
 from tests.operations.helpers import Exchanged, exchange
 from tests.operations.waiters import Waiters
 from tests.support.queue import Clock, Queue
+from tests.support.retention import prune_jobs, set_retention
 
 
 class Contest:
@@ -207,6 +209,21 @@ def test_cancelled_job_keeps_its_groups_slot_no_longer_than_its_lease(queue: Que
     assert waiters.wait("c", "idle") == "1"
     clock.advance(0.001)
     assert waiters.wait("c", "idle") == "now"
+
+
+@pytest.mark.parametrize("project", ["", "a:b"])
+def test_stop_frees_the_slot_of_a_cancelled_job_that_was_deleted(queue: Queue, project: str) -> None:
+    client, stranger = queue.principal("c", project, conductor=True), queue.principal("stranger", "other")
+    client.create_many([{"kind": "a", "project": project, "group": "g"}] * 2)
+    claim = client.job_claim()
+    client.cancel(claim.job_id)
+    set_retention(queue, keep_failed=0)
+    assert prune_jobs(queue) == 1
+    (rejection,) = stranger.finish_many([JobOutcome(claim, "stopped")])
+    assert isinstance(rejection, JobNotFound)
+    assert not client.job_claim()
+    client.finish_many([JobOutcome(claim, "stopped")])
+    assert client.job_claim()
 
 
 def test_stop_of_an_earlier_claim_frees_no_slot(client: Client, cancelled: JobClaimResult) -> None:

@@ -26,6 +26,7 @@ from tests.support.cli import Cli
 from tests.support.client_modes import MODES, ClientMode
 from tests.support.http_server import Response, RunningServer
 from tests.support.queue import Clock, Queue
+from tests.support.retention import prune_jobs, set_retention
 from tests.support.servers import wait_until
 
 JOB = {"kind": "k"}
@@ -118,6 +119,16 @@ def test_large_batches_keep_their_order_and_errors(client: Any) -> None:
     assert client.complete_many([(claims.pop(), "ref")])[0].state == "completed"
     outcomes = [JobOutcome(claim, "completed", result=json.dumps("x" * (2**20 - 2))) for claim in claims]
     assert [result.state for result in client.finish_many(outcomes)] == ["completed"] * 8
+
+
+def test_stop_frees_the_slot_of_a_cancelled_job_that_was_deleted(client: Any, queue: Queue) -> None:
+    client.create_many([JOB | {"group": "g"}] * 2)
+    claim = client.job_claim()
+    client.cancel(claim.job_id)
+    set_retention(queue, keep_failed=0)
+    assert prune_jobs(queue) == 1
+    client.finish_many([JobOutcome(claim, "stopped")])
+    assert client.job_claim()
 
 
 def test_schedules(client: Any, clock: Clock) -> None:

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import pytest
 
 from shampoo_queue.contract import JobClaimResult, Meta
-from shampoo_queue.contract.errors import JobAlreadyTerminal, Unavailable
+from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotFound, Unavailable
 from shampoo_queue.operations.demand import Demand
 from shampoo_queue.worker import WorkerFailed
 from shampoo_queue.worker.handlers import Handler
@@ -199,6 +199,17 @@ def test_shutdown_frees_the_group_slot_of_a_cancelled_handler_that_it_abandons()
     driver.machine.jobs.lost(lease, JobAlreadyTerminal().message, driver.now)
     driver.machine.shutdown.request(False, driver.now)
     driver.advance(4)
+    assert [outcome.outcome for outcome in driver.reply().outcomes] == ["stopped"]
+
+
+def test_handler_that_returns_after_its_job_was_deleted_frees_its_group_slot() -> None:
+    driver = Driver()
+    grouped = JobClaimResult(claimed=True, job_id="job", kind="k", attempts=1, meta=Meta(fence=1, group="g"))
+    (lease,) = driver.start(grouped)
+    driver.finish(lease)
+    driver.take(Exchange)
+    driver.machine.exchanged(([JobNotFound()], [], None, None), driver.now)
+    driver.advance()
     assert [outcome.outcome for outcome in driver.reply().outcomes] == ["stopped"]
 
 

@@ -11,6 +11,7 @@ from shampoo_queue.contract.errors import (
     InvalidArgument,
     JobAlreadyTerminal,
     JobNotClaimed,
+    JobNotFound,
     LeaseExpired,
     NotDurable,
     QuotaExceeded,
@@ -25,6 +26,8 @@ from shampoo_queue.worker.state.leases import Lease
 
 DRAINED = "drained"  # the reason of a deferral caused by shutdown
 MAX_ESCAPE_FACTOR = 6  # of text in the JSON of an HTTP request
+# A cancelled job can cause any of these, depending on the outcome and on whether it was retried or deleted since.
+MAYBE_CANCELLED = (JobAlreadyTerminal, JobNotClaimed, JobNotFound, LeaseExpired)
 
 Pending = tuple[Lease, JobOutcome]
 
@@ -108,8 +111,8 @@ class Outbox:
         """Act on the reply to each outcome."""
         done = []
         for (lease, outcome), reply in zip(batch, replies, strict=True):
-            if isinstance(reply, JobAlreadyTerminal | JobNotClaimed | LeaseExpired) and outcome.outcome != "stopped":
-                self.confirm_stop(lease)  # the rejection of a release does not say whether the job was cancelled
+            if isinstance(reply, MAYBE_CANCELLED) and outcome.outcome != "stopped":
+                self.confirm_stop(lease)
             if reply is not None and not self._was_recorded(lease, outcome, reply):
                 self._reject(lease, outcome, reply)
             elif lease.accepted:

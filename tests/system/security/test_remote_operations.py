@@ -33,7 +33,8 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
     job = {"kind": "k", "project": project, "payload": "x"}
     options = {"priority": 1, "after": [job_id], "run_at": "2020-01-01T00:00:00Z", "unique_key": "u"}
     schedule = {**job, "cron": "0 0 1 1 *", "timezone": "UTC", "priority": 1}
-    stopped = {"claim": claim, "outcome": "stopped"}
+    grouped_claim = claim | {"meta": {"fence": fence, "project": project, "group": "g"}}
+    stopped = {"claim": grouped_claim, "outcome": "stopped"}
     kinds = {"count": 1, "kinds": ["k", "l"], "lease_seconds": [60, 60]}
     slots = {"free": [1, 1], "pooled": 1, "pool_free": 1, "prefetched": job_id, "if_woken": False}
     demand = kinds | slots | {"projects": [project], "isolate": True, "resume": f"{job_id} {fence}"}

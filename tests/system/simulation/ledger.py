@@ -98,7 +98,6 @@ class Ledger:
             is_working = holder not in self.workers or self.workers[holder].working.end > self._loop.now
             if outcome != "stopped" or not is_working:  # a shutdown abandons the handlers that still run
                 self.handled(claim)
-            self._observe_stop(claim, outcome, _get_status(reply, n))
             if outcome != "stopped" and is_written and statuses[n] == b"ok":
                 self._finish(job, claim, outcome, json.loads(options or "{}").get("delay_ms", 0))
         if not (is_claiming and isinstance(reply, list)):
@@ -118,13 +117,6 @@ class Ledger:
         deferred.rate_slot.release(self._loop.now)  # it did no work
         if is_written:
             job.due_at = min(job.due_at, self._loop.now)
-
-    def _observe_stop(self, claim: Claim, outcome: str, status: str) -> None:
-        """A cancelled job that is deleted before its worker reports back keeps its group slot until its lease ends."""
-        if "JOB_NOT_FOUND" in status:
-            claim.group_slot.end = max(claim.group_slot.end, claim.stopping_until)
-        elif outcome in ("stopped", "failed") and status in ("ok", "idempotent"):
-            claim.stopping_until = 0
 
     def _observe_claims(self, holder: str, demand: dict[str, Any], entries: str) -> None:
         claimed = []
@@ -194,7 +186,6 @@ class Ledger:
         for claim in job.claims[-1:]:
             if claim.lease.end > self._loop.now:
                 claim.is_closed = True
-                claim.stopping_until = claim.lease.end
             claim.lease.release(self._loop.now)
             if claim.is_handled:
                 claim.group_slot.release(self._loop.now)
@@ -231,8 +222,3 @@ class Ledger:
             lost = sum(self.workers[claim.holder].poisoned_at < claim.lease.end for claim in expired)
             if lost > EXPIRIES_TO_RUN_ALONE and not job.plan.is_poison:
                 raise Violation(f"{job} has lost {lost} attempts to a poison job")
-
-
-def _get_status(reply: Any, n: int) -> str:
-    """Return the result of a call's n-th outcome, or the error of the whole call."""
-    return str(reply[1].decode().split(",")[n] if isinstance(reply, list) else reply)

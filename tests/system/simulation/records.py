@@ -27,7 +27,6 @@ class Claim:
     rate_slot: Hold
     is_closed: bool = False  # by an outcome or a cancellation, as opposed to expiry
     is_handled: bool = False  # whether its holder is done with it
-    stopping_until: int = 0  # after a cancellation, until when the server keeps the slot unless it is told more
 
 
 @dataclass(eq=False)
