@@ -304,6 +304,20 @@ def test_failing_step_is_recorded_and_does_not_fail_the_call(queue: Queue, jobs:
     assert queue.shampoo.execute(read_retention(queue.shampoo.operator)).error == ""
 
 
+def test_job_that_cannot_be_read_fails_the_step_and_stays_indexed(queue: Queue, jobs: JobFactory) -> None:
+    jobs.finish(2)
+    set_retention(queue, keep_jobs=0)
+    all_but_job_hashes = ("~*}:[^j]*", "~*}:jobs", "~*}:journal")
+    queue.command("ACL", "SETUSER", "default", "resetkeys", *all_but_job_hashes)
+    try:
+        step = Pruner(queue.shampoo).prune_step()
+    finally:
+        queue.command("ACL", "SETUSER", "default", "allkeys")
+    assert step.status == "failed"
+    assert "ACL" in step.error
+    assert prune_jobs(queue) == 2
+
+
 def test_work_per_call_is_bounded_after_lowering_a_limit(queue: Queue, jobs: JobFactory) -> None:
     finish_in_batches(jobs, 1_000)
     set_retention(queue, keep_jobs=10)
