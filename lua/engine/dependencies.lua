@@ -32,4 +32,9 @@ function Dependencies.link(ctx, job)
   end
 end
 
+-- Removes the links of a failed job that is deleted. Its parents may stay unfinished for any length of time.
+function Dependencies.unlink(ctx, job)
+  for parent_id in job.blocked_by:gmatch('%S+') do redis.pcall('ZREM', Dependencies.key(ctx, parent_id), job.id) end
+end
+
 return Dependencies

@@ -72,6 +72,7 @@ local function select_job(ctx, selection, excess, job_id)
   excess.bytes = excess.bytes - bytes
   local job =
     { id = job_id, project = project, kind = kind, bytes = bytes, lane_id = lane_id, is_parent = has_dependents }
+  if state == 'failed' then job.blocked_by = call('HGET', key, 'blocked_by') end
   local is_read = has_dependents and state == 'completed' and Finished.has_readers(ctx, job_id)
   table.insert(is_read and selection.to_hold or selection.to_delete, job)
   return true
@@ -110,6 +111,7 @@ local function unindex(ctx, job, state)
   if job.lane_id then try_call('ZREM', ctx.prefix .. 'jobs_of:' .. job.lane_id, job.id) end
   if state ~= 'failed' then return end
   try_call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
+  if job.blocked_by then Dependencies.unlink(ctx, job) end
   if job.is_parent then
     call('DEL', Finished.readers_key(ctx, job.id))
     Dependencies.parent_ended(ctx, job.id, 'missing')

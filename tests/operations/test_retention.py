@@ -252,6 +252,16 @@ def test_held_parent_counts_against_no_limit(queue: Queue, jobs: JobFactory, set
         assert stored_job_ids(queue) == {parent, dependent, *finished[1:]}
 
 
+def test_deleted_dependent_leaves_no_link_at_its_parents(queue: Queue, jobs: JobFactory) -> None:
+    parents = jobs.create(2, kind="parent")
+    deleted, kept = (jobs.conductor.enqueue(kind="child", project="p", after=parents).job_id for _ in range(2))
+    jobs.conductor.cancel(deleted)
+    set_retention(queue, keep_failed=0)
+    assert prune_jobs(queue) == 1
+    for parent in parents:
+        assert queue.command("ZRANGE", queue.key("dependents", parent), 0, -1) == [kept.encode()]
+
+
 # When steps run
 
 
