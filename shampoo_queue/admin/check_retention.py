@@ -12,7 +12,7 @@ _PRUNE = "run 'shampoo prune'"
 
 
 def check_limits(scanner: Scanner) -> bool:
-    """Report a failed step and exceeded limits. The scan's own lock suspends deletion, so this must run early."""
+    """Report a failed step and exceeded limits. A repair's lock suspends deletion, so this must run early."""
     state = scanner.state
     if WRONG_TYPE in scanner.read(*(("ZCARD", key("finished", name)) for name in FINISHED_STATES)):
         return False  # reported with the other keys

@@ -191,12 +191,22 @@ def test_volatile_eviction_loses_no_record(tmp_path: Path) -> None:
             assert admin.doctor(sample.shampoo) == []
 
 
-def test_doctor_locks_out_pruning_and_other_repairs(sample: SampleProfile, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deletion_continues_until_doctor_counts(sample: SampleProfile) -> None:
+    sample.shampoo.ops.change_setting("keep_jobs", 0)
+    pages = admin.scan_pages(sample.shampoo, admin.ScanState("doctor"))
+    assert any(page.state.stage == "counters" for page in pages)
+    prune_jobs(sample.queue)
+    assert sample.shampoo.ops.job(sample.ids["completed"]) is None
+    *_, last = pages
+    assert (last.state.found, last.state.inconclusive) == (0, 0)
+
+
+def test_recount_locks_out_pruning_and_repairs(sample: SampleProfile, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.admin.scan.LOCK_WAIT_SECONDS", 0)
     shampoo = sample.shampoo
     shampoo.ops.change_setting("keep_jobs", 0)
     pages = admin.scan_pages(shampoo, admin.ScanState("doctor"))
-    next(pages)
+    assert any(page.state.stage == "recount" for page in pages)
     with pytest.raises(Unavailable, match="held by 'doctor "):
         admin.doctor(shampoo, repair=True)
     assert admin.doctor(shampoo) == []
