@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import mmap
 import os
 import re
@@ -62,7 +63,7 @@ def open_lines(path: str, *, exist_ok: bool, sync: bool) -> Iterator[tuple[Calla
     A partial last line is removed. With ``sync``, each append reaches the disk before it returns.
 
     Raises:
-        ConfigurationError: The file cannot be written, or it exists and ``exist_ok`` is false.
+        ConfigurationError: The file cannot be written or is in use, or it exists and ``exist_ok`` is false.
         InvalidArgument: The file contains something else. It is left unchanged.
     """
 
@@ -74,6 +75,7 @@ def open_lines(path: str, *, exist_ok: bool, sync: bool) -> Iterator[tuple[Calla
 
     open_private = partial(os.open, mode=0o600)  # it will contain payloads
     with file_errors(path), open(path, "a+b" if exist_ok else "xb", opener=open_private) as file:
+        _lock(path, file)
         last_line, partial_line = _read_tail(file)
         with suppress(ValueError):
             if _CURSOR.match(partial_line) and orjson.loads(partial_line):  # only the newline is missing
@@ -86,6 +88,14 @@ def open_lines(path: str, *, exist_ok: bool, sync: bool) -> Iterator[tuple[Calla
             file.truncate(file.tell() - len(partial_line))
         yield append, cursor[1].decode() if cursor else None
         os.fsync(file.fileno())
+
+
+def _lock(path: str, file: IO[bytes]) -> None:
+    """Keep out a second writer, which would repeat lines. The lock ends with the process, however that ends."""
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise ConfigurationError(f"{path} is being written by another command: stop it, or use another file") from None
 
 
 def _read_tail(file: IO[bytes]) -> tuple[bytes, bytes]:

@@ -133,6 +133,15 @@ def test_gaps_are_reported_once(cli: Cli, tmp_path: Path) -> None:
     assert cli.run(*command).err == ""
 
 
+def test_archive_takes_one_writer_at_a_time(cli: Cli, tmp_path: Path) -> None:
+    archive = tmp_path / "archive"
+    with files.open_lines(str(archive), exist_ok=True, sync=False):
+        second = cli.run("history", "--resume", str(archive))
+    assert "is being written by another command" in second.err
+    assert archive.read_bytes() == b""
+    assert cli.run("history", "--resume", str(archive)).status == 0
+
+
 def test_archive_records_a_rollback_and_continues(cli: Cli, tmp_path: Path) -> None:
     archive = tmp_path / "archive"
     archive.write_text('{"cursor":"history:9","id":9}\n')
