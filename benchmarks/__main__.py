@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 
-from benchmarks import comparison, cost, depth, pump, remote, report, scale, typed
+from benchmarks import comparison, cost, depth, lowering, pump, remote, report, scale, typed
 from benchmarks.harness import BenchmarkError, Options, format_table
 from benchmarks.queues import QUEUES
 
@@ -18,6 +18,7 @@ BENCHMARKS = {
     "memory": comparison.measure_memory,
     "depth": depth.measure_depth,
     "cost": cost.measure_instructions,
+    "lowering": lowering.measure_lowering,
     "scale": scale.measure_scale,
     "pump": pump.measure_pump,
     "http": remote.measure_http,

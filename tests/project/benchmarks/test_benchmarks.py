@@ -27,6 +27,7 @@ def run(benchmark: str, queue: str) -> None:
         ("memory", "shampoo", "bytes per finished job"),
         ("depth", "shampoo", "instructions per job"),
         ("cost", "shampoo", "instructions per job"),
+        ("lowering", "shampoo", "instructions after"),
         ("pump", "shampoo", "share of limit"),
         ("scale", "shampoo", "node 3, µs per job"),
         ("http", "shampoo", "ratio"),
