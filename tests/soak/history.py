@@ -57,7 +57,7 @@ class Entity:
     events: list[Event] = field(default_factory=list)
     kind: str = ""
     project: str = ""
-    stopped_at: dict[int, int] = field(default_factory=dict)  # by fence: the earliest time of the outcome "stopped"
+    stopped_at: dict[int, int] = field(default_factory=dict)  # by fence: the earliest report that it has stopped
 
     @property
     def deletion(self) -> Event | None:
@@ -129,10 +129,11 @@ def build_history(records: Iterable[Record], events: Iterable[Event], repeated: 
 def _add_item(
     history: History, record: Record, item: Item, event: Event | None, uncertain_leases: set[tuple[str, int]]
 ) -> None:
-    if item.action == "stop":  # it changes no job, and may have freed a group's slot even if its reply was lost
+    if _reports_stop(item, event):  # it may have freed a group's slot even if its reply was lost
         earliest_ms, _ = history.clock.bound(record.start, record.end)
         stopped_at = history.jobs[item.entity_id].stopped_at
         stopped_at[item.fence] = min(earliest_ms, stopped_at.get(item.fence, earliest_ms))
+    if item.action == "stop":  # it changes no job
         return
     if event is None and item.result is UNKNOWN:
         history.dropped_calls += 1
@@ -143,6 +144,13 @@ def _add_item(
     if event and entity.deletion and item.result == "job_not_found" and _may_have_lost_reply(record):
         item = item._replace(result=UNKNOWN)  # the first attempt wrote the event, and the retry came too late
     entity.calls.append(_build_call(record, item, event, history.clock, uncertain_leases))
+
+
+def _reports_stop(item: Item, event: Event | None) -> bool:
+    """Whether a call says that a cancelled job's handler has ended. Its own failure does, and looks like a repeat."""
+    if item.action == "failed" and event is None:
+        return item.result in ("idempotent", UNKNOWN)
+    return item.action == "stop"
 
 
 def _select_lease(call: Call, kind: str) -> Call:
