@@ -58,7 +58,6 @@ class Driver:
             can_prefetch=not deployment.is_remote,
         )
         self._machine = Machine(deployment.handlers.values(), settings, worker.name, lambda _: "", self._now)
-        self._has_exited = False
         self._in_outage = False
         self._step_at = NEVER
         self._deaf_until = 0
@@ -89,7 +88,7 @@ class Driver:
     # The dispatcher
 
     def _post(self, event: Callable[..., object], *arguments: object) -> None:
-        if not self._has_exited:
+        if not self.worker.has_exited:
             event(*arguments, self._now)
             self._step_later(self._random.randint(0, 1))  # so that events sometimes share a step
 
@@ -99,7 +98,7 @@ class Driver:
             self._loop.call_later(delay_ms, self._step)
 
     def _step(self) -> None:
-        if self._has_exited or self._loop.now != self._step_at:
+        if self.worker.has_exited or self._loop.now != self._step_at:
             return
         self._step_at = NEVER
         machine = self._machine
@@ -121,10 +120,10 @@ class Driver:
         self._step_later(max(1, math.ceil(machine.wake_at * 1000) - self._loop.now))
 
     def _exit(self) -> None:
-        if self._has_exited:
+        if self.worker.has_exited:
             return
         self._ledger.log(f"{self.worker.name} exits")
-        self._has_exited = True
+        self.worker.has_exited = True
         self.worker.working.release(self._loop.now)
         self._server.disconnect(self.worker.name)
         self._on_exit(self)
@@ -235,7 +234,7 @@ class Driver:
         hold, work = self._handlers[lease]
         action: Any = job.plan.actions[job.starts - 1] if job.starts <= len(job.plan.actions) else "complete"
         was_cancelled = yield work
-        if self._has_exited:
+        if self.worker.has_exited:
             return
         if was_cancelled:
             action = "retry"

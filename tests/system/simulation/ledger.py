@@ -115,7 +115,8 @@ class Ledger:
         if deferred.fence != int(fence) or job.state != "queued":
             return
         deferred.rate_slot.release(self._loop.now)  # it did no work
-        if is_written:
+        is_paused = self.usage(f"pause of {job.plan.kind}").count(self._loop.now)
+        if is_written and not is_paused:  # the job of a paused kind keeps its delay, so the write was an outcome
             job.due_at = min(job.due_at, self._loop.now)
 
     def _observe_claims(self, holder: str, demand: dict[str, Any], entries: str) -> None:
@@ -187,7 +188,9 @@ class Ledger:
             if claim.lease.end > self._loop.now:
                 claim.is_closed = True
             claim.lease.release(self._loop.now)
-            if claim.is_handled:
+            # The server cannot know that a dead worker's handler had returned, so it keeps that slot for the lease.
+            is_dead = claim.holder in self.workers and self.workers[claim.holder].has_exited
+            if claim.is_handled and not is_dead:
                 claim.group_slot.release(self._loop.now)
 
     # At the workers

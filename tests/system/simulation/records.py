@@ -86,6 +86,7 @@ class Worker:
         self.name = name
         self.deployment = deployment
         self.working = Hold(now)
+        self.has_exited = False
         self.poisoned_at = NEVER
         self.calls = 0
         self.running: list[tuple[Hold, bool]] = []
