@@ -15,10 +15,10 @@ from shampoo_queue.contract.errors import (
     ShampooError,
     ToolError,
 )
-from shampoo_queue.operations.history import Event
-from shampoo_queue.operations.jobs import JobOutcome
-from shampoo_queue.operations.registry import Principal, Quorum, Task
-from shampoo_queue.operations.replay import replay
+from shampoo_queue.operations.admin.registry import Principal, Quorum, Task
+from shampoo_queue.operations.admin.replay import replay
+from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.queries.history import Event
 from shampoo_queue.version import __version__
 
 if TYPE_CHECKING:

@@ -1,5 +1,5 @@
--- What keeps a job from being claimed. Functions return a reason code of operations/explain.py, or nothing, and then
--- the time at which it ends at the latest, if that is known.
+-- What keeps a job from being claimed. Functions return a reason code of operations/reports/explain.py, or nothing,
+-- and then the time at which it ends at the latest, if that is known.
 local Auth = require('lib.auth')
 local Controls = require('engine.controls')
 local Groups = require('engine.groups')

@@ -1,4 +1,4 @@
--- What one claim asks for. It arrives as a JSON object, whose fields are those of Demand in operations/demand.py.
+-- What one claim asks for. It arrives as a JSON object, whose fields are those of Demand in operations/jobs/demand.py.
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local Options = require('engine.options')

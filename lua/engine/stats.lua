@@ -49,7 +49,7 @@ local function oldest_ready(ctx, queue)
   return oldest
 end
 
--- Returns the fields of QueueCounts in operations/stats.py, then the number of due jobs and of grouped ones.
+-- Returns the fields of QueueCounts in operations/reports/stats.py, then the number of due jobs and of grouped ones.
 function Stats.count(ctx, queue)
   local function size(index) return call('ZCARD', Queues.key(ctx, index, queue)) end
   local key, kind = ctx.prefix .. 'counts:' .. queue.project, queue.kind

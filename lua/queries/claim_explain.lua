@@ -1,7 +1,7 @@
 -- Explains what a principal's claim would find in one page of its queues. For operators only.
 -- Flags:     no-writes
 -- Arguments: client ID, holder, kind ('' for any), cursor
--- Reply:     the fields of _ClaimReply in operations/explain.py
+-- Reply:     the fields of _ClaimReply in operations/reports/explain.py
 -- Cost:      O(grants), O(log N) per queue, and the checks of engine.blockers for at most MAX_CHECKED jobs
 local Auth = require('lib.auth')
 local Blockers = require('engine.blockers')

@@ -1,7 +1,7 @@
 -- Explains whether the caller, or for an operator any principal, could claim a job now.
 -- Flags:     no-writes
 -- Arguments: job ID
--- Reply:     the fields of _JobReply in operations/explain.py
+-- Reply:     the fields of _JobReply in operations/reports/explain.py
 -- Errors:    JOB_NOT_FOUND
 -- Cost:      O(log N), a sample of the leases of a full kind or group, and for an operator O(MAX_PRINCIPALS)
 local Blockers = require('engine.blockers')

@@ -5,8 +5,8 @@ from __future__ import annotations
 from shampoo_queue.admin.reads import WRONG_TYPE, key
 from shampoo_queue.admin.scan import Scanner
 from shampoo_queue.contract.states import FINISHED_STATES
-from shampoo_queue.operations.retention import read_retention
-from shampoo_queue.operations.settings import SETTINGS
+from shampoo_queue.operations.admin.retention import read_retention
+from shampoo_queue.operations.admin.settings import SETTINGS
 
 _PRUNE = "run 'shampoo prune'"
 

@@ -16,11 +16,11 @@ from shampoo_queue.admin.reads import WRONG_TYPE, Check, Read, decode
 from shampoo_queue.admin.state import RESTORE, Finding, ScanState, quote
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import CallError, ShampooError, Unavailable
-from shampoo_queue.operations.arguments import is_unicode
-from shampoo_queue.operations.caller import CallHeader
-from shampoo_queue.operations.replay import Fields
-from shampoo_queue.operations.retention import Retention
-from shampoo_queue.operations.stats import read_info
+from shampoo_queue.operations.admin.replay import Fields
+from shampoo_queue.operations.admin.retention import Retention
+from shampoo_queue.operations.calls.arguments import is_unicode
+from shampoo_queue.operations.calls.caller import CallHeader
+from shampoo_queue.operations.reports.stats import read_info
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, ScriptCall, run_step
 

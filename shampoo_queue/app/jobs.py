@@ -19,7 +19,7 @@ from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
-from shampoo_queue.operations.arguments import encode_job_options
+from shampoo_queue.operations.calls.arguments import encode_job_options
 from shampoo_queue.transport.topology import memory_servers
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.inline import InlineWorker

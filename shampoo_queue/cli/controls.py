@@ -15,8 +15,8 @@ from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.options import Command, Group, connect, current, parse_int
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.contract.errors import CallError, InvalidArgument
-from shampoo_queue.operations.controls import MAX_CONCURRENCY
-from shampoo_queue.operations.settings import get_setting
+from shampoo_queue.operations.admin.controls import MAX_CONCURRENCY
+from shampoo_queue.operations.admin.settings import get_setting
 
 DRAIN_POLL_SECONDS = 1.0
 MAX_DRAIN_POLL_SECONDS = 10.0

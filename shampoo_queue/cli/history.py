@@ -19,7 +19,7 @@ from shampoo_queue.cli import files, render, streams
 from shampoo_queue.cli.options import Command, inspect
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.history import list_events
+from shampoo_queue.operations.queries.history import list_events
 from shampoo_queue.storage.commands import T
 
 PAGE_SIZE = contract.limit("history_page")

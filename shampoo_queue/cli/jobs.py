@@ -19,10 +19,10 @@ from shampoo_queue.cli.options import Command, Group, connect, inspect
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations import triage
-from shampoo_queue.operations.controls import BulkResult, check_reason
-from shampoo_queue.operations.explain import ClaimExplanation, JobExplanation
-from shampoo_queue.operations.queries import STATUSES, Page, get_job, get_lane
+from shampoo_queue.operations.admin.controls import BulkResult, check_reason
+from shampoo_queue.operations.queries import triage
+from shampoo_queue.operations.queries.records import STATUSES, Page, get_job, get_lane
+from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplanation
 
 PAGE_SIZE = 100
 DEFAULT_LIMIT = 50

@@ -16,7 +16,7 @@ from shampoo_queue.cli.output import emit, emit_list
 from shampoo_queue.client import Registry, Shampoo
 from shampoo_queue.contract.errors import CallError, Unauthenticated
 from shampoo_queue.contract.tokens import SCOPES
-from shampoo_queue.operations.registry import IssuedToken
+from shampoo_queue.operations.admin.registry import IssuedToken
 
 
 def _add_change(group: click.Group, usage: str, method: Callable[..., bool], summary: str) -> None:

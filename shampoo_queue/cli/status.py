@@ -20,8 +20,8 @@ from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.options import Command, inspect
 from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
 from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
-from shampoo_queue.operations.stats import UNFINISHED_STATUSES, Status, count_unfinished
-from shampoo_queue.operations.workers import Workers
+from shampoo_queue.operations.jobs.workers import Workers
+from shampoo_queue.operations.reports.stats import UNFINISHED_STATUSES, Status, count_unfinished
 
 BAR_WIDTH = 16
 SPARKLINE_MINUTES = 45

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, overload
 
-from shampoo_queue.operations.caller import Operator
+from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.storage.commands import Operation, T
 
 P = ParamSpec("P")

@@ -8,14 +8,17 @@ from typing import Generic, TypeVar
 from shampoo_queue import contract
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations import batches, claims, jobs, lanes, queries, schedules, stats, tools, waiting
-from shampoo_queue.operations.caller import Caller, Operator
-from shampoo_queue.operations.controls import Controls, ProfileOperations
-from shampoo_queue.operations.explain import explain_claim, explain_job
-from shampoo_queue.operations.history import event_before
-from shampoo_queue.operations.registry import RegistryOperations
-from shampoo_queue.operations.settings import Settings
-from shampoo_queue.operations.workers import list_workers
+from shampoo_queue.operations import lanes, schedules, tools
+from shampoo_queue.operations.admin.controls import Controls, ProfileOperations
+from shampoo_queue.operations.admin.registry import RegistryOperations
+from shampoo_queue.operations.admin.settings import Settings
+from shampoo_queue.operations.calls.caller import Caller, Operator
+from shampoo_queue.operations.jobs import batches, claims, encoding, waiting
+from shampoo_queue.operations.jobs.workers import list_workers
+from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries.history import event_before
+from shampoo_queue.operations.reports import stats
+from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.storage.commands import Command, Operation, T
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.transport import scripts
@@ -45,10 +48,10 @@ class _ClientMethods(Generic[Execute]):
 
     call = Method(tools.call_tool)
     resume = Method(tools.resume)
-    grants = Method(queries.list_grants)
+    grants = Method(records.list_grants)
 
     # The nine tools
-    job_create = Method(jobs.job_create)
+    job_create = Method(encoding.job_create)
     job_claim = Method(claims.job_claim)
     job_complete = Method(claims.job_complete)
     job_release = Method(claims.job_release)
@@ -59,8 +62,8 @@ class _ClientMethods(Generic[Execute]):
     lane_merge = Method(lanes.lane_merge)
 
     # Jobs
-    enqueue = Method(jobs.enqueue)
-    job = Method(jobs.get_job)
+    enqueue = Method(encoding.enqueue)
+    job = Method(encoding.get_job)
     wait = Method(waiting.wait)
     result = Method(waiting.result)
     cancel = Method(tools.cancel)
@@ -128,18 +131,18 @@ class _Queries(ProfileOperations):
 
     def job(self, job_id: str) -> Operation[JobRecord | None]:
         """Return a job without its payload, or `None` if it does not exist."""
-        detail = yield from queries.or_none(queries.get_job(self._operator, job_id))
+        detail = yield from records.or_none(records.get_job(self._operator, job_id))
         return detail.job if detail else None
 
     def payload(self, job_id: str) -> Operation[str]:
         """Return a job's payload, or an empty string if the job has none or does not exist."""
-        query = queries.get_job(self._operator, job_id, payload_bytes=contract.limit("payload"))
-        detail = yield from queries.or_none(query)
+        query = records.get_job(self._operator, job_id, payload_bytes=contract.limit("payload"))
+        detail = yield from records.or_none(query)
         return detail.payload if detail else ""
 
     def lane(self, lane_id: str) -> Operation[dict[str, str] | None]:
         """Return a lane, or `None` if it does not exist."""
-        return queries.or_none(queries.get_lane(self._operator, lane_id))
+        return records.or_none(records.get_lane(self._operator, lane_id))
 
     def profile_exists(self) -> Operation[bool]:
         """Return whether the profile has ever recorded an event."""
@@ -190,8 +193,8 @@ class _OpsMethods(Namespace[Execute]):
     job = Method(_Queries.job, _Queries)
     payload = Method(_Queries.payload, _Queries)
     lane = Method(_Queries.lane, _Queries)
-    jobs = Method(queries.list_jobs)
-    lanes = Method(queries.list_lanes)
+    jobs = Method(records.list_jobs)
+    lanes = Method(records.list_lanes)
     workers = Method(list_workers)
     explain = Method(explain_job)
     explain_claim = Method(explain_claim)

@@ -25,10 +25,10 @@ from shampoo_queue.contract.errors import (
     Unauthenticated,
     Unavailable,
 )
-from shampoo_queue.operations.caller import Caller, Operator
-from shampoo_queue.operations.history import events_after
-from shampoo_queue.operations.queries import list_grants
-from shampoo_queue.operations.registry import RegistryOperations
+from shampoo_queue.operations.admin.registry import RegistryOperations
+from shampoo_queue.operations.calls.caller import Caller, Operator
+from shampoo_queue.operations.queries.history import events_after
+from shampoo_queue.operations.queries.records import list_grants
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Operation, RemoteCall, T
 from shampoo_queue.transport.async_io import AsyncTransport

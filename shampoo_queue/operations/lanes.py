@@ -15,11 +15,11 @@ from shampoo_queue.contract import (
     limit,
 )
 from shampoo_queue.contract.results import LaneEntry, LaneInfo
-from shampoo_queue.operations import queries
-from shampoo_queue.operations.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.remote import remote
-from shampoo_queue.operations.tool_script import Fields, R, Reply, ToolScript
+from shampoo_queue.operations.calls.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.calls.tool_script import Fields, R, Reply, ToolScript
+from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation
 
@@ -57,7 +57,7 @@ class _List(ToolScript[LaneListResult]):
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _now, rows = reply
-        lanes = [queries.parse_row(LaneEntry, row) for row in rows]
+        lanes = [records.parse_row(LaneEntry, row) for row in rows]
         return {"lanes": lanes, "count": len(lanes)}
 
 
@@ -208,12 +208,12 @@ def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
     Raises:
         UnknownLane: The lane is missing, or the caller neither sees it nor holds a live lease on one of its jobs.
     """
-    counts = Counter(dict.fromkeys(queries.STATUSES, 0))
+    counts = Counter(dict.fromkeys(records.STATUSES, 0))
     lane, cursor = None, b"0"
     while cursor:
-        statuses, held, cursor = yield from queries.run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
+        statuses, held, cursor = yield from records.run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
         counts.update(map(decode_text, statuses))
         if held and not lane:  # a lease gives the caller access to the lane
-            lane = yield from queries.or_none(queries.get_lane(caller, lane_id, held.decode()))
-    lane = lane or (yield from queries.get_lane(caller, lane_id))
+            lane = yield from records.or_none(records.get_lane(caller, lane_id, held.decode()))
+    lane = lane or (yield from records.get_lane(caller, lane_id))
     return LaneInfo.model_validate({**lane, "jobs": counts})

@@ -16,11 +16,11 @@ from typing_extensions import TypedDict
 
 from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, Unavailable
-from shampoo_queue.operations.arguments import check_name, encode_job_options, encode_payload, is_unicode, new_id
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.queries import Scope, run_query
-from shampoo_queue.operations.remote import remote
-from shampoo_queue.operations.tool_script import gather
+from shampoo_queue.operations.calls.arguments import check_name, encode_job_options, encode_payload, is_unicode, new_id
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.calls.tool_script import gather
+from shampoo_queue.operations.queries.records import Scope, run_query
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.commands import Operation, Sleep
 

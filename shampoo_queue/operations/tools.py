@@ -23,12 +23,15 @@ from shampoo_queue.contract import (
 )
 from shampoo_queue.contract.errors import InvalidArgument, ToolError, UnknownTool
 from shampoo_queue.contract.results import JobEnqueueResult, JobStateResult, QuorumResult
-from shampoo_queue.operations import explain, history, jobs, lanes, queries, stats, waiting
-from shampoo_queue.operations.arguments import ScriptArgs, encode_id, encode_value, new_id
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.remote import AnyOperation, remote
-from shampoo_queue.operations.request_ids import check_request_id
-from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, convert_result
+from shampoo_queue.operations import lanes
+from shampoo_queue.operations.calls.arguments import ScriptArgs, encode_id, encode_value, new_id
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.remote import AnyOperation, remote
+from shampoo_queue.operations.calls.request_ids import check_request_id
+from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, convert_result
+from shampoo_queue.operations.jobs import encoding, waiting
+from shampoo_queue.operations.queries import history, records
+from shampoo_queue.operations.reports import explain, stats
 from shampoo_queue.storage.commands import Operation
 
 _AS_PRINCIPAL = ""  # The first argument of a script that operators can run too.
@@ -38,17 +41,17 @@ _UNUSED = {"completed": ("error", "reason", "delay_seconds"), "failed": ("delay_
 
 class _Enqueue(ToolScript[JobEnqueueResult]):
     def validate(self, arguments: Any) -> dict[str, Any]:
-        return jobs.validate_job(super().validate(arguments))
+        return encoding.validate_job(super().validate(arguments))
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return jobs.CREATE.encode(arguments)
+        return encoding.CREATE.encode(arguments)
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobEnqueueResult:
-        job = jobs.CREATE.build_result(arguments, reply, request_id)
+        job = encoding.CREATE.build_result(arguments, reply, request_id)
         return JobEnqueueResult(**dict(job), duplicate=job.meta.duplicate)
 
 
-class _Finish(jobs.FinishScript):
+class _Finish(encoding.FinishScript):
     def validate(self, arguments: Any) -> dict[str, Any]:
         fields = {"outcome": "deferred", **super().validate(arguments)}
         for name in _UNUSED.get(fields["outcome"], ()):
@@ -59,8 +62,8 @@ class _Finish(jobs.FinishScript):
         if error := fields.get("error"):
             fields.setdefault("reason", f"{error.type}: {error.message}")
         claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
-        item = jobs.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
-        options = jobs.outcome_options(item)
+        item = encoding.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
+        options = encoding.outcome_options(item)
         return claim | {"outcome": item.outcome, "result_ref": item.result_ref or "", "options": options}
 
 
@@ -103,7 +106,7 @@ OPEN_QUORUM = _OpenQuorum("quorum_open", QuorumResult)
 CLOSE_QUORUM = _ChangeQuorum("quorum_close", QuorumResult, "quorum_change")
 SET_PARTICIPANT = _ChangeQuorum("quorum_set_participant", QuorumResult, "quorum_change")
 SCRIPTS: list[ToolScript[Any]] = [ENQUEUE, FINISH, DEFER, CANCEL, RETRY, OPEN_QUORUM, CLOSE_QUORUM, SET_PARTICIPANT]
-_SCRIPTS_BY_TOOL = {script.tool.name: script for script in (*jobs.SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
+_SCRIPTS_BY_TOOL = {script.tool.name: script for script in (*encoding.SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
 
 
 def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operation[None]:
@@ -163,7 +166,7 @@ def _read_page(field: str, query: AnyOperation, caller: Caller, **arguments: Any
 QUERIES: dict[str, Callable[..., Operation[Result | Fields]]] = {
     "job_get": lambda caller, job_id, wait_seconds=0: waiting.watch_job(caller, job_id, wait_seconds),
     "lane_get": lanes.get_lane,
-    "job_list": partial(_read_page, "jobs", queries.list_jobs),
+    "job_list": partial(_read_page, "jobs", records.list_jobs),
     "job_history": partial(_read_page, "events", history.job_history),
     "queue_status": stats.count_jobs,
     "job_explain": explain.explain_job,

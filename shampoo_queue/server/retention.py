@@ -9,8 +9,8 @@ from functools import cache
 from shampoo_queue.client.background import ListProfiles, PeriodicTask
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable
-from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.retention import Retention
+from shampoo_queue.operations.admin.retention import Retention
+from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.storage.commands import Operation
 
 INTERVAL_SECONDS = 60.0

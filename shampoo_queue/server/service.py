@@ -17,10 +17,16 @@ from shampoo_queue.client.environment import Environment
 from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, Result, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
-from shampoo_queue.operations.jobs import CLAIM
-from shampoo_queue.operations.remote import AnyOperation, find_all
+from shampoo_queue.operations.calls.remote import AnyOperation, find_all
+from shampoo_queue.operations.jobs.encoding import CLAIM
+from shampoo_queue.operations.jobs.waiting import (
+    add_poll_jitter,
+    new_waiter,
+    unregister_waiter,
+    wait_for_wakeup,
+    watch_job,
+)
 from shampoo_queue.operations.tools import call_tool, to_tool_result
-from shampoo_queue.operations.waiting import add_poll_jitter, new_waiter, unregister_waiter, wait_for_wakeup, watch_job
 from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
 from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.logs import report_internal_error

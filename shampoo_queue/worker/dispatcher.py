@@ -24,8 +24,8 @@ from shampoo_queue.client.background import Scheduler
 from shampoo_queue.clock import now
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
-from shampoo_queue.operations.waiting import new_waiter
-from shampoo_queue.operations.workers import remove_worker, send_heartbeat
+from shampoo_queue.operations.jobs.waiting import new_waiter
+from shampoo_queue.operations.jobs.workers import remove_worker, send_heartbeat
 from shampoo_queue.worker.background import PeriodicThread
 from shampoo_queue.worker.calls import JOIN_SECONDS, QueueCalls
 from shampoo_queue.worker.handlers import Handler

@@ -10,7 +10,7 @@ from typing import Any, Literal, TypedDict
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
-from shampoo_queue.operations.arguments import check_integer, is_number
+from shampoo_queue.operations.calls.arguments import check_integer, is_number
 
 RunsIn = Literal["async", "thread", "process"]
 

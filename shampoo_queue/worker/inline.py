@@ -13,8 +13,8 @@ from typing import Any
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit
 from shampoo_queue.contract.results import Progress
-from shampoo_queue.operations.demand import Demand
-from shampoo_queue.operations.waiting import claim_or_register
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.transport import scripts

@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Literal
 from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.arguments import check_progress, encode_job_options
+from shampoo_queue.operations.calls.arguments import check_progress, encode_job_options
 
 MAX_DELAY = limit("delay")  # seconds
 

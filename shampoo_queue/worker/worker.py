@@ -15,7 +15,7 @@ from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations import schedules
-from shampoo_queue.operations.demand import check_projects
+from shampoo_queue.operations.jobs.demand import check_projects
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
 from shampoo_queue.worker.handlers import Handler, HandlerOptions, is_importable

@@ -7,7 +7,7 @@ import tracemalloc
 import pytest
 
 from shampoo_queue import admin
-from shampoo_queue.operations.replay import family_of
+from shampoo_queue.operations.admin.replay import family_of
 from tests.admin.helpers import (
     codes,
     corrupt,

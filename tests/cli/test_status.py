@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from shampoo_queue.operations.retention import RetentionStatus
+from shampoo_queue.operations.admin.retention import RetentionStatus
 from shampoo_queue.storage.commands import Operation
 from tests.cli.helpers import add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
@@ -94,7 +94,7 @@ def test_retention_problems_are_shown_with_their_remedies(cli: Cli, monkeypatch:
         yield from ()
         return RetentionStatus({"keep_jobs": 1_234, "keep_history_seconds": 7_200}, "NOPERM unlink", 12.0, True)
 
-    monkeypatch.setattr("shampoo_queue.operations.stats.read_retention", read_retention)
+    monkeypatch.setattr("shampoo_queue.operations.reports.stats.read_retention", read_retention)
     failing, over_limits, too_low = warnings = cli.done("status")["retention"]["warnings"]
     assert "NOPERM unlink" in failing and "ACL" in failing
     assert "keep_jobs by 1,234" in over_limits and "shampoo prune" in over_limits

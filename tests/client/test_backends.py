@@ -26,7 +26,10 @@ class Transcript:
 def record(queue: Queue, mode_name: str) -> Transcript:
     normalizer = Normalizer(queue.profile)
     job_ids = (str(UUID(int=n)) for n in count(1))  # Timers that are due together are ordered by job ID.
-    with closing(ClientMode(mode_name)) as mode, patch("shampoo_queue.operations.jobs.new_id", side_effect=job_ids):
+    with (
+        closing(ClientMode(mode_name)) as mode,
+        patch("shampoo_queue.operations.jobs.encoding.new_id", side_effect=job_ids),
+    ):
         results = normalizer.normalize(run_scenario(mode.open(queue, operator="op"), queue.stop_clock()))
     return Transcript(results, read_keys(queue, normalizer), set(queue.events()))
 

@@ -7,7 +7,7 @@ import pytest
 
 from shampoo_queue import Client, JobOutcome, Shampoo
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable
-from shampoo_queue.operations import batches
+from shampoo_queue.operations.jobs import batches
 from tests.client.helpers import JOB, server_address
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue

@@ -18,8 +18,8 @@ from hiredis import pack_command
 
 from shampoo_queue import AsyncClient, AsyncShampoo, Client
 from shampoo_queue.contract import JobClaimResult, errors
-from shampoo_queue.operations import batches, waiting
-from shampoo_queue.operations.demand import Demand
+from shampoo_queue.operations.jobs import batches, waiting
+from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.storage.commands import BlockingPop, Operation, Sleep, T
 from tests.client.helpers import JOB, TIMEOUT, count_commands, each_topology, flush_scripts, server_address, server_stat
 from tests.operations.waiters import TTL_MS, Waiters

@@ -6,10 +6,10 @@ from typing import Any, NamedTuple, TypeVar
 
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract.results import JobClaimResult, JobRecord
-from shampoo_queue.operations import batches
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.demand import Demand
-from shampoo_queue.operations.queries import Page, list_jobs
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.jobs import batches
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.queries.records import Page, list_jobs
 from shampoo_queue.storage.commands import Operation
 from tests.support.queue import Queue
 

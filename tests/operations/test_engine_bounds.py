@@ -6,8 +6,8 @@ import pytest
 
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.arguments import new_id
-from shampoo_queue.operations.caller import CallHeader
+from shampoo_queue.operations.calls.arguments import new_id
+from shampoo_queue.operations.calls.caller import CallHeader
 from tests.contract.helpers import MISSING, rejected
 from tests.support.queue import Clock, Queue
 

@@ -8,8 +8,8 @@ import pytest
 
 from shampoo_queue import JobOutcome, admin
 from shampoo_queue.contract.errors import InvalidArgument, Unauthenticated, Unavailable
-from shampoo_queue.operations.caller import Caller, Operator
-from shampoo_queue.operations.explain import explain_claim, explain_job
+from shampoo_queue.operations.calls.caller import Caller, Operator
+from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.storage.codec import format_timestamp
 from tests.support.queue import Clock, Queue
 from tests.support.retention import (

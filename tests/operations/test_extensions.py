@@ -15,8 +15,8 @@ from shampoo_queue.contract.errors import (
     InvalidArgument,
     LeaseExpired,
 )
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.queries import STATUSES
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.queries.records import STATUSES
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.storage.codec import format_timestamp
 from tests.support.queue import Clock, Queue

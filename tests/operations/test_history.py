@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.history import Event, job_history, lane_history, list_events
-from shampoo_queue.operations.queries import Scope
+from shampoo_queue.operations.queries.history import Event, job_history, lane_history, list_events
+from shampoo_queue.operations.queries.records import Scope
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD
 from tests.support.queue import Clock, Queue

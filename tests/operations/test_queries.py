@@ -9,18 +9,18 @@ import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations import queries
-from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.history import job_history, lane_history, list_events
-from shampoo_queue.operations.jobs import JobOutcome
-from shampoo_queue.operations.queries import (
+from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries.history import job_history, lane_history, list_events
+from shampoo_queue.operations.queries.records import (
     STATUSES,
     get_job,
     list_claims,
     list_jobs,
     list_lanes,
 )
-from shampoo_queue.operations.stats import count_jobs
+from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs, read_pages
@@ -173,7 +173,7 @@ def test_jobs_of_a_lane_are_listed_in_creation_order(queue: Queue) -> None:
 
 
 def test_search_returns_a_short_page_at_its_deadline(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queries, "PAGE_SECONDS", 0)
+    monkeypatch.setattr(records, "PAGE_SECONDS", 0)
     conductor = add_principals(queue)["boss"]
     rare = queue.create(conductor, kind="rare", project="a")
     conductor.create_many([{"kind": "k", "project": "a"}] * 600)
@@ -188,7 +188,7 @@ def test_paging_has_no_gaps_or_duplicates_while_jobs_change(queue: Queue) -> Non
     unchanged = queue.create(clients["boss"], 30, kind="l", project="a")
     changing = queue.create(clients["boss"], 30, project="a")
 
-    def read_and_change(cursor: str | None) -> queries.Page[JobRecord]:
+    def read_and_change(cursor: str | None) -> records.Page[JobRecord]:
         page = queue.shampoo.ops.jobs(limit=rng.randint(1, 10), cursor=cursor)
         for claim in clients["a"].claim_many(rng.randint(1, 6), kind="k"):
             clients["a"].release(claim)
@@ -212,7 +212,7 @@ def test_cursor_survives_removing_the_listed_jobs(unaudited: Queue, status: str,
     assert len(set(expected)) == 300
     remove = partial(ops.cancel_many, reason="r") if status == "delayed" else ops.requeue_many
 
-    def read_and_remove(cursor: str | None) -> queries.Page[JobRecord]:
+    def read_and_remove(cursor: str | None) -> records.Page[JobRecord]:
         page = ops.jobs(status=status, limit=45, cursor=cursor)
         assert not remove(ids(page.entries[-3:])).rejected
         return page

@@ -8,17 +8,17 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.explain import explain_claim, explain_job
-from shampoo_queue.operations.history import event_before, job_history, list_events
+from shampoo_queue.operations.jobs.workers import list_workers, send_heartbeat
 from shampoo_queue.operations.lanes import get_lane
-from shampoo_queue.operations.queries import (
+from shampoo_queue.operations.queries.history import event_before, job_history, list_events
+from shampoo_queue.operations.queries.records import (
     get_job,
     list_claims,
     list_jobs,
 )
-from shampoo_queue.operations.rates import read_rates
-from shampoo_queue.operations.stats import count_jobs
-from shampoo_queue.operations.workers import list_workers, send_heartbeat
+from shampoo_queue.operations.reports.explain import explain_claim, explain_job
+from shampoo_queue.operations.reports.rates import read_rates
+from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.commands import Operation
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue

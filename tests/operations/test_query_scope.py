@@ -9,18 +9,18 @@ import pytest
 
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import JobNotFound, Unauthenticated, UnknownLane
-from shampoo_queue.operations.caller import Caller, Operator
-from shampoo_queue.operations.explain import explain_claim, explain_job
-from shampoo_queue.operations.history import events_after, job_history, lane_history, list_events
-from shampoo_queue.operations.queries import (
+from shampoo_queue.operations.calls.caller import Caller, Operator
+from shampoo_queue.operations.queries.history import events_after, job_history, lane_history, list_events
+from shampoo_queue.operations.queries.records import (
     get_job,
     get_lane,
     list_claims,
     list_jobs,
     list_lanes,
 )
-from shampoo_queue.operations.rates import read_rates
-from shampoo_queue.operations.stats import count_jobs
+from shampoo_queue.operations.reports.explain import explain_claim, explain_job
+from shampoo_queue.operations.reports.rates import read_rates
+from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.commands import Operation
 from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs
 from tests.support.queue import Clock, Queue

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Client, admin
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached
-from shampoo_queue.operations.explain import explain_claim, explain_job
+from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.worker import Worker
 from tests.operations.waiters import Waiters

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.rates import Window, read_rates
-from shampoo_queue.operations.retention import Retention
+from shampoo_queue.operations.admin.retention import Retention
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.reports.rates import Window, read_rates
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.stats import count_jobs
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD
 from tests.support.queue import Clock, Queue
@@ -114,7 +114,7 @@ def test_oldest_job_is_found_behind_higher_priorities(queue: Queue, clock: Clock
 def test_only_a_thorough_count_passes_the_page_limit(
     unaudited: Queue, monkeypatch: pytest.MonkeyPatch, field: str
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.stats.MAX_QUEUE_PAGES", 1)
+    monkeypatch.setattr("shampoo_queue.operations.reports.stats.MAX_QUEUE_PAGES", 1)
 
     def count(client_id: str, thorough: bool = False) -> tuple[int, bool]:
         counts = unaudited.shampoo.execute(count_jobs(Caller(client_id), thorough=thorough))

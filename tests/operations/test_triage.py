@@ -10,9 +10,9 @@ from shampoo_queue import Client
 from shampoo_queue.contract import AttemptError, tokens
 from shampoo_queue.contract.errors import Denied, JobNotDelayed, JobNotFound
 from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.controls import Controls
-from shampoo_queue.operations.triage import JobFilter, group_failures, identify_cause, select_jobs
+from shampoo_queue.operations.admin.controls import Controls
+from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.queries.triage import JobFilter, group_failures, identify_cause, select_jobs
 from tests.support.queue import Clock, Queue
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.client import Client
-from shampoo_queue.operations.workers import list_workers, remove_worker, send_heartbeat
+from shampoo_queue.operations.jobs.workers import list_workers, remove_worker, send_heartbeat
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.worker import Worker
 from tests.support.http_server import RunningServer
@@ -68,7 +68,7 @@ def test_leases_are_summarized_by_process(queue: Queue, clock: Clock) -> None:
 
 
 def test_heartbeat_supplies_the_count_beyond_the_claim_limit(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.workers._MAX_CLAIMS", 1)
+    monkeypatch.setattr("shampoo_queue.operations.jobs.workers._MAX_CLAIMS", 1)
     boss = queue.principal("boss", "", conductor=True)
     for _ in queue.create(boss, 3):
         boss.job_claim()

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.operations.caller import Caller, CallHeader
-from shampoo_queue.operations.demand import ANY_KIND, Demand
-from shampoo_queue.operations.waiting import claim_or_register
+from shampoo_queue.operations.calls.caller import Caller, CallHeader
+from shampoo_queue.operations.jobs.demand import ANY_KIND, Demand
+from shampoo_queue.operations.jobs.waiting import claim_or_register
 from tests.support.queue import Queue
 
 POLL_MS = 8_000

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.operations.rates import read_totals
+from shampoo_queue.operations.reports.rates import read_totals
 from tests.server.helpers import (
     CLAIM,
     issue_token,

@@ -4,7 +4,7 @@ from functools import cache
 from typing import Any
 
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.request_ids import slot_of
+from shampoo_queue.operations.calls.request_ids import slot_of
 from tests.contract.helpers import PROJECT, create_with_id
 from tests.support.queue import Clock, Queue
 

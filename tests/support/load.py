@@ -10,7 +10,7 @@ from typing import Any, Self, TypeVar
 
 from shampoo_queue import Client, Shampoo, admin
 from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotClaimed, LeaseExpired, Unavailable
-from shampoo_queue.operations.history import Event
+from shampoo_queue.operations.queries.history import Event
 from tests.support.queue import Engine, Queue
 from tests.support.servers import wait_until
 

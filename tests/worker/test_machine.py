@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue.contract import JobClaimResult, Meta
 from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotFound, Unavailable
-from shampoo_queue.operations.demand import Demand
+from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.worker import WorkerFailed
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.results import HandlerResult

@@ -20,7 +20,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.connection import MAX_RETRY_SECONDS
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract import ALL_TOOLS, TOOLS, Tool
-from shampoo_queue.operations.caller import default_holder
+from shampoo_queue.operations.calls.caller import default_holder
 from shampoo_queue.server.auth import Identity
 from shampoo_queue.server.mcp.tools import CallTool, MalformedMessage, create_server, parse_message
 from shampoo_queue.server.service import ToolService

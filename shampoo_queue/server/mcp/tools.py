@@ -23,7 +23,7 @@ from starlette.requests import Request
 from shampoo_queue.contract import BY_NAME, COMMON_ERRORS, Tool, ToolResult, argument_schema, limit, result_schema
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, BadRequest, CallError, InvalidArgument, UnknownTool
 from shampoo_queue.contract.strict_json import parse_object
-from shampoo_queue.operations.request_ids import check_request_id
+from shampoo_queue.operations.calls.request_ids import check_request_id
 from shampoo_queue.server.http import format_error
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.version import __version__

@@ -11,8 +11,8 @@ from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_TRANSITIONS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotFound, QuotaExceeded
-from shampoo_queue.operations.registry import RegistryOperations, Token
-from shampoo_queue.operations.triage import ACTION_STATUSES, CANCEL_REASON, Selection
+from shampoo_queue.operations.admin.registry import RegistryOperations, Token
+from shampoo_queue.operations.queries.triage import ACTION_STATUSES, CANCEL_REASON, Selection
 from shampoo_queue.server.auth import RequestContext, Role
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui.filters import build_job_url, build_lane_url

@@ -12,10 +12,12 @@ from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_STATES, limit
 from shampoo_queue.contract.errors import Denied, NotFound
-from shampoo_queue.operations import explain, history, queries, rates, schedules, stats, triage
-from shampoo_queue.operations.registry import Principal, RegistryOperations, Token
+from shampoo_queue.operations import schedules
+from shampoo_queue.operations.admin.registry import Principal, RegistryOperations, Token
+from shampoo_queue.operations.jobs.workers import list_workers
+from shampoo_queue.operations.queries import history, records, triage
+from shampoo_queue.operations.reports import explain, rates, stats
 from shampoo_queue.operations.tools import call_tool
-from shampoo_queue.operations.workers import list_workers
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
 from shampoo_queue.server.ui.filters import build_job_url
@@ -34,7 +36,7 @@ _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", 
 async def show_overview(page: Page) -> Response:
     """Show job counts, throughput, active leases, the backlog and Redis health."""
     counts = await page.user.run(stats.count_jobs)
-    claims = await page.user.execute(queries.list_claims(page.user.caller, limit=_OVERVIEW_ROWS))
+    claims = await page.user.execute(records.list_claims(page.user.caller, limit=_OVERVIEW_ROWS))
     window: rates.Window = "day" if page.get("window") == "day" else "hour"
     buckets = await page.user.run(rates.read_rates, window=window)
     backlog = sorted((row for row in counts.kinds if row["oldest_since"]), key=lambda row: str(row["oldest_since"]))
@@ -65,7 +67,7 @@ async def show_failures(page: Page) -> Response:
     values["can_operate"] = await actions.can_operate(page.user)
     for group in failures.groups:
         if group.cause == values.get("cause"):
-            detail = await page.user.run(queries.get_job, group.jobs[0]["job_id"])
+            detail = await page.user.run(records.get_job, group.jobs[0]["job_id"])
             return page.render("cause.html", now=detail.now, group=group, detail=detail, **values)
     counts = await page.user.run(stats.count_jobs)
     return page.render("failures.html", now=counts.now, counts=counts, **values)
@@ -108,7 +110,7 @@ async def show_jobs(page: Page) -> Response:
     if job_id := page.request.query_params.get("id", "").strip():
         return redirect(build_job_url(job_id.lower()))
     filters = page.read_filters(*_JOB_FILTERS)
-    query = queries.list_jobs(page.user.caller, limit=_PAGE_SIZE, cursor=page.get("cursor"), **_to_arguments(filters))
+    query = records.list_jobs(page.user.caller, limit=_PAGE_SIZE, cursor=page.get("cursor"), **_to_arguments(filters))
     listing = await page.user.execute(query)
     bulk_actions = triage.ACTION_STATUSES if await actions.can_operate(page.user) else {}
     paging = _describe_paging(page, filters, listing.cursor)
@@ -116,7 +118,7 @@ async def show_jobs(page: Page) -> Response:
         "jobs.html",
         now=listing.now,
         jobs=listing.entries,
-        statuses=queries.STATUSES,
+        statuses=records.STATUSES,
         bulk_actions=bulk_actions,
         **paging,
     )
@@ -125,7 +127,7 @@ async def show_jobs(page: Page) -> Response:
 async def show_job(page: Page, job_id: str) -> Response:
     """Show a job's fields, payload and history, and explain whether it can be claimed."""
     before = page.get("before")
-    detail = await page.user.run(queries.get_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
+    detail = await page.user.run(records.get_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
     explanation = await page.user.run(explain.explain_job, job_id)
     role = await page.user.verify()
     group_delayed = bool(explanation.group_delayed_until)
@@ -164,7 +166,7 @@ class LaneBoard:
     async def _add_name(self, user: RequestContext, lane: Mapping[str, Any]) -> dict[str, Any]:
         key = user.identity.profile, lane["lane_id"]
         if key not in self._names:
-            detail = await user.run(queries.get_lane, lane["lane_id"])
+            detail = await user.run(records.get_lane, lane["lane_id"])
             self._names[key] = {"repo": detail["repo"], "branch": detail["branch"]}
         return {**lane, **self._names[key]}
 
@@ -172,8 +174,8 @@ class LaneBoard:
 async def show_lane(page: Page, lane_id: str) -> Response:
     """Show a lane's states, fields, jobs and history."""
     before = page.get("before")
-    lane = await page.user.run(queries.get_lane, lane_id)
-    jobs = await page.user.run(queries.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE)
+    lane = await page.user.run(records.get_lane, lane_id)
+    jobs = await page.user.run(records.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE)
     return page.render(
         "lane.html",
         now=jobs.now,

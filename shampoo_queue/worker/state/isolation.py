@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from math import inf
 
 from shampoo_queue.contract import JobClaimResult, limit
-from shampoo_queue.operations.demand import Demand
+from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.worker.state.leases import Lease
 
 MAX_EXPIRIES = limit("expiries")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import inf
 
-from shampoo_queue.operations.waiting import POLL_SECONDS, add_poll_jitter
+from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, add_poll_jitter
 
 OVERDUE_SECONDS = POLL_SECONDS + 2.0
 LEAVE_SECONDS = 1.0

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.demand import Demand
+from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.worker.handlers import DEFAULT_CONCURRENCY, Handler
 from shampoo_queue.worker.state.leases import Lease
 

@@ -19,10 +19,10 @@ from redis.exceptions import ResponseError
 from shampoo_queue import Shampoo
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import NotDurable, Unavailable
-from shampoo_queue.operations.demand import Demand
-from shampoo_queue.operations.registry import RegistryOperations
-from shampoo_queue.operations.retention import Retention
-from shampoo_queue.operations.waiting import claim_or_register
+from shampoo_queue.operations.admin.registry import RegistryOperations
+from shampoo_queue.operations.admin.retention import Retention
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.storage import keys
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.retry import error_code

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract import AttemptError
-from shampoo_queue.operations.triage import group_failures
+from shampoo_queue.operations.queries.triage import group_failures
 from tests.server.ui.helpers import BIDI, MARKUP, SignIn
 from tests.server.ui.sample_data import SampleData, build_error
 from tests.support.http_server import RunningServer

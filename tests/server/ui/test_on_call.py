@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract import AttemptError
-from shampoo_queue.operations import triage
+from shampoo_queue.operations.queries import triage
 from tests.server.ui.helpers import MARKUP, Browser, ParsedPage, SignIn, check_page
 from tests.support.queue import Queue
 

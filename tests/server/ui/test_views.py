@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from shampoo_queue.operations.workers import send_heartbeat
+from shampoo_queue.operations.jobs.workers import send_heartbeat
 from tests.server.ui.helpers import BIDI, MARKUP, Browser, ParsedPage, SignIn, check_page
 from tests.server.ui.sample_data import SampleData
 from tests.support.queue import Clock, Queue

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
-from shampoo_queue.operations import batches
+from shampoo_queue.operations.jobs import batches
 from tests.support.queue import Queue
 
 CLAIM_INDEXES = [("ready", "p", "k"), ("kinds", "p"), ("rotation", ""), ("rotation", "k")]

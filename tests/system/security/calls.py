@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from shampoo_queue.contract import ALL_TOOLS, AttemptError
-from shampoo_queue.operations.demand import Demand
+from shampoo_queue.operations.jobs.demand import Demand
 from tests.contract.argument_cases import REQUIRED
 from tests.contract.helpers import MISSING
 from tests.system.model.arguments import INVALID_CALLS

@@ -11,7 +11,7 @@ from pathlib import Path
 from shampoo_queue.admin.export import parse_cursor
 from shampoo_queue.contract import TOOLS, strict_json, tokens, validate_arguments
 from shampoo_queue.contract.errors import BadRequest, ConfigurationError, InvalidArgument
-from shampoo_queue.operations.history import read_event
+from shampoo_queue.operations.queries.history import read_event
 from shampoo_queue.pump import payload
 from shampoo_queue.pump.network import parse_networks
 from shampoo_queue.server.jwt import JwtVerifier

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue.contract import ALL_TOOLS, EXTENSIONS
 from shampoo_queue.contract.errors import CallError, ToolError
-from shampoo_queue.operations.caller import Caller
+from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.storage.keys import prefix
 from tests.support.cli import Cli

@@ -8,9 +8,9 @@ from contextlib import closing
 
 import pytest
 
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.demand import Demand
-from shampoo_queue.operations.waiting import claim_or_register
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.storage.keys import GLOBAL_PROFILE, prefix
 from tests.server.helpers import read_metric, scrape
 from tests.support.audit import TEMPORARY_FAMILIES

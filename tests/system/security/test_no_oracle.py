@@ -15,7 +15,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from shampoo_queue.contract import BY_NAME
-from shampoo_queue.operations.demand import Demand
+from shampoo_queue.operations.jobs.demand import Demand
 from tests.support.interfaces import Http, OpenInterface, Python
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, valkey

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.remote import OPERATIONS
+from shampoo_queue.operations.calls.remote import OPERATIONS
 from tests.contract.helpers import MISSING
 from tests.server.helpers import issue_token, revoke
 from tests.support.audit import TEMPORARY_FAMILIES

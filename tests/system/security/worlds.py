@@ -19,9 +19,9 @@ from pydantic_core import to_jsonable_python
 
 from shampoo_queue.contract import AttemptError, JobClaimResult, Meta
 from shampoo_queue.contract.errors import CallError, QuotaExceeded
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.demand import Demand
-from shampoo_queue.operations.waiting import claim_or_register
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.waiting import claim_or_register
 from tests.support.audit import TEMPORARY_FAMILIES
 from tests.support.interfaces import Http, Interface, Outcome, capture_outcome, iter_stored, normalize
 

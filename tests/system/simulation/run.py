@@ -13,10 +13,10 @@ from typing import Any
 from unittest.mock import patch
 
 from shampoo_queue.contract import JobCreateResult
-from shampoo_queue.operations import claims
-from shampoo_queue.operations.batches import exchange
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.jobs import JobOutcome
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.jobs import claims
+from shampoo_queue.operations.jobs.batches import exchange
+from shampoo_queue.operations.jobs.encoding import JobOutcome
 from tests.support import audit
 from tests.support.queue import Engine, Queue
 from tests.support.retention import prune_jobs, set_retention
@@ -85,9 +85,11 @@ def _seeded_ids_and_jitter(seed: int) -> Iterator[None]:
     """Seeding the global generator would not do: other threads of the process also draw from it."""
     ids, jitter = Random(seed), Random(seed)
     with (
-        patch("shampoo_queue.operations.jobs.new_id", lambda: str(uuid.UUID(bytes=ids.randbytes(16), version=4))),
+        patch(
+            "shampoo_queue.operations.jobs.encoding.new_id", lambda: str(uuid.UUID(bytes=ids.randbytes(16), version=4))
+        ),
         patch("secrets.token_urlsafe", lambda _: ids.randbytes(6).hex()),  # for request IDs
-        patch("shampoo_queue.operations.waiting.random", jitter),
+        patch("shampoo_queue.operations.jobs.waiting.random", jitter),
         patch("shampoo_queue.worker.handlers.uniform", jitter.uniform),
         patch("shampoo_queue.worker.state.leases.uniform", jitter.uniform),
     ):

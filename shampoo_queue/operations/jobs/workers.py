@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import TypedDict
 
-from shampoo_queue.operations.arguments import check_name, is_unicode
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.queries import Scope, list_claims, run_query
-from shampoo_queue.operations.remote import remote
+from shampoo_queue.operations.calls.arguments import check_name, is_unicode
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.queries.records import Scope, list_claims, run_query
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 

@@ -15,7 +15,7 @@ from itertools import islice
 from shampoo_queue import clock
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations.queries import STATUSES, Scope, list_jobs
+from shampoo_queue.operations.queries.records import STATUSES, Scope, list_jobs
 from shampoo_queue.storage.commands import Operation
 
 Report = Callable[[str, int, int], None]  # progress: a label, a count, and the total or 0

@@ -17,11 +17,11 @@ from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, JobFailed, Unavailable
-from shampoo_queue.operations import jobs
-from shampoo_queue.operations.arguments import is_number, is_unicode
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.demand import ANY_KIND, Demand, check_kinds
-from shampoo_queue.operations.remote import MAX_WAIT_SECONDS, remote
+from shampoo_queue.operations.calls.arguments import is_number, is_unicode
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
+from shampoo_queue.operations.jobs import encoding
+from shampoo_queue.operations.jobs.demand import ANY_KIND, Demand, check_kinds
 from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 
 POLL_SECONDS = limit("wait_poll") / 1000
@@ -55,7 +55,7 @@ def claim_wait(
         The claim, which is falsy after a timeout.
     """
     kinds = _parse_kinds(kind)
-    lease = jobs.CLAIM.validate({"lease_seconds": lease_seconds})["lease_seconds"]
+    lease = encoding.CLAIM.validate({"lease_seconds": lease_seconds})["lease_seconds"]
     demand = Demand(1, kinds, (lease,) * len(kinds))
     deadline = _deadline_after(timeout)
     if time.monotonic() >= deadline:
@@ -94,7 +94,7 @@ def claim_or_register(caller: Caller, demand: Demand, waiter: str | None = None)
     if demand.count != 1:
         raise InvalidArgument("count must be 1")
     demand.check()
-    return jobs.CLAIM.run(caller, {}, extra={"demand": demand, "waiter": waiter})
+    return encoding.CLAIM.run(caller, {}, extra={"demand": demand, "waiter": waiter})
 
 
 @remote("job_claim")
@@ -142,7 +142,7 @@ def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]
             return 0.0
         return min(add_poll_jitter(delay_ms / 1000), deadline - time.monotonic())
 
-    while not (job := (yield from jobs.get_job(caller, job_id))).ended and time.monotonic() < deadline:
+    while not (job := (yield from encoding.get_job(caller, job_id))).ended and time.monotonic() < deadline:
         yield Watch(job.job_id, waiter, register)
     return job
 

@@ -11,10 +11,10 @@ from typing import Any
 from shampoo_queue import contract
 from shampoo_queue.contract import errors
 from shampoo_queue.contract.results import JobRecord
-from shampoo_queue.operations.arguments import check_fence, check_integer, check_name, encode_id, is_unicode
-from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import list_claims
-from shampoo_queue.operations.tool_script import gather
+from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, encode_id, is_unicode
+from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.calls.tool_script import gather
+from shampoo_queue.operations.queries.records import list_claims
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key

@@ -24,9 +24,9 @@ from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
 from shampoo_queue.contract.results import JobRecord, LaneEntry, LaneRecord
 from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.operations.arguments import check_progress, decode_errors, encode_id, is_integer, is_unicode
-from shampoo_queue.operations.caller import Caller, CallHeader, Operator
-from shampoo_queue.operations.remote import remote
+from shampoo_queue.operations.calls.arguments import check_progress, decode_errors, encode_id, is_integer, is_unicode
+from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
+from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall
 

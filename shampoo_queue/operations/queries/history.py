@@ -17,10 +17,10 @@ from typing import Any
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.events import INTERNAL_FIELDS
-from shampoo_queue.operations import queries
-from shampoo_queue.operations.arguments import encode_id, is_unicode
-from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import Page, Scope, check_filters, clamp, encode_cursor, run_query
+from shampoo_queue.operations.calls.arguments import encode_id, is_unicode
+from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries.records import Page, Scope, check_filters, clamp, encode_cursor, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
@@ -103,7 +103,7 @@ def list_events(
     """
     filters = json.dumps(check_filters(event=event, project=project, actor=actor))
     limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
-    return _read_events(scope, "event_list", cursor, limit, "back", filters, seconds=queries.PAGE_SECONDS)
+    return _read_events(scope, "event_list", cursor, limit, "back", filters, seconds=records.PAGE_SECONDS)
 
 
 def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[Page[Event]]:

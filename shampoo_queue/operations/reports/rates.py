@@ -9,8 +9,8 @@ import math
 from collections import Counter, defaultdict
 from typing import Literal, TypedDict
 
-from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.queries import Scope, run_query
+from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.queries.records import Scope, run_query
 from shampoo_queue.storage.codec import decode_int, decode_text, format_timestamp
 from shampoo_queue.storage.commands import Operation
 

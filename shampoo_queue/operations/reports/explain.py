@@ -12,11 +12,11 @@ from pydantic import ConfigDict
 
 from shampoo_queue.contract.results import JobExplainResult, JobRecord
 from shampoo_queue.contract.states import JOB_REASONS
-from shampoo_queue.operations.arguments import check_name, encode_id
-from shampoo_queue.operations.caller import Caller, Operator
-from shampoo_queue.operations.queries import Scope, check_filters, parse_row, run_query
+from shampoo_queue.operations.calls.arguments import check_name, encode_id
+from shampoo_queue.operations.calls.caller import Caller, Operator
+from shampoo_queue.operations.queries.records import Scope, check_filters, parse_row, run_query
+from shampoo_queue.operations.reports.stats import QueueCounts
 from shampoo_queue.operations.schedules import list_schedules
-from shampoo_queue.operations.stats import QueueCounts
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, Denied, Unauthenticated
 from shampoo_queue.contract.tokens import TokenCredential
-from shampoo_queue.operations.arguments import check_holder, check_name, is_unicode
-from shampoo_queue.operations.request_ids import RequestIds, Reservation, call_digest, is_final
+from shampoo_queue.operations.calls.arguments import check_holder, check_name, is_unicode
+from shampoo_queue.operations.calls.request_ids import RequestIds, Reservation, call_digest, is_final
 from shampoo_queue.storage.commands import Operation, ScriptCall, T
 
 # Operator scripts that accept a token. The others would report even a valid one as unauthenticated.

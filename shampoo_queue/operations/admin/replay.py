@@ -11,8 +11,8 @@ from typing import Any
 
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, LANE_TRANSITIONS
 from shampoo_queue.contract.states import FINISHED_STATES
-from shampoo_queue.operations.history import decode_event, event_id
-from shampoo_queue.operations.settings import SETTINGS
+from shampoo_queue.operations.admin.settings import SETTINGS
+from shampoo_queue.operations.queries.history import decode_event, event_id
 from shampoo_queue.storage.codec import decode_int
 
 Fields = dict[str, str]

@@ -16,10 +16,10 @@ from shampoo_queue.contract.errors import (
     ToolError,
     Unavailable,
 )
-from shampoo_queue.operations.arguments import ScriptArgs, check_fence, check_holder
-from shampoo_queue.operations.caller import Caller, settle_call
-from shampoo_queue.operations.remote import RemoteRequest
-from shampoo_queue.operations.request_ids import call_digest, check_request_id, is_final, slot_of
+from shampoo_queue.operations.calls.arguments import ScriptArgs, check_fence, check_holder
+from shampoo_queue.operations.calls.caller import Caller, settle_call
+from shampoo_queue.operations.calls.remote import RemoteRequest
+from shampoo_queue.operations.calls.request_ids import call_digest, check_request_id, is_final, slot_of
 from shampoo_queue.storage.commands import Operation, OperationCancelled, ScriptCall, T
 
 R = TypeVar("R", bound=Result)

@@ -11,7 +11,7 @@ import orjson
 
 from shampoo_queue.contract import BY_NAME, limit, validate_arguments
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.arguments import ScriptArgs, check_name
+from shampoo_queue.operations.calls.arguments import ScriptArgs, check_name
 
 ANY_KIND = ""
 

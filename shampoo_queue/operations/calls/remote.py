@@ -16,8 +16,8 @@ from typing import Any, TypeVar, cast
 
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, Unavailable
-from shampoo_queue.operations.caller import Caller, CallHeader
-from shampoo_queue.operations.request_ids import Reservation, is_final
+from shampoo_queue.operations.calls.caller import Caller, CallHeader
+from shampoo_queue.operations.calls.request_ids import Reservation, is_final
 from shampoo_queue.storage.commands import Operation, OperationCancelled, RemoteCall, ScriptCall
 from shampoo_queue.trace import export_context
 

@@ -26,8 +26,7 @@ from shampoo_queue.contract import (
     limit,
 )
 from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, NotDurable, parse_script_error
-from shampoo_queue.operations import queries
-from shampoo_queue.operations.arguments import (
+from shampoo_queue.operations.calls.arguments import (
     JOB_OPTIONS,
     ScriptArgs,
     check_progress,
@@ -40,10 +39,11 @@ from shampoo_queue.operations.arguments import (
     is_unicode,
     new_id,
 )
-from shampoo_queue.operations.caller import Caller
-from shampoo_queue.operations.demand import Demand
-from shampoo_queue.operations.remote import remote
-from shampoo_queue.operations.tool_script import Fields, Reply, ToolScript, decode_meta
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.commands import Operation
 from shampoo_queue.trace import export_context
@@ -441,11 +441,11 @@ def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
     Raises:
         JobNotFound: The job is missing or outside the caller's grants.
     """
-    detail = yield from queries.get_job(caller, job_id)
+    detail = yield from records.get_job(caller, job_id)
     job: Fields = {**detail.job, "errors": detail.errors, "progress": detail.progress, "result": detail.result}
     if job["state"] not in JOB_STATES:
         raise Internal("the job's record is corrupt")
-    lane = (yield from queries.or_none(queries.get_lane(caller, job["lane_id"], job_id))) if job["lane_id"] else None
+    lane = (yield from records.or_none(records.get_lane(caller, job["lane_id"], job_id))) if job["lane_id"] else None
     fields = {name: job[name] for name in JobInfo.model_fields if name in job}
     return JobInfo.model_validate({**fields, "lane": lane})
 

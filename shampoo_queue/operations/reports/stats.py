@@ -11,13 +11,13 @@ from typing import Any, NamedTuple
 
 from shampoo_queue.contract.results import KindCounts, QueueStatusResult
 from shampoo_queue.contract.states import FINISHED_STATES
-from shampoo_queue.operations.caller import Operator
-from shampoo_queue.operations.controls import Controls
-from shampoo_queue.operations.history import event_id
-from shampoo_queue.operations.queries import Scope, list_jobs, run_query
-from shampoo_queue.operations.rates import read_rates
-from shampoo_queue.operations.remote import remote
-from shampoo_queue.operations.retention import read_retention
+from shampoo_queue.operations.admin.controls import Controls
+from shampoo_queue.operations.admin.retention import read_retention
+from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.queries.history import event_id
+from shampoo_queue.operations.queries.records import Scope, list_jobs, run_query
+from shampoo_queue.operations.reports.rates import read_rates
 from shampoo_queue.storage.codec import (
     decode_hash,
     decode_info,

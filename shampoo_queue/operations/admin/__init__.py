@@ -1,0 +1,1 @@
+"""What operators change: the registry, controls, settings and retention."""

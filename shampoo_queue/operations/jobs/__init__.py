@@ -1,0 +1,1 @@
+"""Create, claim, finish and wait for jobs."""

@@ -1,0 +1,1 @@
+"""Read jobs, lanes and events within the caller's grants."""

@@ -1,0 +1,1 @@
+"""Summaries built from several queries: status, rates and explanations."""
