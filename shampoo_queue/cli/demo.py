@@ -25,12 +25,12 @@ from shampoo_queue.cli import render
 from shampoo_queue.cli.history import iter_events
 from shampoo_queue.cli.options import Command, current
 from shampoo_queue.cli.output import ExitStatus, progress
-from shampoo_queue.cli.processes import Child
 from shampoo_queue.cli.render import pluralize
 from shampoo_queue.client.environment import DEFAULT_URL
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker import Fail, Job, Worker
+from shampoo_queue.worker.supervisor import Child
 
 PROJECT = "demo"
 KIND = "hash"

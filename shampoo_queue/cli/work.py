@@ -15,13 +15,13 @@ from typing import Any
 import click
 
 from shampoo_queue.app import App
-from shampoo_queue.cli.execute import build_worker
 from shampoo_queue.cli.options import Command, current, duration, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import ExitStatus, exit_now
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Stats, Worker
+from shampoo_queue.worker.commands import build_worker
 from shampoo_queue.worker.pools import require_native_threads
 from shampoo_queue.worker.telemetry import log
 

@@ -20,8 +20,8 @@ import pytest
 from redis import Redis
 
 from shampoo_queue.cli import demo
-from shampoo_queue.cli.processes import Child
 from shampoo_queue.transport.embedded import EmbeddedServer
+from shampoo_queue.worker.supervisor import Child
 from tests.cli.helpers import add_jobs
 from tests.support.cli import PROGRAM, Cli
 from tests.support.queue import Clock

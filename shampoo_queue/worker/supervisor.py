@@ -18,9 +18,9 @@ from multiprocessing.connection import Connection
 from shampoo_queue import systemd
 from shampoo_queue.clock import now
 from shampoo_queue.signals import STOP_SIGNALS, stop_on_signals
-from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.state.polling import HUNG_SECONDS
-from shampoo_queue.worker.telemetry import lifecycle_log
+from shampoo_queue.worker.telemetry import Stats, lifecycle_log
+from shampoo_queue.worker.worker import Worker
 
 PIPE_VARIABLE = "_SHAMPOO_SUPERVISOR_FD"
 POLL_SECONDS = 0.1

@@ -21,13 +21,15 @@ from typing import Any
 import orjson
 import psutil
 
-from shampoo_queue import AttemptError, Client, ConfigurationError, Shampoo, ShampooError
+from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.clock import now
-from shampoo_queue.contract import limit
-from shampoo_queue.worker import Defer, Job, Release, Result, Worker
+from shampoo_queue.contract import AttemptError, limit
+from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
+from shampoo_queue.worker.job import Defer, Job, Release, Result
 from shampoo_queue.worker.pools.processes import describe_exit
 from shampoo_queue.worker.telemetry import log
+from shampoo_queue.worker.worker import Worker
 
 SHELL = "/bin/sh"
 COMMAND_VARIABLE = "_SHAMPOO_EXEC"  # passes the command to the handler processes
