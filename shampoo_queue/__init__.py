@@ -17,7 +17,7 @@ from shampoo_queue.contract.errors import (
 )
 from shampoo_queue.operations.admin.registry import Principal, Quorum, Task
 from shampoo_queue.operations.admin.replay import replay
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.queries.history import Event
 from shampoo_queue.version import __version__
 

@@ -13,7 +13,7 @@ from shampoo_queue.operations.admin.controls import Controls, ProfileOperations
 from shampoo_queue.operations.admin.registry import RegistryOperations
 from shampoo_queue.operations.admin.settings import Settings
 from shampoo_queue.operations.calls.caller import Caller, Operator
-from shampoo_queue.operations.jobs import batches, claims, encoding, waiting
+from shampoo_queue.operations.jobs import batches, claims, creation, waiting
 from shampoo_queue.operations.jobs.workers import list_workers
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.history import event_before
@@ -51,7 +51,7 @@ class _ClientMethods(Generic[Execute]):
     grants = Method(records.list_grants)
 
     # The nine tools
-    job_create = Method(encoding.job_create)
+    job_create = Method(creation.job_create)
     job_claim = Method(claims.job_claim)
     job_complete = Method(claims.job_complete)
     job_release = Method(claims.job_release)
@@ -62,8 +62,8 @@ class _ClientMethods(Generic[Execute]):
     lane_merge = Method(lanes.lane_merge)
 
     # Jobs
-    enqueue = Method(encoding.enqueue)
-    job = Method(encoding.get_job)
+    enqueue = Method(creation.enqueue)
+    job = Method(waiting.get_job)
     wait = Method(waiting.wait)
     result = Method(waiting.result)
     cancel = Method(tools.cancel)

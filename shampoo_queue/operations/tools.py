@@ -29,7 +29,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import AnyOperation, remote
 from shampoo_queue.operations.calls.request_ids import check_request_id
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, convert_result
-from shampoo_queue.operations.jobs import encoding, waiting
+from shampoo_queue.operations.jobs import creation, leases, outcomes, waiting
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.reports import explain, stats
 from shampoo_queue.storage.commands import Operation
@@ -41,17 +41,17 @@ _UNUSED = {"completed": ("error", "reason", "delay_seconds"), "failed": ("delay_
 
 class _Enqueue(ToolScript[JobEnqueueResult]):
     def validate(self, arguments: Any) -> dict[str, Any]:
-        return encoding.validate_job(super().validate(arguments))
+        return creation.validate_job(super().validate(arguments))
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return encoding.CREATE.encode(arguments)
+        return creation.CREATE.encode(arguments)
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobEnqueueResult:
-        job = encoding.CREATE.build_result(arguments, reply, request_id)
+        job = creation.CREATE.build_result(arguments, reply, request_id)
         return JobEnqueueResult(**dict(job), duplicate=job.meta.duplicate)
 
 
-class _Finish(encoding.FinishScript):
+class _Finish(outcomes.FinishScript):
     def validate(self, arguments: Any) -> dict[str, Any]:
         fields = {"outcome": "deferred", **super().validate(arguments)}
         for name in _UNUSED.get(fields["outcome"], ()):
@@ -62,8 +62,8 @@ class _Finish(encoding.FinishScript):
         if error := fields.get("error"):
             fields.setdefault("reason", f"{error.type}: {error.message}")
         claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
-        item = encoding.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
-        options = encoding.outcome_options(item)
+        item = outcomes.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
+        options = outcomes.outcome_options(item)
         return claim | {"outcome": item.outcome, "result_ref": item.result_ref or "", "options": options}
 
 
@@ -106,7 +106,8 @@ OPEN_QUORUM = _OpenQuorum("quorum_open", QuorumResult)
 CLOSE_QUORUM = _ChangeQuorum("quorum_close", QuorumResult, "quorum_change")
 SET_PARTICIPANT = _ChangeQuorum("quorum_set_participant", QuorumResult, "quorum_change")
 SCRIPTS: list[ToolScript[Any]] = [ENQUEUE, FINISH, DEFER, CANCEL, RETRY, OPEN_QUORUM, CLOSE_QUORUM, SET_PARTICIPANT]
-_SCRIPTS_BY_TOOL = {script.tool.name: script for script in (*encoding.SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
+_JOB_SCRIPTS: list[ToolScript[Any]] = [creation.CREATE, leases.CLAIM, leases.RENEW, outcomes.COMPLETE, outcomes.RELEASE]
+_SCRIPTS_BY_TOOL = {script.tool.name: script for script in (*_JOB_SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
 
 
 def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operation[None]:

@@ -27,7 +27,7 @@ from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, OPERATIONS
 from shampoo_queue.operations.calls.request_ids import ForwardedRequestIds, call_digest
-from shampoo_queue.operations.jobs.encoding import RELEASE
+from shampoo_queue.operations.jobs.outcomes import RELEASE
 from shampoo_queue.server import openapi
 from shampoo_queue.server.auth import RequestContext, Verifier
 from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_body

@@ -18,7 +18,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, Result, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
 from shampoo_queue.operations.calls.remote import AnyOperation, find_all
-from shampoo_queue.operations.jobs.encoding import CLAIM
+from shampoo_queue.operations.jobs.leases import CLAIM
 from shampoo_queue.operations.jobs.waiting import (
     add_poll_jitter,
     new_waiter,

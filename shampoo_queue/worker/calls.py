@@ -16,7 +16,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import CallError, Internal, NotDurable, ToolError, Unavailable
 from shampoo_queue.operations.jobs.batches import ExchangeReply, exchange, prefetch
-from shampoo_queue.operations.jobs.encoding import report_progress
+from shampoo_queue.operations.jobs.leases import report_progress
 from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
 from shampoo_queue.operations.reports.stats import has_due_jobs
 from shampoo_queue.worker.background import SerialThread

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 from shampoo_queue.contract import AttemptError, JobClaimResult, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import encode_json
-from shampoo_queue.operations.jobs.encoding import JobOutcome, check_result
+from shampoo_queue.operations.jobs.outcomes import JobOutcome, check_result
 from shampoo_queue.worker.handlers import Handler, backoff_seconds
 from shampoo_queue.worker.job import Decision, Result
 

@@ -28,7 +28,7 @@ def record(queue: Queue, mode_name: str) -> Transcript:
     job_ids = (str(UUID(int=n)) for n in count(1))  # Timers that are due together are ordered by job ID.
     with (
         closing(ClientMode(mode_name)) as mode,
-        patch("shampoo_queue.operations.jobs.encoding.new_id", side_effect=job_ids),
+        patch("shampoo_queue.operations.jobs.creation.new_id", side_effect=job_ids),
     ):
         results = normalizer.normalize(run_scenario(mode.open(queue, operator="op"), queue.stop_clock()))
     return Transcript(results, read_keys(queue, normalizer), set(queue.events()))

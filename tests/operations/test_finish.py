@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.contract.helpers import PROJECT, last_event, rejected
 from tests.support.queue import Clock, Queue
 from tests.support.records import read_job

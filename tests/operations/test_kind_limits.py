@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.operations.jobs.encoding import CLAIM
+from shampoo_queue.operations.jobs.leases import CLAIM
 from tests.contract.helpers import PROJECT, claim_all, last_event, rejected
 from tests.operations.helpers import after_each_step, all_jobs
 from tests.operations.waiters import Waiters

@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations.calls.caller import Operator
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.history import job_history, lane_history, list_events
 from shampoo_queue.operations.queries.records import (

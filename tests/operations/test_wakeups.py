@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.contract.helpers import PROJECT, rejected
 from tests.operations.helpers import exchange
 from tests.operations.waiters import POLL_MS, TTL_MS, Waiters

@@ -19,7 +19,7 @@ from opentelemetry import trace
 from shampoo_queue import App, AsyncShampoo, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import AttemptError, Progress, errors
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.transport.http_pool import ConnectionPool
 from tests.server.helpers import issue_token, revoke, write_certificate
 from tests.support.cli import Cli

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import PROJECT, create_lane, quorum_with
 from tests.operations.helpers import exchange

@@ -33,10 +33,17 @@ from shampoo_queue.operations.calls.caller import Caller, CallHeader, settle_cal
 from shampoo_queue.operations.calls.remote import RemoteRequest, dump_json, find_all, remote
 from shampoo_queue.operations.calls.request_ids import is_final
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, decode_meta, gather
-from shampoo_queue.operations.jobs import encoding
+from shampoo_queue.operations.jobs import creation, leases
 from shampoo_queue.operations.jobs.claims import renew
 from shampoo_queue.operations.jobs.demand import Demand
-from shampoo_queue.operations.jobs.encoding import FinishResult, JobOutcome
+from shampoo_queue.operations.jobs.outcomes import (
+    NO_CLAIM,
+    FinishResult,
+    JobOutcome,
+    decode_outcome,
+    encode_outcome,
+    simplify_outcome,
+)
 from shampoo_queue.operations.jobs.waiting import wait_for_wakeup
 from shampoo_queue.storage.commands import Operation, ScriptCall, Stream, split_batches
 
@@ -50,7 +57,7 @@ _OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options") + 1
 _ITEMS = {"create_batch": "new_jobs", "renew_many": "claims", "finish_many": "outcomes", "finish_and_claim": "outcomes"}
 
 # How each operation decodes an accepted item, if not as an outcome. A worker needs only the errors.
-_DECODERS: dict[str, Callable[..., Any]] = {"create_batch": encoding.decode_created, "exchange": lambda *_: None}
+_DECODERS: dict[str, Callable[..., Any]] = {"create_batch": creation.decode_created, "exchange": lambda *_: None}
 
 OUTCOME_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, QuotaExceeded)
 
@@ -79,7 +86,7 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
 
 @remote("job_create", forward=False)
 def create_batch(
-    caller: Caller, new_jobs: Sequence[encoding.JobFields]
+    caller: Caller, new_jobs: Sequence[creation.JobFields]
 ) -> Operation[list[JobCreateResult | ToolError]]:
     """Create jobs, consuming their dicts, and return one result or error per job, in order."""
     chunks, results = _split(caller, new_jobs, _simplify_job if caller.remote else _encode_job, _OPTIONS_WEIGHT)
@@ -118,7 +125,7 @@ def complete_many(
     caller: Caller, done: Iterable[tuple[JobClaimResult, str | None]]
 ) -> Operation[list[JobCompleteResult | ToolError]]:
     """Complete `(claim, result_ref)` pairs, and return one result or error per pair, in order."""
-    encode = encoding.simplify_outcome if caller.remote else encoding.encode_outcome
+    encode = simplify_outcome if caller.remote else encode_outcome
     chunks, results = _split(caller, done, lambda pair: encode(_to_outcome(pair)))
     return _send(caller, [_Request(caller, "finish_many", items) for items in chunks], results)
 
@@ -126,7 +133,7 @@ def complete_many(
 @remote("job_complete", forward=False)
 def finish_many(caller: Caller, outcomes: Iterable[JobOutcome]) -> Operation[list[FinishResult | ToolError]]:
     """Complete, fail, release or defer many claims, and return one result or error per outcome, in order."""
-    chunks, results = _split(caller, outcomes, encoding.simplify_outcome if caller.remote else encoding.encode_outcome)
+    chunks, results = _split(caller, outcomes, simplify_outcome if caller.remote else encode_outcome)
     return _send(caller, [_Request(caller, "finish_many", items) for items in chunks], results)
 
 
@@ -149,7 +156,7 @@ def finish_and_claim(
     """
     check_integer("count", count, 0, MAX_JOBS_PER_SCRIPT)
     filters = _claim_filters(kind, lease_seconds)
-    chunks, results = _split(caller, outcomes, encoding.simplify_outcome if caller.remote else encoding.encode_outcome)
+    chunks, results = _split(caller, outcomes, simplify_outcome if caller.remote else encode_outcome)
     parts = list(chunks)
     last = parts.pop() if parts and count else None
     requests = [_Request(caller, "finish_many", items) for items in parts]
@@ -159,11 +166,11 @@ def finish_and_claim(
     return _finish_and_claim(caller, requests, results, claim)
 
 
-# The error of each outcome or None, followed by the fields of a `encoding.ClaimReply`.
+# The error of each outcome or None, followed by the fields of a `leases.ClaimReply`.
 ExchangeReply = tuple[list[ToolError | None], list[JobClaimResult], str | None, float | None]
 
 
-@remote("job_claim", outcomes=lambda outcomes: list(map(encoding.simplify_outcome, outcomes)))
+@remote("job_claim", outcomes=lambda outcomes: list(map(simplify_outcome, outcomes)))
 def exchange(
     caller: Caller, outcomes: Sequence[JobOutcome], demand: Demand | None, waiter: str | None = None, cursor: str = ""
 ) -> Operation[ExchangeReply]:
@@ -179,7 +186,7 @@ def exchange(
         raise InvalidArgument("there is nothing to send: give outcomes or a demand")
     if not cursor.isascii():
         raise InvalidArgument("invalid cursor: pass the one that the previous call returned")
-    items = list(enumerate(map(encoding.encode_outcome, outcomes)))
+    items = list(enumerate(map(encode_outcome, outcomes)))
     return _exchange(_Request(caller, "exchange", items, demand=demand, waiter=waiter, cursor=cursor))
 
 
@@ -267,7 +274,7 @@ class _Request:
 
     def _encode_claim(self) -> ScriptArgs:
         if not self._demand:
-            return encoding.NO_CLAIM
+            return NO_CLAIM
         return self._demand.encode(self._arguments.get("waiter"), self._arguments.get("cursor", ""))
 
     def receive(self, reply: Reply | ShampooError) -> Operation[None]:
@@ -282,13 +289,13 @@ class _Request:
         if reply and self.items:
             self.results = list(self._decode_items(reply))
         if reply and self._demand:
-            self.claims, self.cursor, self.poll_seconds = encoding.decode_claims(
+            self.claims, self.cursor, self.poll_seconds = leases.decode_claims(
                 reply, self._call.request_id, self._demand
             )
         return settle_call(self._call, self._reservation, self.error)
 
     def _decode_items(self, reply: Reply) -> Iterator[Any]:
-        decode: Callable[..., Any] = _DECODERS.get(self._operation, encoding.decode_outcome)
+        decode: Callable[..., Any] = _DECODERS.get(self._operation, decode_outcome)
         _effect, statuses = reply[:2]
         meta = decode_meta(reply, self._call.request_id)
         for (_, encoded), status in zip(self.items, statuses.decode().split(","), strict=True):
@@ -330,7 +337,7 @@ def _claim_filters(kind: object, lease_seconds: object) -> Fields:
 
 @lru_cache
 def _validate_cached(kind: Any, lease_seconds: Any) -> Fields:
-    return encoding.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
+    return leases.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
 
 
 def _split(
@@ -430,18 +437,18 @@ def _remote_size(item: _Item) -> int:
 def _simplify_job(job: Any) -> Fields:
     _encode_job(copy(job))
     options = {name: job[name] for name in JOB_OPTIONS.intersection(job)}
-    return {**job, "payload": encode_payload(job.get("payload")), **(options and encoding.simplify_options(options))}
+    return {**job, "payload": encode_payload(job.get("payload")), **(options and creation.simplify_options(options))}
 
 
 def _check_claim(claim: JobClaimResult) -> JobClaimResult:
-    encoding.require_fence(claim)
+    leases.require_fence(claim)
     return claim
 
 
 def _encode_job(job: Any) -> ScriptArgs:
     if not isinstance(job, dict):
         raise InvalidArgument("a job must be a mapping of enqueue arguments")
-    return encoding.CREATE.encode(encoding.validate_job(job))
+    return creation.CREATE.encode(creation.validate_job(job))
 
 
 def _to_outcome(pair: Any) -> JobOutcome:

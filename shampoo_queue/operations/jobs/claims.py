@@ -6,8 +6,9 @@ from shampoo_queue.contract import AttemptError, JobClaimResult, JobCompleteResu
 from shampoo_queue.operations.calls.arguments import check_progress
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
-from shampoo_queue.operations.jobs import encoding
-from shampoo_queue.operations.jobs.encoding import JobOutcome, outcome_options, require_fence, simplify_outcome
+from shampoo_queue.operations.jobs import leases, outcomes
+from shampoo_queue.operations.jobs.leases import require_fence
+from shampoo_queue.operations.jobs.outcomes import JobOutcome, outcome_options, simplify_outcome
 from shampoo_queue.storage.commands import Operation
 
 
@@ -25,7 +26,7 @@ def job_claim(
     Returns:
         The claim, which is falsy if no job was available.
     """
-    return encoding.CLAIM.run(caller, {"kind": kind, "lease_seconds": lease_seconds}, request_id=request_id)
+    return leases.CLAIM.run(caller, {"kind": kind, "lease_seconds": lease_seconds}, request_id=request_id)
 
 
 def job_complete(
@@ -54,7 +55,7 @@ def job_complete(
         LeaseExpired: The lease has expired or the fence is stale.
     """
     arguments = {"job_id": job_id, "outcome": outcome, "result_ref": result_ref}
-    return encoding.COMPLETE.run(caller, arguments, request_id=request_id, fence=fence)
+    return outcomes.COMPLETE.run(caller, arguments, request_id=request_id, fence=fence)
 
 
 def job_release(
@@ -70,7 +71,7 @@ def job_release(
         JobNotClaimed: The job is not claimed or belongs to another principal.
         LeaseExpired: The fence is stale.
     """
-    return encoding.RELEASE.run(caller, {"job_id": job_id}, request_id=request_id, fence=fence)
+    return outcomes.RELEASE.run(caller, {"job_id": job_id}, request_id=request_id, fence=fence)
 
 
 def renew(caller: Caller, claim: JobClaimResult, *, lease_seconds: int | None = None) -> Operation[JobRenewResult]:
@@ -81,7 +82,7 @@ def renew(caller: Caller, claim: JobClaimResult, *, lease_seconds: int | None = 
     """
     fence = require_fence(claim)
     seconds = claim.meta.lease_seconds if lease_seconds is None else lease_seconds
-    return (yield from encoding.RENEW.run(caller, {"job_id": claim.job_id, "lease_seconds": seconds}, fence=fence))
+    return (yield from leases.RENEW.run(caller, {"job_id": claim.job_id, "lease_seconds": seconds}, fence=fence))
 
 
 def progress(caller: Caller, claim: JobClaimResult, fraction: float, message: str = "") -> Operation[None]:
@@ -91,7 +92,7 @@ def progress(caller: Caller, claim: JobClaimResult, fraction: float, message: st
         fraction: How much is done, from 0 to 1.
         message: The current step, truncated to 512 characters.
     """
-    (error,) = yield from encoding.report_progress(caller, [(claim, check_progress(fraction, message))])
+    (error,) = yield from leases.report_progress(caller, [(claim, check_progress(fraction, message))])
     if error:
         raise error
 
@@ -179,7 +180,7 @@ def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
     """Mark a job as completed or failed, using the claim's fence."""
     fence, options = require_fence(item.claim), outcome_options(item)
     arguments = {"job_id": item.claim.job_id, "outcome": item.outcome, "result_ref": item.result_ref}
-    return encoding.COMPLETE.run(caller, arguments, fence=fence, extra=options and {"options": options})
+    return outcomes.COMPLETE.run(caller, arguments, fence=fence, extra=options and {"options": options})
 
 
 @remote("job_release", item=simplify_outcome)
@@ -187,4 +188,4 @@ def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseRes
     """Release or defer a job, using the claim's fence."""
     fence, options = require_fence(item.claim), outcome_options(item)
     extra = {"outcome": item.outcome, "options": options} if options or item.outcome == "deferred" else None
-    return encoding.RELEASE.run(caller, {"job_id": item.claim.job_id}, fence=fence, extra=extra)
+    return outcomes.RELEASE.run(caller, {"job_id": item.claim.job_id}, fence=fence, extra=extra)

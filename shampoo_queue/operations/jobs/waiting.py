@@ -15,13 +15,15 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
-from shampoo_queue.contract.errors import InvalidArgument, JobFailed, Unavailable
+from shampoo_queue.contract import JOB_STATES, JobClaimResult, JobInfo, limit, safe_name
+from shampoo_queue.contract.errors import Internal, InvalidArgument, JobFailed, Unavailable
 from shampoo_queue.operations.calls.arguments import is_number, is_unicode
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
-from shampoo_queue.operations.jobs import encoding
+from shampoo_queue.operations.calls.tool_script import Fields
+from shampoo_queue.operations.jobs import leases
 from shampoo_queue.operations.jobs.demand import ANY_KIND, Demand, check_kinds
+from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 
 POLL_SECONDS = limit("wait_poll") / 1000
@@ -55,7 +57,7 @@ def claim_wait(
         The claim, which is falsy after a timeout.
     """
     kinds = _parse_kinds(kind)
-    lease = encoding.CLAIM.validate({"lease_seconds": lease_seconds})["lease_seconds"]
+    lease = leases.CLAIM.validate({"lease_seconds": lease_seconds})["lease_seconds"]
     demand = Demand(1, kinds, (lease,) * len(kinds))
     deadline = _deadline_after(timeout)
     if time.monotonic() >= deadline:
@@ -94,7 +96,7 @@ def claim_or_register(caller: Caller, demand: Demand, waiter: str | None = None)
     if demand.count != 1:
         raise InvalidArgument("count must be 1")
     demand.check()
-    return encoding.CLAIM.run(caller, {}, extra={"demand": demand, "waiter": waiter})
+    return leases.CLAIM.run(caller, {}, extra={"demand": demand, "waiter": waiter})
 
 
 @remote("job_claim")
@@ -109,6 +111,22 @@ def unregister_waiter(caller: Caller, waiter: str, interrupt: bool = False) -> O
     """Unregister a waiter, passing on a wake-up that it has not used. `interrupt` also ends its `wait_for_wakeup`."""
     _check_waiter(waiter)
     yield from caller.run_script("waiter_leave", waiter, "interrupt" if interrupt else "")
+
+
+@remote("job_get")
+def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
+    """Return a job's current state.
+
+    Raises:
+        JobNotFound: The job is missing or outside the caller's grants.
+    """
+    detail = yield from records.get_job(caller, job_id)
+    job: Fields = {**detail.job, "errors": detail.errors, "progress": detail.progress, "result": detail.result}
+    if job["state"] not in JOB_STATES:
+        raise Internal("the job's record is corrupt")
+    lane = (yield from records.or_none(records.get_lane(caller, job["lane_id"], job_id))) if job["lane_id"] else None
+    fields = {name: job[name] for name in JobInfo.model_fields if name in job}
+    return JobInfo.model_validate({**fields, "lane": lane})
 
 
 def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operation[JobInfo]:
@@ -142,7 +160,7 @@ def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]
             return 0.0
         return min(add_poll_jitter(delay_ms / 1000), deadline - time.monotonic())
 
-    while not (job := (yield from encoding.get_job(caller, job_id))).ended and time.monotonic() < deadline:
+    while not (job := (yield from get_job(caller, job_id))).ended and time.monotonic() < deadline:
         yield Watch(job.job_id, waiter, register)
     return job
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.operations.jobs.demand import Demand
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.leases import Lease
 

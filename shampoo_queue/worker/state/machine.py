@@ -15,7 +15,7 @@ from math import inf
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import Internal, ToolError, Unauthenticated, Unavailable
 from shampoo_queue.operations.jobs.batches import ExchangeReply
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import WorkerFailed
 from shampoo_queue.worker.state.commands import CheckBacklog, Command, Exchange, Leave, Listen, Log

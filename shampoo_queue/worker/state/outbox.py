@@ -18,7 +18,7 @@ from shampoo_queue.contract.errors import (
     ToolError,
 )
 from shampoo_queue.operations.jobs.batches import MAX_JOBS_PER_SCRIPT, OUTCOME_ERRORS
-from shampoo_queue.operations.jobs.encoding import JobOutcome, encode_outcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome, encode_outcome
 from shampoo_queue.storage.commands import MAX_BATCH_BYTES
 from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.commands import Command, Log, ReportDone, ReportFailure, ReportLost

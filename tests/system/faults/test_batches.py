@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue import ToolError
 from shampoo_queue.contract.errors import NotDurable, QuotaExceeded, Unavailable
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
 from tests.support.writes import JOB, Scenario, Session

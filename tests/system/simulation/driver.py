@@ -12,7 +12,7 @@ from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.batches import exchange, prefetch, renew_many
-from shampoo_queue.operations.jobs.encoding import report_progress
+from shampoo_queue.operations.jobs.leases import report_progress
 from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
 from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state import commands

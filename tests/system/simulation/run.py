@@ -16,7 +16,7 @@ from shampoo_queue.contract import JobCreateResult
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import claims
 from shampoo_queue.operations.jobs.batches import exchange
-from shampoo_queue.operations.jobs.encoding import JobOutcome
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.support import audit
 from tests.support.queue import Engine, Queue
 from tests.support.retention import prune_jobs, set_retention
@@ -86,7 +86,7 @@ def _seeded_ids_and_jitter(seed: int) -> Iterator[None]:
     ids, jitter = Random(seed), Random(seed)
     with (
         patch(
-            "shampoo_queue.operations.jobs.encoding.new_id", lambda: str(uuid.UUID(bytes=ids.randbytes(16), version=4))
+            "shampoo_queue.operations.jobs.creation.new_id", lambda: str(uuid.UUID(bytes=ids.randbytes(16), version=4))
         ),
         patch("secrets.token_urlsafe", lambda _: ids.randbytes(6).hex()),  # for request IDs
         patch("shampoo_queue.operations.jobs.waiting.random", jitter),

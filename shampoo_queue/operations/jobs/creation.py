@@ -1,0 +1,139 @@
+"""Create a job. `batches` uses the same encoding."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Annotated, Any, Unpack
+
+import orjson
+from pydantic import AfterValidator
+
+from shampoo_queue.contract import (
+    JobCreateResult,
+    JobOptions,
+    Meta,
+)
+from shampoo_queue.operations.calls.arguments import (
+    JOB_OPTIONS,
+    ScriptArgs,
+    encode_id,
+    encode_job_options,
+    encode_payload,
+    new_id,
+)
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
+from shampoo_queue.storage.commands import Operation
+from shampoo_queue.trace import export_context
+
+
+def simplify_options(options: Fields) -> Fields:
+    """Validate `JobOptions`, and return them as JSON values."""
+    after, run_at = encode_job_options(options).get("after"), options.get("run_at")
+    return {**options, "after": after and after.split(), "run_at": run_at and run_at.isoformat()}
+
+
+def _restore_run_at(fields: Fields) -> Fields:
+    return {**fields, "run_at": datetime.fromisoformat(str(fields["run_at"]))} if fields.get("run_at") else fields
+
+
+JobFields = Annotated[Fields, AfterValidator(_restore_run_at)]  # reverses `simplify_options` on the server
+
+
+def decode_created(_encoded: ScriptArgs, status: str, meta: Meta) -> JobCreateResult:
+    """Return the result of an accepted job. `status` is its ID, after `=` if the job already existed."""
+    if status[0] == "=":
+        return JobCreateResult(meta=meta._replace(duplicate=True), job_id=status[1:], state="queued")
+    return JobCreateResult(meta=meta, job_id=status, state="queued")
+
+
+def validate_job(job: dict[str, Any]) -> dict[str, Any]:
+    """Validate the arguments of `enqueue`, consuming the dict, and return them as `CREATE` encodes them."""
+    job["payload"] = encode_payload(job.get("payload"))
+    if JOB_OPTIONS.isdisjoint(job):
+        return CREATE.validate(job)
+    options = encode_job_options({name: job.pop(name) for name in JOB_OPTIONS.intersection(job)})
+    return CREATE.validate(job) | {"options": options}
+
+
+class _Create(ToolScript[JobCreateResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        options = arguments.get("options", {})
+        if "lane_id" in arguments:
+            options = options | {"lane_id": encode_id(arguments["lane_id"])}
+        if trace := export_context():  # Not among the arguments, so a retry from another span has the same digest.
+            options = options | {"trace": trace}
+        packed = orjson.dumps(options).decode() if options else ""
+        return (new_id(), arguments.get("project", ""), arguments["kind"], arguments.get("payload", ""), packed)
+
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobCreateResult:
+        _effect, status = reply
+        return decode_created((), status.decode(), decode_meta(reply, request_id))
+
+
+CREATE = _Create("job_create", JobCreateResult)
+
+
+def job_create(
+    caller: Caller,
+    *,
+    kind: str,
+    lane_id: str | None = None,
+    payload: str | None = None,
+    project: str | None = None,
+    request_id: str | None = None,
+    delay_seconds: float | None = None,
+) -> Operation[JobCreateResult]:
+    """Create a queued job. `enqueue` does the same with more options.
+
+    Args:
+        kind: The type of work, up to 64 characters. Claims can filter by it.
+        lane_id: The lane the job belongs to. The job inherits the lane's project.
+        payload: Opaque text for the executor, up to 1 MiB of UTF-8.
+        project: The job's project. Without a project or a lane, the job is untagged.
+        delay_seconds: How long until the job becomes claimable, up to a year.
+
+    Raises:
+        Denied: The caller is not a conductor or has no explicit grant for the project. `*` is not enough.
+        LaneNotFound: The lane does not exist.
+        ProjectMismatch: `project` differs from the lane's project.
+        QuotaExceeded: The project or the payload exceeds a limit set by an operator.
+    """
+    arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
+    if delay_seconds is None and not caller.remote:  # The common case skips two calls.
+        return caller.with_setup(CREATE.run(caller, arguments, request_id=request_id), [project])
+    options = {} if delay_seconds is None else {"delay_seconds": delay_seconds}
+    return caller.with_setup(create(caller, arguments, options, request_id), [project])
+
+
+def enqueue(
+    caller: Caller,
+    *,
+    kind: str,
+    project: str | None = None,
+    payload: str | dict[str, Any] | list[Any] | None = None,
+    lane_id: str | None = None,
+    request_id: str | None = None,
+    **options: Unpack[JobOptions],
+) -> Operation[JobCreateResult]:
+    """Create a queued job with scheduling options. Rights, result and errors are those of `job_create`.
+
+    Args:
+        kind: The type of work, up to 64 characters.
+        project: The job's project. Defaults to the lane's, or else the client's `project`. `""` means untagged.
+        payload: Text for the executor, or a dict or list to send as JSON. Up to 1 MiB of UTF-8.
+        lane_id: The lane the job belongs to.
+        **options: Any of `JobOptions`, such as `priority`, `delay_seconds` or `unique_key`.
+    """
+    if project is None and lane_id is None:
+        project = caller.project
+    arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
+    return caller.with_setup(create(caller, arguments, options, request_id), [project])
+
+
+@remote("job_create", options=simplify_options)
+def create(caller: Caller, arguments: Fields, options: JobFields, request_id: str | None) -> Operation[JobCreateResult]:
+    """Create a job. Without options, the call has the digest of the plain tool call, so the tool can retry it."""
+    options = options and encode_job_options(options)
+    return CREATE.run(caller, arguments, request_id=request_id, extra=options and {"options": options})

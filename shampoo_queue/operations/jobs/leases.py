@@ -1,0 +1,174 @@
+"""The scripts that take a lease, renew it and report progress. `claims` and `batches` share them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
+from shampoo_queue.contract import (
+    JobClaimResult,
+    JobRenewResult,
+    Meta,
+    Progress,
+    limit,
+)
+from shampoo_queue.contract.errors import CallError, InvalidArgument, NotDurable, parse_script_error
+from shampoo_queue.operations.calls.arguments import (
+    ScriptArgs,
+    check_progress,
+    encode_id,
+    encode_reason,
+)
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.storage.codec import decode_text, format_timestamp
+from shampoo_queue.storage.commands import Operation
+
+log = logging.getLogger("shampoo_queue")
+_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "")  # max_attempts, expiries and trace
+
+# A worker builds both results for every job. Their validators are much cheaper to call than their constructors.
+_build_claim: Callable[[Fields], JobClaimResult] = JobClaimResult.__pydantic_validator__.validate_python
+
+
+class ClaimReply(NamedTuple):
+    """The claim's part of a reply of `finish_and_claim.lua`.
+
+    Attributes:
+        claims: The jobs that were claimed.
+        cursor: Where another call can continue, or None if no more jobs are claimable.
+        poll_seconds: If the caller was registered as a waiter, how long it may wait before it claims again.
+    """
+
+    claims: list[JobClaimResult]
+    cursor: str | None
+    poll_seconds: float | None
+
+
+def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> ClaimReply:
+    """Decode the claims in a reply, and log the corrupt jobs that the script quarantined."""
+    _effect, _statuses, packed, more_left, cursor, quarantined, poll_ms, *contents = reply
+    for job_id in decode_text(quarantined).split() if quarantined else ():
+        log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
+    call_meta = decode_meta(reply, request_id)
+    entries = packed.decode().split(",") if packed else []
+    claims = []
+    previous = None
+    for entry, kind, payload in zip(entries, contents[::2], contents[1::2], strict=True):
+        job_id, _, terms = entry.partition(" ")
+        more = more_left == 1 or entry is not entries[-1]
+        if (terms, kind, more) != previous:  # Most claims of a batch differ only in their ID and payload.
+            previous = terms, kind, more
+            fields = _decode_terms(terms, kind.decode("utf-8", "replace"), more, call_meta, demand)
+        fields["job_id"], fields["payload"] = job_id, payload.decode("utf-8", "replace")
+        claims.append(_build_claim(fields))  # copies the fields
+    may_have_more = more_left or call_meta.replayed  # A replay reads no queue.
+    return ClaimReply(claims, cursor.decode() if may_have_more else None, poll_ms / 1000 if poll_ms >= 0 else None)
+
+
+def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, demand: Demand) -> dict[str, Any]:
+    """Return the fields of a claim other than its ID and payload."""
+    fence, attempts, lease_until_ms, project, *options = terms.split(" ")
+    max_attempts, expiries, trace, *grouping = options or _DEFAULT_CLAIM_OPTIONS
+    meta = Meta(
+        request_id=call_meta.request_id,
+        replayed=call_meta.replayed,
+        durability=call_meta.durability,
+        fence=int(fence),
+        lease_seconds=demand.lease_seconds_of(kind),
+        max_attempts=int(max_attempts),
+        more=more,
+        project=unquote(project),
+        group=unquote(grouping[1]) if grouping else None,
+        group_limit=int(grouping[0]) if grouping else None,
+        trace=trace,
+        expiries=int(expiries),
+    )
+    lease_until = format_timestamp(int(lease_until_ms))
+    return {"meta": meta, "claimed": True, "kind": kind, "lease_until": lease_until, "attempts": int(attempts)}
+
+
+class _Claim(ToolScript[JobClaimResult]):
+    """`job_claim`. Its extra arguments are a `demand`, which replaces the kind and lease, and a `waiter`."""
+
+    def validate(self, arguments: Any) -> dict[str, Any]:
+        return {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
+
+    def identify(self, arguments: Fields) -> Fields:
+        # A retry may reach another server, which waits under another ID.
+        identity = {name: value for name, value in arguments.items() if name != "waiter"}
+        if "demand" in identity:
+            identity["demand"] = identity["demand"].encode()
+        return identity
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return self._demand(arguments).encode(arguments.get("waiter"))
+
+    def continuation(self, arguments: Fields, reply: Reply) -> ScriptArgs | None:
+        _effect, _statuses, claims, more = reply[:4]
+        if claims or not more:
+            return None
+        demand = self._demand(arguments)
+        return demand.encode(arguments.get("waiter"), decode_claims(reply, None, demand).cursor or "")
+
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobClaimResult:
+        claims, _cursor, poll_seconds = decode_claims(reply, request_id, self._demand(arguments))
+        if claims:
+            return claims[0]
+        meta = decode_meta(reply, request_id)._replace(poll_seconds=poll_seconds or 0.0)
+        return JobClaimResult(meta=meta, claimed=False)
+
+    @staticmethod
+    def _demand(arguments: Fields) -> Demand:
+        return arguments.get("demand") or Demand.for_kind(1, arguments.get("kind"), arguments["lease_seconds"])
+
+
+class _Renew(ToolScript[JobRenewResult]):
+    def validate(self, arguments: Any) -> dict[str, Any]:
+        fields = {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
+        if fields.get("message") and "progress" not in fields:
+            raise InvalidArgument("message needs progress, a number from 0 to 1")
+        return fields
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        lease = (encode_id(arguments["job_id"]), arguments.get("fence", ""), str(arguments["lease_seconds"] * 1000))
+        if "progress" not in arguments:
+            return lease
+        return (*lease, f"{arguments['progress']} {encode_reason(arguments.get('message'))}")
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        _effect, lease_until_ms = reply
+        return {"job_id": arguments["job_id"], "lease_until": format_timestamp(int(lease_until_ms))}
+
+
+CLAIM = _Claim("job_claim", JobClaimResult, "finish_and_claim")
+RENEW = _Renew("job_renew", JobRenewResult)
+
+
+@remote("job_complete")
+def report_progress(
+    caller: Caller, reports: Iterable[tuple[JobClaimResult, Progress | None]]
+) -> Operation[list[CallError | None]]:
+    """Check up to 100 claims and store any progress. Return, per claim, why it is no longer live or None."""
+    arguments: list[str] = []
+    for claim, progress in reports:
+        fence = str(require_fence(claim))
+        progress = progress and check_progress(progress.fraction, progress.message)
+        arguments += encode_id(claim.job_id), fence, f"{progress.fraction} {progress.message}" if progress else ""
+    try:
+        _effect, *problems = yield from caller.run_script("job_progress", *arguments)
+    except NotDurable as error:  # progress need not survive a failover
+        _effect, *problems = error.result
+    return [parse_script_error("job_progress", problem.decode(), None) if problem else None for problem in problems]
+
+
+def require_fence(claim: Any) -> int:
+    """Return a claim's fencing token, or raise `InvalidArgument` if the claim is empty."""
+    fence = claim.meta.fence if isinstance(claim, JobClaimResult) else None
+    if fence is None:
+        raise InvalidArgument("this claim holds no job")
+    return fence

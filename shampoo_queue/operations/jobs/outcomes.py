@@ -1,0 +1,169 @@
+"""Encode the outcome of a claim, and decode the script's reply. `claims` and `batches` share this."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Literal, NamedTuple
+
+import orjson
+
+from shampoo_queue.contract import (
+    AttemptError,
+    JobClaimResult,
+    JobCompleteResult,
+    JobReleaseResult,
+    Meta,
+    limit,
+)
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.calls.arguments import (
+    ScriptArgs,
+    encode_delay,
+    encode_error,
+    encode_id,
+    encode_job_options,
+    encode_reason,
+    is_unicode,
+)
+from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
+from shampoo_queue.operations.jobs.leases import require_fence
+
+NO_CLAIM = ("0",)  # Takes the place of a `Demand` in a call that only records outcomes.
+
+FinishResult = JobCompleteResult | JobReleaseResult
+_build_completion: Callable[[Fields], JobCompleteResult] = JobCompleteResult.__pydantic_validator__.validate_python
+
+
+class JobOutcome(NamedTuple):
+    """The outcome to record for a claimed job.
+
+    Attributes:
+        claim: The caller's current claim.
+        outcome: `"completed"`, `"failed"`, `"released"` for another attempt, or `"deferred"` to get this one back.
+            For a job that was cancelled, `"stopped"` reports that its work has ended, which frees its group's slot.
+        result_ref: An opaque reference to the output of a completed or failed job.
+        reason: Why the job failed, or was released or deferred.
+        delay_seconds: How long until a released or deferred job is claimable again.
+        group: The concurrency group that a deferred job moves to.
+        group_limit: That group's limit. Defaults to 1.
+        group_delay: Seconds for which no job of this job's group is claimed. Ignored if it has no group.
+        error: What went wrong in this attempt, stored with a failed or released job.
+        result: The output of a completed job, as JSON text of up to 1 MiB.
+    """
+
+    claim: JobClaimResult
+    outcome: Literal["completed", "failed", "released", "deferred", "stopped"]
+    result_ref: str | None = None
+    reason: str = ""
+    delay_seconds: float = 0.0
+    group: str | None = None
+    group_limit: int | None = None
+    group_delay: float = 0.0
+    error: AttemptError | None = None
+    result: str | None = None
+
+
+_PLAIN_COMPLETION = JobOutcome(JobClaimResult(claimed=False), "completed")[1:]
+
+
+def encode_outcome(item: Any) -> ScriptArgs:
+    """Validate a `JobOutcome` and return its script arguments."""
+    if not isinstance(item, JobOutcome):
+        raise InvalidArgument("outcomes must be JobOutcome objects")
+    if item[1:] == _PLAIN_COMPLETION:  # the usual case
+        fence = require_fence(item.claim)
+        return (encode_id(item.claim.job_id), "completed", str(fence), "", "")
+    fence, options = require_fence(item.claim), outcome_options(item)
+    if item.result_ref is not None:
+        COMPLETE.validate({"job_id": "", "outcome": "completed", "result_ref": item.result_ref})
+    return _pack_outcome(item.claim.job_id, item.outcome, str(fence), item.result_ref or "", options)
+
+
+def simplify_outcome(item: JobOutcome) -> JobOutcome:
+    """Validate an outcome, and reduce its reason and error to what would be stored, which JSON can express."""
+    encode_outcome(item)
+    if item.reason == "" and item.error is None:
+        return item
+    error = None if item.error is None else orjson.loads(encode_error(item.error))
+    return item._replace(reason=encode_reason(item.reason), error=error)
+
+
+def decode_outcome(encoded: tuple[Any, ...], status: str, meta: Meta) -> FinishResult:
+    """Return the result of an accepted outcome, given script arguments that start with its job ID and outcome."""
+    job_id, outcome = encoded[0], encoded[1]
+    if outcome == "stopped":
+        return JobCompleteResult(meta=meta, job_id=job_id, state="failed")
+    if outcome not in ("completed", "failed"):
+        return JobReleaseResult(meta=meta, job_id=job_id, state="queued")
+    if status == "idempotent":
+        return JobCompleteResult(meta=meta._replace(replayed=True), job_id=job_id, state=outcome, idempotent=True)
+    return _build_completion({"meta": meta, "job_id": job_id, "state": outcome})
+
+
+def check_result(text: Any) -> str:
+    """Return a job's result, or raise `InvalidArgument` unless it is JSON text within the size limit."""
+    if not isinstance(text, str):
+        raise InvalidArgument(f"result must be JSON text, not {type(text).__name__}: use json.dumps()")
+    if (size := len(text.encode(errors="replace"))) > limit("result"):
+        raise InvalidArgument(f"result has {size:,} bytes; the limit is {limit('result'):,}, so store it elsewhere")
+    try:
+        orjson.loads(text)
+    except ValueError as error:
+        raise InvalidArgument(f"result is not valid JSON: {error}") from None
+    return text
+
+
+def outcome_options(item: JobOutcome) -> Fields:
+    """Validate an outcome, and return its options as `options.lua` names them."""
+    if item.outcome != "deferred" and (item.group is not None or item.group_limit is not None):
+        raise InvalidArgument("only a deferred job can be given a group")
+    if item.outcome != "completed" and item.result is not None:
+        raise InvalidArgument("only a completed job can be given a result")
+    if item.outcome == "stopped":
+        return _stop_options(item.claim.meta)
+    options: dict[str, Any] = {}
+    if item.group_delay:
+        options["group_delay_ms"] = encode_delay("group_delay", item.group_delay)
+    if item.outcome == "completed":
+        return options if item.result is None else options | {"result": check_result(item.result)}
+    if item.outcome in ("released", "deferred"):
+        options |= encode_job_options({name: getattr(item, name) for name in ("delay_seconds", "group", "group_limit")})
+    elif item.outcome != "failed":
+        raise InvalidArgument("outcome must be 'completed', 'failed', 'released', 'deferred' or 'stopped'")
+    if item.reason and (reason := encode_reason(item.reason)):
+        options["reason"] = reason
+    if item.error is not None and item.outcome != "deferred":
+        options["error"] = encode_error(item.error)
+    return options
+
+
+def _stop_options(meta: Meta) -> Fields:
+    """Name the slot to free, because retention may have deleted the cancelled job."""
+    if meta.group is None:
+        return {}
+    if not (is_unicode(meta.project) and is_unicode(meta.group)):
+        raise InvalidArgument("the claim's project and group must be text")
+    return {"project": meta.project, "group": meta.group} if meta.project else {"group": meta.group}
+
+
+def _pack_outcome(job_id: str, outcome: str, fence: str, result_ref: str, options: Fields | None) -> ScriptArgs:
+    return (encode_id(job_id), outcome, fence, result_ref, orjson.dumps(options).decode() if options else "")
+
+
+class FinishScript(ToolScript[Any]):
+    """A tool that records the outcome of one claim."""
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        get = arguments.get
+        return NO_CLAIM + _pack_outcome(
+            arguments["job_id"], get("outcome", "released"), get("fence", ""), get("result_ref", ""), get("options")
+        )
+
+    def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> FinishResult:
+        _effect, status = reply
+        outcome = (arguments["job_id"], arguments.get("outcome", "released"))
+        return decode_outcome(outcome, status.decode(), decode_meta(reply, request_id))
+
+
+COMPLETE: ToolScript[JobCompleteResult] = FinishScript("job_complete", JobCompleteResult, "finish_and_claim")
+RELEASE: ToolScript[JobReleaseResult] = FinishScript("job_release", JobReleaseResult, "finish_and_claim")
