@@ -11,8 +11,8 @@ import sysconfig
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -29,37 +29,17 @@ from shampoo_queue.cli.render import pluralize
 from shampoo_queue.client.environment import DEFAULT_URL
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.signals import stop_on_signals
-from shampoo_queue.worker import Fail, Job, Worker
+from shampoo_queue.worker import Fail, Job
+from shampoo_queue.worker.demo import KIND, hash_file, run_worker
 from shampoo_queue.worker.supervisor import Child
 
 PROJECT = "demo"
-KIND = "hash"
-LEASE_SECONDS = 2
 FINAL_EVENTS = ("job.completed", "job.failed")
 MAX_FILES = 5_000
 POLL_SECONDS = 0.05
 STALL_SECONDS = 120.0  # includes starting Python on an overloaded machine
 
 Record = Mapping[str, Any]
-
-worker = Worker()
-crashing_worker = Worker()
-
-
-@worker.handles(KIND, runs_in="thread", lease_seconds=LEASE_SECONDS, concurrency=8)
-def hash_file(job: Job) -> str:
-    """Return the digest of the file named in the payload."""
-    try:
-        with open(job.json()["path"], "rb") as file:
-            return f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
-    except OSError as error:
-        raise Fail(f"unreadable: {error.strerror}") from None
-
-
-@crashing_worker.handles(KIND, runs_in="thread", lease_seconds=LEASE_SECONDS, concurrency=8)
-def crash(_job: Job) -> None:
-    """Die by SIGKILL while holding a job. Sent by another process, the signal could arrive between jobs or too late."""
-    os.kill(os.getpid(), signal.SIGKILL)
 
 
 @click.command(cls=Command)
@@ -110,18 +90,6 @@ def list_source_files() -> list[Path]:
 
 def _interrupt(_force: bool) -> None:
     raise KeyboardInterrupt
-
-
-@contextmanager
-def run_worker(url: str, profile: str, client_id: str, attribute: str = "worker") -> Iterator[Child]:
-    """Run one of this module's workers with `shampoo work`. The URL stays out of the process list."""
-    options = [f"--profile={profile}", f"--as={client_id}", "--durability=memory", "--log-level=error"]
-    child = Child(["work", f"{__name__}:{attribute}", *options], SHAMPOO_URL=url, SHAMPOO_URL_FILE="")
-    with child.process as process:
-        try:
-            yield child
-        finally:
-            process.kill()  # its jobs are finished, or the demo is being abandoned
 
 
 def _run(queue: Shampoo, url: str, files: list[Path], workers: int) -> dict[str, list[str]]:

@@ -4,25 +4,20 @@ from __future__ import annotations
 
 import gc
 import os
-import sys
-import traceback
 from collections.abc import Callable
 from functools import partial
-from importlib import import_module
-from pathlib import Path
 from typing import Any
 
 import click
 
 from shampoo_queue.app import App
+from shampoo_queue.app.loading import load_worker
 from shampoo_queue.cli.options import Command, current, duration, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import ExitStatus, exit_now
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
-from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.commands import build_worker
-from shampoo_queue.worker.pools import require_native_threads
 from shampoo_queue.worker.telemetry import log
 
 # At the default, the collector keeps scanning the requests in flight, which takes a tenth of the CPU time.
@@ -98,36 +93,6 @@ def _configure(target: App | Worker) -> Worker:
 def _exit_stuck() -> None:
     log.error("a handler is blocking the event loop; exiting without it")
     exit_now(ExitStatus.FAILED)
-
-
-def load_worker(target: str) -> App | Worker:
-    """Import the app or worker named by "module:attribute", or raise `ConfigurationError`."""
-    module, _, attribute = target.partition(":")
-    if "/" in module or module.startswith(".") or module.endswith(".py"):
-        raise ConfigurationError(f"{safe_name(module)} is a path: use a module name, such as myapp.jobs:worker")
-    if os.getcwd() not in sys.path:
-        sys.path.insert(0, os.getcwd())
-    try:
-        value: object = import_module(module)
-    except (Exception, SystemExit) as error:
-        raise ConfigurationError(f"module {safe_name(module)} cannot be imported: {_describe(error)}") from None
-    require_native_threads()
-    attribute = attribute or ("app" if hasattr(value, "app") and not hasattr(value, "worker") else "worker")
-    for name in attribute.split("."):
-        value = getattr(value, name, None)
-    if not isinstance(value, App | Worker):
-        raise ConfigurationError(f"there is no App or Worker {safe_name(attribute)} in module {safe_name(module)}")
-    return value
-
-
-def _describe(error: BaseException) -> str:
-    """Describe an import failure, with its location in the user's code."""
-    if isinstance(error, SyntaxError):
-        return f"{type(error).__name__}: {error.msg} ({Path(error.filename or '?').name}:{error.lineno})"
-    frames = traceback.extract_tb(error.__traceback__)[2:]  # skip load_worker and import_module
-    frames = [frame for frame in frames if not frame.filename.startswith("<frozen ")]
-    location = f" ({Path(frames[-1].filename).name}:{frames[-1].lineno})" if frames else ""
-    return f"{type(error).__name__}: {error}{location}"
 
 
 @click.command(cls=Command, params=worker_options(), epilog=EPILOG, context_settings={"show_default": True})

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import threading
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -38,8 +39,12 @@ def open_supervisor_pipe() -> Connection[Stats | None, None] | None:
     return Connection(int(descriptor), readable=False)
 
 
-def report_stats(pipe: Connection[Stats | None, None], worker: Worker) -> None:
-    """Send statistics until the supervisor is gone, then stop the worker."""
+def start_reporting(pipe: Connection[Stats | None, None], worker: Worker) -> None:
+    """Send statistics in the background until the supervisor is gone, then stop the worker."""
+    threading.Thread(target=_report_stats, args=(pipe, worker), daemon=True).start()
+
+
+def _report_stats(pipe: Connection[Stats | None, None], worker: Worker) -> None:
     with suppress(OSError):
         while True:
             pipe.send(worker.stats())

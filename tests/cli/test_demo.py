@@ -21,6 +21,7 @@ from redis import Redis
 
 from shampoo_queue.cli import demo
 from shampoo_queue.transport.embedded import EmbeddedServer
+from shampoo_queue.worker.demo import run_worker
 from shampoo_queue.worker.supervisor import Child
 from tests.cli.helpers import add_jobs
 from tests.support.cli import PROGRAM, Cli
@@ -113,7 +114,6 @@ def test_signals_leave_no_process_behind_and_the_folder_is_reusable(tmp_path: Pa
 @pytest.mark.slow
 def test_demo_passes_if_the_workers_outrun_it(cli: Cli, files: list[Path]) -> None:
     del files[1:]
-    run_worker = demo.run_worker
 
     @contextmanager
     def start_and_fall_behind(*arguments: str) -> Iterator[Child]:
@@ -128,7 +128,7 @@ def test_demo_passes_if_the_workers_outrun_it(cli: Cli, files: list[Path]) -> No
 
 
 def test_worker_errors_are_relayed(capfd: pytest.CaptureFixture[str]) -> None:
-    with demo.run_worker("redis://127.0.0.1:1", "demo", "worker-1") as child:
+    with run_worker("redis://127.0.0.1:1", "demo", "worker-1") as child:
         child.process.wait(60)
     assert re.fullmatch(r"unavailable: .*127.0.0.1:1.*\n", capfd.readouterr().err)
 

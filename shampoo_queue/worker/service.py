@@ -1,0 +1,50 @@
+"""Run a worker as the main task of its process: stop signals, the exit status, and threads that outlive it."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+
+from shampoo_queue.signals import stop_on_signals
+from shampoo_queue.worker.hooks import WorkerFailed
+from shampoo_queue.worker.telemetry import Stats
+from shampoo_queue.worker.worker import Worker
+
+FAILURE_STATUS = 1
+THREAD_JOIN_SECONDS = 2.0
+# After each I/O call a renewal queues behind every CPU-bound thread. At the default 5 ms that can outlast a lease.
+SWITCH_INTERVAL_SECONDS = 0.0005
+
+
+def run_until_stopped(worker: Worker, run: Callable[[], Stats]) -> int:
+    """Call ``run``, which runs the worker without signal handlers of its own, and return the exit status."""
+
+    def stop(force: bool) -> None:
+        if force and worker.stats().state in ("not running", "stopped"):  # in a startup or shutdown hook
+            os._exit(request.exit_status)
+        worker.stop(now=force)
+
+    switch_interval = sys.getswitchinterval()
+    sys.setswitchinterval(min(switch_interval, SWITCH_INTERVAL_SECONDS))
+    try:
+        with stop_on_signals(stop, exiting=True) as request:
+            stats = run()
+    except WorkerFailed:  # already logged
+        return FAILURE_STATUS
+    finally:
+        sys.setswitchinterval(switch_interval)
+    if stats.unsent and not request.exit_status:
+        return FAILURE_STATUS
+    return request.exit_status
+
+
+def join_new_threads(existing: set[threading.Thread]) -> bool:
+    """Wait briefly for new non-daemon threads, and return whether they all finished."""
+    deadline = time.monotonic() + THREAD_JOIN_SECONDS
+    threads = [thread for thread in threading.enumerate() if not thread.daemon and thread not in existing]
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
+    return not any(thread.is_alive() for thread in threads)
