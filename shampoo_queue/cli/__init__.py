@@ -1,6 +1,6 @@
 """The `shampoo` command line: parse options, call the library, print the result.
 
-`app` maps each command to its module. `options`, `output`, `render` and `streams` are shared by all commands.
+`app` maps each command to its module. `base`, `options`, `output`, `render` and `streams` are shared.
 """
 
 import os

@@ -8,30 +8,71 @@ import os
 import traceback
 from importlib import import_module
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 from click.shell_completion import shell_complete
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import Group, Invocation, global_options
-from shampoo_queue.cli.output import ExitStatus
-from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError, InvalidArgument
+from shampoo_queue.cli.base import ExitStatus, Group, Invocation, global_options
 from shampoo_queue.version import __version__
 
-# Help section -> module -> the commands that the module defines.
+
+class Entry(NamedTuple):
+    """A command, described well enough to list it without importing its module."""
+
+    name: str
+    module: str  # in this package
+    summary: str  # the first paragraph of the command's docstring; a test compares them
+
+
 SECTIONS = {
-    "Use the queue": {"demo": ["demo"], "registry": ["init"], "tools": ["tools", "call"], "schedules": ["schedule"]},
-    "Run a service": {"work": ["work", "pump"], "serve": ["serve", "mcp"]},
-    "Inspect": {
-        "status": ["status", "top", "who"],
-        "jobs": ["failures", "job", "lane", "explain"],
-        "history": ["history"],
-    },
-    "Manage the registry": {"registry": ["principal", "token", "quorum", "task"]},
-    "Control": {"controls": ["pause", "drain", "resume", "kind", "settings"]},
-    "Maintain": {"admin": ["doctor", "verify", "export", "prune", "expire", "scripts"]},
+    "Use the queue": [
+        Entry("demo", "demo", "Run a self-checking demo."),
+        Entry("init", "registry", "Set up a principal that can create and run a project's jobs."),
+        Entry("tools", "tools", "Describe the tools, with their arguments, results and errors."),
+        Entry("call", "tools", "Call a tool as a principal."),
+        Entry("schedule", "schedules", "Create jobs on cron schedules."),
+    ],
+    "Run a service": [
+        Entry("work", "work", "Run a worker."),
+        Entry("pump", "work", "Deliver jobs as HTTP requests."),
+        Entry("serve", "serve", "Serve the HTTP API, MCP, metrics and dashboard."),
+        Entry("mcp", "serve", "Run an MCP server on stdin and stdout."),
+    ],
+    "Inspect": [
+        Entry("status", "status", "Show job counts, throughput and server health."),
+        Entry("top", "status", "Watch the queue live."),
+        Entry("who", "status", "List live workers and other lease holders."),
+        Entry("failures", "jobs", "Group failed and exhausted jobs by kind and error."),
+        Entry("job", "jobs", "List, show, retry and cancel jobs."),
+        Entry("lane", "jobs", "List and show lanes."),
+        Entry("explain", "jobs", "Explain why a job is not claimable or a claim finds nothing."),
+        Entry("history", "history", "Show, follow or archive the event history."),
+    ],
+    "Manage the registry": [
+        Entry("principal", "registry", "Manage principals, the identities that call the tools."),
+        Entry("token", "registry", "Manage access tokens for HTTP and MCP."),
+        Entry("quorum", "registry", "Manage quorums, the groups that lanes belong to."),
+        Entry("task", "registry", "Manage the tasks that lanes can refer to."),
+    ],
+    "Control": [
+        Entry("pause", "controls", "Pause a job kind or the whole profile."),
+        Entry("drain", "controls", "Stop new claims for a principal, holder or project."),
+        Entry("resume", "controls", "Undo a pause or a drain."),
+        Entry("kind", "controls", "Manage concurrency and rate limits for job kinds."),
+        Entry("settings", "controls", "Show or change quotas and retention limits."),
+    ],
+    "Maintain": [
+        Entry("doctor", "admin", "Check records, indexes and counters."),
+        Entry("verify", "admin", "Check stored records against the history."),
+        Entry("export", "admin", "Export jobs, events and schedules as JSON lines."),
+        Entry("prune", "admin", "Delete finished jobs and events beyond the retention limits now."),
+        Entry("expire", "admin", "Process due delays and expired leases now."),
+        Entry("scripts", "admin", "Manage the Lua libraries on the server."),
+    ],
 }
-COMMANDS = {name: module for section in SECTIONS.values() for module, names in section.items() for name in names}
+COMMANDS = {entry.name: entry for entries in SECTIONS.values() for entry in entries}
 
 
 class RootGroup(Group):
@@ -43,15 +84,15 @@ class RootGroup(Group):
     def get_command(self, _context: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
-        command: click.Command = getattr(import_module(f"shampoo_queue.cli.{COMMANDS[cmd_name]}"), cmd_name)
+        module = import_module(f"shampoo_queue.cli.{COMMANDS[cmd_name].module}")
+        command: click.Command = getattr(module, cmd_name)
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, COMMANDS))
-        for title, section in SECTIONS.items():
-            commands = filter(None, (self.get_command(ctx, name) for names in section.values() for name in names))
+        for title, entries in SECTIONS.items():
             with formatter.section(title):
-                formatter.write_dl([(f"{command.name:{width}}", command.get_short_help_str()) for command in commands])
+                formatter.write_dl([(entry.name.ljust(width), entry.summary) for entry in entries])
 
 
 @click.group(
@@ -76,10 +117,12 @@ def shampoo() -> None:
 def run(arguments: list[str]) -> int:
     """Run one command line and return its exit status. Errors are printed without a traceback."""
     invocation = Invocation(argv=arguments.copy())
-    logger, handler = logging.getLogger("shampoo_queue"), _LibraryLogHandler()
+    logger = logging.getLogger("shampoo_queue")
+    handler = _LibraryLogHandler()
     logger.addHandler(handler)
+    instruction = os.environ.get("_SHAMPOO_COMPLETE")
     try:
-        if instruction := os.environ.get("_SHAMPOO_COMPLETE"):
+        if instruction:
             return shell_complete(shampoo, {}, "shampoo", "_SHAMPOO_COMPLETE", instruction)
         with shampoo.make_context("shampoo", arguments, obj=invocation) as context:
             status: int = shampoo.invoke(context) or int(invocation.failed)
@@ -109,21 +152,30 @@ def _report(error: BaseException, invocation: Invocation, logged_errors: list[st
             error.show(message)
             streams.log(*message.getvalue().splitlines())
             return ExitStatus.USAGE
+        case _:
+            status, line = _describe_failure(error, invocation, logged_errors)
+            streams.log(line)
+            return status
+
+
+def _describe_failure(error: BaseException, invocation: Invocation, logged_errors: list[str]) -> tuple[int, str]:
+    """Return the exit status and the message for an error that a command raised."""
+    from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError, InvalidArgument
+
+    match error:
         case streams.OutputError():
-            status, line = ExitStatus.FAILED, f"output_failed: cannot write to stdout: {error}"
+            return ExitStatus.FAILED, f"output_failed: cannot write to stdout: {error}"
         case InvalidArgument() if not invocation.calls_tool:
-            status, line = ExitStatus.USAGE, f"invalid_argument: {error.message.removeprefix('invalid argument: ')}"
+            return ExitStatus.USAGE, f"invalid_argument: {error.message.removeprefix('invalid argument: ')}"
         case CallError():
             status = ExitStatus.UNAVAILABLE if error.code == "unavailable" else ExitStatus.FAILED
-            line = ": ".join([error.code, error.message, *logged_errors])
+            return status, ": ".join([error.code, error.message, *logged_errors])
         case EngineError():
-            status, line = ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(str(error))}"
+            return ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(str(error))}"
         case ConfigurationError():
-            status, line = ExitStatus.USAGE, f"configuration: {_join_lines(str(error))}"
+            return ExitStatus.USAGE, f"configuration: {_join_lines(str(error))}"
         case _:
-            status, line = ExitStatus.FAILED, f"internal: internal error: {_describe_bug(error)}"
-    streams.log(line)
-    return status
+            return ExitStatus.FAILED, f"internal: internal error: {_describe_bug(error)}"
 
 
 def _join_lines(message: str) -> str:

@@ -12,7 +12,8 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.options import Command, Group, connect, current, parse_int
+from shampoo_queue.cli.base import Command, Group, current
+from shampoo_queue.cli.options import connect, parse_int
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.contract.errors import CallError, InvalidArgument
 from shampoo_queue.operations.admin.controls import MAX_CONCURRENCY

@@ -22,9 +22,9 @@ import click
 
 from shampoo_queue import Event, Shampoo, ToolError, replay
 from shampoo_queue.cli import render
+from shampoo_queue.cli.base import Command, ExitStatus, current
 from shampoo_queue.cli.history import iter_events
-from shampoo_queue.cli.options import Command, current
-from shampoo_queue.cli.output import ExitStatus, progress
+from shampoo_queue.cli.output import progress
 from shampoo_queue.cli.render import pluralize
 from shampoo_queue.client.environment import DEFAULT_URL
 from shampoo_queue.contract.errors import ConfigurationError

@@ -16,7 +16,8 @@ from rich.text import Text
 
 from shampoo_queue import Event, Shampoo, contract
 from shampoo_queue.cli import files, render, streams
-from shampoo_queue.cli.options import Command, inspect
+from shampoo_queue.cli.base import Command
+from shampoo_queue.cli.options import inspect
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.queries.history import list_events

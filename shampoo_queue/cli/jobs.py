@@ -15,7 +15,8 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.options import Command, Group, connect, inspect
+from shampoo_queue.cli.base import Command, Group
+from shampoo_queue.cli.options import connect, inspect
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.contract.errors import InvalidArgument

@@ -11,11 +11,10 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from enum import IntEnum
 from typing import Any, NoReturn
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import current
+from shampoo_queue.cli.base import current
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage.commands import T
 
@@ -23,16 +22,6 @@ PROGRESS_INTERVAL_SECONDS = 5.0
 RECONNECT_SECONDS = 1.0
 
 ProgressCallback = Callable[[str, int, int], None]  # label, completed, total
-
-
-class ExitStatus(IntEnum):
-    """The exit statuses of `shampoo`."""
-
-    OK = 0
-    FAILED = 1
-    USAGE = 2
-    UNAVAILABLE = 3
-    INTERRUPTED = 130
 
 
 def exit_now(status: int) -> NoReturn:

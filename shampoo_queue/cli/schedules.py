@@ -7,7 +7,8 @@ from typing import Any
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import Group, SharedOption, caller_options, connect, current, inspect
+from shampoo_queue.cli.base import Group, SharedOption, current
+from shampoo_queue.cli.options import caller_options, connect, inspect
 from shampoo_queue.cli.output import emit, emit_list, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations import schedules

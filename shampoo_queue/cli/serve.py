@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from shampoo_queue.cli import streams
+from shampoo_queue.cli.base import Command, current
 from shampoo_queue.cli.logs import log_options, log_to_stderr
-from shampoo_queue.cli.options import Command, caller_options, connect, current, raise_open_file_limit, require_extra
+from shampoo_queue.cli.options import caller_options, connect, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import exit_now
 from shampoo_queue.client.environment import LOCAL_SCHEMES, REMOTE_SCHEMES
 from shampoo_queue.contract.errors import ConfigurationError

@@ -17,7 +17,8 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.options import Command, inspect
+from shampoo_queue.cli.base import Command
+from shampoo_queue.cli.options import inspect
 from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
 from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
 from shampoo_queue.operations.jobs.workers import Workers

@@ -13,9 +13,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import IO, Any
 
-from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.transport.urls import PUBLIC_OPTIONS
-
 # Control characters, line separators, bidirectional overrides and lone surrogates.
 _UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _URL_CREDENTIALS = re.compile(r"://[^'\"\n]*@")
@@ -97,6 +94,8 @@ def redact_urls(text: str) -> str:
     """Replace the credentials and secret options of every URL with asterisks."""
     if "@" not in text and "?" not in text and "&" not in text:  # most log lines
         return text
+    from shampoo_queue.transport.urls import PUBLIC_OPTIONS  # here, because `shampoo --help` must not load redis-py
+
     text = _URL_CREDENTIALS.sub("://***@", text)
     public = {*PUBLIC_OPTIONS, "allow_http"}
     return _URL_OPTION.sub(lambda match: match[0] if match[2] in public else f"{match[1]}{match[2]}=***", text)
@@ -139,22 +138,3 @@ def wait_for_hangup(seconds: float) -> bool:
         time.sleep(seconds)
         return False
     return bool(poller.poll(seconds * 1000))
-
-
-def read_stdin(name: str, max_bytes: int, encoding: str = "utf-8") -> str:
-    """Read the argument `name` from stdin, without newline translation.
-
-    Raises:
-        InvalidArgument: The input is unreadable, too large or not UTF-8.
-    """
-    if sys.stdin is None:
-        raise InvalidArgument(f"cannot read {name} from stdin: it is closed")
-    try:
-        content = sys.stdin.buffer.read(max_bytes + 1)
-        if len(content) > max_bytes:
-            raise InvalidArgument(f"{name} is larger than {max_bytes:,} UTF-8 bytes")
-        return content.decode(encoding)
-    except OSError as error:
-        raise InvalidArgument(f"cannot read {name} from stdin: {error.strerror}") from None
-    except UnicodeDecodeError as error:
-        raise InvalidArgument(f"{name} is not valid UTF-8 at byte {error.start + 1} of stdin") from None

@@ -11,7 +11,8 @@ import click
 
 from shampoo_queue import ToolResult, contract
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.options import Command, Group, SharedOption, caller_options, connect, current, parse_int
+from shampoo_queue.cli.base import Command, Group, SharedOption, current
+from shampoo_queue.cli.options import caller_options, connect, parse_int, read_stdin
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
@@ -165,7 +166,7 @@ def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str
         names = ", ".join(f"--{name.replace('_', '-')}" for name in options)
         raise click.UsageError(f"--args cannot be combined with {names}.")
     if text == "-":
-        text = streams.read_stdin("--args", MAX_ARGS_BYTES, "utf-8-sig")
+        text = read_stdin("--args", MAX_ARGS_BYTES, "utf-8-sig")
     try:
         return load_object(text, parse_int)
     except InvalidJson as error:
@@ -176,7 +177,7 @@ def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str
 def _parse_value(tool: contract.Tool, name: str, text: str) -> Any:
     """Parse an option's value, which is JSON unless the argument is text or an integer."""
     if text == "-" and name in STDIN_ARGUMENTS:
-        text = streams.read_stdin(name, contract.limit(name))
+        text = read_stdin(name, contract.limit(name))
     json_type = non_null_schema(tool, name).get("type")
     if json_type in ("string", "integer"):
         return text if json_type == "string" else parse_int(text)

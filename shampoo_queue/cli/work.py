@@ -12,8 +12,9 @@ import click
 
 from shampoo_queue.app import App
 from shampoo_queue.app.loading import load_worker
-from shampoo_queue.cli.options import Command, current, duration, raise_open_file_limit, require_extra
-from shampoo_queue.cli.output import ExitStatus, exit_now
+from shampoo_queue.cli.base import Command, ExitStatus, current
+from shampoo_queue.cli.options import duration, raise_open_file_limit, require_extra
+from shampoo_queue.cli.output import exit_now
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Stats, Worker

@@ -12,8 +12,9 @@ from unittest.mock import Mock
 import click
 import pytest
 
-from shampoo_queue.cli.app import shampoo
+from shampoo_queue.cli.app import COMMANDS, shampoo
 from shampoo_queue.client import Ops
+from shampoo_queue.client.environment import DURABILITY_SECONDS
 from tests.cli.helpers import UNKNOWN_ID, add_jobs
 from tests.support.cli import Cli
 
@@ -50,9 +51,32 @@ def test_root_help_groups_the_commands(cli: Cli) -> None:
     assert "\nRun a service:\n  work " in text
 
 
+def test_root_help_repeats_each_summary_exactly() -> None:
+    summaries = {path[0]: command.short_help for path, command in walk(shampoo) if len(path) == 1}
+    assert {name: entry.summary for name, entry in COMMANDS.items()} == summaries
+
+
+def test_root_help_shows_the_default_wait_for_durability(cli: Cli) -> None:
+    words = cli.run("--help").out.decode().split()
+    assert f"that level. Default: {DURABILITY_SECONDS:g}. " in " ".join(words)
+
+
+def imported_modules(stderr: str) -> set[str]:
+    return {line.rpartition("|")[2].strip() for line in stderr.splitlines()}
+
+
+@pytest.mark.parametrize("option", ["--version", "--help"])
+def test_version_and_help_load_no_command_and_no_library(cli: Cli, option: str) -> None:
+    result = cli.process(option, env={"PYTHONPROFILEIMPORTTIME": "1"})
+    imported = imported_modules(result.err)
+    assert result.status == 0
+    assert "click" in imported
+    assert not imported & {"asyncio", "pydantic", "redis", "rich", "shampoo_queue.cli.output"}
+
+
 def test_piped_call_skips_heavy_imports(cli: Cli) -> None:
     result = cli.process("call", "job_claim", "--as", "w", env={"PYTHONPROFILEIMPORTTIME": "1"})
-    imported = {line.rpartition("|")[2].strip() for line in result.err.splitlines()}
+    imported = imported_modules(result.err)
     assert result.json == {"claimed": False}
     assert "click" in imported
     assert not imported & {"rich", "starlette", "mcp", "shampoo_queue.worker"}

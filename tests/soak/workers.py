@@ -18,7 +18,7 @@ from unittest.mock import patch
 
 from shampoo_queue import AsyncShampoo
 from shampoo_queue.cli.app import run as run_command
-from shampoo_queue.cli.output import ExitStatus
+from shampoo_queue.cli.base import ExitStatus
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage.commands import Operation, T
 from shampoo_queue.worker import Fail, Job, Release, Worker

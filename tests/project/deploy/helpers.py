@@ -15,7 +15,7 @@ import yaml  # type: ignore[import-untyped]
 
 from shampoo_queue.app.loading import load_worker
 from shampoo_queue.cli.app import shampoo
-from shampoo_queue.cli.options import Invocation
+from shampoo_queue.cli.base import Invocation
 from tests.support.servers import Server
 from tests.system.interop.install import FOLDER
 

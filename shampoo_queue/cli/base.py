@@ -1,0 +1,135 @@
+"""The click base classes, the global options and the state of one command line.
+
+`shampoo --help` loads this module, so it must not import the client, pydantic or redis-py until a command runs.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, fields
+from enum import IntEnum
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.core import ParameterSource
+
+from shampoo_queue.cli import streams
+
+if TYPE_CHECKING:
+    from shampoo_queue.client.environment import Environment
+    from shampoo_queue.contract.errors import NotDurable
+
+
+class ExitStatus(IntEnum):
+    """The exit statuses of `shampoo`."""
+
+    OK = 0
+    FAILED = 1
+    USAGE = 2
+    UNAVAILABLE = 3
+    INTERRUPTED = 130
+
+
+@dataclass
+class Invocation:
+    """The state of one command line: the value of each `SharedOption`, and what decides the exit status."""
+
+    argv: list[str] = field(default_factory=list)
+    url: str | None = None
+    url_file: str | None = None
+    token: str | None = field(default=None, repr=False)  # an app's; an option would show in the process list
+    profile: str | None = None
+    project: str | None = None
+    operator: str | None = None
+    durability: str | None = None
+    durability_seconds: float | None = None
+    json: bool = False
+    principal: str | None = None
+    holder: str | None = None
+    request_id: str | None = None
+    fence: str | None = None
+    arguments: str | None = None
+    meta: bool = False
+    durability_error: NotDurable | None = None
+    failed: bool = False  # the latest result reported a failure
+    calls_tool: bool = False  # an invalid argument is then the tool's error, not a usage error
+
+    @property
+    def environment(self) -> Environment:
+        """The options, completed from the environment."""
+        from shampoo_queue.client.environment import Environment
+
+        return Environment.read(**{setting.name: getattr(self, setting.name) for setting in fields(Environment)})
+
+    def resolve_url(self) -> str:
+        """Return the server URL. `--url` overrides the URL file, which overrides SHAMPOO_URL."""
+        from shampoo_queue.client.environment import read_url
+
+        return read_url(self.url_file) if self.url is None else self.url
+
+
+def current() -> Invocation:
+    """Return the state of the running command line."""
+    return click.get_current_context().ensure_object(Invocation)
+
+
+class SharedOption(click.Option):
+    """An option stored on the `Invocation`, so it may come before or after a subcommand. The last value wins."""
+
+    def __init__(self, *names: str, **attributes: Any) -> None:
+        super().__init__(names, expose_value=False, callback=self._store, **attributes)
+
+    @staticmethod
+    def _store(context: click.Context, option: click.Parameter, value: Any) -> None:
+        if context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE:
+            setattr(context.ensure_object(Invocation), str(option.name), value)
+
+
+def setting_option(flag: str, variable: str, metavar: str, description: str, **attributes: Any) -> SharedOption:
+    """Build an option that overrides a variable. Reading that is left to `Environment`."""
+    return SharedOption(flag, metavar=metavar, help=f"{description}  [env var: {variable}]", **attributes)
+
+
+def global_options(*, hidden: bool) -> list[click.Parameter]:
+    """Build the options that every command accepts."""
+    setting = partial(setting_option, hidden=hidden)
+    return [
+        setting("--url", "SHAMPOO_URL", "URL", "Server URL. Default: the embedded server."),
+        setting("--url-file", "SHAMPOO_URL_FILE", "FILE", "Read the URL from this file."),
+        setting("--profile", "SHAMPOO_PROFILE", "NAME", "Profile (namespace). Default: 'default'."),
+        setting("--operator", "SHAMPOO_OPERATOR", "NAME", "Your name in the history. Default: your user name."),
+        setting(
+            "--durability", "SHAMPOO_DURABILITY", "LEVEL", "For writes: memory (default), fsynced or replicated:N."
+        ),
+        setting(
+            "--durability-seconds",
+            "SHAMPOO_DURABILITY_SECONDS",
+            "SECONDS",
+            "How long to wait for that level. Default: 3.",
+            type=float,
+        ),
+        SharedOption("--json", is_flag=True, hidden=hidden, help="Print JSON even on a terminal."),
+    ]
+
+
+class Command(click.Command):
+    """A command that accepts the global options without listing them in its help."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        kwargs.setdefault("epilog", "See 'shampoo --help' for global options.")
+        super().__init__(*args, **kwargs)
+        self.short_help = " ".join((self.help or "").partition("\n\n")[0].split())  # or click would truncate it
+        declared = {param.name for param in self.params}
+        self.params += [option for option in global_options(hidden=True) if option.name not in declared]
+
+
+class Group(Command, click.Group):
+    """A group whose subcommands accept the global options too."""
+
+    command_class = Command
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not args and not ctx.resilient_parsing:  # click 8.1 reports a missing command as success
+            streams.log(*ctx.get_help().splitlines())
+            ctx.exit(click.UsageError.exit_code)
+        return super().parse_args(ctx, args)
