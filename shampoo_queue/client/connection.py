@@ -27,6 +27,7 @@ from shampoo_queue.contract.errors import (
 )
 from shampoo_queue.operations.admin.registry import RegistryOperations
 from shampoo_queue.operations.calls.caller import Caller, Operator
+from shampoo_queue.operations.calls.remote import IDENTIFY
 from shampoo_queue.operations.queries.history import events_after
 from shampoo_queue.operations.queries.records import list_grants
 from shampoo_queue.storage import keys
@@ -110,7 +111,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
     def _identify(self) -> Operation[None]:
         """Adopt the token's principal and profile."""
         try:
-            identity = yield RemoteCall("identify")
+            identity = yield RemoteCall(IDENTIFY)
         except (Unavailable, InvalidArgument) as error:
             raise EngineError(
                 f"cannot reach a shampoo server at {self.url}: {error.message.partition(': ')[2]}"

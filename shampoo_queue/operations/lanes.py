@@ -201,7 +201,7 @@ def lane_merge(
     return MERGE.run(caller, arguments, request_id=request_id)
 
 
-@remote("lane_get")
+@remote("lane.get.v1", "lane_get")
 def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
     """Return a lane with its job counts. This reads every job of the lane; `job(job_id).lane` does not.
 

@@ -149,7 +149,7 @@ def remove_schedule(caller: Caller, name: str, *, project: str | None = None) ->
     return caller.with_setup(delete_schedule(caller, name, project), [project])
 
 
-@remote("job_create")
+@remote("schedule.set.v1", "job_create")
 def set_schedule(caller: Caller, name: str, arguments: Record) -> Operation[bool]:
     """Create or replace a schedule, given the arguments of `define`, and return whether anything changed."""
     definition = define(**arguments)
@@ -160,7 +160,7 @@ def set_schedule(caller: Caller, name: str, arguments: Record) -> Operation[bool
     return bool(changed)
 
 
-@remote("job_create")
+@remote("schedule.remove.v1", "job_create")
 def delete_schedule(scope: Scope, name: str, project: str) -> Operation[bool]:
     """Remove a schedule, and return whether it existed."""
     arguments = check_name("project", project, empty=True), check_name("name", name)
@@ -168,14 +168,14 @@ def delete_schedule(scope: Scope, name: str, project: str) -> Operation[bool]:
     return decode_text(effect) == "written"
 
 
-@remote("job_list")
+@remote("schedule.list.v1", "job_list")
 def list_schedules(scope: Scope) -> Operation[list[Schedule]]:
     """Return the visible schedules, by project and name."""
     now_ms, records = yield from _read(scope)
     return [_describe(records[key], now_ms) for key in sorted(records)]
 
 
-@remote("job_create")
+@remote("schedule.fire.v1", "job_create")
 def fire_schedules(
     scope: Scope, declared: Sequence[Mapping[str, Any]] = (), *, replace: bool = False
 ) -> Operation[FireResult]:

@@ -26,7 +26,7 @@ from shampoo_queue.contract.results import JobEnqueueResult, JobStateResult, Quo
 from shampoo_queue.operations import lanes
 from shampoo_queue.operations.calls.arguments import ScriptArgs, encode_id, encode_value, new_id
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.calls.remote import AnyOperation, remote
+from shampoo_queue.operations.calls.remote import CALL_TOOL, AnyOperation, remote
 from shampoo_queue.operations.calls.request_ids import check_request_id
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, convert_result
 from shampoo_queue.operations.jobs import creation, leases, outcomes, waiting
@@ -174,7 +174,7 @@ QUERIES: dict[str, Callable[..., Operation[Result | Fields]]] = {
 }
 
 
-@remote(tool="")  # The server authorizes the tool that is named.
+@remote(CALL_TOOL, tool="")  # The server authorizes the tool that is named.
 def call_tool(
     caller: Caller,
     name: str,

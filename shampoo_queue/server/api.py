@@ -25,7 +25,7 @@ from shampoo_queue.contract.replies import encode_reply
 from shampoo_queue.contract.strict_json import parse_object
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, OPERATIONS
+from shampoo_queue.operations.calls.remote import CALL_TOOL, IDENTIFY, MAX_WAIT_SECONDS, OPERATIONS
 from shampoo_queue.operations.calls.request_ids import ForwardedRequestIds, call_digest
 from shampoo_queue.operations.jobs.outcomes import RELEASE
 from shampoo_queue.server import openapi
@@ -175,7 +175,7 @@ async def run_operation(service: ToolService, request: Request) -> Response:
     """Run an operation of the allowlist as the token's principal."""
     name = request.path_params["operation"]
     context = await service.auth.identify_request(request)
-    if name == "identify":
+    if name == IDENTIFY:
         await context.verify()
         identity = {"principal": context.identity.client_id, "profile": context.identity.profile}
         return JsonResponse(encode_reply(identity))
@@ -199,15 +199,15 @@ async def run_operation(service: ToolService, request: Request) -> Response:
 async def _dispatch_operation(
     service: ToolService, context: RequestContext, name: str, arguments: dict[str, Any]
 ) -> Any:
-    if name == "call_tool":
+    if name == CALL_TOOL:
         tool, fields = arguments.pop("name"), arguments.pop("arguments", None)
         return await service.call(context, tool, fields, interface="http", **arguments)
     if arguments.get("waiter") is not None:  # so that nobody can take another principal's wake-ups
         arguments["waiter"] = call_digest(context.identity.client_id, ascii(arguments["waiter"]))
     if "timeout" in arguments:
         arguments["timeout"] = min(arguments["timeout"], MAX_WAIT_SECONDS)
-    function, tool = OPERATIONS[name]
-    return await service.call(context, tool, arguments, interface="http", operation=function)
+    operation = OPERATIONS[name]
+    return await service.call(context, operation.tool, arguments, interface="http", operation=operation)
 
 
 def _parse_operation(name: str, body: bytes) -> tuple[_Envelope, dict[str, Any]]:
@@ -233,7 +233,7 @@ def _parse_operation(name: str, body: bytes) -> tuple[_Envelope, dict[str, Any]]
 @cache
 def _build_model(name: str) -> type[BaseModel]:
     """Return a model of an operation's parameters, other than the caller."""
-    function, _tool = OPERATIONS[name]
+    function = OPERATIONS[name].function
     hints = get_type_hints(function, include_extras=True)
     _caller, *parameters = inspect.signature(function).parameters.values()
     fields: dict[str, Any] = {

@@ -84,7 +84,7 @@ class Middleware:
             state.status = _CLIENT_CLOSED_REQUEST
         finally:
             # A busy worker sends hundreds of these per second, and the history already records their effects.
-            routine = state.status == 200 and scope["path"] == "/v1/client/finish_and_claim"
+            routine = state.status == 200 and scope["path"] == "/v1/client/worker.exchange.v1"
             access_log.log(
                 logging.DEBUG if routine else logging.INFO,
                 "%s %s %s %d %.1fms id=%s token=%s",

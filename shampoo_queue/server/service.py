@@ -17,7 +17,7 @@ from shampoo_queue.client.environment import Environment
 from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, Result, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
-from shampoo_queue.operations.calls.remote import AnyOperation, find_all
+from shampoo_queue.operations.calls.remote import AnyOperation, RemoteOperation, find_all
 from shampoo_queue.operations.jobs.leases import CLAIM
 from shampoo_queue.operations.jobs.waiting import (
     add_poll_jitter,
@@ -106,7 +106,7 @@ class ToolService:
         *,
         interface: Interface,
         wait_seconds: float = 0.0,
-        operation: AnyOperation | None = None,
+        operation: RemoteOperation | None = None,
         **options: Any,
     ) -> Any:
         """Call a tool, whose name and arguments are not yet validated, and return its result.
@@ -122,7 +122,7 @@ class ToolService:
                 then the tool's own errors.
         """
         started_at, code = now(), "ok"
-        label = operation.__name__ if operation else tool if tool in BY_NAME else "other"
+        label = operation.name if operation else tool if tool in BY_NAME else "other"
         profile = context.identity.profile
         try:
             with (
@@ -131,7 +131,7 @@ class ToolService:
             ):
                 await self._authorize(context, tool, interface)
                 if operation:
-                    return await self._run_operation(context, operation, arguments)
+                    return await self._run_operation(context, operation.function, arguments)
                 if wait_seconds and tool == "job_claim":
                     return await self._claim_until(context, arguments, options, started_at + wait_seconds)
                 if tool == "job_get" and isinstance(arguments, dict) and arguments.get("wait_seconds"):

@@ -289,36 +289,38 @@ def test_server_validates_after_authentication(server: RunningServer, queue: Que
     claim = {"claimed": True, "job_id": "j", "meta": {"fence": 1}}
     options: list[dict[str, Any]] = [{"request_id": 7}, {"request_id": "\ud800"}, {"fence": True}, {"arguments": []}]
     invalid: list[tuple[str, dict[str, Any]]] = [
-        *(("call_tool", {"name": "job_claim", **each}) for each in options),
-        ("create", {"arguments": JOB | {"job_id": "mine"}, "options": {}, "request_id": None}),
-        ("create", {"arguments": JOB, "options": {"run_at": "soon"}, "request_id": None}),
-        ("create_batch", {"new_jobs": [JOB] * 101}),
-        ("claim_many", {"count": 101}),
-        ("finish_many", {"outcomes": [[claim, "deleted"]]}),
-        ("report_progress", {"reports": [[claim, {"fraction": 7}]]}),
-        ("fire_schedules", {"declared": [{}]}),
-        ("list_schedules", {"scope": "operator"}),
+        *(("tool.call.v1", {"name": "job_claim", **each}) for each in options),
+        ("job.create.v1", {"arguments": JOB | {"job_id": "mine"}, "options": {}, "request_id": None}),
+        ("job.create.v1", {"arguments": JOB, "options": {"run_at": "soon"}, "request_id": None}),
+        ("batch.create.v1", {"new_jobs": [JOB] * 101}),
+        ("batch.claim.v1", {"count": 101}),
+        ("batch.finish.v1", {"outcomes": [[claim, "deleted"]]}),
+        ("batch.progress.v1", {"reports": [[claim, {"fraction": 7}]]}),
+        ("schedule.fire.v1", {"declared": [{}]}),
+        ("schedule.list.v1", {"scope": "operator"}),
     ]
     assert post(server, conductor, "run_script").status == 404
-    assert post(server, issue_token(queue, "reader", scope="tools:read"), "claim_many", count=1).status == 403
+    assert post(server, issue_token(queue, "reader", scope="tools:read"), "batch.claim.v1", count=1).status == 403
     for status in (422, 401):
         for operation, arguments in invalid:
             assert post(server, conductor, operation, **arguments).status == status, arguments
         revoke(queue, conductor)
-    assert post(server, conductor, "create_batch", new_jobs=[JOB]).status == 401
+    assert post(server, conductor, "batch.create.v1", new_jobs=[JOB]).status == 401
 
 
 def test_backlog_check_takes_as_many_projects_as_a_claim(server: RunningServer, conductor: str) -> None:
     server.call("job_create", {"kind": "k", "project": "p"}, conductor)
     others = [f"other{n}" for n in range(999)]
     for projects, expected in ((others, False), ([*others, "p"], True)):
-        assert post(server, conductor, "has_due_jobs", kinds=["k"], projects=projects).json == {"value": expected}
+        assert post(server, conductor, "queue.has_due_jobs.v1", kinds=["k"], projects=projects).json == {
+            "value": expected
+        }
 
 
 def test_waiters_are_private_to_a_principal(server: RunningServer, conductor: str, worker: str) -> None:
-    assert post(server, conductor, "unregister_waiter", waiter="w", interrupt=True).status == 200
-    assert post(server, worker, "wait_for_wakeup", waiter="w", timeout=0.05).json == {"value": False}
-    assert post(server, conductor, "wait_for_wakeup", waiter="w", timeout=30).json == {"value": True}
+    assert post(server, conductor, "waiter.remove.v1", waiter="w", interrupt=True).status == 200
+    assert post(server, worker, "waiter.wait.v1", waiter="w", timeout=0.05).json == {"value": False}
+    assert post(server, conductor, "waiter.wait.v1", waiter="w", timeout=30).json == {"value": True}
 
 
 @pytest.mark.anyio

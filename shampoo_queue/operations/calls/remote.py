@@ -2,6 +2,9 @@
 
 `@remote` adds an operation to the allowlist. For a remote caller the operation becomes one `RemoteCall`. The server
 checks the arguments against the annotations and runs the same function as the token's principal.
+
+Client and server may be different versions. Each operation therefore has an explicit wire name that ends in a version,
+and a snapshot test pins its parameters and its reply. CONTRIBUTING.md says which changes need a new name.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ import inspect
 import json
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from functools import wraps
 from typing import Any, TypeVar, cast
 
@@ -26,22 +29,36 @@ F = TypeVar("F", bound=AnyOperation)
 
 MAX_WAIT_SECONDS = 25.0  # below the idle timeout of common proxies
 
+IDENTIFY = "token.identify.v1"  # answered by the server itself
+CALL_TOOL = "tool.call.v1"
+_CLOSE_REQUEST = "request.close.v1"
 
-OPERATIONS: dict[str, tuple[AnyOperation, str]] = {}  # the allowlist: each function, and the tool that authorizes it
+
+@dataclass(frozen=True)
+class RemoteOperation:
+    """An operation under its wire name, and the tool that authorizes it."""
+
+    name: str
+    tool: str
+    function: AnyOperation
 
 
-def remote(tool: str, forward: bool = True, **converters: Callable[[Any], Any]) -> Callable[[F], F]:
+OPERATIONS: dict[str, RemoteOperation] = {}  # the allowlist, by wire name
+
+
+def remote(name: str, /, tool: str, forward: bool = True, **converters: Callable[[Any], Any]) -> Callable[[F], F]:
     """Offer an operation over HTTP. Its first parameter is the caller, and it must not trust the others.
 
     Args:
+        name: Its name on the wire, such as ``job.get.v1``.
         tool: The tool whose token scope and rate limit apply.
         forward: False if the function handles a remote caller itself, as it may need several requests.
         **converters: By parameter name, functions that prepare an argument for JSON.
     """
 
     def register(function: F) -> F:
-        assert function.__name__ not in OPERATIONS
-        OPERATIONS[function.__name__] = function, tool
+        assert name not in OPERATIONS
+        OPERATIONS[name] = RemoteOperation(name, tool, function)
         signature = inspect.signature(function)
 
         @wraps(function)
@@ -49,8 +66,10 @@ def remote(tool: str, forward: bool = True, **converters: Callable[[Any], Any]) 
             if not getattr(caller, "remote", False):
                 return function(caller, *args, **kwargs)
             _, *bound = signature.bind(caller, *args, **kwargs).arguments.items()
-            arguments = {name: converters[name](value) if name in converters else value for name, value in bound}
-            return RemoteRequest(caller, function.__name__, **arguments).send()
+            arguments = dict(bound)
+            for parameter in converters.keys() & arguments.keys():
+                arguments[parameter] = converters[parameter](arguments[parameter])
+            return RemoteRequest(caller, name, **arguments).send()
 
         return cast(F, dispatch) if forward else function
 
@@ -86,8 +105,8 @@ class RemoteRequest:
         except CallError as error:
             self._reply = error
         except OperationCancelled:
-            if self._operation == "claim_or_register" or self._arguments.get("name") == "job_claim":
-                yield self._build_call("close_request", {"undo_claim": True}, reservation)
+            if self._operation == "job.claim.v1" or self._arguments.get("name") == "job_claim":
+                yield self._build_call(_CLOSE_REQUEST, {"undo_claim": True}, reservation)
             raise
         outages = find_all(self._reply, Unavailable, Internal)
         self.outcome_unknown |= call.unanswered or any(outage.outcome_unknown for outage in outages)
@@ -97,7 +116,7 @@ class RemoteRequest:
         self.done = not outages
         if self.done and self.outcome_unknown:
             with suppress(CallError):
-                yield self._build_call("close_request", {}, reservation)
+                yield self._build_call(_CLOSE_REQUEST, {}, reservation)
         # Part of a batch may have been applied even if the errors of the rest are final.
         if self.done or (is_final(self._reply) and not getattr(self._reply, "result", None)):
             reservation.release()
@@ -110,7 +129,7 @@ class RemoteRequest:
         return RemoteCall(operation, body, arguments.get("timeout", 30.0) if waits else 0.0)
 
 
-@remote("job_claim")
+@remote(_CLOSE_REQUEST, "job_claim")
 def close_request(caller: Caller, undo_claim: bool = False) -> Operation[None]:
     """Stop a delayed copy of a request from taking effect, and optionally defer the job that it claimed."""
     reservation = caller.request_ids.reserve()

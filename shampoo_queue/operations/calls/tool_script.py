@@ -18,7 +18,7 @@ from shampoo_queue.contract.errors import (
 )
 from shampoo_queue.operations.calls.arguments import ScriptArgs, check_fence, check_holder
 from shampoo_queue.operations.calls.caller import Caller, settle_call
-from shampoo_queue.operations.calls.remote import RemoteRequest
+from shampoo_queue.operations.calls.remote import CALL_TOOL, RemoteRequest
 from shampoo_queue.operations.calls.request_ids import call_digest, check_request_id, is_final, slot_of
 from shampoo_queue.storage.commands import Operation, OperationCancelled, ScriptCall, T
 
@@ -87,7 +87,7 @@ class ToolScript(Generic[R]):
         """
         if caller.remote:
             options = {"request_id": request_id, "fence": fence, "holder": holder}
-            request = RemoteRequest(caller, "call_tool", name=self.tool.name, arguments=arguments, **options)
+            request = RemoteRequest(caller, CALL_TOOL, name=self.tool.name, arguments=arguments, **options)
             return (yield from convert_result(request.send, lambda each: self.result_type(meta=each.meta, **each)))
         reservation = call = None
         if request_id is None:

@@ -54,10 +54,18 @@ MAX_CLAIMS = 10_000
 _OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options") + 1
 
 # The parameter in which each operation takes its items.
-_ITEMS = {"create_batch": "new_jobs", "renew_many": "claims", "finish_many": "outcomes", "finish_and_claim": "outcomes"}
+_ITEMS = {
+    "batch.create.v1": "new_jobs",
+    "batch.renew.v1": "claims",
+    "batch.finish.v1": "outcomes",
+    "batch.finish_and_claim.v1": "outcomes",
+}
 
 # How each operation decodes an accepted item, if not as an outcome. A worker needs only the errors.
-_DECODERS: dict[str, Callable[..., Any]] = {"create_batch": creation.decode_created, "exchange": lambda *_: None}
+_DECODERS: dict[str, Callable[..., Any]] = {
+    "batch.create.v1": creation.decode_created,
+    "worker.exchange.v1": lambda *_: None,
+}
 
 OUTCOME_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, QuotaExceeded)
 
@@ -84,16 +92,16 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
     return caller.with_setup(create_batch(caller, copies), projects)
 
 
-@remote("job_create", forward=False)
+@remote("batch.create.v1", "job_create", forward=False)
 def create_batch(
     caller: Caller, new_jobs: Sequence[creation.JobFields]
 ) -> Operation[list[JobCreateResult | ToolError]]:
     """Create jobs, consuming their dicts, and return one result or error per job, in order."""
     chunks, results = _split(caller, new_jobs, _simplify_job if caller.remote else _encode_job, _OPTIONS_WEIGHT)
-    return _send(caller, (_Request(caller, "create_batch", items) for items in chunks), results)
+    return _send(caller, (_Request(caller, "batch.create.v1", items) for items in chunks), results)
 
 
-@remote("job_claim", forward=False)
+@remote("batch.claim.v1", "job_claim", forward=False)
 def claim_many(
     caller: Caller, count: int, *, kind: str | None = None, lease_seconds: int | None = None
 ) -> Operation[list[JobClaimResult]]:
@@ -106,10 +114,10 @@ def claim_many(
     """
     check_integer("count", count, 0, MAX_CLAIMS)
     filters = _claim_filters(kind, lease_seconds)
-    return _claim(caller, "claim_many", count, filters, [])
+    return _claim(caller, "batch.claim.v1", count, filters, [])
 
 
-@remote("job_renew", forward=False)
+@remote("batch.renew.v1", "job_renew", forward=False)
 def renew_many(
     caller: Caller, claims: Sequence[JobClaimResult], *, lease_seconds: int | None = None
 ) -> Operation[list[JobRenewResult | ToolError]]:
@@ -117,7 +125,7 @@ def renew_many(
     if not caller.remote:
         return gather(renew(caller, claim, lease_seconds=lease_seconds) for claim in claims)
     chunks, results = _split(caller, claims, _check_claim)
-    requests = [_Request(caller, "renew_many", items, lease_seconds=lease_seconds) for items in chunks]
+    requests = [_Request(caller, "batch.renew.v1", items, lease_seconds=lease_seconds) for items in chunks]
     return _send(caller, requests, results)
 
 
@@ -127,17 +135,17 @@ def complete_many(
     """Complete `(claim, result_ref)` pairs, and return one result or error per pair, in order."""
     encode = simplify_outcome if caller.remote else encode_outcome
     chunks, results = _split(caller, done, lambda pair: encode(_to_outcome(pair)))
-    return _send(caller, [_Request(caller, "finish_many", items) for items in chunks], results)
+    return _send(caller, [_Request(caller, "batch.finish.v1", items) for items in chunks], results)
 
 
-@remote("job_complete", forward=False)
+@remote("batch.finish.v1", "job_complete", forward=False)
 def finish_many(caller: Caller, outcomes: Iterable[JobOutcome]) -> Operation[list[FinishResult | ToolError]]:
     """Complete, fail, release or defer many claims, and return one result or error per outcome, in order."""
     chunks, results = _split(caller, outcomes, simplify_outcome if caller.remote else encode_outcome)
-    return _send(caller, [_Request(caller, "finish_many", items) for items in chunks], results)
+    return _send(caller, [_Request(caller, "batch.finish.v1", items) for items in chunks], results)
 
 
-@remote("job_claim", forward=False)
+@remote("batch.finish_and_claim.v1", "job_claim", forward=False)
 def finish_and_claim(
     caller: Caller,
     outcomes: Iterable[JobOutcome],
@@ -159,10 +167,10 @@ def finish_and_claim(
     chunks, results = _split(caller, outcomes, simplify_outcome if caller.remote else encode_outcome)
     parts = list(chunks)
     last = parts.pop() if parts and count else None
-    requests = [_Request(caller, "finish_many", items) for items in parts]
+    requests = [_Request(caller, "batch.finish.v1", items) for items in parts]
     if last:  # Only the last request claims, after every outcome has been recorded.
-        requests.append(_Request(caller, "finish_and_claim", last, count=count, **filters))
-    claim = partial(_claim, caller, "finish_and_claim", count, filters, requests[-1:])
+        requests.append(_Request(caller, "batch.finish_and_claim.v1", last, count=count, **filters))
+    claim = partial(_claim, caller, "batch.finish_and_claim.v1", count, filters, requests[-1:])
     return _finish_and_claim(caller, requests, results, claim)
 
 
@@ -170,7 +178,7 @@ def finish_and_claim(
 ExchangeReply = tuple[list[ToolError | None], list[JobClaimResult], str | None, float | None]
 
 
-@remote("job_claim", outcomes=lambda outcomes: list(map(simplify_outcome, outcomes)))
+@remote("worker.exchange.v1", "job_claim", outcomes=lambda outcomes: list(map(simplify_outcome, outcomes)))
 def exchange(
     caller: Caller, outcomes: Sequence[JobOutcome], demand: Demand | None, waiter: str | None = None, cursor: str = ""
 ) -> Operation[ExchangeReply]:
@@ -187,7 +195,7 @@ def exchange(
     if not cursor.isascii():
         raise InvalidArgument("invalid cursor: pass the one that the previous call returned")
     items = list(enumerate(map(encode_outcome, outcomes)))
-    return _exchange(_Request(caller, "exchange", items, demand=demand, waiter=waiter, cursor=cursor))
+    return _exchange(_Request(caller, "worker.exchange.v1", items, demand=demand, waiter=waiter, cursor=cursor))
 
 
 def prefetch(
@@ -260,7 +268,7 @@ class _Request:
             return self._call
         caller = self._caller
         script, leading = "finish_and_claim", self._encode_claim()
-        if self._operation == "create_batch":
+        if self._operation == "batch.create.v1":
             script, leading = "job_create", ()
         self._reservation = reservation = caller.request_ids.reserve()
         # A client resends only the same call, so hashing is not needed. The shape stops a forged ID from replaying a
@@ -320,9 +328,9 @@ class _Request:
         except ToolError as error:
             self.error, reply = error, error.result
         self.done = self._remote.done
-        if self._operation == "finish_and_claim":
+        if self._operation == "batch.finish_and_claim.v1":
             self.results, self.claims = reply or ([], [])
-        elif self._operation == "claim_many":
+        elif self._operation == "batch.claim.v1":
             self.claims = reply or []
             self.cursor = "" if len(self.claims) == self._arguments["count"] else None
         else:
@@ -400,14 +408,14 @@ def _claim(
     claims: list[JobClaimResult] = []
     cursor: str | None = ""
     earlier = iter(requests.copy())
-    while cursor is not None and len(claims) < (count if operation == "claim_many" else min(count, 1)):
+    while cursor is not None and len(claims) < (count if operation == "batch.claim.v1" else min(count, 1)):
         if not (request := next(earlier, None)):
             size, start = min(count - len(claims), MAX_JOBS_PER_SCRIPT), {"cursor": cursor} if cursor else {}
             requests.append(request := _Request(caller, operation, (), count=size, **filters, **start))
         if not request.items:  # Otherwise it was just sent, with the other outcomes.
             yield from _send(caller, [request], [])
         claims += request.claims
-        if (error := request.error) and (operation == "claim_many" or not isinstance(error, NotDurable)):
+        if (error := request.error) and (operation == "batch.claim.v1" or not isinstance(error, NotDurable)):
             error.result, error.resume = claims, partial(_claim, caller, operation, count, filters, requests)
             raise error
         cursor = request.cursor

@@ -175,7 +175,7 @@ def defer(
 # These two omit empty options. The call then has the digest of the plain tool call, so the tool can retry it.
 
 
-@remote("job_complete", item=simplify_outcome)
+@remote("job.finish.v1", "job_complete", item=simplify_outcome)
 def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
     """Mark a job as completed or failed, using the claim's fence."""
     fence, options = require_fence(item.claim), outcome_options(item)
@@ -183,7 +183,7 @@ def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
     return outcomes.COMPLETE.run(caller, arguments, fence=fence, extra=options and {"options": options})
 
 
-@remote("job_release", item=simplify_outcome)
+@remote("job.release.v1", "job_release", item=simplify_outcome)
 def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseResult]:
     """Release or defer a job, using the claim's fence."""
     fence, options = require_fence(item.claim), outcome_options(item)

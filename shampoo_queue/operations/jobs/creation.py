@@ -132,7 +132,7 @@ def enqueue(
     return caller.with_setup(create(caller, arguments, options, request_id), [project])
 
 
-@remote("job_create", options=simplify_options)
+@remote("job.create.v1", "job_create", options=simplify_options)
 def create(caller: Caller, arguments: Fields, options: JobFields, request_id: str | None) -> Operation[JobCreateResult]:
     """Create a job. Without options, the call has the digest of the plain tool call, so the tool can retry it."""
     options = options and encode_job_options(options)

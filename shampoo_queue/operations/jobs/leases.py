@@ -149,7 +149,7 @@ CLAIM = _Claim("job_claim", JobClaimResult, "finish_and_claim")
 RENEW = _Renew("job_renew", JobRenewResult)
 
 
-@remote("job_complete")
+@remote("batch.progress.v1", "job_complete")
 def report_progress(
     caller: Caller, reports: Iterable[tuple[JobClaimResult, Progress | None]]
 ) -> Operation[list[CallError | None]]:

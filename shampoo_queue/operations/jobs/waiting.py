@@ -90,7 +90,7 @@ def _parse_kinds(kind: object) -> tuple[str, ...]:
     return kinds
 
 
-@remote("job_claim")
+@remote("job.claim.v1", "job_claim")
 def claim_or_register(caller: Caller, demand: Demand, waiter: str | None = None) -> Operation[JobClaimResult]:
     """Claim one job. If there is none, register the waiter, which must claim again within `Meta.poll_seconds`."""
     if demand.count != 1:
@@ -99,21 +99,21 @@ def claim_or_register(caller: Caller, demand: Demand, waiter: str | None = None)
     return leases.CLAIM.run(caller, {}, extra={"demand": demand, "waiter": waiter})
 
 
-@remote("job_claim")
+@remote("waiter.wait.v1", "job_claim")
 def wait_for_wakeup(caller: Caller, waiter: str, timeout: float) -> Operation[bool]:
     """Block for at most `timeout` seconds, and return whether the waiter was asked to claim. It may return early."""
     _check_waiter(waiter)
     return (yield BlockingPop("wake", waiter, timeout)) is not None
 
 
-@remote("job_claim")
+@remote("waiter.remove.v1", "job_claim")
 def unregister_waiter(caller: Caller, waiter: str, interrupt: bool = False) -> Operation[None]:
     """Unregister a waiter, passing on a wake-up that it has not used. `interrupt` also ends its `wait_for_wakeup`."""
     _check_waiter(waiter)
     yield from caller.run_script("waiter_leave", waiter, "interrupt" if interrupt else "")
 
 
-@remote("job_get")
+@remote("job.get.v1", "job_get")
 def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
     """Return a job's current state.
 
@@ -147,7 +147,7 @@ def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operat
             raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds; {_describe(job)}")
 
 
-@remote("job_get")
+@remote("job.watch.v1", "job_get")
 def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]:
     """Return a job once it has ended, or as it is after `timeout` seconds."""
     deadline, waiter = _deadline_after(timeout), new_waiter()

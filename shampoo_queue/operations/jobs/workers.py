@@ -46,7 +46,7 @@ class Workers:
     now: str
 
 
-@remote("job_claim", kinds=list)
+@remote("worker.heartbeat.v1", "job_claim", kinds=list)
 def send_heartbeat(
     caller: Caller, worker_id: str, kinds: Iterable[str], concurrency: int, running: int
 ) -> Operation[None]:
@@ -59,7 +59,7 @@ def send_heartbeat(
     )
 
 
-@remote("job_claim")
+@remote("worker.remove.v1", "job_claim")
 def remove_worker(caller: Caller, worker_id: str) -> Operation[None]:
     """Remove one of the caller's workers from the list."""
     yield from caller.run_script("worker_heartbeat", check_name("worker_id", worker_id))

@@ -95,7 +95,7 @@ def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
     return (yield from scope.run_script(script, "", *arguments))
 
 
-@remote("lane_list")
+@remote("grant.list.v1", "lane_list")
 def list_grants(caller: Caller) -> Operation[list[str]]:
     """Return the caller's own grants, sorted."""
     projects = yield from run_query(caller, "grant_list")

@@ -139,7 +139,7 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
     )
 
 
-@remote("queue_status", kinds=list)
+@remote("queue.has_due_jobs.v1", "queue_status", kinds=list)
 def has_due_jobs(scope: Scope, kinds: Sequence[str], projects: Sequence[str] | None = None) -> Operation[bool]:
     """Return whether jobs of these kinds are claimable, or will be once a limit or their group's delay allows it."""
     cursor = b""

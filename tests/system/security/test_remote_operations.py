@@ -17,7 +17,7 @@ from tests.support.http_server import Response, RunningServer
 from tests.support.interfaces import iter_stored
 from tests.support.queue import Queue
 
-READS = {"get_job", "get_lane", "watch_job", "has_due_jobs", "list_grants", "list_schedules"}
+READS = {"job.get.v1", "lane.get.v1", "job.watch.v1", "queue.has_due_jobs.v1", "grant.list.v1", "schedule.list.v1"}
 HOSTILE_VALUES: list[Any] = [None, True, -1, 10**30, 1e300, "", "\ud800", "a\t\n\0 ;,", "x" * 5000, [[]], {"\ud800": 1}]
 
 _numbers = count(1)
@@ -40,32 +40,32 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
     demand = kinds | slots | {"projects": [project], "isolate": True, "resume": f"{job_id} {fence}"}
     call_options = {"request_id": None, "fence": fence, "holder": "h"}
     return {
-        "set_schedule": {"name": "s", "arguments": schedule},
-        "call_tool": {"name": "job_renew", "arguments": {"job_id": job_id}, **call_options},
-        "claim_many": {"count": 1, "kind": "k", "lease_seconds": 60},
-        "claim_or_register": {"demand": kinds | {"if_woken": True}, "waiter": "w"},
-        "close_request": {"undo_claim": True},
-        "create": {"arguments": job, "options": options, "request_id": None},
-        "create_batch": {"new_jobs": [job | options]},
-        "exchange": {"outcomes": [stopped, released], "demand": demand, "waiter": "w", "cursor": "1:0"},
-        "finish": {"item": completed},
-        "finish_and_claim": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
-        "finish_many": {"outcomes": [released]},
-        "fire_schedules": {"declared": [schedule], "replace": True},
-        "get_job": {"job_id": job_id},
-        "get_lane": {"lane_id": lane_id},
-        "has_due_jobs": {"kinds": ["k"], "projects": [project]},
-        "list_grants": {},
-        "list_schedules": {},
-        "delete_schedule": {"name": "s", "project": project},
-        "remove_worker": {"worker_id": "w"},
-        "renew_many": {"claims": [claim], "lease_seconds": 60},
-        "report_progress": {"reports": [[claim, {"fraction": 0.5, "message": "m"}]]},
-        "return_to_queue": {"item": released},
-        "send_heartbeat": {"worker_id": "w", "kinds": ["k"], "concurrency": 1, "running": 0},
-        "unregister_waiter": {"waiter": "other", "interrupt": True},
-        "wait_for_wakeup": {"waiter": "w", "timeout": 0.01},
-        "watch_job": {"job_id": job_id, "timeout": 0.01},
+        "schedule.set.v1": {"name": "s", "arguments": schedule},
+        "tool.call.v1": {"name": "job_renew", "arguments": {"job_id": job_id}, **call_options},
+        "batch.claim.v1": {"count": 1, "kind": "k", "lease_seconds": 60},
+        "job.claim.v1": {"demand": kinds | {"if_woken": True}, "waiter": "w"},
+        "request.close.v1": {"undo_claim": True},
+        "job.create.v1": {"arguments": job, "options": options, "request_id": None},
+        "batch.create.v1": {"new_jobs": [job | options]},
+        "worker.exchange.v1": {"outcomes": [stopped, released], "demand": demand, "waiter": "w", "cursor": "1:0"},
+        "job.finish.v1": {"item": completed},
+        "batch.finish_and_claim.v1": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
+        "batch.finish.v1": {"outcomes": [released]},
+        "schedule.fire.v1": {"declared": [schedule], "replace": True},
+        "job.get.v1": {"job_id": job_id},
+        "lane.get.v1": {"lane_id": lane_id},
+        "queue.has_due_jobs.v1": {"kinds": ["k"], "projects": [project]},
+        "grant.list.v1": {},
+        "schedule.list.v1": {},
+        "schedule.remove.v1": {"name": "s", "project": project},
+        "worker.remove.v1": {"worker_id": "w"},
+        "batch.renew.v1": {"claims": [claim], "lease_seconds": 60},
+        "batch.progress.v1": {"reports": [[claim, {"fraction": 0.5, "message": "m"}]]},
+        "job.release.v1": {"item": released},
+        "worker.heartbeat.v1": {"worker_id": "w", "kinds": ["k"], "concurrency": 1, "running": 0},
+        "waiter.remove.v1": {"waiter": "other", "interrupt": True},
+        "waiter.wait.v1": {"waiter": "w", "timeout": 0.01},
+        "job.watch.v1": {"job_id": job_id, "timeout": 0.01},
     }
 
 
@@ -130,8 +130,8 @@ def test_hidden_job_cannot_be_resumed_or_reported_as_stopped(
     else:
         queue.command("HSET", queue.key("job", claim.job_id), "expiries", 2)
         owner.defer(claim, delay_seconds=60)
-    request = build_requests(claim.job_id, claim.fence, project="hidden")["exchange"]
-    assert post(server, token, "exchange", request).body.count(b"job_not_found") == 2
+    request = build_requests(claim.job_id, claim.fence, project="hidden")["worker.exchange.v1"]
+    assert post(server, token, "worker.exchange.v1", request).body.count(b"job_not_found") == 2
     assert "job.expedited" not in queue.events()
     assert queue.command("EXISTS", queue.key("group_stopping", "hidden", "g")) == bool(group)
 
@@ -139,16 +139,16 @@ def test_hidden_job_cannot_be_resumed_or_reported_as_stopped(
 def test_request_id_of_another_principal_neither_replays_nor_undoes(server: RunningServer, queue: Queue) -> None:
     boss, eve = issue_token(queue, "boss", conductor=True), issue_token(queue, "eve", conductor=True)
     job_id, request_id = queue.shampoo.client("boss").job_create(kind="k").job_id, "~abcdefghijkl.1.1"
-    assert job_id.encode() in post(server, boss, "claim_many", {"count": 1}, request_id=request_id).body
-    assert post(server, eve, "claim_many", {"count": 1}, request_id=request_id).json == {"items": []}
-    assert post(server, eve, "close_request", {"undo_claim": True}, request_id=request_id).status == 200
+    assert job_id.encode() in post(server, boss, "batch.claim.v1", {"count": 1}, request_id=request_id).body
+    assert post(server, eve, "batch.claim.v1", {"count": 1}, request_id=request_id).json == {"items": []}
+    assert post(server, eve, "request.close.v1", {"undo_claim": True}, request_id=request_id).status == 200
     assert queue.events(job_id) == ["job.created", "job.claimed"]
 
 
 def test_request_id_cannot_replay_a_different_batch(server: RunningServer, queue: Queue) -> None:
     token, job = issue_token(queue, "boss", conductor=True), {"kind": "k"}
-    requests: list[tuple[str, Any]] = [("create_batch", {"new_jobs": [job] * size}) for size in (2, 3)]
-    requests.append(("claim_many", {"count": 1}))
+    requests: list[tuple[str, Any]] = [("batch.create.v1", {"new_jobs": [job] * size}) for size in (2, 3)]
+    requests.append(("batch.claim.v1", {"count": 1}))
     for n, (first, second) in enumerate(permutations(requests, 2)):
         post(server, token, *first, request_id=f"~abcdefghijkl.{n}.1")
         assert b"request_id_reused" in post(server, token, *second, request_id=f"~abcdefghijkl.{n}.1").body
@@ -173,6 +173,6 @@ def test_hostile_arguments_cause_no_internal_error(
         # Whatever was stored must not break the views of others.
         if server.call("job_get", {"job_id": claim.job_id}, token).status != 200:
             failures.append(text[:400])
-        if operation == "send_heartbeat":
+        if operation == "worker.heartbeat.v1":
             assert all(0 <= (each["concurrency"] or 0) < 2**53 for each in queue.shampoo.ops.workers().workers)
     assert not failures, "\n".join(failures)
