@@ -92,7 +92,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             run_blocking(self._start())
 
     def _create_http_transport(self, url: str) -> Transport:
-        if not (find_spec("httpx2") and find_spec("httptools")):
+        if not find_spec("httpx2"):
             raise ConfigurationError("an HTTP URL needs an extra: pip install 'shampoo_queue[http]'")
         if self._environment.durability != "memory":
             raise ConfigurationError("over HTTP, the server decides durability: use `shampoo serve --durability`")

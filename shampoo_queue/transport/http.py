@@ -13,7 +13,6 @@ from functools import lru_cache
 from itertools import count
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
-from urllib.request import getproxies
 
 import httpx2
 import orjson
@@ -23,7 +22,6 @@ from shampoo_queue.contract.errors import CallError, ConfigurationError, Shampoo
 from shampoo_queue.contract.replies import decode_reply
 from shampoo_queue.storage.commands import RemoteCall, Sleep, Step
 from shampoo_queue.transport.base import CLEANUP_SECONDS, PerLoop, Transport
-from shampoo_queue.transport.http_pool import MAX_IDLE_CONNECTIONS, MAX_IDLE_SECONDS, ConnectionPool
 from shampoo_queue.transport.retry import backoff_seconds
 from shampoo_queue.transport.urls import NEEDS_REDIS, is_loopback
 
@@ -33,9 +31,7 @@ MAX_CONCURRENT_CALLS = 16  # per event loop, so that gathering many calls does n
 _RETRYABLE_STATUSES = (429, 502, 503, 504)
 _NEVER_SENT = (httpx2.ConnectError, httpx2.ConnectTimeout)
 # Long polls must never make a renewal wait for a connection.
-_LIMITS = httpx2.Limits(
-    max_connections=None, max_keepalive_connections=MAX_IDLE_CONNECTIONS, keepalive_expiry=MAX_IDLE_SECONDS
-)
+_LIMITS = httpx2.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=4.0)
 _parse_endpoint = lru_cache(httpx2.URL)
 
 # httpx logs every request at INFO, which would flood the log of a worker.
@@ -115,15 +111,12 @@ class SyncHttpTransport(HttpTransport):
             client.close()
 
     async def _send(self, request: httpx2.Request, may_queue: bool) -> httpx2.Response:
-        client = self._clients.get(os.getpid()) or self._clients.setdefault(os.getpid(), self._create_client())
+        pid = os.getpid()
+        client = self._clients.get(pid)
+        if client is None:
+            # If two threads race here, the losing client is dropped before it opens a connection.
+            client = self._clients.setdefault(pid, httpx2.Client(**self._options))
         return client.send(request)
-
-    def _create_client(self) -> httpx2.Client:
-        if self.url.startswith("http:"):
-            return httpx2.Client(transport=ConnectionPool(None))
-        if getproxies().keys() & {"https", "all"}:
-            return httpx2.Client(**self._options)
-        return httpx2.Client(transport=ConnectionPool(httpx2.create_ssl_context(self._options["verify"])))
 
 
 class AsyncHttpTransport(HttpTransport):

@@ -20,7 +20,6 @@ from shampoo_queue import App, AsyncShampoo, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import AttemptError, Progress, errors
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
-from shampoo_queue.transport.http_pool import ConnectionPool
 from tests.server.helpers import issue_token, revoke, write_certificate
 from tests.support.cli import Cli
 from tests.support.client_modes import MODES, ClientMode
@@ -42,9 +41,9 @@ class Network:
 
 @pytest.fixture
 def network(monkeypatch: pytest.MonkeyPatch) -> Network:
-    network, send = Network(), ConnectionPool.handle_request
+    network, send = Network(), httpx2.HTTPTransport.handle_request
 
-    def intercept(transport: ConnectionPool, request: httpx2.Request) -> httpx2.Response:
+    def intercept(transport: httpx2.HTTPTransport, request: httpx2.Request) -> httpx2.Response:
         network.requests.append(request)
         match network.faults.pop(0) if network.faults else "deliver":
             case httpx2.Response() as response:
@@ -58,7 +57,7 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Network:
                 raise httpx2.ReadError("lost")
         return send(transport, request)
 
-    monkeypatch.setattr(ConnectionPool, "handle_request", intercept)
+    monkeypatch.setattr(httpx2.HTTPTransport, "handle_request", intercept)
     return network
 
 
