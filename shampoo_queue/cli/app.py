@@ -57,9 +57,8 @@ SECTIONS = {
         Entry("task", "registry", "Manage the tasks that lanes can refer to."),
     ],
     "Control": [
-        Entry("pause", "controls", "Pause a job kind or the whole profile."),
-        Entry("drain", "controls", "Stop new claims for a principal, holder or project."),
-        Entry("resume", "controls", "Undo a pause or a drain."),
+        Entry("pause", "controls", "Stop new claims, or all writes."),
+        Entry("resume", "controls", "Undo a pause."),
         Entry("kind", "controls", "Manage concurrency and rate limits for job kinds."),
         Entry("settings", "controls", "Show or change quotas and retention limits."),
     ],

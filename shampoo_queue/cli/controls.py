@@ -1,22 +1,23 @@
-"""Commands that pause, drain and limit work, and change a profile's settings."""
+"""Commands that pause and limit work, and change a profile's settings."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict
-from typing import Any
+from typing import Any, cast
 
 import click
 from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.base import Command, Group, current
+from shampoo_queue.cli.base import Command, Group
 from shampoo_queue.cli.options import connect, parse_int
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
-from shampoo_queue.contract.errors import CallError, InvalidArgument
-from shampoo_queue.operations.admin.controls import MAX_CONCURRENCY
+from shampoo_queue.contract.errors import CallError
+from shampoo_queue.operations.admin.controls import MAX_CONCURRENCY, PauseTarget
 from shampoo_queue.operations.admin.settings import get_setting
 
 DRAIN_POLL_SECONDS = 1.0
@@ -24,34 +25,78 @@ MAX_DRAIN_POLL_SECONDS = 10.0
 UNLIMITED = "none"
 
 
-def _select_target(usage: str, **candidates: str | None) -> tuple[str, str]:
-    """Return the name and value of the only candidate that is set."""
-    selected = [(target, name) for target, name in candidates.items() if name is not None]
-    if len(selected) != 1:
-        raise click.UsageError(f"Specify exactly one of {usage}.")
-    return selected[0]
+def _target_options() -> list[click.Parameter]:
+    """Build the options that say what to pause or resume."""
+    return [
+        click.Option(["--kind"], metavar="KIND", help="Claims of this kind."),
+        click.Option(["--project"], metavar="PROJECT", help="Claims in this project ('' for untagged work)."),
+        click.Option(["--principal"], metavar="PRINCIPAL", help="Claims by this principal."),
+        click.Option(["--holder"], metavar="HOLDER", help="Claims by one process, as named by 'shampoo who'."),
+        click.Option(["--whole-profile"], is_flag=True, help="Every write to the profile."),
+    ]
 
 
-@click.command(cls=Command)
-@click.argument("kind", required=False)
-@click.option("--whole-profile", is_flag=True, help="Reject every write to the profile.")
+def _select_target(whole_profile: bool, names: Mapping[str, str | None]) -> tuple[PauseTarget, str] | None:
+    """Return the only target that was given and its name, or None for the whole profile."""
+    selected = [(target, name) for target, name in names.items() if name is not None]
+    if len(selected) + whole_profile != 1:
+        raise click.UsageError("Specify exactly one of --kind, --project, --principal, --holder, --whole-profile.")
+    if whole_profile:
+        return None
+    target, name = selected[0]
+    return cast(PauseTarget, target), name
+
+
+@click.command(cls=Command, params=_target_options())
+@click.option("--wait", is_flag=True, help="Drain: wait until the target has no live leases.")
+@click.option("--release", is_flag=True, help="Release the target's claimed jobs immediately.")
 @click.option("--reason", default="", help="Reason to record in the history. Requires --whole-profile.")
-def pause(kind: str | None, whole_profile: bool, reason: str) -> None:
-    """Pause a job kind or the whole profile.
+def pause(whole_profile: bool, wait: bool, release: bool, reason: str, **names: str | None) -> None:
+    """Stop new claims, or all writes.
 
-    Jobs of a paused KIND cannot be claimed, but running ones can still be completed, renewed and released. A paused
-    profile rejects those calls too, so its leases expire.
+    Running jobs continue. With --release they return to the queue, and their former holders get an error on their
+    next call. A paused profile also rejects the calls of running jobs, so its leases expire.
+
+    'shampoo status' lists what is paused, and 'shampoo resume' undoes it.
     """
-    if whole_profile == (kind is not None):
-        raise click.UsageError("Specify exactly one of KIND, --whole-profile.")
-    if reason and not whole_profile:
+    selected = _select_target(whole_profile, names)
+    if selected is None:
+        if wait or release:
+            raise click.UsageError("--wait and --release cannot be combined with --whole-profile.")
+        queue = connect()
+        changed = queue.ops.pause_profile(reason)
+        emit({"profile": queue.profile, "paused": True, "changed": changed}, committed=True)
+        return
+    if reason:
         raise click.UsageError("--reason requires --whole-profile.")
+    target, name = selected
     queue = connect()
-    if kind is None:
-        emit({"profile": queue.profile, "paused": True, "changed": queue.ops.pause_profile(reason)}, committed=True)
-    else:
-        emit({"kind": kind, "paused": True, "changed": queue.ops.pause_kind(kind)}, committed=True)
-        _warn_if_unknown(queue, "kind", kind)
+    changed = queue.ops.pause(target, name)
+    result: dict[str, object] = {target: name, "paused": True, "changed": changed}
+    _warn_if_unknown(queue, target, name)
+    if release:
+        result["released"] = _release_claims(queue, target, name)
+    if wait:
+        _wait_for_leases(queue, target, name)
+    if wait or release:
+        held = queue.ops.held_by(target, name)
+        live = sum(claim["status"] == "claimed" for claim in held)
+        result |= {"still_held": live, "expired": len(held) - live}
+    emit(result, committed=True)
+
+
+@click.command(cls=Command, params=_target_options())
+def resume(whole_profile: bool, **names: str | None) -> None:
+    """Undo a pause."""
+    selected = _select_target(whole_profile, names)
+    queue = connect()
+    if selected is None:
+        changed = queue.ops.resume_profile()
+        emit({"profile": queue.profile, "paused": False, "changed": changed}, committed=True)
+        return
+    target, name = selected
+    changed = queue.ops.resume(target, name)
+    emit({target: name, "paused": False, "changed": changed}, committed=True)
 
 
 def _warn_if_unknown(queue: Shampoo, target: str, name: str) -> None:
@@ -68,77 +113,19 @@ def _warn_if_unknown(queue: Shampoo, target: str, name: str) -> None:
                 streams.log(f"warning: found no jobs of this {target}; check its name with 'shampoo status'")
 
 
-@click.command(cls=Command)
-@click.argument("name", required=False)
-@click.option("--kind", metavar="KIND", help="Resume a paused kind.")
-@click.option("--principal", metavar="CLIENT", help="Resume a drained principal.")
-@click.option("--holder", metavar="HOLDER", help="Resume a drained holder.")
-@click.option("--project", metavar="PROJECT", help="Resume a drained project ('' for untagged work).")
-@click.option("--whole-profile", is_flag=True, help="Resume the paused profile.")
-def resume(whole_profile: bool, **candidates: str | None) -> None:
-    """Undo a pause or a drain.
-
-    NAME is the kind, principal, holder or project to resume. Use an option instead if the name is ambiguous.
-    """
-    target, name = _select_target(
-        "NAME, --kind, --principal, --holder, --project, --whole-profile",
-        profile=current().environment.profile if whole_profile else None,
-        **candidates,
-    )
-    queue = connect()
-    if target == "name":
-        if not name:
-            raise InvalidArgument("NAME must not be empty; use --project '' for untagged work")
-        controls = queue.ops.controls()
-        suspended = {"kinds": controls["paused_kinds"], **controls["drained"]}
-        matches = [group.removesuffix("s") for group, names in suspended.items() if name in names]
-        if len(matches) > 1:
-            raise InvalidArgument(f"the name is ambiguous: use --{' or --'.join(matches)}")
-        target = matches[0] if matches else target
-    match target:
-        case "name":
-            result = {"changed": False}
-        case "kind":
-            result = {"paused": False, "changed": queue.ops.resume_kind(name)}
-        case "profile":
-            result = {"paused": False, "changed": queue.ops.resume_profile()}
-        case _:
-            result = {"drained": False, "changed": queue.ops.resume(target, name)}
-    emit({target: name, **result}, committed=True)
-
-
-@click.command(cls=Command)
-@click.argument("principal", metavar="[CLIENT]", required=False)
-@click.option("--holder", metavar="HOLDER", help="Drain one process, as named by 'shampoo who'.")
-@click.option("--project", metavar="PROJECT", help="Drain a project ('' for untagged work).")
-@click.option("--wait", is_flag=True, help="Wait until the target has no live leases.")
-@click.option("--release", is_flag=True, help="Release the target's claimed jobs immediately.")
-def drain(wait: bool, release: bool, **candidates: str | None) -> None:
-    """Stop new claims for a principal, holder or project.
-
-    Running jobs continue. With --release they return to the queue, and their former holders get an error on their
-    next call. 'shampoo status' lists the drains, and 'shampoo resume' undoes one.
-    """
-    target, name = _select_target("CLIENT, --holder, --project", **candidates)
-    queue = connect()
-    result = {target: name, "drained": True, "changed": queue.ops.drain(target, name)}
-    _warn_if_unknown(queue, target, name)
+def _release_claims(queue: Shampoo, target: PauseTarget, name: str) -> int:
+    """Release the target's claimed jobs, and return how many there were."""
     released = 0
-    while release and (claims := queue.ops.held_by(target, name)):
+    while True:
+        claims = queue.ops.held_by(target, name)
         count = sum(queue.ops.release(claim["job_id"], claim["fence"], f"{target} drained") for claim in claims)
         if not count:
-            break
+            return released
         released += count
         streams.log(f"released {render.pluralize(released, 'job')}")
-    if wait:
-        _wait_for_leases(queue, target, name)
-    held = queue.ops.held_by(target, name)
-    live = sum(claim["status"] == "claimed" for claim in held)
-    result |= {"released": released, "still_held": live, "expired": len(held) - live}
-    emit(result, committed=True)
 
 
-def _wait_for_leases(queue: Shampoo, target: str, name: str) -> None:
+def _wait_for_leases(queue: Shampoo, target: PauseTarget, name: str) -> None:
     previous = ""
     while True:
         started_at = time.monotonic()

@@ -119,7 +119,7 @@ def _run(queue: Shampoo, url: str, files: list[Path], workers: int) -> dict[str,
 def _open_lane(queue: Shampoo, workers: list[str]) -> str:
     for name in ("conductor", *workers):
         queue.registry.add_principal(name, conductor=name == "conductor", grants=[PROJECT])
-    quorum_id = queue.registry.open_quorum(PROJECT, ["conductor", *workers])
+    quorum_id = queue.registry.quorum_open(PROJECT, ["conductor", *workers])
     conductor = queue.client("conductor")
     lane_id = conductor.lane_create(quorum_id=quorum_id, assignee_client_id=workers[0]).lane_id
     conductor.lane_set_state(lane_id=lane_id, state="in_progress")

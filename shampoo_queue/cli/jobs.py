@@ -43,7 +43,7 @@ _FILTERS = (
     _KIND,
     _PROJECT,
     click.Option(["--lane", "lane_id"], metavar="LANE_ID", help="Filter by lane."),
-    click.Option(["--owner"], metavar="CLIENT", help="Filter by current or final owner."),
+    click.Option(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
 )
 _PAGING = (
     click.Option(["--limit"], type=click.IntRange(min=1), help=f"Maximum entries. Default: {DEFAULT_LIMIT}."),
@@ -154,9 +154,9 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     where = _parse_filter(job_id, filters)
     queue = connect()
     if job_id is None:
-        _apply_in_bulk("retried", queue.ops.requeue_many, _confirm(queue, "retry", where, yes))
+        _apply_in_bulk("retried", queue.ops.retry_many, _confirm(queue, "retry", where, yes))
     else:
-        queue.ops.requeue(job_id)
+        queue.ops.retry(job_id)
         emit({"job_id": job_id, "state": "queued"}, committed=True)
 
 
@@ -223,7 +223,7 @@ def lane() -> None:
 @lane.command("list", params=[_PROJECT, *_PAGING])
 @click.option("--state", help="Filter by state: open, in_progress, done, failed, cancelled.")
 @click.option("--quorum-id", help="Filter by quorum.")
-@click.option("--assignee", metavar="CLIENT", help="Filter by assignee.")
+@click.option("--assignee", metavar="PRINCIPAL", help="Filter by assignee.")
 def lane_list(**options: Any) -> None:
     """List lanes, newest first."""
     _print_listing("lane", inspect().ops.lanes, **options)
@@ -291,23 +291,23 @@ def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
 
 @click.command(cls=Command)
 @click.argument("job_id", required=False)
-@click.option("--claim", "client_id", metavar="CLIENT", help="Explain a claim by this principal instead of a job.")
+@click.option("--claim", "principal", metavar="PRINCIPAL", help="Explain a claim by this principal instead of a job.")
 @click.option("--kind", help="Kind that the claim requests. Default: any.")
 @click.option("--holder", help="Process that makes the claim.")
-def explain(job_id: str | None, client_id: str | None, kind: str | None, holder: str | None) -> None:
+def explain(job_id: str | None, principal: str | None, kind: str | None, holder: str | None) -> None:
     """Explain why a job is not claimable or a claim finds nothing.
 
     Prints a reason code, a description and, if waiting will resolve it, the time at which it does.
     """
-    if (job_id is None) == (client_id is None):
+    if (job_id is None) == (principal is None):
         raise click.UsageError("Specify exactly one of JOB_ID, --claim.")
     if job_id is not None and (kind is not None or holder is not None):
         raise click.UsageError("--kind and --holder require --claim.")
-    if client_id is None:
+    if principal is None:
         job = inspect().ops.explain(str(job_id))
         emit(job.model_dump(), [*_describe_verdict(job), "", _describe_job(job)])
     else:
-        claim = inspect().ops.explain_claim(client_id, kind, holder)
+        claim = inspect().ops.explain_claim(principal, kind, holder)
         emit(asdict(claim), [*_describe_verdict(claim), "", *_describe_claim(claim)])
 
 
@@ -342,7 +342,7 @@ def _describe_job(job: JobExplanation) -> RenderableType:
 
 def _describe_claim(claim: ClaimExplanation) -> Iterator[RenderableType]:
     kind = "any kind" if claim.kind is None else f"kind {claim.kind}"
-    yield streams.escape(f"{claim.client_id} claiming {kind}")
+    yield streams.escape(f"{claim.principal} claiming {kind}")
     later = "delayed or claimed"
     totals = {"due": claim.due, later: claim.later, "exhausted": claim.exhausted, "damaged": claim.damaged}
     counts = [f"{count:,} {label}" for label, count in totals.items()]

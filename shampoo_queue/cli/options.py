@@ -51,7 +51,9 @@ def inspect() -> Shampoo:
 def caller_options(default_holder: str = "HOST/PID") -> list[click.Parameter]:
     """Build the options of commands that act as a principal."""
     return [
-        SharedOption("--as", "principal", metavar="CLIENT", help="Principal. Default: SHAMPOO_CLIENT, or 'default'."),
+        SharedOption(
+            "--as", "principal", metavar="PRINCIPAL", help="Principal. Default: SHAMPOO_PRINCIPAL, or 'default'."
+        ),
         setting_option(
             "--holder", "SHAMPOO_HOLDER", "NAME", f"This process in claims and history. Default: {default_holder}."
         ),

@@ -58,7 +58,7 @@ def init(project: str | None, worker_only: bool) -> None:
         queue.client(queue.principal).grants()
     except Unauthenticated:
         raise Unauthenticated("the principal is disabled; see 'shampoo principal enable --help'") from None
-    _emit_change(changed, url=queue.url, profile=queue.profile, client_id=queue.principal, project=queue.project)
+    _emit_change(changed, url=queue.url, profile=queue.profile, principal=queue.principal, project=queue.project)
 
 
 @click.group(cls=Group)
@@ -70,26 +70,26 @@ def principal() -> None:
 
 
 @principal.command("add")
-@click.argument("client_id")
+@click.argument("principal")
 @click.option("--conductor", is_flag=True, help="Assign the conductor role.")
 @click.option("--grant", "grants", multiple=True, metavar="PROJECT", help="Grant access to a project. Repeatable.")
-def principal_add(client_id: str, conductor: bool, grants: tuple[str, ...]) -> None:
+def principal_add(principal: str, conductor: bool, grants: tuple[str, ...]) -> None:
     """Register a principal."""
-    _emit_change(connect().registry.add_principal(client_id, conductor=conductor, grants=grants), client_id=client_id)
+    _emit_change(connect().registry.add_principal(principal, conductor=conductor, grants=grants), principal=principal)
 
 
 @principal.command("conductor")
-@click.argument("client_id")
+@click.argument("principal")
 @click.argument("role", type=click.Choice(["on", "off"]))
-def principal_conductor(client_id: str, role: str) -> None:
+def principal_conductor(principal: str, role: str) -> None:
     """Assign or remove the conductor role."""
-    _emit_change(connect().registry.set_conductor(client_id, role == "on"), client_id=client_id)
+    _emit_change(connect().registry.set_conductor(principal, role == "on"), principal=principal)
 
 
-_add_change(principal, "grant CLIENT_ID PROJECT", Registry.grant, "Grant access to a project.")
-_add_change(principal, "revoke CLIENT_ID PROJECT", Registry.revoke, "Revoke access to a project.")
-_add_change(principal, "disable CLIENT_ID", Registry.disable_principal, "Reject all further calls from a principal.")
-_add_change(principal, "enable CLIENT_ID", Registry.enable_principal, "Re-enable a disabled principal.")
+_add_change(principal, "grant PRINCIPAL PROJECT", Registry.grant, "Grant access to a project.")
+_add_change(principal, "revoke PRINCIPAL PROJECT", Registry.revoke, "Revoke access to a project.")
+_add_change(principal, "disable PRINCIPAL", Registry.disable_principal, "Reject all further calls from a principal.")
+_add_change(principal, "enable PRINCIPAL", Registry.enable_principal, "Re-enable a disabled principal.")
 _add_list(principal, Registry.principals, "List principals, oldest first.")
 
 
@@ -100,16 +100,18 @@ def quorum() -> None:
 
 @quorum.command("open")
 @click.argument("project")
-@click.option("--participant", "participants", multiple=True, metavar="CLIENT", help="Add a participant. Repeatable.")
+@click.option(
+    "--participant", "participants", multiple=True, metavar="PRINCIPAL", help="Add a participant. Repeatable."
+)
 def quorum_open(project: str, participants: tuple[str, ...]) -> None:
     """Open a quorum for PROJECT ('' for untagged work) and print its id."""
-    quorum_id = connect().registry.open_quorum(project, participants)
+    quorum_id = connect().registry.quorum_open(project, participants)
     emit({"quorum_id": quorum_id, "project": project, "open": True}, committed=True)
 
 
-_add_change(quorum, "close QUORUM_ID", Registry.close_quorum, "Close a quorum to new lanes.")
-_add_change(quorum, "add QUORUM_ID CLIENT_ID", Registry.add_participant, "Add a participant.")
-_add_change(quorum, "remove QUORUM_ID CLIENT_ID", Registry.remove_participant, "Remove a participant.")
+_add_change(quorum, "close QUORUM_ID", Registry.quorum_close, "Close a quorum to new lanes.")
+_add_change(quorum, "add QUORUM_ID PRINCIPAL", Registry.add_participant, "Add a participant.")
+_add_change(quorum, "remove QUORUM_ID PRINCIPAL", Registry.remove_participant, "Remove a participant.")
 _add_list(quorum, Registry.quorums, "List quorums, oldest first.")
 
 
@@ -140,16 +142,16 @@ def token() -> None:
 
 
 @token.command("issue")
-@click.argument("client_id", metavar="CLIENT")
+@click.argument("principal", metavar="PRINCIPAL")
 @click.option("--scope", type=click.Choice(list(SCOPES)), default="tools", show_default=True, help="Access to allow.")
 @_duration_option("--expires", help="Token lifetime, such as 90d. Default: no expiry.")
-def token_issue(client_id: str, scope: str, expires: int | None) -> None:
+def token_issue(principal: str, scope: str, expires: int | None) -> None:
     """Issue a token for a principal.
 
     Prints the token to stdout and its details to stderr, or both as one object with --json.
     """
     queue = connect()
-    _print_token(queue, queue.registry.issue_token(client_id, scope=scope, expires_seconds=expires))
+    _print_token(queue, queue.registry.issue_token(principal, scope=scope, expires_seconds=expires))
 
 
 @token.command("rotate")

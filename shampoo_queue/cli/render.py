@@ -155,9 +155,9 @@ def format_project(project: str) -> str:
     return streams.escape(project) or "(untagged)"
 
 
-def format_caller(client_id: str, holder: str | None) -> str:
+def format_caller(principal: str, holder: str | None) -> str:
     """Format a principal and its holder, such as "worker (host/12)"."""
-    return streams.escape(f"{client_id} ({holder})" if holder else client_id)
+    return streams.escape(f"{principal} ({holder})" if holder else principal)
 
 
 def format_bytes(size: float) -> str:

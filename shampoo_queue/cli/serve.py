@@ -139,7 +139,7 @@ def mcp(with_extensions: bool) -> None:
             raise click.UsageError("Set SHAMPOO_TOKEN, or name a principal with --as; 'shampoo init' creates one.")
         client = connect().client()
         client.grants()  # sets up the local principal
-        client_id = client.client_id
+        client_id = client.principal
     require_extra("mcp", "mcp", "cachetools", "limits", "starlette", "prometheus_client")
     from shampoo_queue.server.mcp import stdio
     from shampoo_queue.server.service import ServerConfig, ToolService

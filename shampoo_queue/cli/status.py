@@ -227,7 +227,7 @@ def _workers_table(listing: Workers, max_rows: int) -> RenderableType:
         return "no workers"
     rows = [
         {
-            "worker": render.format_caller(worker["client_id"], worker["holder"]),
+            "worker": render.format_caller(worker["principal"], worker["holder"]),
             "running": f"{worker['running']:,}" + (f"/{worker['concurrency']:,}" if worker["concurrency"] else ""),
             "expired": f"{worker['expired']:,}",
             "last seen": render.format_relative(worker["last_seen"], listing.now),

@@ -71,7 +71,7 @@ def work(
 def _export_options() -> None:
     """Put the connection options in the environment, so that jobs enqueue to this queue, also in child processes."""
     invocation = current()
-    values = {"CLIENT": invocation.principal, "PROFILE": invocation.profile, "DURABILITY": invocation.durability}
+    values = {"PRINCIPAL": invocation.principal, "PROFILE": invocation.profile, "DURABILITY": invocation.durability}
     values |= {"URL": invocation.url, "URL_FILE": "" if invocation.url else invocation.url_file}
     os.environ.update({f"SHAMPOO_{name}": value for name, value in values.items() if value is not None})
 

@@ -32,7 +32,7 @@ class _ClientMethods(Generic[Execute]):
         self._execute = execute
 
     @property
-    def client_id(self) -> str:
+    def principal(self) -> str:
         """The principal that makes the calls."""
         return str(self.caller.client_id)
 
@@ -47,7 +47,7 @@ class _ClientMethods(Generic[Execute]):
         return self.caller.project
 
     call = Method(tools.call_tool)
-    resume = Method(tools.resume)
+    resend = Method(tools.resend)
     grants = Method(records.list_grants)
 
     # The nine tools
@@ -70,7 +70,7 @@ class _ClientMethods(Generic[Execute]):
     retry = Method(tools.retry)
 
     # Lanes and quorums
-    lane_get = Method(lanes.get_lane)
+    lane = Method(lanes.get_lane)
     quorum_open = Method(tools.quorum_open)
     quorum_close = Method(tools.quorum_close)
     quorum_set_participant = Method(tools.quorum_set_participant)
@@ -88,7 +88,6 @@ class _ClientMethods(Generic[Execute]):
     create_many = Method(batches.create_many)
     claim_many = Method(batches.claim_many)
     renew_many = Method(batches.renew_many)
-    complete_many = Method(batches.complete_many)
     finish_many = Method(batches.finish_many)
     finish_and_claim = Method(batches.finish_and_claim)
 
@@ -107,7 +106,7 @@ class Client(_ClientMethods[SyncExecute], Blocking):
 
     Tools that write accept a `request_id`, an idempotency key of up to 128 visible ASCII characters that is generated
     if omitted. Repeating a call with the same ID returns the original result; using it for a different call raises
-    `RequestIdReused`. If an error has `outcome_unknown` set, pass it to `resume` instead of making a new call.
+    `RequestIdReused`. If an error has `outcome_unknown` set, pass it to `resend` instead of making a new call.
 
     Attributes:
         caller: The identity to pass to low-level operations.
@@ -175,8 +174,8 @@ class _RegistryMethods(Namespace[Execute]):
     disable_principal = Method(RegistryOperations.disable_principal, RegistryOperations)
     enable_principal = Method(RegistryOperations.enable_principal, RegistryOperations)
     principals = Method(RegistryOperations.principals, RegistryOperations)
-    open_quorum = Method(RegistryOperations.open_quorum, RegistryOperations)
-    close_quorum = Method(RegistryOperations.close_quorum, RegistryOperations)
+    quorum_open = Method(RegistryOperations.quorum_open, RegistryOperations)
+    quorum_close = Method(RegistryOperations.quorum_close, RegistryOperations)
     add_participant = Method(RegistryOperations.add_participant, RegistryOperations)
     remove_participant = Method(RegistryOperations.remove_participant, RegistryOperations)
     quorums = Method(RegistryOperations.quorums, RegistryOperations)
@@ -202,22 +201,20 @@ class _OpsMethods(Namespace[Execute]):
     profile_exists = Method(_Queries.profile_exists, _Queries)
     status = Method(_Queries.status, _Queries)
 
-    requeue = Method(Controls.requeue, Controls)
+    retry = Method(Controls.retry, Controls)
     cancel = Method(Controls.cancel, Controls)
     run_now = Method(Controls.run_now, Controls)
     expire = Method(Controls.expire, Controls)
 
-    requeue_many = Method(Controls.requeue_many, Controls)
+    retry_many = Method(Controls.retry_many, Controls)
     cancel_many = Method(Controls.cancel_many, Controls)
 
     limit_kind = Method(Controls.limit_kind, Controls)
     controls = Method(Controls.controls, Controls)
     rate_limit_kind = Method(Controls.rate_limit_kind, Controls)
-    pause_kind = Method(Controls.pause_kind, Controls)
-    resume_kind = Method(Controls.resume_kind, Controls)
     pause_profile = Method(Controls.pause_profile, Controls)
     resume_profile = Method(Controls.resume_profile, Controls)
-    drain = Method(Controls.drain, Controls)
+    pause = Method(Controls.pause, Controls)
     resume = Method(Controls.resume, Controls)
     held_by = Method(Controls.held_by, Controls)
     release = Method(Controls.release, Controls)

@@ -146,7 +146,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             token: The access token or JWT for the `https://` URL of a `shampoo serve`. Defaults to SHAMPOO_TOKEN.
                 `registry`, `ops` and `history` need Redis access, and raise `ConfigurationError` over HTTP.
             profile: The namespace to use. Profiles on the same server share no jobs or principals.
-            principal: The principal that `client()` acts as. Defaults to SHAMPOO_CLIENT, or else `default`.
+            principal: The principal that `client()` acts as. Defaults to SHAMPOO_PRINCIPAL, or else `default`.
             project: The default project. Defaults to SHAMPOO_PROJECT, or else `default`.
             operator: The name recorded in the history for `registry` and `ops` calls. Defaults to the login name.
             retry_seconds: How long to retry while the server is unreachable, from 0 to 45. Retries reuse the request
@@ -167,18 +167,18 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         environment = Environment.read(durability=durability, durability_seconds=durability_seconds, **names)
         return cls(target, environment, retry_seconds)
 
-    def client(self, client_id: str | EllipsisType = ..., *, holder: str | None = None) -> ClientT:
+    def client(self, principal: str | EllipsisType = ..., *, holder: str | None = None) -> ClientT:
         """Return a `Client` that calls the tools as one principal.
 
         Args:
-            client_id: The principal. The server checks it on every call, not here. Defaults to `principal`. If none
+            principal: The principal. The server checks it on every call, not here. Defaults to `principal`. If none
                 is configured, the first call on `embedded://` or `memory://` registers it, with access to all jobs.
             holder: The name of this process in the history. Defaults to SHAMPOO_HOLDER, or else `host/pid`.
         """
         holder = self._environment.holder if holder is None else holder
         # The default is not None, so that an application's missing user ID cannot select the default principal.
-        is_default = client_id is ...
-        caller = Caller(self.principal if is_default else client_id, holder, remote=self.remote)
+        is_default = principal is ...
+        caller = Caller(self.principal if is_default else principal, holder, remote=self.remote)
         caller.project = self.project if is_default else self._environment.project
         if is_default and not self.remote:
             # A forgotten URL must not give a token's holder the rights of the default principal.

@@ -33,7 +33,7 @@ class Environment:
         """Take each setting from its argument unless that is None, then from its variable, then from its default."""
         values = {name: value for name, value in explicit.items() if value is not None}
         for setting in fields(cls):
-            text = _read_variable("client" if setting.name == "principal" else setting.name)
+            text = _read_variable(setting.name)
             if text and setting.name not in values:
                 try:
                     values[setting.name] = float(text) if isinstance(setting.default, float) else text

@@ -196,7 +196,7 @@ class JobListArguments(Arguments):
     kind: Kind | None = Field(None, description="only this kind")
     project: ProjectFilter | None = Field(None, description="only this project; empty means untagged jobs")
     lane_id: Text | None = Field(None, description="only jobs of this lane")
-    owner: Link | None = Field(None, description="only jobs that this client_id owns or finished")
+    owner: Link | None = Field(None, description="only jobs that this principal owns or finished")
     limit: ListLimit | None = Field(None, description="page size, clamped to 1..100; default 50")
     cursor: Text | None = Field(None, description="the cursor returned with the previous page")
 
@@ -216,7 +216,7 @@ class QuorumArguments(Arguments):
 
 
 class QuorumSetParticipantArguments(QuorumArguments):
-    client_id: Link = Field(description="the principal to add or remove")
+    principal: Link = Field(description="the principal to add or remove")
     participant: bool | None = Field(None, description="false removes the principal; default true")
 
 

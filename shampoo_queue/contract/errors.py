@@ -67,7 +67,7 @@ class ToolError(CallError):
 
     Attributes:
         result: What the call had achieved when it failed, if anything, such as the first claims of `claim_many`.
-        resume: The rest of the call, for `Client.resume`. Like `result`, it is lost if the error is pickled.
+        resume: The rest of the call, for `Client.resend`. Like `result`, it is lost if the error is pickled.
     """
 
     result: Any = None
@@ -238,7 +238,7 @@ class OperatorError(CallError):
 
 
 class UnknownPrincipal(OperatorError, code="unknown_principal", message="unknown principal", http=404):
-    """No principal has this client_id."""
+    """No principal has this name."""
 
 
 class PrincipalExists(

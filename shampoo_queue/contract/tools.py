@@ -416,7 +416,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         lifecycle="A participant sees the quorum's lanes if it also has a grant for the project.",
         errors=("unknown_quorum", "unknown_principal", "limit_reached"),
         events=("quorum.participant_added", "quorum.participant_removed"),
-        example={"quorum_id": _UUID, "client_id": "worker-2"},
+        example={"quorum_id": _UUID, "principal": "worker-2"},
     ),
 )
 

@@ -90,7 +90,7 @@ class _ChangeQuorum(ToolScript[QuorumResult]):
         quorum = (_AS_PRINCIPAL, encode_id(arguments["quorum_id"]))
         if self is CLOSE_QUORUM:
             return (*quorum, "close")
-        return (*quorum, "add" if arguments.get("participant", True) else "remove", arguments["client_id"])
+        return (*quorum, "add" if arguments.get("participant", True) else "remove", arguments["principal"])
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _effect, changed = reply
@@ -151,10 +151,10 @@ def quorum_close(caller: Caller, quorum_id: str) -> Operation[QuorumResult]:
 
 
 def quorum_set_participant(
-    caller: Caller, quorum_id: str, client_id: str, *, participant: bool = True
+    caller: Caller, quorum_id: str, principal: str, *, participant: bool = True
 ) -> Operation[QuorumResult]:
     """Add a principal to a quorum, or remove it. Errors are those of `quorum_open` and `quorum_close`."""
-    arguments = {"quorum_id": quorum_id, "client_id": client_id, "participant": participant}
+    arguments = {"quorum_id": quorum_id, "principal": principal, "participant": participant}
     return SET_PARTICIPANT.run(caller, arguments)
 
 
@@ -217,7 +217,7 @@ def call_tool(
     return result
 
 
-def resume(caller: Caller, error: ToolError) -> Operation[Any]:
+def resend(caller: Caller, error: ToolError) -> Operation[Any]:
     """Continue a call that failed with `Unavailable`, without applying anything twice.
 
     This works for single calls and batches that create, claim or finish jobs, and for the lane tools. Call it
@@ -228,13 +228,13 @@ def resume(caller: Caller, error: ToolError) -> Operation[Any]:
 
     Returns:
         What the original method returns: for a batch, the results of all its items, including earlier ones.
-        It can also fail in the same way, and the new error can be resumed in turn.
+        It can also fail in the same way, and the new error can be passed to `resend` in turn.
 
     Raises:
         InvalidArgument: The error did not come from such a call.
     """
     if not isinstance(error, ToolError) or error.resume is None:
-        raise InvalidArgument("this error has no call to resume; make the call again")
+        raise InvalidArgument("this error has no call to resend; make the call again")
     return (yield from error.resume())
 
 

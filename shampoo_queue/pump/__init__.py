@@ -1,7 +1,7 @@
 """Deliver jobs as signed HTTP requests (webhooks), with timeouts and SSRF protection.
 
     pump = Pump(Signer.read("secrets.json"))
-    pump.run(shampoo, client_id)
+    pump.run(shampoo, principal)
 
 ``shampoo pump --as CLIENT`` does the same from the command line. Requires ``pip install 'shampoo_queue[pump]'``.
 """

@@ -74,16 +74,16 @@ class Pump:
         self.worker = Worker()
         self.worker.handles(kind, lease_seconds=lease_seconds, concurrency=concurrency)(self._handle)
 
-    def run(self, shampoo: Shampoo, client_id: str | None = None, **options: Any) -> Stats:
-        """Like `run_async`, on a new event loop. Stops gracefully on a signal, as `Worker.run` does."""
-        return asyncio.run(self.run_async(shampoo, client_id, **{"signals": True} | options))
+    def run(self, shampoo: Shampoo, principal: str | None = None, **options: Any) -> Stats:
+        """Like `arun`, on a new event loop. Stops gracefully on a signal, as `Worker.run` does."""
+        return asyncio.run(self.arun(shampoo, principal, **{"signals": True} | options))
 
-    async def run_async(self, shampoo: Shampoo, client_id: str | None = None, **options: Any) -> Stats:
-        """Deliver jobs until stopped and return the final statistics. See `Worker.run_async` for options and errors."""
+    async def arun(self, shampoo: Shampoo, principal: str | None = None, **options: Any) -> Stats:
+        """Deliver jobs until stopped and return the final statistics. See `Worker.arun` for options and errors."""
         if self._signer.disabled:
             log.warning("no secret is configured: deliveries are unsigned")
         async with self._sender:
-            return await self.worker.run_async(shampoo, client_id, **options)
+            return await self.worker.arun(shampoo, principal, **options)
 
     async def _handle(self, job: Job) -> str:
         """Deliver a job and return its ``result_ref``. Raises `Defer`, `Release` or `Fail` otherwise."""
@@ -134,7 +134,8 @@ class Pump:
             # Free slots go to the oldest jobs, so without a pause unresponsive hosts would crowd out healthy ones.
             host_delay = result.duration_ms / 1000 * UNRESPONSIVE_PAUSE_FACTOR
         if job.attempts > len(self._retry_schedule):
-            return Fail(f"no attempts left: {result.text}", error=error, group_delay=host_delay)
+            return Fail(f"no attempts left: {result.text}", error=error, group_delay_seconds=host_delay)
         delay = max(self._retry_schedule[job.attempts - 1], result.retry_after_seconds)
         # Jitter only lengthens the delay, so Retry-After is always honored.
-        return Release(delay * random.uniform(1.0, 1.25), result.text, error=error, group_delay=host_delay)
+        delay *= random.uniform(1.0, 1.25)
+        return Release(result.text, delay_seconds=delay, error=error, group_delay_seconds=host_delay)

@@ -6,7 +6,7 @@
     async def thumbnail(job: Job) -> str | None:
         ...
 
-Start it with ``shampoo work MODULE:worker --as CLIENT`` or ``worker.run(shampoo, client_id)``. It logs to
+Start it with ``shampoo work MODULE:worker --as PRINCIPAL`` or ``worker.run(shampoo, principal)``. It logs to
 ``shampoo_queue.worker``. For the internals, start with `shampoo_queue.worker.state.machine`.
 """
 

@@ -112,7 +112,7 @@ class QueueCalls:
     def _send_exchange(self, command: Exchange) -> ExchangeReply:
         try:
             if command.unconfirmed:
-                return cast(ExchangeReply, self._client.resume(command.unconfirmed))
+                return cast(ExchangeReply, self._client.resend(command.unconfirmed))
             if command.demand:
                 self._before_claim()
             operation = exchange(self._client.caller, command.outcomes, command.demand, command.waiter, command.cursor)

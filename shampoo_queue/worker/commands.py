@@ -61,13 +61,13 @@ def handle(job: Job) -> Result:
             _check_command(command)
     except (ShampooError, OSError) as error:
         log.error("could not start job %s: %s", job.job_id, error)
-        raise Defer(DEFER_SECONDS, "not started") from None
+        raise Defer("not started", delay_seconds=DEFER_SECONDS) from None
     if status == 0:
         return _encode_result(stdout)
     detail = stderr.decode(errors="replace").rstrip()
     reason = ": ".join([f"the command {describe_exit(status)}", *detail.splitlines()[-1:]])
     cause = AttemptError("CommandFailed", reason, detail, status)
-    raise Release(backoff_seconds(DEFAULT_BACKOFF, job.attempts), reason, error=cause)
+    raise Release(reason, delay_seconds=backoff_seconds(DEFAULT_BACKOFF, job.attempts), error=cause)
 
 
 def _check_command(command: str) -> None:

@@ -36,9 +36,9 @@ def crash(_job: Job) -> None:
 
 
 @contextmanager
-def run_worker(url: str, profile: str, client_id: str, attribute: str = "worker") -> Iterator[Child]:
+def run_worker(url: str, profile: str, principal: str, attribute: str = "worker") -> Iterator[Child]:
     """Run one of this module's workers with `shampoo work`. The URL stays out of the process list."""
-    options = [f"--profile={profile}", f"--as={client_id}", "--durability=memory", "--log-level=error"]
+    options = [f"--profile={profile}", f"--as={principal}", "--durability=memory", "--log-level=error"]
     child = Child(["work", f"{__name__}:{attribute}", *options], SHAMPOO_URL=url, SHAMPOO_URL_FILE="")
     with child.process as process:
         try:

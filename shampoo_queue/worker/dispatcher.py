@@ -56,7 +56,7 @@ class RunOptions:
     grace_seconds: float
     schedules: Iterable[dict[str, Any]]
     projects: tuple[str, ...] | None = None
-    client_id: str | None = None
+    principal: str | None = None
     holder: str | None = None
     burst: bool = False
 
@@ -82,7 +82,7 @@ class Dispatcher:
         self._shampoo = shampoo
         self._burst = options.burst
         self._on_exit = on_exit
-        self._client = shampoo.client(... if options.client_id is None else options.client_id, holder=options.holder)
+        self._client = shampoo.client(... if options.principal is None else options.principal, holder=options.holder)
         self._inbox: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         self._wakeup_pending = False

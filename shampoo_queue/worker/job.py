@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Literal
 from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.calls.arguments import check_progress, encode_job_options
+from shampoo_queue.operations.calls.arguments import check_progress, encode_job_options, is_number
 
 MAX_DELAY = limit("delay")  # seconds
 
@@ -27,22 +27,29 @@ class Decision(Exception):
     action: ClassVar[Literal["fail", "release", "defer"]]
     # Defaults for subclasses that skip the constructor.
     reason = ""
-    delay = group_delay = 0.0
+    delay_seconds = group_delay_seconds = 0.0
     error: AttemptError | None = None
     group: str | None = None
     group_limit: int | None = None
 
     def __init__(
-        self, delay: float = 0.0, reason: str = "", *, error: AttemptError | None = None, group_delay: float = 0.0
+        self,
+        reason: str = "",
+        *,
+        delay_seconds: float = 0.0,
+        error: AttemptError | None = None,
+        group_delay_seconds: float = 0.0,
     ) -> None:
-        for name, seconds in (("delay", delay), ("group_delay", group_delay)):
-            if isinstance(seconds, bool) or not (isinstance(seconds, (int, float)) and 0 <= seconds <= MAX_DELAY):
-                raise ValueError(f"{name} must be a number of seconds from 0 to {MAX_DELAY:,}")
+        if isinstance(reason, (int, float)):
+            raise TypeError("the first argument is the reason: pass a delay as delay_seconds=")
+        for name, seconds in (("delay_seconds", delay_seconds), ("group_delay_seconds", group_delay_seconds)):
+            if not (is_number(seconds) and 0 <= seconds <= MAX_DELAY):
+                raise ValueError(f"{name} must be a number from 0 to {MAX_DELAY:,}")
         super().__init__(reason)
-        self.delay = delay
         self.reason = reason
+        self.delay_seconds = delay_seconds
         self.error = error
-        self.group_delay = group_delay
+        self.group_delay_seconds = group_delay_seconds
 
 
 class Fail(Decision):
@@ -51,23 +58,25 @@ class Fail(Decision):
     Args:
         reason: Stored with the job.
         error: What went wrong in this attempt, stored with the job.
-        group_delay: As for `Release`.
+        group_delay_seconds: As for `Release`.
     """
 
     action = "fail"
 
-    def __init__(self, reason: str = "", *, error: AttemptError | None = None, group_delay: float = 0.0) -> None:
-        super().__init__(reason=reason, error=error, group_delay=group_delay)
+    def __init__(
+        self, reason: str = "", *, error: AttemptError | None = None, group_delay_seconds: float = 0.0
+    ) -> None:
+        super().__init__(reason=reason, error=error, group_delay_seconds=group_delay_seconds)
 
 
 class Release(Decision):
     """Raise in a handler to return the job to the queue. This uses an attempt; on the last one the job fails.
 
     Args:
-        delay: Seconds until the job can be claimed again, up to one year.
         reason: Recorded in the job's history.
+        delay_seconds: How long until the job can be claimed again, up to one year.
         error: What went wrong in this attempt, stored with the job.
-        group_delay: Seconds for which no worker claims any job of this job's concurrency group, if it has one.
+        group_delay_seconds: How long no worker claims any job of this job's concurrency group, if it has one.
 
     Raises:
         ValueError: A delay is invalid.
@@ -82,11 +91,11 @@ class Defer(Decision):
     Nothing limits how often a job is deferred, so give a delay or a new group.
 
     Args:
-        delay: Seconds until the job can be claimed again, up to one year.
         reason: Recorded in the job's history.
+        delay_seconds: How long until the job can be claimed again, up to one year.
         group: Moves the job to this concurrency group. By default it keeps its group and limit.
         group_limit: The limit for ``group``. Defaults to 1.
-        group_delay: As for `Release`.
+        group_delay_seconds: As for `Release`.
 
     Raises:
         ValueError: An argument is invalid.
@@ -96,18 +105,18 @@ class Defer(Decision):
 
     def __init__(
         self,
-        delay: float = 0.0,
         reason: str = "",
+        *,
+        delay_seconds: float = 0.0,
         group: str | None = None,
         group_limit: int | None = None,
-        *,
-        group_delay: float = 0.0,
+        group_delay_seconds: float = 0.0,
     ) -> None:
         try:
             encode_job_options({"group": group, "group_limit": group_limit})
         except InvalidArgument as error:
             raise ValueError(error.message) from None
-        super().__init__(delay, reason, group_delay=group_delay)
+        super().__init__(reason, delay_seconds=delay_seconds, group_delay_seconds=group_delay_seconds)
         self.group = group
         self.group_limit = group_limit
 

@@ -31,7 +31,7 @@ class HandlerResult(NamedTuple):
     traceback_text: str = ""
     group: str | None = None
     group_limit: int | None = None
-    group_delay: float = 0.0
+    group_delay_seconds: float = 0.0
     cause: AttemptError | None = None
 
     @classmethod
@@ -64,10 +64,10 @@ class HandlerResult(NamedTuple):
             return cls(
                 error.action,
                 reason=_safe_str(error.reason),
-                delay_seconds=error.delay,
+                delay_seconds=error.delay_seconds,
                 group=error.group,
                 group_limit=error.group_limit,
-                group_delay=error.group_delay,
+                group_delay_seconds=error.group_delay_seconds,
                 cause=error.error or (None if error.action == "defer" else _describe(error)),
             )
         cause = _describe(error)
@@ -80,15 +80,21 @@ class HandlerResult(NamedTuple):
             return JobOutcome(claim, "completed", self.result_ref, result=self.result)
         reason, delay = self.reason, self.delay_seconds
         if self.action == "defer":
-            return JobOutcome(claim, "deferred", None, reason, delay, self.group, self.group_limit, self.group_delay)
+            return JobOutcome(
+                claim, "deferred", None, reason, delay, self.group, self.group_limit, self.group_delay_seconds
+            )
         if self.action != "fail" and claim.attempts < min(handler.attempts, claim.meta.max_attempts):
             if self.action == "retry":
                 delay = backoff_seconds(handler.backoff, claim.attempts)
-            return JobOutcome(claim, "released", None, reason, delay, group_delay=self.group_delay, error=self.cause)
+            return JobOutcome(
+                claim, "released", None, reason, delay, group_delay_seconds=self.group_delay_seconds, error=self.cause
+            )
         if self.action == "release":
             note = f" (the handler allows {handler.attempts})" if claim.attempts < claim.meta.max_attempts else ""
             reason = f"no attempts left{note}: {reason}" if reason else f"no attempts left{note}"
-        return JobOutcome(claim, "failed", reason=reason, group_delay=self.group_delay, error=self.cause)
+        return JobOutcome(
+            claim, "failed", reason=reason, group_delay_seconds=self.group_delay_seconds, error=self.cause
+        )
 
 
 _COMPLETE = HandlerResult("complete")

@@ -90,7 +90,7 @@ def log_start(
     fields = {
         "server": shampoo.url,
         "profile": shampoo.profile,
-        "principal": client.client_id,
+        "principal": client.principal,
         "kinds": ",".join(kinds),
         "projects": "*" if projects is None else ",".join(projects),
         "concurrency": concurrency,
@@ -101,7 +101,7 @@ def log_start(
 
 
 def _warn_about_grants(client: Client, projects: Collection[str]) -> None:
-    grants, principal = client.grants(), quote(client.client_id)
+    grants, principal = client.grants(), quote(client.principal)
     advice = "see 'shampoo principal grant --help'"
     if not grants:
         lifecycle_log.warning("principal %s has no grants and will get no jobs; %s", principal, advice)

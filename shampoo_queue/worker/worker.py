@@ -166,7 +166,7 @@ class Worker:
     def run(
         self,
         shampoo: Shampoo,
-        client_id: str | None = None,
+        principal: str | None = None,
         *,
         holder: str | None = None,
         concurrency: int | None = None,
@@ -183,7 +183,7 @@ class Worker:
 
         Args:
             shampoo: The queue.
-            client_id: The principal that claims the jobs. Defaults to that of `Shampoo.client`.
+            principal: The principal that claims the jobs. Defaults to that of `Shampoo.client`.
             holder: This process's name in the history. Defaults to host and pid.
             concurrency: Overrides the constructor's value.
             projects: Overrides the constructor's value.
@@ -202,7 +202,7 @@ class Worker:
         """
         options = self._build_options(
             projects,
-            client_id=client_id,
+            principal=principal,
             holder=holder,
             concurrency=concurrency,
             burst=burst,
@@ -222,10 +222,10 @@ class Worker:
                 raise
         return self._last_stats
 
-    async def run_async(
+    async def arun(
         self,
         shampoo: Shampoo,
-        client_id: str | None = None,
+        principal: str | None = None,
         *,
         holder: str | None = None,
         concurrency: int | None = None,
@@ -237,7 +237,7 @@ class Worker:
         """Like `run`, with async handlers on the current event loop. Cancellation stops without a grace period."""
         options = self._build_options(
             projects,
-            client_id=client_id,
+            principal=principal,
             holder=holder,
             concurrency=concurrency,
             burst=burst,

@@ -54,7 +54,7 @@ def work(sample: SampleProfile, rng: random.Random) -> None:
         elif action != "claim":
             sample.shampoo.ops.cancel(job_id, "test")
         if action == "requeue":
-            sample.shampoo.ops.requeue(job_id)
+            sample.shampoo.ops.retry(job_id)
 
 
 @pytest.mark.parametrize("pruning", [False, True])
@@ -128,7 +128,7 @@ def test_recount_allows_for_errors_stored_meanwhile(sample: SampleProfile) -> No
 
     def fail_again() -> None:
         sample.star.fail(sample.star.job_claim(kind="flaky"), error=AttemptError("E", "x" * next(lengths)))
-        sample.shampoo.ops.requeue(job_id)
+        sample.shampoo.ops.retry(job_id)
 
     with interleaved(sample, fail_again) as shampoo:
         assert admin.doctor(shampoo, repair=True) == []

@@ -59,7 +59,7 @@ def test_regular_runs_archive_each_finish_once(queue: Queue, tmp_path: Path, mon
         assert cli.run("export", "finished", "--resume", str(path)).status == 0
         prune_jobs(queue)
     retried = finished[3]
-    queue.shampoo.ops.requeue(retried)
+    queue.shampoo.ops.retry(retried)
     for _ in range(2):
         jobs.worker.complete(jobs.worker.job_claim())
     assert cli.run("export", "finished", "--resume", str(path)).status == 0

@@ -25,7 +25,7 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
     owner.remove_schedule("s")
     sample.shampoo.ops.run_now(sample.boss.enqueue(kind="build", project="p", delay_seconds=60).job_id)
     grouped_id = sample.boss.enqueue(kind="throttled", project="p", group="throttled").job_id
-    sample.boss.finish_many([JobOutcome(sample.boss.job_claim(kind="throttled"), "released", group_delay=60)])
+    sample.boss.finish_many([JobOutcome(sample.boss.job_claim(kind="throttled"), "released", group_delay_seconds=60)])
     sample.shampoo.ops.run_now(grouped_id)
     events = read_events(sample)
     assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.repaired"}

@@ -1,4 +1,4 @@
-"""The pause, drain, resume, kind and settings commands."""
+"""The pause, resume, kind and settings commands."""
 
 from __future__ import annotations
 
@@ -56,24 +56,25 @@ def test_project_settings_are_changed_and_reset(cli: Cli) -> None:
         assert {row["name"]: row["value"] for row in settings}["max_jobs"] == expected
 
 
-def test_resume_infers_the_target_from_its_name(cli: Cli) -> None:
-    cli.done("drain", "w")
-    assert cli.done("resume", "w") == {"principal": "w", "drained": False, "changed": True}
-    cli.done("pause", "w")
-    assert cli.done("resume", "w") == {"kind": "w", "paused": False, "changed": True}
-    assert cli.done("resume", "w") == {"name": "w", "changed": False}
-    cli.done("drain", "w")
-    cli.done("pause", "w")
-    rejected = cli.run("resume", "w")
-    assert (rejected.status, "--kind or --principal" in rejected.err) == (2, True)
-    assert cli.done("resume", "--principal", "w")["changed"] is True
-    assert cli.done("resume", "w")["changed"] is True
+@pytest.mark.parametrize("target", ["kind", "project", "principal", "holder"])
+def test_pause_and_resume_take_the_same_targets(cli: Cli, target: str) -> None:
+    assert cli.done("pause", f"--{target}", "w") == {target: "w", "paused": True, "changed": True}
+    assert cli.done("resume", f"--{target}", "w") == {target: "w", "paused": False, "changed": True}
+    assert not cli.done("resume", f"--{target}", "w")["changed"]
+
+
+def test_pause_releases_only_the_jobs_of_its_kind(cli: Cli) -> None:
+    client = cli.queue.principal("ada", "shop", conductor=True)
+    job_ids = [client.enqueue(kind=kind, project="shop").job_id for kind in ("a", "b")]
+    client.claim_many(2)
+    assert cli.done("pause", "--kind", "a", "--release")["released"] == 1
+    assert [client.job(job_id).state for job_id in job_ids] == ["queued", "claimed"]
 
 
 def test_pause_warns_about_a_kind_without_jobs(cli: Cli) -> None:
     add_jobs(cli)
-    assert "no jobs of this kind" not in cli.run("pause", "k").err
-    mistyped = cli.run("pause", "kk")
+    assert "no jobs of this kind" not in cli.run("pause", "--kind", "k").err
+    mistyped = cli.run("pause", "--kind", "kk")
     assert mistyped.json["paused"] and "no jobs of this kind" in mistyped.err
 
 
@@ -84,19 +85,18 @@ def test_pause_and_resume_the_whole_profile(cli: Cli) -> None:
 
 
 def test_status_lists_pauses_and_drains(cli: Cli) -> None:
-    cli.done("pause", "k")
-    cli.done("drain", "--project", "")
+    cli.done("pause", "--kind", "k")
+    cli.done("pause", "--project", "")
     assert re.search(r"paused kinds: k\ndrained projects?: \(untagged\)", plain(on_terminal(cli, "status")))
 
 
 def test_drain_does_not_wait_for_expired_leases_but_hands_them_back(cli: Cli, clock: Clock) -> None:
     add_jobs(cli)
     cli.done("call", "job_claim", "--as", "w", "--holder", "h", "--lease-seconds", "60")
-    assert cli.done("drain", "--holder", "h")["still_held"] == 1
     clock.advance(61)
-    waited = cli.run("drain", "--holder", "h", "--wait")
+    waited = cli.run("pause", "--holder", "h", "--wait")
     assert (waited.err, waited.json["still_held"], waited.json["expired"]) == ("", 0, 1)
-    released = cli.done("drain", "--holder", "h", "--release")
+    released = cli.done("pause", "--holder", "h", "--release")
     assert (released["released"], released["expired"]) == (1, 0)
 
 
@@ -104,14 +104,14 @@ def test_drain_wait_reports_the_lease_once(cli: Cli, clock: Clock) -> None:
     add_jobs(cli)
     claim = cli.done("call", "job_claim", "--as", "w", "--lease-seconds", "3")
     with patch("shampoo_queue.cli.controls.time", sleep=clock.advance, monotonic=lambda: 0):
-        result = cli.run("drain", "w", "--wait")
+        result = cli.run("pause", "--principal", "w", "--wait")
     (line,) = result.err.splitlines()
     assert line.startswith(f"waiting for 1 lease; the last expires at {claim['lease_until']}")
     assert result.json["still_held"] == 0
 
 
 @pytest.mark.parametrize(
-    ("command", "name"), [("drain --holder", "h"), ("drain --project", "shop"), ("kind limit --rate 1/s", "k")]
+    ("command", "name"), [("pause --holder", "h"), ("pause --project", "shop"), ("kind limit --rate 1/s", "k")]
 )
 def test_mistyped_target_gets_a_warning(cli: Cli, command: str, name: str) -> None:
     cli.queue.principal("ada", "shop", conductor=True)

@@ -126,7 +126,7 @@ def test_job_show_tolerates_corrupt_fields(cli: Cli, field: str, value: bytes) -
 
 
 def test_lane_list_and_show(cli: Cli) -> None:
-    quorum_id = cli.queue.shampoo.registry.open_quorum("p")
+    quorum_id = cli.queue.shampoo.registry.quorum_open("p")
     conductor = cli.queue.shampoo.client("c")
     lanes = [conductor.lane_create(quorum_id=quorum_id).lane_id for _ in range(3)]
     conductor.lane_set_state(lane_id=lanes[1], state="cancelled")
@@ -289,7 +289,7 @@ def test_explain_a_claim(populated: Cli) -> None:
     data = populated.done("explain", "--claim", "w", "--kind", "l")
     assert (data["reason"], data["message"]) == ("all_leased", CLAIM_REASONS["all_leased"])
     assert populated.done("explain", "--claim", "w", "--holder", "h")["claimable"]
-    populated.done("drain", "--holder", "h")
+    populated.done("pause", "--holder", "h")
     assert populated.done("explain", "--claim", "w", "--holder", "h")["reason"] == "holder_drained"
     output = plain(on_terminal(populated, "explain", "--claim", "w", "--kind", "l"))
     assert re.search(r"^not claimable: all_leased$", output, re.MULTILINE)
@@ -312,7 +312,7 @@ def test_verify_labels_its_summary(cli: Cli) -> None:
 def test_group_delay_is_displayed(cli: Cli) -> None:
     client = cli.queue.shampoo.client("c")
     job_id = client.enqueue(kind="k", project="p", group="g").job_id
-    client.finish_many([JobOutcome(client.job_claim(kind="k"), "released", delay_seconds=60, group_delay=600)])
+    client.finish_many([JobOutcome(client.job_claim(kind="k"), "released", delay_seconds=60, group_delay_seconds=600)])
     until = cli.done("job", "show", job_id)["group_delayed_until"]
     assert until in plain(on_terminal(cli, "explain", job_id))
     assert "group_delay_ms" in plain(on_terminal(cli, "history", job_id))

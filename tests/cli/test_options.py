@@ -33,7 +33,7 @@ def unsafe(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 def test_global_options_override_the_environment_in_any_position(cli: Cli, position: int) -> None:
     arguments = ["call", "job_claim", "--kind=k"]
     arguments[position:position] = ["--url", cli.env["SHAMPOO_URL"], "--profile", cli.env["SHAMPOO_PROFILE"], "--json"]
-    wrong_env = {"SHAMPOO_URL": "redis://127.0.0.1:1/0", "SHAMPOO_PROFILE": "elsewhere", "SHAMPOO_CLIENT": "w"}
+    wrong_env = {"SHAMPOO_URL": "redis://127.0.0.1:1/0", "SHAMPOO_PROFILE": "elsewhere", "SHAMPOO_PRINCIPAL": "w"}
     assert cli.done(*arguments, env=wrong_env) == {"claimed": False}
 
 
@@ -51,13 +51,13 @@ def test_underscores_work_in_option_names(cli: Cli) -> None:
 
 
 def test_as_overrides_shampoo_client(cli: Cli) -> None:
-    env = {"SHAMPOO_CLIENT": "w"}
+    env = {"SHAMPOO_PRINCIPAL": "w"}
     assert cli.done("call", "job_claim", env=env) == {"claimed": False}
     assert cli.run("call", "job_claim", "--as", "nobody", env=env).error == "1 unauthenticated"
     assert cli.run("call", "--as", "nobody", "job_claim", env=env).error == "1 unauthenticated"
 
 
-@pytest.mark.parametrize("env", [{}, {"SHAMPOO_CLIENT": ""}])
+@pytest.mark.parametrize("env", [{}, {"SHAMPOO_PRINCIPAL": ""}])
 def test_as_is_optional_on_the_embedded_server(cli: Cli, env: dict[str, str]) -> None:
     for options, project in [((), "default"), (("--project", "shop"), "shop")]:
         job_id = cli.done("call", "job_create", "--kind", "k", *options, env=env)["job_id"]
@@ -109,10 +109,10 @@ def test_url_file_overrides_the_environment_but_not_the_option(cli: Cli, tmp_pat
         "history EMPTY",
         "history --since EMPTY",
         "history --after EMPTY",
-        "pause EMPTY",
-        "resume EMPTY",
-        "drain EMPTY",
-        "drain --holder EMPTY",
+        "pause --kind EMPTY",
+        "resume --kind EMPTY",
+        "pause --principal EMPTY",
+        "pause --holder EMPTY",
         "kind limit EMPTY 1",
     ],
 )
@@ -146,7 +146,7 @@ def test_operator_results_are_printed_when_durability_is_not_reached(cli: Cli) -
     cli.env |= UNREACHABLE_DURABILITY
     issued = cli.run("--json", "token", "issue", "w")
     rotated = cli.run("--json", "token", "rotate", issued.json["token_id"])
-    paused, opened = cli.run("pause", "k"), cli.run("quorum", "open", "p")
+    paused, opened = cli.run("pause", "--kind", "k"), cli.run("quorum", "open", "p")
     assert {issued.status, rotated.status, paused.status, opened.status} == {3}
     assert rotated.json["token"].startswith("shp_")
     assert paused.json["changed"] is True

@@ -35,7 +35,7 @@ def outage(*, after_calls: int = 1, retryable: bool = True, hangup: bool = False
         yield
 
 
-@pytest.mark.parametrize("command", ["top --count 1", "history --follow --all --limit 1", "drain w --wait"])
+@pytest.mark.parametrize("command", ["top --count 1", "history --follow --all --limit 1", "pause --principal w --wait"])
 def test_outage_is_reported_once_and_outlasted(cli: Cli, command: str) -> None:
     with outage():
         result = cli.run(*command.split())
@@ -51,7 +51,7 @@ def test_top_shows_the_outage_on_the_screen(cli: Cli) -> None:
 def test_drain_polls_again_soon_after_a_stalled_query(clock: Clock, populated: Cli) -> None:
     with patch.object(controls, "time", monotonic=count(step=60).__next__) as time:
         time.sleep.side_effect = lambda _: clock.advance(86_400)
-        populated.done("drain", "w", "--wait")
+        populated.done("pause", "--principal", "w", "--wait")
     time.sleep.assert_called_once_with(10)
 
 
@@ -69,7 +69,7 @@ def test_other_failures_still_exit(cli: Cli, command: str, options: dict[str, An
         assert cli.run(*command.split()).status == 3
 
 
-@pytest.mark.parametrize("command", ["pause k", "kind limit k 1", "drain --holder h", "drain --project p"])
+@pytest.mark.parametrize("command", ["pause --kind k", "kind limit k 1", "pause --holder h", "pause --project p"])
 def test_failed_name_check_does_not_fail_a_committed_change(cli: Cli, command: str) -> None:
     ops, error = type(cli.queue.shampoo.ops), Unavailable("the connection failed")
     with patch.object(ops, "status", side_effect=error), patch.object(ops, "workers", side_effect=error):
@@ -78,7 +78,7 @@ def test_failed_name_check_does_not_fail_a_committed_change(cli: Cli, command: s
 
 def test_follow_continues_after_the_server_lost_events(cli: Cli) -> None:
     def create_event(_seconds: float) -> bool:
-        return not cli.queue.shampoo.ops.pause_kind("k")  # hangs up at the second poll
+        return not cli.queue.shampoo.ops.pause("kind", "k")  # hangs up at the second poll
 
     with patch.object(streams, "wait_for_hangup", create_event):
         result = cli.run("history", "--follow", "--after", "9999")

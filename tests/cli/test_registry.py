@@ -44,17 +44,17 @@ def list_tokens(cli: Cli) -> dict[str, dict[str, Any]]:
 
 def test_principal_commands(cli: Cli) -> None:
     def principals() -> dict[str, Any]:
-        return {p["client_id"]: p for p in cli.done("principal", "list")["principals"]}
+        return {p["name"]: p for p in cli.done("principal", "list")["principals"]}
 
     assert cli.done("principal", "add", "x", "--conductor", "--grant", "b", "--grant", "") == {
-        "client_id": "x",
+        "principal": "x",
         "changed": True,
     }
     assert cli.done("principal", "grant", "x", "*")["changed"]
     assert not cli.done("principal", "grant", "x", "*")["changed"]
     assert cli.done("principal", "revoke", "x", "b")["changed"]
     assert {**principals()["x"], "created_at": ""} == {
-        "client_id": "x",
+        "name": "x",
         "live": True,
         "conductor": True,
         "grants": ["", "*"],
@@ -106,8 +106,8 @@ def test_issue_with_json(cli: Cli) -> None:
     result = cli.run("token", "issue", "w", "--json", "--scope", "ops:read", "--expires", "90d")
     assert result.err == ""
     details = result.json
-    assert list(details) == ["token", "token_id", "client_id", "scope", "expires_at"]
-    assert (details["token_id"], details["client_id"], details["scope"]) == (details["token"][4:16], "w", "ops:read")
+    assert list(details) == ["token", "token_id", "principal", "scope", "expires_at"]
+    assert (details["token_id"], details["principal"], details["scope"]) == (details["token"][4:16], "w", "ops:read")
     assert list_tokens(cli)[details["token_id"]]["expires_at"] == details["expires_at"] != ""
 
 
@@ -121,7 +121,7 @@ def test_token_list_omits_secrets(cli: Cli) -> None:
     issued = [cli.done("token", "issue", who, "--json") for who in ("w", "c")]
     cli.done("token", "revoke", issued[0]["token_id"])
     data = list_tokens(cli)
-    assert [(entry["client_id"], entry["live"]) for entry in data.values()] == [("w", False), ("c", True)]
+    assert [(entry["principal"], entry["live"]) for entry in data.values()] == [("w", False), ("c", True)]
     assert list(data) == [details["token_id"] for details in issued]
     text = json.dumps(data) + plain(on_terminal(cli, "token", "list", columns=200))
     for details in issued:
@@ -140,7 +140,7 @@ def test_revoke_takes_effect_immediately(cli: Cli) -> None:
 def test_rotate_keeps_the_old_token_for_the_overlap(cli: Cli) -> None:
     old = cli.done("token", "issue", "w", "--json", "--scope", "tools:read")
     new = cli.done("token", "rotate", old["token_id"], "--json", "--expires", "45s")
-    assert (new["client_id"], new["scope"]) == ("w", "tools:read")
+    assert (new["principal"], new["scope"]) == ("w", "tools:read")
     assert is_valid(cli, old["token"])
     assert is_valid(cli, new["token"])
     data = list_tokens(cli)

@@ -28,13 +28,13 @@ def test_top_prints_one_json_line_per_refresh(populated: Cli) -> None:
     assert result.status == 0, result.err
     first, second = json_lines(result.out)
     assert first["jobs"] == second["jobs"] and first["now"] <= second["now"]
-    assert [(row["client_id"], row["holder"]) for row in second["workers"]] == [("w", "host/1")]
+    assert [(row["principal"], row["holder"]) for row in second["workers"]] == [("w", "host/1")]
 
 
 def test_who_lists_holders(populated: Cli) -> None:
     data = populated.done("who")
     (row,) = data["workers"]
-    assert (row["client_id"], row["holder"], row["running"], row["expired"], row["kinds"]) == (
+    assert (row["principal"], row["holder"], row["running"], row["expired"], row["kinds"]) == (
         "w",
         "host/1",
         1,
@@ -47,7 +47,7 @@ def test_who_lists_holders(populated: Cli) -> None:
 
 @pytest.mark.usefixtures("clock")
 def test_top_on_a_terminal(populated: Cli) -> None:
-    populated.done("pause", "l")
+    populated.done("pause", "--kind", "l")
     colored = on_terminal(populated, "top", "--count", "1", columns=120)
     output = plain(colored)
     assert colored != output
@@ -104,7 +104,7 @@ def test_retention_problems_are_shown_with_their_remedies(cli: Cli, monkeypatch:
 
 def test_oldest_job_may_be_of_a_paused_kind(cli: Cli) -> None:
     add_jobs(cli)
-    cli.done("pause", "k")
+    cli.done("pause", "--kind", "k")
     assert "the oldest queued job has waited" in on_terminal(cli, "status")
 
 

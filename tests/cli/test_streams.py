@@ -55,7 +55,7 @@ def test_help_into_a_closed_stdout_is_not_an_error(cli: Cli) -> None:
 
 def test_closed_pipe_does_not_hide_a_failure(populated: Cli) -> None:
     rejection = BulkResult((), ((UNKNOWN_ID, "job_not_found"),))
-    with patch.object(Ops, "requeue_many", return_value=rejection):
+    with patch.object(Ops, "retry_many", return_value=rejection):
         assert populated.run("job", "retry", "-y", "--status", "exhausted", stdout_errno=errno.EPIPE) == CliResult(
             1, b"", ""
         )

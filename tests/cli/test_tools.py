@@ -91,7 +91,7 @@ def test_job_lifecycle(cli: Cli) -> None:
 
 
 def test_lane_lifecycle(cli: Cli) -> None:
-    quorum_id = cli.queue.shampoo.registry.open_quorum("p", ["w"])
+    quorum_id = cli.queue.shampoo.registry.quorum_open("p", ["w"])
     call = ["call", "--as", "c"]
     lane = cli.done(*call, "lane_create", "--quorum-id", quorum_id, "--assignee-client-id", "w", "--branch", "b")
     lane_option = ["--lane-id", lane["lane_id"]]

@@ -170,9 +170,9 @@ def _manage_lanes(record: Callable[..., Any], shampoo: Any, clock: Clock) -> Non
     registry = shampoo.registry
     c, w, star = (shampoo.client(name, holder="h") for name in ("c", "w", "star"))
     quorums = [
-        record(registry.open_quorum, project, members) for project, members in (("p", ["w"]), ("q", []), ("", []))
+        record(registry.quorum_open, project, members) for project, members in (("p", ["w"]), ("q", []), ("", []))
     ]
-    record(registry.open_quorum, "p", ["nobody"])
+    record(registry.quorum_open, "p", ["nobody"])
     record(registry.add_participant, quorums[1], "w")
     record(registry.remove_participant, quorums[1], "w")
     lane = record(c.lane_create, quorum_id=quorums[0], assignee_client_id="w", task_id="t", repo="r", branch="b/é")
@@ -185,7 +185,7 @@ def _manage_lanes(record: Callable[..., Any], shampoo: Any, clock: Clock) -> Non
     ):
         record(c.lane_create, quorum_id=quorum, **more)
     record(star.lane_create, quorum_id=quorums[0])
-    record(registry.close_quorum, quorums[2])
+    record(registry.quorum_close, quorums[2])
     record(c.lane_create, quorum_id=quorums[2])
     record(c.lane_create, quorum_id=quorums[1])
     clock.advance(1)
@@ -219,7 +219,7 @@ def _requeue_and_cancel(record: Callable[..., Any], shampoo: Any, clock: Clock) 
     for _ in range(6):
         record(c.job_claim, kind="exhausted", lease_seconds=1)
         clock.advance(1)
-    for method in (ops.requeue, ops.requeue, ops.job, ops.payload):
+    for method in (ops.retry, ops.retry, ops.job, ops.payload):
         record(method, exhausted.job_id)
     for reason in ("because\x1b[0m\x00", "retry", ""):
         record(ops.cancel, exhausted.job_id, reason)
@@ -239,14 +239,14 @@ def _pause_and_drain(record: Callable[..., Any], shampoo: Any, clock: Clock) -> 
     c, ops = shampoo.client("c", holder="h"), shampoo.ops
     record(c.job_create, kind="held", project="p", payload="é")
     for kind in ("held", "held", "", "k" * 65):
-        record(ops.pause_kind, kind)
+        record(ops.pause, "kind", kind)
     record(ops.controls)
     record(c.job_claim, kind="held")
-    record(ops.resume_kind, "held")
+    record(ops.resume, "kind", "held")
     for what, name in (("principal", "nobody"), ("lane", "x")):
-        record(ops.drain, what, name)
+        record(ops.pause, what, name)
     for what, name in (("principal", "c"), ("holder", "h"), ("project", "p")):
-        record(ops.drain, what, name)
+        record(ops.pause, what, name)
         record(ops.controls)
         record(c.job_claim, kind="held")
         record(ops.resume, what, name)
@@ -298,13 +298,13 @@ def _use_helpers(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None
     claims = record(w.claim_many, 5, kind="m")
     record(ops.controls)
     record(w.renew_many, claims)
-    record(w.complete_many, [(claim, None) for claim in claims])
+    record(w.finish_many, [JobOutcome(claim, "completed") for claim in claims])
     record(w.claim_many, 0)
     record(ops.limit_kind, "m", None)
     record(ops.run_now, record(c.job_create, kind="d", project="p", delay_seconds=60).job_id)
     record(c.enqueue, kind="grouped", project="p", group="delayed")
     held_back = record(w.job_claim, kind="grouped")
-    record(w.finish_many, [JobOutcome(held_back, "deferred", group_delay=60)])
+    record(w.finish_many, [JobOutcome(held_back, "deferred", group_delay_seconds=60)])
     record(ops.run_now, held_back.job_id)
     for rate in ("10/s", None):
         record(ops.rate_limit_kind, "d", rate)

@@ -37,7 +37,7 @@ def test_sync_and_async_classes_have_the_same_documented_methods(sync_class: typ
 
 def test_bound_method_shows_the_signature_of_its_operation(queue: Queue) -> None:
     signature = inspect.signature(queue.shampoo.registry.grant)
-    assert (list(signature.parameters), signature.return_annotation) == (["client_id", "project"], "bool")
+    assert (list(signature.parameters), signature.return_annotation) == (["principal", "project"], "bool")
 
 
 @pytest.mark.parametrize(
@@ -119,5 +119,5 @@ def test_call_returns_a_dict_with_metadata(client: Client) -> None:
 def test_holder_can_be_overridden_for_one_call(queue: Queue, client: Client) -> None:
     job_id = client.call("job_create", JOB, holder="conversation-9")["job_id"]
     client.job_claim()
-    assert (client.client_id, client.holder) == ("c", "h")
+    assert (client.principal, client.holder) == ("c", "h")
     assert [event.holder for event in queue.shampoo.history(job_id)] == ["conversation-9", "h"]

@@ -64,18 +64,18 @@ def test_finishing_and_renewing_return_an_error_per_claim(client: Client) -> Non
     invalid = [junk, JobOutcome(empty, "failed"), JobOutcome(live, junk), JobOutcome(junk, "completed")]
     results = client.finish_many([JobOutcome(released, "completed"), *invalid, JobOutcome(live, "completed")])
     assert summarize(results) == ["job_not_claimed", *["invalid_argument"] * 4, "completed"]
-    assert summarize(client.complete_many([junk, (live, None)])) == ["invalid_argument", "completed"]
+    assert summarize(client.finish_many([junk, JobOutcome(live, "completed")])) == ["invalid_argument", "completed"]
     assert summarize(client.renew_many([junk, live])) == ["invalid_argument", "job_already_terminal"]
 
 
 def test_worker_cannot_finish_another_principals_claim(queue: Queue, client: Client) -> None:
     client.create_many([JOB])
-    results = queue.principal("w", "p").complete_many([(client.job_claim(), None)])
+    results = queue.principal("w", "p").finish_many([JobOutcome(client.job_claim(), "completed")])
     assert summarize(results) == ["job_not_claimed"]
 
 
 def test_empty_batches_return_nothing(client: Client) -> None:
-    for method in (client.create_many, client.finish_many, client.complete_many, client.renew_many):
+    for method in (client.create_many, client.finish_many, client.renew_many):
         assert method([]) == []
     assert client.claim_many(0) == []
 
@@ -121,7 +121,7 @@ def test_batches_are_applied_once_after_a_script_flush(queue: Queue, client: Any
     claims = client.claim_many(99)
     assert summarize(client.renew_many(claims)) == ["renewed"] * 30
     flush_scripts(queue)
-    assert summarize(client.complete_many((claim, None) for claim in claims)) == ["completed"] * 30
+    assert summarize(client.finish_many(JobOutcome(claim, "completed") for claim in claims)) == ["completed"] * 30
     assert queue.events()[2:] == ["job.created"] * 30 + ["job.claimed"] * 30 + ["job.completed"] * 30
 
 
@@ -140,7 +140,10 @@ def test_batches_are_applied_once_during_script_flushes(
 
     flusher = threads.submit(flush_repeatedly)
     assert summarize(client.create_many([JOB] * 200)) == ["queued"] * 200
-    assert summarize(client.complete_many((claim, None) for claim in client.claim_many(999))) == ["completed"] * 200
+    assert (
+        summarize(client.finish_many(JobOutcome(claim, "completed") for claim in client.claim_many(999)))
+        == ["completed"] * 200
+    )
     stop.set()
     flusher.result(TIMEOUT)
     assert Counter(queue.events()[2:]) == {"job.created": 200, "job.claimed": 200, "job.completed": 200}
@@ -150,7 +153,7 @@ def test_unwritable_index_leaves_jobs_consistent_with_the_history(queue: Queue, 
     client.create_many(JOB | {"kind": kind} for kind in "aabb")
     claims = client.claim_many(4)
     queue.command("SET", queue.key("leases", "p", "a"), "wrong type")
-    assert summarize(client.complete_many((claim, None) for claim in claims)) == ["internal"] * 4
+    assert summarize(client.finish_many(JobOutcome(claim, "completed") for claim in claims)) == ["internal"] * 4
     queue.command("DEL", queue.key("leases", "p", "a"))
     assert summarize(client.create_many([JOB | {"kind": "a"}])) == ["queued"]
     assert [client.job(claim.job_id).state for claim in claims] == ["completed"] * 4
@@ -163,7 +166,7 @@ def test_batch_can_be_resumed_after_an_internal_error(queue: Queue, client: Clie
     *_, error = client.create_many([JOB, JOB | {"lane_id": lane_id}, JOB])
     assert isinstance(error, errors.Internal) and error.outcome_unknown
     queue.command("DEL", queue.key("lane", lane_id))
-    assert summarize(client.resume(error)) == ["queued", "lane_not_found", "queued"]
+    assert summarize(client.resend(error)) == ["queued", "lane_not_found", "queued"]
     assert len(client.claim_many(9)) == 2
 
 
@@ -172,7 +175,7 @@ def test_corrupt_payload_size_does_not_stop_a_batch(queue: Queue, client: Client
     client.create_many([JOB | {"payload": "12345"}] * 3)
     claims = client.claim_many(3)
     queue.command("HSET", queue.key("job", claims[1].job_id), "bytes", size)
-    assert summarize(client.complete_many((claim, None) for claim in claims)) == ["completed"] * 3
+    assert summarize(client.finish_many(JobOutcome(claim, "completed") for claim in claims)) == ["completed"] * 3
     # Undo the edit, so that the audit after the test can check everything else.
     queue.command("HSET", queue.key("job", claims[1].job_id), "bytes", 5)
     admin.doctor(queue.shampoo, repair=True)

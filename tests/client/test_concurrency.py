@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import AsyncClient, AsyncShampoo, Client, Shampoo, ToolError
+from shampoo_queue import AsyncClient, AsyncShampoo, Client, JobOutcome, Shampoo, ToolError
 from tests.client.helpers import JOB, TIMEOUT, each_topology
 from tests.support.queue import Queue
 
@@ -101,14 +101,14 @@ def test_concurrent_batches_claim_each_job_once(queue: Queue, client: Client, th
 
     def drain() -> None:
         while claims := client.claim_many(7):
-            client.complete_many((claim, None) for claim in claims)
+            client.finish_many(JobOutcome(claim, "completed") for claim in claims)
 
     assert race(threads, [drain] * 8) == {"ok": 8}
     assert Counter(queue.events()[2:]) == {"job.created": 200, "job.claimed": 200, "job.completed": 200}
 
 
 def test_one_of_many_concurrent_lane_changes_wins(queue: Queue, client: Client, threads: ThreadPoolExecutor) -> None:
-    lane_id = client.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
+    lane_id = client.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
     for tool, arguments, code in (
         ("lane_set_state", {"state": "in_progress"}, "illegal_lane_transition"),
         ("lane_review", {"decision": "submit"}, "review_closed"),

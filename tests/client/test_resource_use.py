@@ -39,7 +39,7 @@ def test_sequential_calls_share_one_idempotency_record(queue: Queue, client: Cli
         with pytest.raises(errors.JobNotClaimed):
             client.release(claim)
         with pytest.raises(errors.JobNotRequeueable):
-            queue.shampoo.ops.requeue(claim.job_id)
+            queue.shampoo.ops.retry(claim.job_id)
         queue.shampoo.ops.cancel(claim.job_id, "unwanted")
     assert sum(":replay:" in key for key in queue.contents()) == 2  # The client's and the operator's.
 

@@ -37,10 +37,10 @@ def test_create_many(queue: Queue, remote: Any, proxy: Proxy, fault: Kind) -> No
     proxy.plan(fault, nth=2)
     results = remote.create_many([{}, *(JOB | {"payload": payload} for payload in "abcdef")])
     proxy.plan(fault)
-    error = remote.resume(results[-1])[-1]
+    error = remote.resend(results[-1])[-1]
     assert isinstance(error, Unavailable)
     for _ in range(2):
-        invalid, *created = remote.resume(error)
+        invalid, *created = remote.resend(error)
         assert isinstance(invalid, InvalidArgument)
         assert [queue.shampoo.ops.payload(job.job_id) for job in created] == list("abcdef")
     assert queue.events().count("job.created") == 12
@@ -52,7 +52,7 @@ def test_claim_many_raises_and_keeps_the_earlier_claims(queue: Queue, remote: An
     with pytest.raises(Unavailable) as raised:
         remote.claim_many(5)
     assert raised.value.outcome_unknown
-    claims = remote.resume(raised.value)
+    claims = remote.resend(raised.value)
     assert claims[:2] == raised.value.result
     assert len({claim.job_id for claim in claims}) == queue.events().count("job.claimed") == 5
 
@@ -62,7 +62,7 @@ def test_finish_many(queue: Queue, remote: Any, proxy: Proxy, fault: Kind) -> No
     claims = remote.claim_many(5)
     proxy.plan(fault, nth=2)
     *_, error = remote.finish_many(JobOutcome(claim, "deferred") for claim in claims)
-    assert [result.job_id for result in remote.resume(error)] == [claim.job_id for claim in claims]
+    assert [result.job_id for result in remote.resend(error)] == [claim.job_id for claim in claims]
     assert queue.events().count("job.deferred") == 5
 
 
@@ -72,7 +72,7 @@ def test_finish_and_claim(queue: Queue, remote: Any, proxy: Proxy, fault: Kind) 
     proxy.plan(fault)
     (error,), _ = remote.finish_and_claim([outcome], 2)
     assert remote.job_claim()  # Must not overwrite the stored result.
-    (result,), claims = remote.resume(error)
+    (result,), claims = remote.resend(error)
     assert (result.state, len(claims), queue.events().count("job.claimed")) == ("queued", 2, 4)
 
 
@@ -83,7 +83,7 @@ def test_failed_continuation_keeps_the_outcomes(remote: Any, proxy: Proxy, clock
     proxy.plan(Kind.LOSE_REPLY, nth=2)
     with pytest.raises(Unavailable) as raised:
         remote.finish_and_claim([outcome], 1, kind="late")
-    results, (claim,) = remote.resume(raised.value)
+    results, (claim,) = remote.resend(raised.value)
     assert raised.value.result == (results, [])
     assert (results[0].state, claim.replayed) == ("queued", True)
 
@@ -93,7 +93,7 @@ def test_single_call(queue: Queue, remote: Any, proxy: Proxy, fault: Kind) -> No
     proxy.plan(fault)
     with pytest.raises(Unavailable) as raised:
         remote.call("job_create", JOB)
-    assert remote.resume(raised.value)["state"] == "queued"
+    assert remote.resend(raised.value)["state"] == "queued"
     assert queue.events().count("job.created") == 7
 
 
@@ -103,9 +103,9 @@ def test_batch_that_was_never_applied(queue: Queue, remote: Any) -> None:
     assert not error.outcome_unknown
     queue.shampoo.ops.resume_profile()
     assert remote.job_claim()  # Takes over the batch's slot.
-    assert [job.state for job in remote.resume(error)] == ["queued"]
+    assert [job.state for job in remote.resend(error)] == ["queued"]
 
 
 def test_unrelated_error_is_rejected(client: Client) -> None:
-    with pytest.raises(InvalidArgument, match="no call to resume"):
-        client.resume(Unavailable())
+    with pytest.raises(InvalidArgument, match="no call to resend"):
+        client.resend(Unavailable())

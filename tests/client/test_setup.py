@@ -19,10 +19,10 @@ def test_arguments_override_the_environment(monkeypatch: pytest.MonkeyPatch) -> 
     for name, value in {"URL": "memory://a", "PROFILE": "b", "CLIENT": "c", "PROJECT": "d", "DURABILITY": ""}.items():
         monkeypatch.setenv(f"SHAMPOO_{name}", value)
     with Shampoo.connect() as queue:
-        assert (queue.url, queue.profile, queue.client().client_id, queue.project) == ("memory://a", "b", "c", "d")
+        assert (queue.url, queue.profile, queue.client().principal, queue.project) == ("memory://a", "b", "c", "d")
     monkeypatch.setenv("SHAMPOO_URL_FILE", "missing")
     with Shampoo.connect("memory://w", profile="x", principal="y", project="") as queue:
-        assert (queue.url, queue.profile, queue.client().client_id, queue.project) == ("memory://w", "x", "y", "")
+        assert (queue.url, queue.profile, queue.client().principal, queue.project) == ("memory://w", "x", "y", "")
     monkeypatch.setenv("SHAMPOO_DURABILITY_SECONDS", "soon")
     with pytest.raises(ConfigurationError, match="SHAMPOO_DURABILITY_SECONDS"):
         Shampoo.connect("memory://w")

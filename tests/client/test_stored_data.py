@@ -27,7 +27,7 @@ TEXTS = (
 def test_similar_principal_and_project_names_stay_separate(queue: Queue) -> None:
     clients = {name: queue.principal(name, name, conductor=True) for name in NAMES}
     jobs = {name: clients[name].job_create(kind="k", project=name, request_id="same").job_id for name in NAMES}
-    assert tuple(principal.client_id for principal in queue.shampoo.registry.principals()) == NAMES
+    assert tuple(principal.name for principal in queue.shampoo.registry.principals()) == NAMES
     for name, client in clients.items():
         assert client.job_claim(request_id="same-claim").job_id == jobs[name]
         assert not client.job_claim()
@@ -47,7 +47,7 @@ def test_lane_fields_accept_any_name(queue: Queue) -> None:
     for name in NAMES:
         assignee = queue.principal(name, name)
         queue.shampoo.registry.add_task(name)
-        quorum_id = queue.shampoo.registry.open_quorum(name, [name])
+        quorum_id = queue.shampoo.registry.quorum_open(name, [name])
         fields = dict.fromkeys(("repo", "branch", "base_ref", "worktree", "task_id"), name)
         lane = conductor.lane_create(quorum_id=quorum_id, assignee_client_id=name, **fields)
         assert (lane.project, lane.replayed) == (name, False)

@@ -172,7 +172,7 @@ def last_event(queue: Queue, entity_id: str) -> dict[str, Any]:
 
 def quorum_with(queue: Queue, *participants: str, project: str = PROJECT) -> str:
     """Open a quorum and return its ID."""
-    return queue.shampoo.registry.open_quorum(project, participants)
+    return queue.shampoo.registry.quorum_open(project, participants)
 
 
 def create_lane(

@@ -95,7 +95,7 @@ def test_unknown_argument_name_is_escaped(tool: str) -> None:
     names = [
         "Kind",
         "profile",
-        "client_id",
+        "principal",
         "request_id",
         "fence",
         "holder",

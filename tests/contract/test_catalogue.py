@@ -219,7 +219,7 @@ def test_client_signatures_match_the_arguments(tool: contract.Tool) -> None:
 def test_clients_have_no_undocumented_tool() -> None:
     prefixes = ("job_", "lane_")
     for client in (Client, AsyncClient):
-        assert {name for name in vars(client) if name.startswith(prefixes)} == {*PAGES, "lane_get"}
+        assert {name for name in vars(client) if name.startswith(prefixes)} == set(PAGES)
 
 
 @single_backend

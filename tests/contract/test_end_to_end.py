@@ -20,7 +20,7 @@ pytestmark = pytest.mark.parametrize("engine", ENGINES, indirect=True)
 
 def test_all_nine_tools_from_lane_creation_to_merge(queue: Queue, clock: Clock) -> None:
     conductor, worker = queue.principal("c", "shared-ops", conductor=True), queue.principal("w", "shared-ops")
-    quorum_id = queue.shampoo.registry.open_quorum("shared-ops", ["w"])
+    quorum_id = queue.shampoo.registry.quorum_open("shared-ops", ["w"])
     lane_id = conductor.lane_create(quorum_id=quorum_id, assignee_client_id="w", branch="feat-x", repo="r").lane_id
     conductor.lane_set_state(lane_id=lane_id, state="in_progress")
     job_id = conductor.job_create(kind="build", lane_id=lane_id, payload='{"step": 1}').job_id
@@ -69,7 +69,7 @@ def test_all_nine_tools_from_lane_creation_to_merge(queue: Queue, clock: Clock) 
 
 def test_async_client_returns_the_same_results(queue: Queue, clock: Clock) -> None:
     queue.principal("c", "p", conductor=True)
-    quorum_id = queue.shampoo.registry.open_quorum("p")
+    quorum_id = queue.shampoo.registry.quorum_open("p")
 
     async def scenario() -> list[dict[str, Any]]:
         async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile, operator="operator") as opened:

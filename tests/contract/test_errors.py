@@ -20,11 +20,11 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     registry, ops = queue.shampoo.registry, queue.shampoo.ops
     c, w = queue.principal("c", PROJECT, "q", "narrow", conductor=True), queue.principal("w", PROJECT)
     for n in range(50):
-        ops.pause_kind(f"paused{n}")
+        ops.pause("kind", f"paused{n}")
     registry.add_task("ended")
     registry.close_task("ended")
     quorum, closed = quorum_with(queue), quorum_with(queue)
-    registry.close_quorum(closed)
+    registry.quorum_close(closed)
     lane_id = create_lane(queue, c, quorum_id=quorum)
     in_review = create_lane(queue, c, quorum_id=quorum, review="pending")
     expired, ended, waiting = (queue.create(c, kind=kind, project=PROJECT)[0] for kind in ("l", "e", "w"))
@@ -60,15 +60,15 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "lane_not_mergeable": lambda: c.lane_merge(lane_id=lane_id, outcome="merged"),
         "unknown_principal": lambda: registry.grant("nobody", PROJECT),
         "principal_exists": lambda: registry.add_principal("w", conductor=True),
-        "unknown_quorum": lambda: registry.close_quorum(MISSING),
+        "unknown_quorum": lambda: registry.quorum_close(MISSING),
         "unknown_task": lambda: registry.add_task("ended"),
         "unknown_token": lambda: registry.revoke_token("0" * 12),
         "token_not_live": lambda: registry.rotate_token(revoked),
-        "job_not_requeueable": lambda: ops.requeue(waiting),
+        "job_not_requeueable": lambda: ops.retry(waiting),
         "job_not_delayed": lambda: ops.run_now(replaced),
-        "job_changed": lambda: ops.requeue(replaced, event=1),
-        "unique_key_in_use": lambda: ops.requeue(replaced),
-        "limit_reached": lambda: ops.pause_kind("one more"),
+        "job_changed": lambda: ops.retry(replaced, event=1),
+        "unique_key_in_use": lambda: ops.retry(replaced),
+        "limit_reached": lambda: ops.pause("kind", "one more"),
     }
 
 

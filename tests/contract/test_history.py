@@ -8,6 +8,7 @@ import pytest
 
 from shampoo_queue import Event, replay
 from shampoo_queue.contract import FIELDS_BY_EVENT, TOOLS
+from shampoo_queue.operations.admin.controls import PauseTarget
 from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected, single_backend
 from tests.support.queue import Clock, Queue
 from tests.support.records import read_job, read_lane
@@ -27,13 +28,13 @@ def run_every_operation(queue: Queue, clock: Clock) -> dict[str, str]:
     registry.set_conductor("w", False)
     registry.disable_principal("w")
     registry.enable_principal("w")
-    quorum = registry.open_quorum(PROJECT, ["w"])
+    quorum = registry.quorum_open(PROJECT, ["w"])
     registry.remove_participant(quorum, "w")
     registry.add_participant(quorum, "w")
     task = registry.add_task("t")
     lane_id = conductor.lane_create(quorum_id=quorum, task_id=task, assignee_client_id="w").lane_id
     registry.close_task(task)
-    registry.close_quorum(quorum)
+    registry.quorum_close(quorum)
     first = conductor.job_create(kind="k", lane_id=lane_id, payload="x").job_id
     untagged = conductor.job_create(kind="u").job_id
     worker.job_claim(lease_seconds=10)
@@ -42,7 +43,7 @@ def run_every_operation(queue: Queue, clock: Clock) -> dict[str, str]:
     conductor.job_release(job_id=first)
     worker.job_claim()
     worker.job_complete(job_id=first, outcome="failed", result_ref="r")
-    ops.requeue(first)
+    ops.retry(first)
     worker.defer(worker.job_claim())
     worker.job_claim()
     worker.job_complete(job_id=first, outcome="completed")
@@ -50,10 +51,11 @@ def run_every_operation(queue: Queue, clock: Clock) -> dict[str, str]:
     ops.limit_kind("k", 4)
     ops.limit_kind("k", None)
     ops.rate_limit_kind("k", "9/s")
-    ops.pause_kind("k")
-    ops.resume_kind("k")
-    for what, name in (("principal", "w"), ("holder", "w/1"), ("project", PROJECT)):
-        ops.drain(what, name)
+    ops.pause("kind", "k")
+    ops.resume("kind", "k")
+    targets: tuple[tuple[PauseTarget, str], ...] = (("principal", "w"), ("holder", "w/1"), ("project", PROJECT))
+    for what, name in targets:
+        ops.pause(what, name)
         ops.resume(what, name)
     ops.change_setting("max_jobs", 9, project=PROJECT)
     ops.change_setting("keep_jobs", None)

@@ -174,7 +174,7 @@ def test_job_is_independent_of_lane_state(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
     ended = create_lane(queue, conductor, state="cancelled", quorum_id=quorum_id)
-    queue.shampoo.registry.close_quorum(quorum_id)
+    queue.shampoo.registry.quorum_close(quorum_id)
     before = queue.shampoo.ops.lane(ended)
     job_id = conductor.job_create(kind="k", lane_id=ended).job_id
     assert conductor.job_claim().job_id == job_id

@@ -77,7 +77,7 @@ def test_worker_is_denied_before_lookup(queue: Queue) -> None:
 def test_missing_and_hidden_quorums_are_indistinguishable(queue: Queue) -> None:
     conductor = queue.principal("c", "q", conductor=True)
     hidden, closed = quorum_with(queue, "c"), quorum_with(queue)
-    queue.shampoo.registry.close_quorum(closed)
+    queue.shampoo.registry.quorum_close(closed)
     links = {"assignee_client_id": "nobody", "task_id": "none", "depends_on": MISSING}
     names = [hidden, closed, quorum_with(queue, project=""), *unknown_ids(hidden)]
     calls = [{"quorum_id": name, **more} for name in names for more in ({}, links)]
@@ -93,7 +93,7 @@ def test_malformed_id_is_unknown(queue: Queue) -> None:
 def test_explicit_grant_is_checked_before_quorum_state(queue: Queue) -> None:
     conductor = queue.principal("c", "*", conductor=True)
     open_, closed = quorum_with(queue), quorum_with(queue, project="")
-    queue.shampoo.registry.close_quorum(closed)
+    queue.shampoo.registry.quorum_close(closed)
     links = {"assignee_client_id": "nobody", "task_id": "none", "depends_on": MISSING}
     rejected_identically(
         queue, "denied", conductor, "lane_create", [{"quorum_id": q, **links} for q in (open_, closed)]
@@ -111,7 +111,7 @@ def test_checks_quorum_then_assignee_then_task_then_dependency(queue: Queue) -> 
         "task_id": "none",
         "depends_on": MISSING,
     }
-    queue.shampoo.registry.close_quorum(quorum_id)
+    queue.shampoo.registry.quorum_close(quorum_id)
     rejected(queue, "quorum_not_open", conductor.call, "lane_create", call)
     call["quorum_id"] = quorum_with(queue)
     rejected(queue, "unknown_client", conductor.call, "lane_create", call)
@@ -179,7 +179,7 @@ def test_closed_quorum_blocks_only_new_lanes(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
     lane_id = conductor.lane_create(quorum_id=quorum_id).lane_id
-    queue.shampoo.registry.close_quorum(quorum_id)
+    queue.shampoo.registry.quorum_close(quorum_id)
     rejected(queue, "quorum_not_open", conductor.lane_create, quorum_id=quorum_id)
     assert conductor.lane_set_state(lane_id=lane_id, state="in_progress").state == "in_progress"
 
@@ -191,7 +191,7 @@ def test_retry_creates_no_second_lane(queue: Queue) -> None:
     result = assert_idempotent(
         queue, conductor, "lane_create", call, other, call | {"branch": "c"}, call | {"task_id": "t"}
     )
-    queue.shampoo.registry.close_quorum(call["quorum_id"])
+    queue.shampoo.registry.quorum_close(call["quorum_id"])
     assert conductor.call("lane_create", call, request_id="again") == result
     assert queue.events().count("lane.created") == 1
 

@@ -53,7 +53,7 @@ def test_review_cycle(queue: Queue, clock: Clock) -> None:
             "event": "lane.reviewed",
             "entity_id": lane_id,
             "project": PROJECT,
-            "actor": client.client_id,
+            "actor": client.principal,
             "holder": "h",
             "from": state,
             "to": to,

@@ -123,7 +123,7 @@ def test_retry_must_have_the_same_delay(queue: Queue, clock: Clock) -> None:
 def test_delayed_job_cannot_be_requeued(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=60).job_id
-    rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
+    rejected(queue, "job_not_requeueable", queue.shampoo.ops.retry, job_id)
 
 
 def test_released_job_is_claimable_after_its_delay(queue: Queue, clock: Clock) -> None:
@@ -185,21 +185,21 @@ def test_exhausted_job_stays_exhausted_after_its_delay(queue: Queue, clock: Cloc
         assert not conductor.job_claim()
         clock.advance(10)
     assert not conductor.job_claim()
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
     assert read_job(queue.shampoo, job_id)["due_at"] == ""
     assert conductor.job_claim().attempts == 1
 
 
 def test_delayed_exhausted_job_can_be_requeued_or_cancelled(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    for action in (queue.shampoo.ops.requeue, lambda job_id: queue.shampoo.ops.cancel(job_id, "enough")):
+    for action in (queue.shampoo.ops.retry, lambda job_id: queue.shampoo.ops.cancel(job_id, "enough")):
         (job_id,) = queue.create(conductor, project=PROJECT)
         for _ in range(5):
             clock.advance(10)
             conductor.release(conductor.job_claim(), delay_seconds=10)
         action(job_id)
         assert read_job(queue.shampoo, job_id)["due_at"] == ""
-        if action == queue.shampoo.ops.requeue:
+        if action == queue.shampoo.ops.retry:
             conductor.complete(conductor.job_claim())
     assert not conductor.job_claim()
 
@@ -222,7 +222,7 @@ def test_retry_keeps_the_schedule_of_a_job_that_never_ran(queue: Queue, clock: C
         assert queue.problems() == []
         assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
         clock.advance(20)
-        queue.shampoo.ops.requeue(job_id)
+        queue.shampoo.ops.retry(job_id)
         assert read_job(queue.shampoo, job_id)["due_at"] == due_at
         assert not conductor.job_claim()
     clock.advance(20)
@@ -238,7 +238,7 @@ def test_retry_keeps_the_schedule_of_a_failed_dependent(queue: Queue, clock: Clo
     job_id = conductor.enqueue(kind="k", project=PROJECT, delay_seconds=60, after=[parent_id]).job_id
     if not parent_fails_first:
         conductor.cancel(parent_id)
-    assert not queue.shampoo.ops.requeue_many([parent_id, job_id]).rejected
+    assert not queue.shampoo.ops.retry_many([parent_id, job_id]).rejected
     conductor.complete(conductor.job_claim())
     assert not conductor.job_claim()
     clock.advance(60)
@@ -256,5 +256,5 @@ def test_retry_is_immediate_once_the_schedule_is_over(queue: Queue, clock: Clock
     conductor.cancel(job_id)
     if history == "time passed":
         clock.advance(60)
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
     assert conductor.job_claim().job_id == job_id

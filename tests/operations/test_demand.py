@@ -94,7 +94,7 @@ def test_claims_with_other_free_kinds_starve_no_kind(client: Client, project_cou
 def test_claim_continues_past_the_work_bound(unaudited: Queue) -> None:
     projects = [f"p{n}" for n in range(700)]
     client, star = unaudited.principal("c", *projects, conductor=True), unaudited.principal("s", "*")
-    unaudited.shampoo.ops.pause_kind("b")
+    unaudited.shampoo.ops.pause("kind", "b")
     client.create_many({"kind": "b", "project": project} for project in projects)
     client.enqueue(kind="a", project="p0")
     narrow = unaudited.principal("n", *projects[1:])

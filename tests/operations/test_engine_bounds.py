@@ -41,7 +41,7 @@ def test_claim_continues_past_the_work_bound(unaudited: Queue, obstacle: str, me
     client = unaudited.principal("c", "", *projects, conductor=True)
     client.enqueue(kind="held")
     outcome = JobOutcome(client.job_claim(), "released", delay_seconds=60)
-    unaudited.shampoo.ops.pause_kind("other")
+    unaudited.shampoo.ops.pause("kind", "other")
     if obstacle == "timers":
         client.create_many({"kind": "other", "project": name, "delay_seconds": 1} for name in projects[:220])
     else:

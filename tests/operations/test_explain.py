@@ -115,7 +115,7 @@ def test_exhausted_until_requeued(scenario: Scenario, last_lease: int | None) ->
         scenario.clock.advance(last_lease)
     scenario.check_job("exhausted")
     scenario.check_claim("all_exhausted")
-    scenario.ops.requeue(scenario.job_id)
+    scenario.ops.retry(scenario.job_id)
     scenario.check_claimable()
 
 
@@ -143,8 +143,8 @@ def test_unknown_ungranted_and_disabled_principals(scenario: Scenario) -> None:
 def test_broadest_control_is_the_main_reason(scenario: Scenario) -> None:
     ops = scenario.ops
     ops.limit_kind("k", 1)
-    ops.pause_kind("k")
-    ops.drain("project", "p")
+    ops.pause("kind", "k")
+    ops.pause("project", "p")
     ops.pause_profile()
     scenario.check_job("profile_paused")
     scenario.check_claim("profile_paused")
@@ -154,16 +154,16 @@ def test_broadest_control_is_the_main_reason(scenario: Scenario) -> None:
     ops.resume("project", "p")
     scenario.check_job("kind_paused")
     scenario.check_claim("kind_paused")
-    ops.resume_kind("k")
+    ops.resume("kind", "k")
     scenario.check_claimable()
 
 
 def test_drained_project_and_principals(scenario: Scenario) -> None:
-    scenario.ops.drain("project", "p")
+    scenario.ops.pause("project", "p")
     scenario.check_claim("project_drained")
     scenario.ops.resume("project", "p")
     for client_id in ("w", "c", "star"):
-        scenario.ops.drain("principal", client_id)
+        scenario.ops.pause("principal", client_id)
     scenario.check_job("principal_drained")
     scenario.check_claim("principal_drained")
     scenario.ops.resume("principal", "w")
@@ -171,7 +171,7 @@ def test_drained_project_and_principals(scenario: Scenario) -> None:
 
 
 def test_drained_holder_does_not_affect_others(scenario: Scenario, queue: Queue) -> None:
-    scenario.ops.drain("holder", "h")
+    scenario.ops.pause("holder", "h")
     scenario.check_claim("holder_drained")
     for holder, reason in (("h", "holder_drained"), ("other", "claimable")):
         assert queue.shampoo.execute(explain_job(Caller("w", holder), scenario.job_id)).reason == reason
@@ -225,7 +225,9 @@ def test_full_group_waits_until_a_lease_expires(scenario: Scenario, kind: str, m
 
 
 def test_delayed_group_waits_until_the_delay_ends(scenario: Scenario) -> None:
-    scenario.worker.finish_many([JobOutcome(scenario.worker.job_claim(), "deferred", group="g", group_delay=10)])
+    scenario.worker.finish_many(
+        [JobOutcome(scenario.worker.job_claim(), "deferred", group="g", group_delay_seconds=10)]
+    )
     for _ in range(2):  # Before and after a claim has met the delayed group.
         scenario.check_job("group_delayed", wait=10)
         scenario.check_claim("group_delayed", wait=10)
@@ -276,7 +278,7 @@ def test_claimable_job_is_found_on_a_later_page_of_queues(unaudited: Queue) -> N
 def test_job_details(scenario: Scenario) -> None:
     waiting = scenario.create(), scenario.create()
     scenario.worker.job_claim()
-    scenario.ops.pause_kind("k")
+    scenario.ops.pause("kind", "k")
     result = scenario.ops.explain(scenario.job_id)
     assert (result.owner, result.holder, result.attempts, result.project, result.kind) == ("w", "h", 1, "p", "k")
     assert (result.reason, result.other_reasons) == ("leased", ("kind_paused",))
@@ -291,8 +293,8 @@ def test_claim_details_for_each_project_and_kind(scenario: Scenario) -> None:
     scenario.create("drained", "q")
     scenario.create("delayed", delay_seconds=5)
     scenario.ops.limit_kind("k", 1)
-    scenario.ops.pause_kind("paused")
-    scenario.ops.drain("project", "q")
+    scenario.ops.pause("kind", "paused")
+    scenario.ops.pause("project", "q")
     result = scenario.ops.explain_claim("star")
     assert {(pair["project"], pair["kind"]): (pair["reason"], pair["due"], pair["later"]) for pair in result.pairs} == {
         ("p", "k"): ("kind_full", 1, 1),

@@ -168,7 +168,7 @@ def test_every_write_is_applied_once_per_request_id(queue: Queue, clock: Clock) 
         return first
 
     quorum_id = call_twice("quorum_open", project="a", participants=["a", "a"])["quorum_id"]
-    call_twice("quorum_set_participant", quorum_id=quorum_id, client_id="a", participant=False)
+    call_twice("quorum_set_participant", quorum_id=quorum_id, principal="a", participant=False)
     call_twice("quorum_close", quorum_id=quorum_id)
     job_id = call_twice("job_enqueue", kind="k", project="a")["job_id"]
     boss.job_claim()
@@ -194,16 +194,16 @@ def test_only_a_live_lease_opens_a_lane_to_a_non_participant(queue: Queue, clock
     jsonschema.validate(lane, result_schema("lane_get"))
     assert (lane["repo"], lane["jobs"]["queued"], lane["jobs"]["claimed"]) == ("r", 100, 1)
     assert clients["all"].job(job_id).lane is None
-    assert not any(queue.principal("foreign", "b", conductor=True).lane_get(lane_id).jobs.values())
+    assert not any(queue.principal("foreign", "b", conductor=True).lane(lane_id).jobs.values())
 
     clock.advance(1)
     assert agent.job(job_id).lane is None
     with pytest.raises(errors.UnknownLane):
-        agent.lane_get(lane_id)
+        agent.lane(lane_id)
     with pytest.raises(LeaseExpired):
         agent.call("job_renew", {"job_id": job_id})
     boss.quorum_set_participant(quorum_id, "a")
-    assert agent.lane_get(lane_id).jobs["expired"] == 1
+    assert agent.lane(lane_id).jobs["expired"] == 1
 
 
 def test_quorums_and_retries_need_a_conductor_with_an_explicit_grant(queue: Queue) -> None:

@@ -47,7 +47,7 @@ def test_each_attempt_stores_its_error_once(queue: Queue, clock: Clock, client: 
 def test_only_the_latest_errors_are_kept(queue: Queue, client: Client, job_id: str) -> None:
     for length in range(8, 0, -1):
         client.fail(client.job_claim(), error=AttemptError("E", "x" * length))
-        queue.shampoo.ops.requeue(job_id)
+        queue.shampoo.ops.retry(job_id)
     client.complete(client.job_claim())
     assert [len(error.message) for error in client.job(job_id).errors] == [5, 4, 3, 2, 1]
     assert queue.command("LLEN", queue.key("errors", job_id)) == 5

@@ -24,19 +24,19 @@ def enqueue(boss: Client, kind: str = "k", **options: Any) -> str:
 @pytest.mark.parametrize("outcome", ["completed", "failed", "released", "deferred"])
 def test_outcome_event_records_the_group_delay(queue: Queue, boss: Client, outcome: Any) -> None:
     job_id = enqueue(boss)
-    boss.finish_many([JobOutcome(boss.job_claim(), outcome, group_delay=30)])
+    boss.finish_many([JobOutcome(boss.job_claim(), outcome, group_delay_seconds=30)])
     assert last_event(queue, job_id).items() >= {"group": "g", "group_delay_ms": 30_000}.items()
 
 
 def test_event_names_the_group_that_the_job_moved_to(queue: Queue, boss: Client) -> None:
     job_id = enqueue(boss)
-    boss.finish_many([JobOutcome(boss.job_claim(), "deferred", group="h", group_delay=30)])
+    boss.finish_many([JobOutcome(boss.job_claim(), "deferred", group="h", group_delay_seconds=30)])
     assert last_event(queue, job_id).items() >= {"group": "h", "group_delay_ms": 30_000}.items()
 
 
 def test_ignored_delays_are_not_recorded(queue: Queue, boss: Client) -> None:
     job_id = boss.enqueue(kind="k", project="p").job_id
-    boss.finish_many([JobOutcome(boss.job_claim(), "completed", delay_seconds=5, group_delay=30)])
+    boss.finish_many([JobOutcome(boss.job_claim(), "completed", delay_seconds=5, group_delay_seconds=30)])
     assert last_event(queue, job_id).keys().isdisjoint({"delay_ms", "group", "group_delay_ms"})
 
 
@@ -49,7 +49,7 @@ def test_outcome_event_records_the_delay_of_the_job(queue: Queue, boss: Client, 
 
 def delay_group(boss: Client) -> None:
     enqueue(boss, "other")
-    boss.finish_many([JobOutcome(boss.job_claim(kind="other"), "completed", group_delay=600)])
+    boss.finish_many([JobOutcome(boss.job_claim(kind="other"), "completed", group_delay_seconds=600)])
 
 
 def add_job_with_status(boss: Client, clock: Clock, status: str) -> str:

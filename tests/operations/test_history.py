@@ -118,7 +118,7 @@ def test_feed_is_the_journal_and_then_the_history(queue: Queue, clock: Clock) ->
 
 def test_only_jobs_lose_their_events_to_job_traffic(queue: Queue, clock: Clock) -> None:
     conductor, registry = queue.principal("c", "p", conductor=True), queue.shampoo.registry
-    quorum_id = registry.open_quorum("p", ["c"])
+    quorum_id = registry.quorum_open("p", ["c"])
     lane_id = conductor.lane_create(quorum_id=quorum_id).lane_id
     conductor.add_schedule("nightly", "0 0 * * *", project="p")
     entities = ["c", quorum_id, lane_id, registry.issue_token("c").token_id]

@@ -78,9 +78,9 @@ def test_resumed_job_is_charged_to_a_rate_limit_once(queue: Queue, client: Clien
 def test_job_keeps_its_delay_if_it_cannot_be_resumed_now(queue: Queue, client: Client, clock: Clock) -> None:
     deferred = claim_after_expiries(client, clock, 2)
     client.defer(deferred, delay_seconds=60)
-    queue.shampoo.ops.pause_kind("a")
+    queue.shampoo.ops.pause("kind", "a")
     assert not exchange(client, "a", resume=f"{deferred.job_id} {deferred.fence}").claims
-    queue.shampoo.ops.resume_kind("a")
+    queue.shampoo.ops.resume("kind", "a")
     assert not client.job_claim()
 
 

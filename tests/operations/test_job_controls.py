@@ -24,7 +24,7 @@ def test_requeue_resets_the_attempts_of_a_failed_job(queue: Queue, clock: Clock)
     (job_id,) = queue.create(conductor, project=PROJECT)
     fence = conductor.job_claim().fence
     conductor.job_complete(job_id=job_id, outcome="failed", result_ref="why")
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
     stored = read_job(queue.shampoo, job_id)
     assert (stored["state"], stored["owner"], stored["attempts"], stored["fence"]) == ("queued", "", 0, fence)
     assert stored["result_ref"] == ""
@@ -45,7 +45,7 @@ def test_exhausted_job_can_be_requeued(queue: Queue, clock: Clock, how: str, sta
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = exhaust_attempts(queue, conductor, clock, how)
     assert not conductor.job_claim()
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
     event = last_operator_event(queue, job_id)
     assert (event["from"], event["to"], event["attempts"]) == (state, "queued", 0)
     assert conductor.job_claim().attempts == 1
@@ -55,7 +55,7 @@ def test_requeue_clears_the_cancel_reason(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     queue.shampoo.ops.cancel(job_id, "enough")
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
     assert read_job(queue.shampoo, job_id)["reason"] == ""
     assert read_job(queue.shampoo, job_id)["fence"] == 0
     assert conductor.job_claim().job_id == job_id
@@ -66,7 +66,7 @@ def test_requeued_job_goes_to_the_back(queue: Queue, clock: Clock) -> None:
     first, second = queue.create(conductor, 2, project=PROJECT)
     queue.shampoo.ops.cancel(first, "wait")
     clock.advance(1)
-    queue.shampoo.ops.requeue(first)
+    queue.shampoo.ops.retry(first)
     assert [conductor.job_claim().job_id for _ in range(2)] == [second, first]
 
 
@@ -81,9 +81,9 @@ def test_only_exhausted_or_failed_jobs_can_be_requeued(queue: Queue, clock: Cloc
         conductor.job_claim(kind=kind)
     conductor.job_complete(job_id=completed, outcome="completed")
     for job_id in (queued, running, expired, completed, live):
-        rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
+        rejected(queue, "job_not_requeueable", queue.shampoo.ops.retry, job_id)
     clock.advance(10)
-    queue.shampoo.ops.requeue(live)
+    queue.shampoo.ops.retry(live)
     assert read_job(queue.shampoo, live)["state"] == "queued"
 
 
@@ -91,7 +91,7 @@ def test_previous_owner_cannot_complete_a_requeued_job(queue: Queue, clock: Cloc
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     job_id = exhaust_attempts(queue, conductor, clock)
     fence = read_job(queue.shampoo, job_id)["fence"]
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
     rejected(queue, "job_not_claimed", conductor.job_complete, job_id=job_id, outcome="failed", fence=fence)
     worker.job_claim()
     rejected(queue, "lease_expired", conductor.job_complete, job_id=job_id, outcome="failed", fence=fence)
@@ -154,7 +154,7 @@ def test_unknown_job_is_not_found(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     for name in unknown_ids(job_id):
-        rejected(queue, "job_not_found", queue.shampoo.ops.requeue, name)
+        rejected(queue, "job_not_found", queue.shampoo.ops.retry, name)
         rejected(queue, "job_not_found", queue.shampoo.ops.cancel, name, "why")
         assert (queue.shampoo.ops.job(name), queue.shampoo.ops.payload(name)) == (None, "")
 

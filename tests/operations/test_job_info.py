@@ -60,7 +60,7 @@ def test_job_info_follows_the_lifecycle(queue: Queue, clock: Clock) -> None:
     info = conductor.job(job_id)
     assert (info.state, info.reason, info.result_ref, info.ended) == ("failed", "no disk", "log:1", True)
     assert (info.created_at, info.changed_at) == (format_timestamp(start), format_timestamp(start + 3_000))
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
     info = conductor.job(job_id)
     assert (info.state, info.attempts, info.reason, info.result_ref, info.ended) == ("queued", 0, "", "", False)
     worker.complete(worker.job_claim(), result_ref="log:2")

@@ -84,7 +84,7 @@ def test_priority_is_kept_across_retries(queue: Queue, client: Client, clock: Cl
         if outcome != "expired":
             client.finish_many([JobOutcome(claim, outcome, delay_seconds=1)])
         clock.advance(1)
-    queue.shampoo.ops.requeue(claim.job_id)
+    queue.shampoo.ops.retry(claim.job_id)
     assert claim_all(client) == "ab"
 
 
@@ -274,9 +274,9 @@ def test_batch_takes_interleaved_groups_in_order(client: Client, groups: int) ->
 def test_group_delay_holds_back_only_that_group(queue: Queue, client: Client, clock: Clock, outcome: Any) -> None:
     enqueue(client, "--a", group="g", group_limit=2)
     first, second = client.claim_many(2)
-    client.finish_many([JobOutcome(first, outcome, delay_seconds=60, group_delay=5)])
-    client.finish_many([JobOutcome(second, "completed", group_delay=1)])  # does not shorten it
-    client.finish_many([JobOutcome(second, "released", group_delay=60)])  # rejected
+    client.finish_many([JobOutcome(first, outcome, delay_seconds=60, group_delay_seconds=5)])
+    client.finish_many([JobOutcome(second, "completed", group_delay_seconds=1)])  # does not shorten it
+    client.finish_many([JobOutcome(second, "released", group_delay_seconds=60)])  # rejected
     enqueue(client, "b", group="g", group_limit=2, kind="other")
     enqueue(client, "x", group="h")
     enqueue(client, "x", group="g", project="q")
@@ -289,7 +289,7 @@ def test_group_delay_holds_back_only_that_group(queue: Queue, client: Client, cl
 
 def test_many_group_delays_end_together(client: Client, clock: Clock) -> None:
     client.create_many(JOB | {"group": f"g{n}", "payload": "a"} for n in range(40))
-    client.finish_many(JobOutcome(claim, "released", group_delay=1) for claim in client.claim_many(40))
+    client.finish_many(JobOutcome(claim, "released", group_delay_seconds=1) for claim in client.claim_many(40))
     assert not client.job_claim()
     clock.advance(1)
     assert claim_all(client) == "a" * 40

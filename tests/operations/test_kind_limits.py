@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client
+from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.operations.jobs.leases import CLAIM
 from tests.contract.helpers import PROJECT, claim_all, last_event, rejected
@@ -182,7 +182,7 @@ def test_wildcard_skips_thousands_of_blocked_projects(queue: Queue, clock: Clock
         conductor = queue.principal(f"c{part}", *held[part : part + 500], "free", conductor=True)
         conductor.create_many([{"kind": "k", "project": project} for project in held[part : part + 500]])
     star = queue.principal("s", "*")
-    queue.shampoo.ops.pause_kind("k")
+    queue.shampoo.ops.pause("kind", "k")
     assert not star.job_claim()
     clock.advance(1)
     (free,) = queue.create(conductor, kind="l", project="free")
@@ -242,7 +242,7 @@ def test_freed_slot_wakes_a_waiter_in_another_project(queue: Queue, clock: Clock
     elif how == "completed":
         conductor.complete(running)
     else:
-        conductor.complete_many([(running, None)])
+        conductor.finish_many([JobOutcome(running, "completed")])
     assert (waiters.notifications("of-p"), waiters.notifications("of-q")) == (0, 1)
 
 
@@ -252,7 +252,7 @@ def test_finishing_an_unlimited_or_paused_kind_wakes_no_waiter(queue: Queue, clo
     queue.create(conductor, 1 + paused, project=PROJECT)
     claim = conductor.job_claim()
     if paused:
-        queue.shampoo.ops.pause_kind("k")
+        queue.shampoo.ops.pause("kind", "k")
     waiters = Waiters(queue)
     assert waiters.waits("c", "one")
     conductor.complete(claim)

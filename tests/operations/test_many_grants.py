@@ -21,7 +21,7 @@ def test_ungranted_project_is_not_claimed(queue: Queue, clock: Clock) -> None:
 def test_drained_project_is_skipped(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", *PROJECTS, conductor=True)
     drained, other = (queue.create(conductor, project=project)[0] for project in PROJECTS[:2])
-    queue.shampoo.ops.drain("project", PROJECTS[0])
+    queue.shampoo.ops.pause("project", PROJECTS[0])
     assert claim_ids(conductor) == [other]
     assert not conductor.job_claim(kind="k")
     queue.shampoo.ops.resume("project", PROJECTS[0])
@@ -33,9 +33,9 @@ def test_paused_kind_is_skipped(queue: Queue, clock: Clock) -> None:
     (paused,) = queue.create(conductor, project=PROJECTS[0], kind="paused")
     clock.advance(1)
     (free,) = queue.create(conductor, project=PROJECTS[1])
-    queue.shampoo.ops.pause_kind("paused")
+    queue.shampoo.ops.pause("kind", "paused")
     assert claim_ids(conductor) == [free]
-    queue.shampoo.ops.resume_kind("paused")
+    queue.shampoo.ops.resume("kind", "paused")
     assert claim_ids(conductor) == [paused]
 
 

@@ -36,17 +36,17 @@ def test_registry_changes(queue: Queue, clock: Clock) -> None:
     retried, registry = RegistryOperations(Operator("other"), queue.profile), queue.shampoo.registry
     registry.add_principal("v")
     registry.add_task("old")
-    quorum_id = registry.open_quorum(PROJECT, ["v"])
+    quorum_id = registry.quorum_open(PROJECT, ["v"])
     changes: list[tuple[Operation[Any], Callable[[], object] | None]] = [
         (retried.add_principal("w", conductor=True, grants=["a"]), lambda: registry.set_conductor("w", False)),
         (retried.grant("w", "b"), lambda: registry.revoke("w", "b")),
         (retried.revoke("w", "a"), lambda: registry.grant("w", "a")),
         (retried.set_conductor("w"), lambda: registry.set_conductor("w", False)),
         (retried.disable_principal("w"), lambda: registry.enable_principal("w")),
-        (retried.open_quorum(PROJECT), lambda: registry.close_quorum(registry.quorums()[-1].quorum_id)),
+        (retried.quorum_open(PROJECT), lambda: registry.quorum_close(registry.quorums()[-1].quorum_id)),
         (retried.add_participant(quorum_id, "w"), lambda: registry.remove_participant(quorum_id, "w")),
         (retried.remove_participant(quorum_id, "v"), lambda: registry.add_participant(quorum_id, "v")),
-        (retried.close_quorum(quorum_id), None),
+        (retried.quorum_close(quorum_id), None),
         (retried.add_task("new"), lambda: registry.close_task("new")),
         (retried.close_task("old"), None),
     ]
@@ -62,14 +62,14 @@ def test_controls(queue: Queue, clock: Clock) -> None:
     retried, ops = Controls(Operator("other"), queue.profile), queue.shampoo.ops
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
-    assert_applied_once(queue, retried.cancel(job_id, "why"), lambda: ops.requeue(job_id))
+    assert_applied_once(queue, retried.cancel(job_id, "why"), lambda: ops.retry(job_id))
     ops.cancel(job_id, "why")
-    assert_applied_once(queue, retried.requeue(job_id), conductor.job_claim)
+    assert_applied_once(queue, retried.retry(job_id), conductor.job_claim)
     assert_applied_once(queue, retried.limit_kind("k", 4), lambda: ops.limit_kind("k", 9))
 
 
 def test_quorum_is_not_reopened_after_the_idempotency_window(queue: Queue, clock: Clock) -> None:
-    call = assert_applied_once(queue, RegistryOperations(Operator("other"), queue.profile).open_quorum(PROJECT), None)
+    call = assert_applied_once(queue, RegistryOperations(Operator("other"), queue.profile).quorum_open(PROJECT), None)
     queue.command("DEL", *queue.command("KEYS", queue.key("replay", "*", "other")))
     queue.shampoo.execute(run_step(call))
     assert queue.events() == ["quorum.opened"]

@@ -6,6 +6,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached, Unavailable, UnknownPrincipal
+from shampoo_queue.operations.admin.controls import PauseTarget
 from tests.contract.helpers import PROJECT, quorum_with
 from tests.support.queue import Clock, Queue
 
@@ -18,8 +19,8 @@ def test_paused_kind_is_not_claimed_until_resumed(queue: Queue, clock: Clock) ->
     conductor, star = queue.principal("c", PROJECT, conductor=True), queue.principal("s", "*")
     running, waiting = queue.create(conductor, 2, project=PROJECT, kind="held")
     assert claim_id(conductor, "held") == running
-    assert queue.shampoo.ops.pause_kind("held") is True
-    assert queue.shampoo.ops.pause_kind("held") is False
+    assert queue.shampoo.ops.pause("kind", "held") is True
+    assert queue.shampoo.ops.pause("kind", "held") is False
     (later,) = queue.create(conductor, project=PROJECT, kind="held")
     (free,) = queue.create(conductor, project=PROJECT, kind="free")
     assert [claim_id(client, "held") for client in (conductor, star)] == [None, None]
@@ -27,8 +28,8 @@ def test_paused_kind_is_not_claimed_until_resumed(queue: Queue, clock: Clock) ->
     assert queue.shampoo.ops.controls()["paused_kinds"] == ["held"]
     assert queue.shampoo.ops.controls()["limited_kinds"] == {}
     conductor.job_complete(job_id=running, outcome="completed")
-    assert queue.shampoo.ops.resume_kind("held") is True
-    assert queue.shampoo.ops.resume_kind("held") is False
+    assert queue.shampoo.ops.resume("kind", "held") is True
+    assert queue.shampoo.ops.resume("kind", "held") is False
     assert [claim_id(star), claim_id(conductor)] == [waiting, later]
 
 
@@ -37,10 +38,10 @@ def test_limit_survives_pause_and_resume(queue: Queue, clock: Clock) -> None:
     queue.create(conductor, 3, project=PROJECT)
     ops = queue.shampoo.ops
     ops.limit_kind("k", 2)
-    ops.pause_kind("k")
+    ops.pause("kind", "k")
     ops.limit_kind("k", 1)
     assert claim_id(conductor) is None
-    ops.resume_kind("k")
+    ops.resume("kind", "k")
     assert ops.controls()["limited_kinds"] == {"k": 1}
     assert claim_id(conductor) is not None
     assert claim_id(conductor) is None
@@ -50,25 +51,27 @@ def test_at_most_fifty_kinds_are_paused_or_limited(queue: Queue) -> None:
     ops = queue.shampoo.ops
     for n in range(25):
         ops.limit_kind(f"l{n}", 1)
-        ops.pause_kind(f"p{n}")
+        ops.pause("kind", f"p{n}")
     with pytest.raises(LimitReached):
-        ops.pause_kind("one more")
-    assert ops.pause_kind("l0") is True
-    assert ops.resume_kind("p0") is True
-    assert ops.pause_kind("one more") is True
+        ops.pause("kind", "one more")
+    assert ops.pause("kind", "l0") is True
+    assert ops.resume("kind", "p0") is True
+    assert ops.pause("kind", "one more") is True
 
 
 @pytest.mark.parametrize(
     ("what", "name"), [("principal", "w"), ("holder", "w/1"), ("project", PROJECT)], ids=lambda part: str(part)
 )
-def test_drain_blocks_new_claims_but_lets_running_jobs_finish(queue: Queue, clock: Clock, what: str, name: str) -> None:
+def test_drain_blocks_new_claims_but_lets_running_jobs_finish(
+    queue: Queue, clock: Clock, what: PauseTarget, name: str
+) -> None:
     conductor = queue.principal("c", PROJECT, "other", conductor=True)
     queue.shampoo.registry.add_principal("w", grants=[PROJECT])
     worker = queue.shampoo.client("w", holder="w/1")
     first, second, third = queue.create(conductor, 3, project=PROJECT)
     assert [claim_id(worker), claim_id(worker)] == [first, second]
-    assert queue.shampoo.ops.drain(what, name) is True
-    assert queue.shampoo.ops.drain(what, name) is False
+    assert queue.shampoo.ops.pause(what, name) is True
+    assert queue.shampoo.ops.pause(what, name) is False
     assert queue.shampoo.ops.controls()["drained"][f"{what}s"] == [name]
     assert claim_id(worker) is None
     worker.job_complete(job_id=first, outcome="completed")
@@ -88,7 +91,7 @@ def test_wildcard_skips_many_drained_projects(queue: Queue, clock: Clock) -> Non
         queue.create(conductor, project=project)
         clock.advance(1)
     for project in projects[:-1]:
-        queue.shampoo.ops.drain("project", project)
+        queue.shampoo.ops.pause("project", project)
     job = star.job_claim()
     assert star.job(job.job_id).project == projects[-1]
     assert claim_id(star, "k") is None
@@ -99,24 +102,24 @@ def test_wildcard_skips_a_drained_project_while_a_kind_is_paused(queue: Queue, c
     queue.create(conductor, project=PROJECT)
     clock.advance(1)
     (free,) = queue.create(conductor, project="q")
-    queue.shampoo.ops.drain("project", PROJECT)
-    queue.shampoo.ops.pause_kind("other")
+    queue.shampoo.ops.pause("project", PROJECT)
+    queue.shampoo.ops.pause("kind", "other")
     assert [claim_id(star), claim_id(star)] == [free, None]
 
 
 def test_drain_targets_are_validated_and_limited(queue: Queue) -> None:
     ops = queue.shampoo.ops
     with pytest.raises(UnknownPrincipal):
-        ops.drain("principal", "nobody")
+        ops.pause("principal", "nobody")
     for what, name in (("queue", "x"), ("holder", ""), ("project", "a\n"), ("principal", 7)):
         with pytest.raises(InvalidArgument):
-            ops.drain(what, name)  # type: ignore[arg-type]
+            ops.pause(what, name)  # type: ignore[arg-type]
     for n in range(100):
-        ops.drain("holder", f"h{n}")
+        ops.pause("holder", f"h{n}")
     with pytest.raises(LimitReached):
-        ops.drain("project", "")
+        ops.pause("project", "")
     ops.resume("holder", "h0")
-    assert ops.drain("project", "") is True
+    assert ops.pause("project", "") is True
 
 
 def test_release_requires_the_current_fence(queue: Queue, clock: Clock) -> None:
@@ -125,7 +128,7 @@ def test_release_requires_the_current_fence(queue: Queue, clock: Clock) -> None:
     held = [worker.job_claim() for _ in range(2)]
     other = conductor.job_claim()
     ops = queue.shampoo.ops
-    ops.drain("principal", "w")
+    ops.pause("principal", "w")
     listed = ops.held_by("principal", "w")
     claims = [(job["job_id"], job["fence"]) for job in listed]
     assert sorted(claims) == sorted((str(claim.job_id), claim.fence) for claim in held)
@@ -176,10 +179,10 @@ def test_paused_profile_rejects_writes_and_serves_reads(queue: Queue, clock: Clo
         lambda: client.job_release(job_id=job_id),
         lambda: client.renew(claim),
         lambda: client.lane_create(quorum_id=quorum),
-        lambda: ops.requeue(job_id),
+        lambda: ops.retry(job_id),
         lambda: ops.cancel(other, "no"),
-        lambda: ops.pause_kind("k"),
-        lambda: ops.drain("holder", "h"),
+        lambda: ops.pause("kind", "k"),
+        lambda: ops.pause("holder", "h"),
         lambda: ops.change_setting("keep_jobs", 5),
         lambda: registry.grant("c", "more"),
         lambda: registry.add_task(),
@@ -200,5 +203,5 @@ def test_paused_profile_rejects_writes_and_serves_reads(queue: Queue, clock: Clo
 
 def test_adding_a_drained_principal_again_changes_nothing(queue: Queue) -> None:
     queue.shampoo.registry.add_principal("drained", grants=["p"])
-    queue.shampoo.ops.drain("principal", "drained")
+    queue.shampoo.ops.pause("principal", "drained")
     assert queue.shampoo.registry.add_principal("drained", grants=["p"]) is False

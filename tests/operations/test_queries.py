@@ -159,7 +159,7 @@ def test_job_filters_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
 def test_jobs_of_a_lane_are_listed_in_creation_order(queue: Queue) -> None:
     clients = add_principals(queue)
     conductor, registry = clients["boss"], queue.shampoo.registry
-    lane_id, hidden_lane = (conductor.lane_create(quorum_id=registry.open_quorum(project)).lane_id for project in "ab")
+    lane_id, hidden_lane = (conductor.lane_create(quorum_id=registry.quorum_open(project)).lane_id for project in "ab")
     created = []
     for kind in "klklklk":
         created += queue.create(conductor, kind=kind, lane_id=lane_id)
@@ -210,7 +210,7 @@ def test_cursor_survives_removing_the_listed_jobs(unaudited: Queue, status: str,
     clients["a"].finish_many([JobOutcome(claim, "failed" if status == "failed" else "released") for claim in claims])
     expected = ids(all_jobs(unaudited, PROJECT_A, status=status))
     assert len(set(expected)) == 300
-    remove = partial(ops.cancel_many, reason="r") if status == "delayed" else ops.requeue_many
+    remove = partial(ops.cancel_many, reason="r") if status == "delayed" else ops.retry_many
 
     def read_and_remove(cursor: str | None) -> records.Page[JobRecord]:
         page = ops.jobs(status=status, limit=45, cursor=cursor)
@@ -284,7 +284,7 @@ def test_malformed_cursor_is_rejected_before_any_request() -> None:
 @pytest.mark.parametrize(("cursor", "expected"), [("", 1), ("0", 0), ("000", 0), ("9" * 18, 1)])
 def test_cursor_outside_the_history_is_not_an_error(queue: Queue, cursor: str, expected: int) -> None:
     conductor, ops, run = add_principals(queue)["boss"], queue.shampoo.ops, queue.shampoo.execute
-    lane_id = conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("a")).lane_id
+    lane_id = conductor.lane_create(quorum_id=queue.shampoo.registry.quorum_open("a")).lane_id
     (job_id,) = queue.create(conductor, lane_id=lane_id)
     assert len(ops.jobs(cursor=cursor).entries) == expected
     assert len(ops.jobs(cursor=cursor, lane_id=lane_id).entries) == expected
@@ -332,7 +332,7 @@ def test_own_claims_are_found_behind_hidden_claims_and_queued_jobs(unaudited: Qu
 
 def test_lanes_are_filtered_and_paged_newest_first(queue: Queue) -> None:
     conductor = add_principals(queue)["boss"]
-    quorums = {project: queue.shampoo.registry.open_quorum(project) for project in PROJECTS}
+    quorums = {project: queue.shampoo.registry.quorum_open(project) for project in PROJECTS}
     lanes = {}
     for n in range(130):
         project, state = PROJECTS[n % 3], ("open", "in_progress", "cancelled")[n // 3 % 3]

@@ -49,7 +49,7 @@ def assert_cost(queue: Queue, operation: Operation[Any], *, calls: int = 1, comm
 
 def test_deep_queue(unaudited: Queue) -> None:
     clients, check = add_principals(unaudited), partial(assert_cost, unaudited)
-    lane_id = clients["boss"].lane_create(quorum_id=unaudited.shampoo.registry.open_quorum("a")).lane_id
+    lane_id = clients["boss"].lane_create(quorum_id=unaudited.shampoo.registry.quorum_open("a")).lane_id
     (job_id,) = unaudited.create(clients["boss"], lane_id=lane_id)
     clients["boss"].create_many([{"kind": "k", "project": "b"}] * 3_000)
     unaudited.principal("other", "b").claim_many(50)
@@ -107,7 +107,7 @@ def test_job_with_a_long_history(queue: Queue) -> None:
     (job_id,) = queue.create(clients["boss"], project="a")
     for _ in range(20):
         exhaust_job(clients["a"], "k", None)
-        queue.shampoo.ops.requeue(job_id)
+        queue.shampoo.ops.retry(job_id)
     assert len(queue.shampoo.history(job_id, limit=1_000)) == 221
     assert_cost(queue, job_history(PROJECT_A, job_id, limit=1_000), calls=2, commands=210)
     assert_cost(queue, list_jobs(WILDCARD, owner="nobody"), commands=20)
@@ -128,6 +128,6 @@ def test_workers_with_many_grants(unaudited: Queue) -> None:
 
 def test_lane_with_many_jobs(unaudited: Queue) -> None:
     boss = unaudited.principal("boss", "a", conductor=True)
-    lane_id = boss.lane_create(quorum_id=unaudited.shampoo.registry.open_quorum("a")).lane_id
+    lane_id = boss.lane_create(quorum_id=unaudited.shampoo.registry.quorum_open("a")).lane_id
     boss.create_many([{"kind": "k", "lane_id": lane_id}] * 350)
     assert_cost(unaudited, get_lane(boss.caller, lane_id), calls=5, commands=320)

@@ -153,7 +153,7 @@ def test_lane_queries_follow_lane_list_visibility(queue: Queue) -> None:
     queue.principal("participant", "a")
     queue.principal("ungranted-participant", "b")
     queue.principal("ungranted-conductor", conductor=True)
-    quorum_id = queue.shampoo.registry.open_quorum("a", ["participant", "ungranted-participant"])
+    quorum_id = queue.shampoo.registry.quorum_open("a", ["participant", "ungranted-participant"])
     lane_id = conductor.lane_create(quorum_id=quorum_id, repo="r").lane_id
     conductor.lane_set_state(lane_id=lane_id, state="in_progress")
     for caller in map(Caller, ("boss", "star", "participant", "ungranted-conductor")):

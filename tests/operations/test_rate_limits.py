@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client, admin
+from shampoo_queue import Client, JobOutcome, admin
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.storage.codec import format_timestamp
@@ -37,7 +37,7 @@ def test_no_window_exceeds_the_rate(queue: Queue, client: Client, clock: Clock) 
 def test_blocked_kinds_hide_no_other_kind(queue: Queue, client: Client) -> None:
     for n in range(49):
         queue.shampoo.ops.rate_limit_kind(f"slow{n}", "1/h")
-        queue.shampoo.ops.pause_kind(f"paused{n}")
+        queue.shampoo.ops.pause("kind", f"paused{n}")
         client.create_many({"kind": f"{name}{n}", "project": "p"} for name in ("slow", "slow", "paused"))
     assert len(client.claim_many(100)) == 3 + 49
     client.enqueue(kind="free", project="p")
@@ -49,7 +49,7 @@ def test_blocked_kinds_hide_no_other_kind(queue: Queue, client: Client) -> None:
 def test_concurrency_limit_applies_as_well(queue: Queue, client: Client) -> None:
     queue.shampoo.ops.limit_kind("k", 2)
     for allowed in (2, 1, 0):
-        assert len(client.complete_many((claim, None) for claim in client.claim_many(10))) == allowed
+        assert len(client.finish_many(JobOutcome(claim, "completed") for claim in client.claim_many(10))) == allowed
     assert [(row["limit"], row["rate"]) for row in queue.shampoo.ops.status().kinds] == [(2, "3/2s")]
 
 
@@ -100,7 +100,7 @@ def test_explain_reveals_only_the_times_of_visible_claims(queue: Queue, client: 
     insider.claim_many(10)
     for caller, project, until in ((insider, "p", format_timestamp(clock.now + 2000)), (outsider, "q", "")):
         job = caller.execute(explain_job(caller.caller, client.enqueue(kind="k", project=project).job_id))
-        claim = caller.execute(explain_claim(queue.shampoo.operator, caller.client_id))
+        claim = caller.execute(explain_claim(queue.shampoo.operator, caller.principal))
         assert (job.reason, job.until) == (claim.reason, claim.until) == ("rate_limited", until)
 
 

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue import JobOutcome
 from shampoo_queue.operations.admin.retention import Retention
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.reports.rates import Window, read_rates
@@ -111,7 +112,7 @@ def test_rates_outlast_the_jobs_and_the_history(unaudited: Queue) -> None:
         unaudited.shampoo.ops.change_setting(name, 1)
     clients["boss"].create_many([{"kind": "k", "project": "a"}] * 300)
     while claims := clients["a"].claim_many(50):
-        clients["a"].complete_many((claim, None) for claim in claims)
+        clients["a"].finish_many(JobOutcome(claim, "completed") for claim in claims)
     assert unaudited.command("XLEN", unaudited.key("history")) < 300
     minute = unaudited.shampoo.execute(read_rates(PROJECT_A))[-1]
     assert (minute["created"], minute["claimed"], minute["completed"]) == (300, 300, 300)

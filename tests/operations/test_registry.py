@@ -90,7 +90,7 @@ def test_names_are_stored_verbatim(queue: Queue) -> None:
     names = ["w", "W", " w", "w:", "w%3A", "{w}", "*", "a" * 128, WIDE * 128, "é", "e\u0301", "-", "__proto__"]
     for name in names:
         queue.principal(name, name, name.upper())
-    assert [principal.client_id for principal in queue.shampoo.registry.principals()] == names
+    assert [principal.name for principal in queue.shampoo.registry.principals()] == names
     assert [set(p.grants) for p in queue.shampoo.registry.principals()] == [{n, n.upper()} for n in names]
 
 
@@ -110,9 +110,9 @@ def test_quorums_are_listed_in_creation_order(queue: Queue, clock: Clock) -> Non
     registry = queue.shampoo.registry
     for name in ("w", "v"):
         registry.add_principal(name)
-    first = registry.open_quorum(PROJECT, ["w", "v", "w"])
-    second = registry.open_quorum("")
-    registry.close_quorum(first)
+    first = registry.quorum_open(PROJECT, ["w", "v", "w"])
+    second = registry.quorum_open("")
+    registry.quorum_close(first)
     assert registry.quorums() == [
         Quorum(first, PROJECT, open=False, participants=("v", "w"), created_at=NOW),
         Quorum(second, "", open=True, participants=(), created_at=NOW),
@@ -122,13 +122,13 @@ def test_quorums_are_listed_in_creation_order(queue: Queue, clock: Clock) -> Non
 def test_quorum_changes_are_recorded_once(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
-    quorum_id = registry.open_quorum(PROJECT, ["w"])
+    quorum_id = registry.quorum_open(PROJECT, ["w"])
     assert queue.events(quorum_id) == ["quorum.opened", "quorum.participant_added"]
     closed = {"from": "open", "to": "closed"}
     steps: list[tuple[Any, tuple[str, ...], dict[str, str]]] = [
         (registry.remove_participant, (quorum_id, "w"), {"event": "quorum.participant_removed", "reason": "w"}),
         (registry.add_participant, (quorum_id, "w"), {"event": "quorum.participant_added", "reason": "w"}),
-        (registry.close_quorum, (quorum_id,), {"event": "quorum.closed", **closed}),
+        (registry.quorum_close, (quorum_id,), {"event": "quorum.closed", **closed}),
     ]
     for change, arguments, fields in steps:
         assert change(*arguments) is True
@@ -141,8 +141,8 @@ def test_quorum_changes_are_recorded_once(queue: Queue) -> None:
 def test_participants_of_a_closed_quorum_can_change(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
-    quorum_id = registry.open_quorum(PROJECT)
-    registry.close_quorum(quorum_id)
+    quorum_id = registry.quorum_open(PROJECT)
+    registry.quorum_close(quorum_id)
     assert registry.add_participant(quorum_id, "w") is True
     assert registry.remove_participant(quorum_id, "w") is True
 
@@ -150,9 +150,9 @@ def test_participants_of_a_closed_quorum_can_change(queue: Queue) -> None:
 def test_unknown_quorum_is_rejected(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
-    for quorum_id in (*unknown_ids(registry.open_quorum(PROJECT)), 7, None):
+    for quorum_id in (*unknown_ids(registry.quorum_open(PROJECT)), 7, None):
         name: Any = quorum_id
-        rejected(queue, "unknown_quorum", registry.close_quorum, name)
+        rejected(queue, "unknown_quorum", registry.quorum_close, name)
         rejected(queue, "unknown_quorum", registry.add_participant, name, "nobody")
         rejected(queue, "unknown_quorum", registry.remove_participant, name, "nobody")
 
@@ -162,8 +162,8 @@ def test_participant_must_be_a_principal(queue: Queue) -> None:
     registry.add_principal("w")
     registry.add_principal("d")
     registry.disable_principal("d")
-    rejected(queue, "unknown_principal", registry.open_quorum, PROJECT, ["w", "nobody"])
-    quorum_id = registry.open_quorum(PROJECT, ["w"])
+    rejected(queue, "unknown_principal", registry.quorum_open, PROJECT, ["w", "nobody"])
+    quorum_id = registry.quorum_open(PROJECT, ["w"])
     rejected(queue, "unknown_principal", registry.add_participant, quorum_id, "nobody")
     assert registry.add_participant(quorum_id, "d") is True
     assert_no_op(queue, registry.remove_participant, quorum_id, "nobody")
@@ -174,8 +174,8 @@ def test_participants_are_limited(queue: Queue) -> None:
     names = [f"w{n}" for n in range(maximum + 1)]
     for name in names:
         registry.add_principal(name)
-    rejected(queue, "invalid_argument", registry.open_quorum, PROJECT, names)
-    quorum_id = registry.open_quorum(PROJECT, names[1:])
+    rejected(queue, "invalid_argument", registry.quorum_open, PROJECT, names)
+    quorum_id = registry.quorum_open(PROJECT, names[1:])
     rejected(queue, "limit_reached", registry.add_participant, quorum_id, names[0])
     assert registry.add_participant(quorum_id, names[1]) is False
     registry.remove_participant(quorum_id, names[1])
@@ -216,14 +216,14 @@ def test_empty_registry(queue: Queue) -> None:
 def test_invalid_names_are_rejected(queue: Queue) -> None:
     registry = queue.shampoo.registry
     registry.add_principal("w")
-    quorum_id = registry.open_quorum(PROJECT)
+    quorum_id = registry.quorum_open(PROJECT)
     bad: list[Any] = ["a\n", "\0", "\x7f", "\x85", "x" * 129, WIDE * 129, "\ud800", 7, None, b"w", ["w"]]
     for name in ("", *bad):
         rejected(queue, "invalid_argument", registry.add_principal, name)
         rejected(queue, "invalid_argument", registry.disable_principal, name)
         rejected(queue, "invalid_argument", registry.grant, name, "a")
         rejected(queue, "invalid_argument", registry.add_participant, quorum_id, name)
-        rejected(queue, "invalid_argument", registry.open_quorum, PROJECT, [name])
+        rejected(queue, "invalid_argument", registry.quorum_open, PROJECT, [name])
         rejected(queue, "invalid_argument", registry.close_task, name)
         if name is not None:
             rejected(queue, "invalid_argument", registry.add_task, name)
@@ -231,17 +231,17 @@ def test_invalid_names_are_rejected(queue: Queue) -> None:
         rejected(queue, "invalid_argument", registry.grant, "w", project)
         rejected(queue, "invalid_argument", registry.revoke, "w", project)
         rejected(queue, "invalid_argument", registry.add_principal, "v", grants=[project])
-        rejected(queue, "invalid_argument", registry.open_quorum, project)
+        rejected(queue, "invalid_argument", registry.quorum_open, project)
 
 
 def test_quorum_project_cannot_be_the_wildcard(queue: Queue) -> None:
-    rejected(queue, "invalid_argument", queue.shampoo.registry.open_quorum, "*")
+    rejected(queue, "invalid_argument", queue.shampoo.registry.quorum_open, "*")
 
 
 def test_string_is_not_accepted_as_a_list(queue: Queue) -> None:
     registry = queue.shampoo.registry
     rejected(queue, "invalid_argument", registry.add_principal, "w", grants="shared-ops")
-    rejected(queue, "invalid_argument", registry.open_quorum, PROJECT, "w")
+    rejected(queue, "invalid_argument", registry.quorum_open, PROJECT, "w")
 
 
 def test_changes_apply_to_open_connections(queue: Queue, clock: Clock) -> None:
@@ -250,7 +250,7 @@ def test_changes_apply_to_open_connections(queue: Queue, clock: Clock) -> None:
     with queue.connect() as other:
         old = other.client("c", holder="old")
         lane_id = old.lane_create(quorum_id=quorum_id).lane_id
-        queue.shampoo.registry.close_quorum(quorum_id)
+        queue.shampoo.registry.quorum_close(quorum_id)
         rejected(queue, "quorum_not_open", old.lane_create, quorum_id=quorum_id)
         queue.shampoo.registry.revoke("c", PROJECT)
         rejected(queue, "denied", old.job_create, kind="k", project=PROJECT)

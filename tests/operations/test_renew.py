@@ -201,13 +201,13 @@ def test_last_attempt_can_be_renewed(queue: Queue, clock: Clock, conductor: Clie
     clock.advance(9)
     worker.renew(last)
     clock.advance(9.999)
-    rejected(queue, "job_not_requeueable", queue.shampoo.ops.requeue, job_id)
+    rejected(queue, "job_not_requeueable", queue.shampoo.ops.retry, job_id)
     assert queue.shampoo.ops.expire() == 0
     clock.advance(0.001)
     assert queue.shampoo.ops.expire() == 1
     rejected(queue, "lease_expired", worker.renew, last)
     assert not conductor.job_claim()
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
 
 
 def test_replayed_claim_has_the_renewed_lease(queue: Queue, clock: Clock, conductor: Client, worker: Client) -> None:

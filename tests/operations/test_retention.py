@@ -31,7 +31,7 @@ def event_numbers(queue: Queue) -> list[int]:
 
 def approach_step(jobs: JobFactory) -> None:
     """Write events until the next one makes a step due. This adds no job."""
-    quorum_id = jobs.queue.shampoo.registry.open_quorum("p")
+    quorum_id = jobs.queue.shampoo.registry.quorum_open("p")
     newest = event_numbers(jobs.queue)[-1]
     for _ in range(-(newest + 1) % EVENTS_PER_STEP):
         jobs.conductor.lane_create(quorum_id=quorum_id)
@@ -131,7 +131,7 @@ def test_old_events_are_trimmed_except_the_newest(queue: Queue, clock: Clock, jo
 
 def test_job_traffic_does_not_push_out_other_events(queue: Queue, jobs: JobFactory) -> None:
     set_retention(queue, keep_history=10)
-    lane_id = jobs.conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
+    lane_id = jobs.conductor.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
     (job_id,) = jobs.create(kind="waiting")
     finish_in_batches(jobs, 100)
     assert (queue.events(lane_id), queue.events(job_id)) == (["lane.created"], [])
@@ -144,7 +144,7 @@ def test_job_traffic_does_not_push_out_other_events(queue: Queue, jobs: JobFacto
 
 def test_unfinished_jobs_are_never_deleted(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
-    queue.shampoo.ops.requeue(queue.shampoo.ops.jobs(status="failed").entries[0]["job_id"])
+    queue.shampoo.ops.retry(queue.shampoo.ops.jobs(status="failed").entries[0]["job_id"])
     unfinished = {job_id for job_id, job in stored_jobs(queue).items() if job["state"] in ("queued", "claimed")}
     set_retention(queue, keep_jobs=0, keep_failed=0)
     prune_jobs(queue)
@@ -166,7 +166,7 @@ def test_wrong_index_entry_is_dropped_and_deletes_nothing(
 
 
 def test_deleted_job_is_not_found_and_leaves_its_lane(queue: Queue, jobs: JobFactory) -> None:
-    lane_id = jobs.conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
+    lane_id = jobs.conductor.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
     deleted, kept = queue.create(jobs.conductor, 2, lane_id=lane_id)
     jobs.worker.complete(jobs.worker.job_claim())
     set_retention(queue, keep_jobs=0)
@@ -233,7 +233,7 @@ def test_requeued_dependent_holds_its_parent_again(queue: Queue, jobs: JobFactor
     parent = complete_parent(client)
     dependent = add_dependent(client, parent)
     client.fail(client.job_claim())
-    queue.shampoo.ops.requeue(dependent)
+    queue.shampoo.ops.retry(dependent)
     set_retention(queue, keep_jobs=0)
     assert prune_jobs(queue) == 0
     client.complete(client.job_claim())

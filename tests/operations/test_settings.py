@@ -121,17 +121,17 @@ def test_retrying_a_failed_job_counts_against_the_quota(queue: Queue, clock: Clo
     first, second = queue.create(conductor, 2, project=PROJECT, payload="x")
     ops.cancel_many([first, second], "later")
     ops.change_setting(quota, 1)
-    result = ops.requeue_many([first, second])
+    result = ops.retry_many([first, second])
     assert result.succeeded == (first,)
     assert result.rejected == ((second, "quota_exceeded"),)
     before = queue.contents()
     with pytest.raises(QuotaExceeded):
-        ops.requeue(second)
+        ops.retry(second)
     with pytest.raises(QuotaExceeded):
         conductor.call("job_retry", {"job_id": second})
     assert queue.contents() == before
     conductor.complete(conductor.job_claim())
-    ops.requeue(second)
+    ops.retry(second)
 
 
 def test_retry_counts_stored_errors_but_ignores_payload_max(queue: Queue, clock: Clock) -> None:
@@ -142,9 +142,9 @@ def test_retry_counts_stored_errors_but_ignores_payload_max(queue: Queue, clock:
     ops.change_setting("payload_max", 1)
     ops.change_setting("max_bytes", 10)
     with pytest.raises(QuotaExceeded, match="total payload size"):
-        ops.requeue(job_id)
+        ops.retry(job_id)
     ops.change_setting("max_bytes", 1_000)
-    ops.requeue(job_id)
+    ops.retry(job_id)
 
 
 def test_exhausted_job_is_not_charged_twice(queue: Queue, clock: Clock) -> None:
@@ -152,5 +152,5 @@ def test_exhausted_job_is_not_charged_twice(queue: Queue, clock: Clock) -> None:
     queue.shampoo.ops.change_setting("max_jobs", 1)
     job_id = conductor.enqueue(kind="k", project=PROJECT, max_attempts=1).job_id
     conductor.release(conductor.job_claim())
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
     assert conductor.job_claim().job_id == job_id

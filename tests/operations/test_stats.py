@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue.operations.admin.controls import PauseTarget
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.codec import format_timestamp
@@ -146,10 +147,16 @@ def test_status_totals_match_the_stored_jobs(queue: Queue, clock: Clock) -> None
 def test_status_lists_active_controls(queue: Queue) -> None:
     queue.create(add_principals(queue)["boss"], project="a", payload="1234")
     ops = queue.shampoo.ops
-    ops.pause_kind("k")
+    ops.pause("kind", "k")
     ops.limit_kind("l", 2)
-    for target, name in (("project", "a"), ("project", ""), ("holder", "h/1"), ("principal", "all")):
-        ops.drain(target, name)
+    targets: tuple[tuple[PauseTarget, str], ...] = (
+        ("project", "a"),
+        ("project", ""),
+        ("holder", "h/1"),
+        ("principal", "all"),
+    )
+    for target, name in targets:
+        ops.pause(target, name)
     ops.change_setting("max_jobs", 9)
     ops.change_setting("max_bytes", None)
     ops.pause_profile("upgrade")

@@ -74,7 +74,7 @@ def test_last_error_describes_the_latest_attempt(queue: Queue, boss: Client, clo
     assert last_error() == "lease expired"
     boss.job_complete(job_id=job_id, outcome="failed", result_ref="log:7")
     assert last_error() == "log:7"
-    queue.shampoo.ops.requeue(job_id)
+    queue.shampoo.ops.retry(job_id)
     assert last_error() == ""
 
 
@@ -98,20 +98,20 @@ def test_cancelled_jobs_are_retried_only_by_their_cause(queue: Queue, boss: Clie
     ops.cancel(boss.enqueue(kind="k", project="p").job_id, "withdrawn")
     assert execute(select_jobs(boss.caller, "retry", JobFilter(kind="k"))).events == {}
     where = JobFilter(cause=identify_cause(ops.jobs().entries[0]))
-    ops.requeue_many(execute(select_jobs(boss.caller, "retry", where)).events)
+    ops.retry_many(execute(select_jobs(boss.caller, "retry", where)).events)
     assert [(job["status"], job["cancelled"]) for job in ops.jobs().entries] == [("queued", False)]
 
 
 def test_jobs_that_changed_after_their_selection_are_left_alone(queue: Queue, boss: Client) -> None:
     ops, execute, job_id = queue.shampoo.ops, queue.shampoo.execute, fail_job(boss)
     failed = execute(select_jobs(boss.caller, "retry", JobFilter()))
-    ops.requeue(job_id)
+    ops.retry(job_id)
     queued = execute(select_jobs(boss.caller, "cancel", JobFilter(status="queued")))
     of_kind = execute(select_jobs(boss.caller, "cancel", JobFilter(kind="k")))
     boss.job_claim()
     assert ops.cancel_many(queued.events, "r").rejected == ((job_id, "job_changed"),)
     assert ops.cancel_many(of_kind.events, "r").succeeded == (job_id,)
-    assert ops.requeue_many(failed.events).rejected == ((job_id, "job_changed"),)
+    assert ops.retry_many(failed.events).rejected == ((job_id, "job_changed"),)
 
 
 def test_selection_finds_jobs_that_change_during_the_search(queue: Queue, boss: Client) -> None:
@@ -149,14 +149,14 @@ def test_tokens_act_within_their_role_and_grants(queue: Queue, boss: Client) -> 
     executor, stranger, ada = sign_in("executor", "*", False), sign_in("stranger", "q", True), sign_in("ada", "*", True)
     execute, before = queue.shampoo.execute, queue.contents()
     for controls, error in ((executor, Denied), (stranger, JobNotFound)):
-        for action in (controls.run_now(job_id), controls.cancel(job_id, "r"), controls.requeue(job_id)):
+        for action in (controls.run_now(job_id), controls.cancel(job_id, "r"), controls.retry(job_id)):
             with pytest.raises(error):
                 execute(action)
-    for change in (executor.pause_kind("k"), stranger.pause_kind("k"), ada.limit_kind("k", 1)):
+    for change in (executor.pause("kind", "k"), stranger.pause("kind", "k"), ada.limit_kind("k", 1)):
         with pytest.raises(Denied):
             execute(change)
     assert queue.contents() == before
-    for action in (ada.run_now(job_id), ada.cancel(job_id, "r"), ada.requeue(job_id)):
+    for action in (ada.run_now(job_id), ada.cancel(job_id, "r"), ada.retry(job_id)):
         execute(action)
-    assert execute(ada.pause_kind("k"))
+    assert execute(ada.pause("kind", "k"))
     assert [event.actor for event in queue.shampoo.history(limit=1000)[-4:]] == ["ada"] * 4

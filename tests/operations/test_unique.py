@@ -122,10 +122,10 @@ def test_requeue_takes_the_key_back_only_if_it_is_free(queue: Queue, client: Cli
     enqueue(client)
     before = queue.contents()
     with pytest.raises(UniqueKeyInUse):
-        queue.shampoo.ops.requeue(first.job_id)
+        queue.shampoo.ops.retry(first.job_id)
     assert queue.contents() == before
     client.complete(client.job_claim())
-    queue.shampoo.ops.requeue(first.job_id)
+    queue.shampoo.ops.retry(first.job_id)
     assert enqueue(client).job_id == first.job_id
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client
+from shampoo_queue.operations.admin.controls import PauseTarget
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.contract.helpers import PROJECT, rejected
 from tests.operations.helpers import exchange
@@ -94,16 +95,16 @@ def release_in_a_batch(queue: Queue, clock: Clock, conductor: Client) -> None:
 def requeue(queue: Queue, clock: Clock, conductor: Client) -> None:
     claim = conductor.job_claim(kind="held")
     conductor.fail(claim)
-    queue.shampoo.ops.requeue(claim.job_id)
+    queue.shampoo.ops.retry(claim.job_id)
 
 
 def resume_kind(queue: Queue, clock: Clock, conductor: Client) -> None:
-    queue.shampoo.ops.pause_kind("held")
-    queue.shampoo.ops.resume_kind("held")
+    queue.shampoo.ops.pause("kind", "held")
+    queue.shampoo.ops.resume("kind", "held")
 
 
 def resume_project(queue: Queue, clock: Clock, conductor: Client) -> None:
-    queue.shampoo.ops.drain("project", PROJECT)
+    queue.shampoo.ops.pause("project", PROJECT)
     queue.shampoo.ops.resume("project", PROJECT)
 
 
@@ -391,18 +392,18 @@ def test_waiter_is_found_behind_many_ineligible_ones(queue: Queue, conductor: Cl
 def test_resuming_wakes_one_waiter_per_job(queue: Queue, conductor: Client, waiters: Waiters, how: str) -> None:
     ops = queue.shampoo.ops
     if how == "paused":
-        ops.pause_kind("k")
+        ops.pause("kind", "k")
     elif how == "limited":
         ops.limit_kind("k", 1)
         conductor.create_many([{"kind": "k", "project": "q"}])
         assert conductor.job_claim()
     else:
-        ops.drain("project", PROJECT)
+        ops.pause("project", PROJECT)
     queue.create(conductor, 5, project=PROJECT, kind="k")
     for n in range(7):
         assert waiters.wait("w", f"{n}", "k") != "now"
     if how == "paused":
-        ops.resume_kind("k")
+        ops.resume("kind", "k")
     elif how == "limited":
         ops.limit_kind("k", None)
     else:
@@ -414,17 +415,17 @@ def test_drained_holder_takes_no_wakeup(queue: Queue, clock: Clock, conductor: C
     assert waiters.waits("w", "other")
     clock.advance(1)
     waiters.wait("w", "drained", holder="leaving")
-    queue.shampoo.ops.drain("holder", "leaving")
+    queue.shampoo.ops.pause("holder", "leaving")
     queue.create(conductor, project=PROJECT)
     assert waiters.notifications("other") == 1
 
 
 @pytest.mark.parametrize(("target", "name"), [("principal", "w"), ("holder", "h")])
 def test_resuming_a_caller_makes_its_waiter_poll(
-    queue: Queue, conductor: Client, waiters: Waiters, target: str, name: str
+    queue: Queue, conductor: Client, waiters: Waiters, target: PauseTarget, name: str
 ) -> None:
     assert waiters.waits("w", "idle", "k")
-    queue.shampoo.ops.drain(target, name)
+    queue.shampoo.ops.pause(target, name)
     queue.create(conductor, project=PROJECT, kind="k")
     assert waiters.notifications("idle") == waiters.notifications("idle", b"poll") == 0
     queue.shampoo.ops.resume(target, name)
@@ -498,13 +499,13 @@ def test_delayed_jobs_wake_nobody_until_they_may_run(
 ) -> None:
     ops = queue.shampoo.ops
     if control == "paused":
-        ops.pause_kind("k")
+        ops.pause("kind", "k")
     else:
-        ops.drain("project", PROJECT)
+        ops.pause("project", PROJECT)
     conductor.enqueue(kind="k", project=PROJECT, delay_seconds=1)
     assert waiters.wait("w", "one", "k") == str(POLL_MS)
     if control == "paused":
-        ops.resume_kind("k")
+        ops.resume("kind", "k")
     else:
         ops.resume("project", PROJECT)
     assert waiters.notifications("one", b"poll") == 1
@@ -530,7 +531,7 @@ def test_first_job_that_waits_for_a_timer_gets_a_waiter_to_poll(
     if timer == "rate":
         queue.shampoo.ops.rate_limit_kind("k", "1/s")
     conductor.enqueue(kind="k", project=PROJECT, group=group)
-    conductor.finish_many([JobOutcome(conductor.job_claim(), "completed", group_delay=1 if group else 0)])
+    conductor.finish_many([JobOutcome(conductor.job_claim(), "completed", group_delay_seconds=1 if group else 0)])
     assert waiters.wait("w", "one", "k") == str(POLL_MS)
     conductor.enqueue(kind="k", project=PROJECT, group=group)
     assert (waiters.notifications("one", b"poll"), waiters.wait("w", "one", "k")) == (1, "1000")

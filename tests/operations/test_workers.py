@@ -20,7 +20,7 @@ def beat(client: Client, worker_id: str = "1", running: int = 0) -> None:
     client.execute(send_heartbeat(client.caller, worker_id, ["k"], 4, running))
 
 
-def listed(viewer: Client, field: str = "client_id") -> list[object]:
+def listed(viewer: Client, field: str = "principal") -> list[object]:
     return [dict(row)[field] for row in viewer.execute(list_workers(viewer.caller)).workers]
 
 
@@ -31,7 +31,7 @@ def test_idle_worker_is_listed_until_it_stops(queue: Queue, in_memory: bool) -> 
         worker = Worker()
         for kind in "kl":
             worker.handles(kind, concurrency=3)(lambda job: None)
-        thread = threading.Thread(target=lambda: worker.run(shampoo, client_id="w", concurrency=5, signals=False))
+        thread = threading.Thread(target=lambda: worker.run(shampoo, principal="w", concurrency=5, signals=False))
         thread.start()
         try:
             wait_until(lambda: bool(shampoo.ops.workers().workers), "the worker is listed")
@@ -39,7 +39,7 @@ def test_idle_worker_is_listed_until_it_stops(queue: Queue, in_memory: bool) -> 
         finally:
             worker.stop()
             thread.join()
-        assert (row["client_id"], row["kinds"], row["concurrency"], row["running"]) == ("w", ["k", "l"], 5, 0)
+        assert (row["principal"], row["kinds"], row["concurrency"], row["running"]) == ("w", ["k", "l"], 5, 0)
         wait_until(lambda: not shampoo.ops.workers().workers, "the worker is removed", 10)
 
 
@@ -118,4 +118,4 @@ def test_truncated_listing_says_so(unaudited: Queue) -> None:
     (heartbeat,) = unaudited.command("HVALS", key)
     unaudited.command("HSET", key, *(part for n in range(2_000) for part in (n, heartbeat)))
     listing = unaudited.shampoo.ops.workers()
-    assert ([row["client_id"] for row in listing.workers], listing.more) == (["a"], True)
+    assert ([row["principal"] for row in listing.workers], listing.more) == (["a"], True)

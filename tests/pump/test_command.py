@@ -68,7 +68,7 @@ def test_options_can_come_from_the_environment(queue: Queue, tmp_path: Path, sin
         "pump",
         "--burst",
         env={
-            "SHAMPOO_CLIENT": "w",
+            "SHAMPOO_PRINCIPAL": "w",
             "SHAMPOO_PUMP_ALLOW_NETWORKS": "10.0.0.0/8, 127.0.0.0/8,",
             "SHAMPOO_PUMP_SECRETS": secrets_file(tmp_path),
         },

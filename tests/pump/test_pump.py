@@ -134,7 +134,7 @@ def test_nothing_is_sent_once_the_lease_has_expired(
 
 
 def test_pump_runs_only_job_scripts_and_leaves_lanes_alone(queue: Queue, producer: Producer, sink: Sink) -> None:
-    quorum_id = queue.shampoo.registry.open_quorum("p", ["c"])
+    quorum_id = queue.shampoo.registry.quorum_open("p", ["c"])
     lane_id = producer.client.lane_create(quorum_id=quorum_id).lane_id
     for uri in (sink.on("/retry", 503, 200), sink.on("/reject", 400), "invalid"):
         producer.client.job_create(kind="delivery", lane_id=lane_id, payload=json.dumps({"uri": uri}))

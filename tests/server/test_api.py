@@ -230,5 +230,5 @@ def test_typed_extension_methods_work_with_a_token(server: RunningServer, conduc
         client.retry(job_id)
         with pytest.raises(JobNotRequeueable):
             client.retry(job_id)
-        assert client.lane_get(lane_id).jobs["queued"] == 1 and client.job(job_id).lane
+        assert client.lane(lane_id).jobs["queued"] == 1 and client.job(job_id).lane
         assert client.quorum_set_participant(quorum_id, "boss").changed and client.quorum_close(quorum_id).changed

@@ -85,7 +85,7 @@ def post(server: RunningServer, token: str, operation: str, /, **arguments: Any)
 
 @pytest.mark.parametrize("client", MODES, indirect=True)
 def test_job_lifecycle(client: Any, queue: Queue) -> None:
-    assert (client.client_id, client.grants()) == ("boss", ["", "p"])
+    assert (client.principal, client.grants()) == ("boss", ["", "p"])
     job = client.enqueue(kind="k", payload={"a": 1}, max_attempts=3, group="g")
     later = client.enqueue(kind="k", run_at=datetime.now(UTC) + timedelta(hours=1), after=[job])
     client.release(client.job_claim(), reason="\ud800", error=AttemptError("Oops", "\ud800"))
@@ -115,7 +115,7 @@ def test_large_batches_keep_their_order_and_errors(client: Any) -> None:
     assert [renewed.job_id for renewed in client.renew_many(claims)] == [claim.job_id for claim in claims]
     released, claims = client.finish_and_claim([JobOutcome(claim, "released") for claim in claims], 9)
     assert [result.state for result in released] == ["queued"] * 120
-    assert client.complete_many([(claims.pop(), "ref")])[0].state == "completed"
+    assert client.finish_many([JobOutcome(claims.pop(), "completed", "ref")])[0].state == "completed"
     outcomes = [JobOutcome(claim, "completed", result=json.dumps("x" * (2**20 - 2))) for claim in claims]
     assert [result.state for result in client.finish_many(outcomes)] == ["completed"] * 8
 
@@ -216,15 +216,15 @@ def test_resume_applies_nothing_twice(no_retries: Any, queue: Queue, network: Ne
     network.faults = ["deliver", "lose response"]
     results = no_retries.create_many([JOB] * 201)
     assert (results[100].outcome_unknown, results[200].outcome_unknown) == (True, False)
-    assert len({job.job_id for job in no_retries.resume(results[200])}) == 201
+    assert len({job.job_id for job in no_retries.resend(results[200])}) == 201
     for call in (lambda: no_retries.claim_many(1), lambda: no_retries.finish_and_claim([], 1), no_retries.job_claim):
         network.faults = ["lose response"]
         with pytest.raises(errors.Unavailable) as caught:
             call()
-        claim = no_retries.resume(caught.value)
+        claim = no_retries.resend(caught.value)
     network.faults = ["lose response"]
     (error,), _ = no_retries.finish_and_claim([JobOutcome(claim, "released")], 1)
-    (released,), (claim,) = no_retries.resume(error)
+    (released,), (claim,) = no_retries.resend(error)
     assert released.replayed and claim.replayed
     assert (queue.events().count("job.created"), queue.events().count("job.claimed")) == (201, 4)
 

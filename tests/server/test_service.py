@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from shampoo_queue import JobOutcome
 from shampoo_queue.server.retention import RetentionTask
 from shampoo_queue.storage.keys import GLOBAL_PROFILE, build_key
 from tests.server.helpers import CREATE, pause_writes
@@ -57,7 +58,7 @@ def test_retention_pass_ends_when_its_time_is_up(
     boss = queue.principal("boss", "", conductor=True)
     boss.create_many([{"kind": "k"}] * 450)
     while claims := boss.claim_many(100):
-        boss.complete_many((claim, None) for claim in claims)
+        boss.finish_many(JobOutcome(claim, "completed") for claim in claims)
     clock.advance(8 * 86_400)
     RetentionTask(queue.profile).poll(queue.shampoo.execute)
     assert queue.command("ZCARD", queue.key("finished", "completed")) == left

@@ -84,7 +84,7 @@ class Handlers:
 
     def _end(self, job: Job) -> object:
         if self._rng.random() < 0.02:
-            raise self._rng.choice((Fail("random failure"), Release(delay=0.1), ValueError()))
+            raise self._rng.choice((Fail("random failure"), Release(delay_seconds=0.1), ValueError()))
         return self._rng.choice(("done", {"fence": job.fence}))
 
     @contextmanager

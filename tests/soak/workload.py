@@ -59,7 +59,7 @@ def register_principals(queue: Shampoo) -> None:
 
 def open_quorum(queue: Shampoo) -> str:
     """Open a quorum of all conductors and workers, and return its ID."""
-    return queue.registry.open_quorum(PROJECTS[0], [*CONDUCTORS, *WORKERS])
+    return queue.registry.quorum_open(PROJECTS[0], [*CONDUCTORS, *WORKERS])
 
 
 @dataclass(frozen=True)
@@ -204,7 +204,7 @@ def _interfere(session: Session, job_id: str) -> None:
         case 3:
             # Never requeue a job that a worker failed: a retry of that call would be rejected despite its event.
             session.queue.ops.cancel(job_id, "random cancellation")
-            session.queue.ops.requeue(job_id)
+            session.queue.ops.retry(job_id)
         case 4:
             session.client.cancel(job_id)
         case 5:

@@ -175,7 +175,7 @@ def test_drained_projects_hide_no_work_in_a_rebuilt_rotation(queue: Queue, clock
     queue.command("DEL", queue.key("rotation", ""))
     admin.doctor(queue.shampoo, repair=True)
     for project in "ab":
-        queue.shampoo.ops.drain("project", project)
+        queue.shampoo.ops.pause("project", project)
     assert conductor.job_claim().job_id == job_id
 
 

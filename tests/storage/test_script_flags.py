@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from redis.exceptions import ResponseError
 
-from shampoo_queue import admin
+from shampoo_queue import JobOutcome, admin
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.transport import scripts
 from shampoo_queue.worker import Worker
@@ -49,14 +49,14 @@ def test_full_server_rejects_new_work_but_can_be_drained(queue: Queue, server: S
         client.renew(claim)
         client.release(claim)
         client.complete(client.job_claim())
-        client.complete_many([(claim, None) for claim in client.claim_many(2)])
+        client.finish_many([JobOutcome(claim, "completed") for claim in client.claim_many(2)])
         assert not client.claim_wait(timeout=0.1)
         assert queue.events().count("job.completed") == 3
 
         # Access can still be taken away.
         assert registry.revoke_token(token.token_id)
         assert registry.remove_participant(quorum_id, "c")
-        assert registry.close_quorum(quorum_id)
+        assert registry.quorum_close(quorum_id)
         assert registry.close_task(task_id)
         assert registry.revoke("c", PROJECT)
         assert registry.set_conductor("c", False)

@@ -34,7 +34,7 @@ def create_sample_jobs(queue: Queue, clock: Clock) -> None:
     """Call `add_principals`, then create jobs of every status, kind and project, and three in a lane."""
     clients = add_principals(queue)
     conductor = clients["boss"]
-    lane_id = conductor.lane_create(quorum_id=queue.shampoo.registry.open_quorum("a")).lane_id
+    lane_id = conductor.lane_create(quorum_id=queue.shampoo.registry.quorum_open("a")).lane_id
     for project in PROJECTS:
         worker = queue.principal(f"one-{project}", project)
         for kind in KINDS:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue.operations.admin.controls import PauseTarget
 from shampoo_queue.storage.keys import prefix
 from tests.support.queue import Engine, Queue
 
@@ -54,10 +55,10 @@ class SampleProfile:
         registry.set_conductor("idle", True)
         registry.disable_principal("idle")
         registry.enable_principal("idle")
-        ids["quorum"] = registry.open_quorum("p", participants=["worker", "idle"])
+        ids["quorum"] = registry.quorum_open("p", participants=["worker", "idle"])
         registry.remove_participant(ids["quorum"], "idle")
         registry.add_participant(ids["quorum"], "boss")
-        registry.close_quorum(registry.open_quorum("q:r", participants=["worker"]))
+        registry.quorum_close(registry.quorum_open("q:r", participants=["worker"]))
         ids["task"] = registry.add_task()
         registry.close_task(registry.add_task())
         ids["token"] = registry.issue_token("worker").token_id
@@ -67,13 +68,14 @@ class SampleProfile:
         ops = self.shampoo.ops
         ops.limit_kind("build", 100)
         ops.rate_limit_kind("build", "1000/s")
-        ops.pause_kind("build")
-        ops.resume_kind("build")
-        ops.pause_kind("paused")
-        for target, name in (("principal", "idle"), ("project", "old"), ("holder", "old")):
-            ops.drain(target, name)
+        ops.pause("kind", "build")
+        ops.resume("kind", "build")
+        ops.pause("kind", "paused")
+        targets: tuple[tuple[PauseTarget, str], ...] = (("principal", "idle"), ("project", "old"), ("holder", "old"))
+        for target, name in targets:
+            ops.pause(target, name)
             ops.resume(target, name)
-            ops.drain(target, name)
+            ops.pause(target, name)
         ops.change_setting("max_bytes", 1_000_000, project="p")
         ops.change_setting("max_jobs", 5000)
         ops.change_setting("keep_jobs", 1000)
@@ -112,7 +114,7 @@ class SampleProfile:
         self.command("DEL", self.key("test-clock"))
         for name, outcome in (("completed", "completed"), ("failed", "failed"), ("requeued", "failed")):
             worker.job_complete(job_id=ids[name], outcome=outcome, result_ref="r")
-        self.shampoo.ops.requeue(ids["requeued"])
+        self.shampoo.ops.retry(ids["requeued"])
         self.shampoo.ops.cancel(ids["cancelled"], "not needed")
         boss.job_create(kind="build", lane_id=ids["open_lane"])
         boss.enqueue(kind="build", project="p", delay_seconds=3600, unique_key="nightly")

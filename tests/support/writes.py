@@ -24,7 +24,7 @@ class Scenario:
         self.conductor = queue.principal("c", "p", conductor=True)
         self.worker = queue.principal("w", "p")
         queue.principal("w2", "p")
-        self.quorum = queue.shampoo.registry.open_quorum("p", ["w"])
+        self.quorum = queue.shampoo.registry.quorum_open("p", ["w"])
         self.task = queue.shampoo.registry.add_task("t")
         self.job = self.other_job = self.lane = ""
         self.claim = JobClaimResult(claimed=False)
@@ -147,7 +147,7 @@ def _cancel(session: Session, scenario: Scenario) -> None:
 
 
 def _requeue(session: Session, scenario: Scenario) -> None:
-    session.ops.requeue(scenario.job)
+    session.ops.retry(scenario.job)
 
 
 def _claim_and_release_other(session: Session, _: Scenario) -> None:
@@ -333,8 +333,8 @@ REGISTRY_WRITES = [
     _registry_write(
         "enable_principal", ["w"], "principal.enabled", setup="disable_principal", undo="disable_principal"
     ),
-    _registry_write("open_quorum", ["p"], "quorum.opened", "quorum.participant_added", result=ANY, participants=["w"]),
-    _registry_write("close_quorum", [_QUORUM], "quorum.closed"),
+    _registry_write("quorum_open", ["p"], "quorum.opened", "quorum.participant_added", result=ANY, participants=["w"]),
+    _registry_write("quorum_close", [_QUORUM], "quorum.closed"),
     _registry_write("add_participant", [_QUORUM, "w2"], "quorum.participant_added", undo="remove_participant"),
     _registry_write("remove_participant", [_QUORUM, "w"], "quorum.participant_removed", undo="add_participant"),
     _registry_write("add_task", ["t2"], "task.added", undo="close_task", result="t2"),

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import EngineError, Shampoo
+from shampoo_queue import EngineError, JobOutcome, Shampoo
 from shampoo_queue.contract.errors import JobNotFound, NotDurable
 from tests.support.client_modes import ClientMode
 from tests.support.queue import Queue
@@ -27,7 +27,7 @@ def confirmed_levels(shampoo: Any) -> set[str]:
     results = [client.job_create(kind="k"), claim := client.job_claim(), client.release(claim)]
     results += [claim := client.job_claim(), client.complete(claim), *client.create_many([{"kind": "k"}] * 30)]
     claims = client.claim_many(30)
-    results += claims + client.complete_many([(claim, None) for claim in claims])
+    results += claims + client.finish_many([JobOutcome(claim, "completed") for claim in claims])
     assert len(results) == 95
     return {result.meta.durability for result in results}
 
@@ -143,7 +143,7 @@ def test_batches_report_durability_per_item(unreplicated: Shampoo) -> None:
     with pytest.raises(NotDurable) as raised:
         client.claim_many(2)
     with pytest.raises(NotDurable) as resumed:
-        client.resume(raised.value)
+        client.resend(raised.value)
     (claim,) = raised.value.result
     assert [again.fence for again in resumed.value.result] == [claim.fence]
     assert (claim.job_id, claim.durability) == (applied.result.job_id, "memory")

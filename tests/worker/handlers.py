@@ -124,7 +124,7 @@ def handle(job: Job) -> Any:
         "return": lambda: args[0],
         "raise": lambda: _raise(ERRORS[args[0]]()),
         "fail": lambda: _raise(Fail(args[0])),
-        "release": lambda: _raise(Release(*args)),
+        "release": lambda: _raise(Release(*args[1:], delay_seconds=args[0])),
         "exit": lambda: os._exit(*args),
         "kill": lambda: signal.raise_signal(*args),
         "sleep": lambda: time.sleep(*args),

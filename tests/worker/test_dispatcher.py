@@ -10,6 +10,7 @@ from collections import Counter
 from contextlib import ExitStack
 from datetime import datetime
 from queue import SimpleQueue
+from typing import Any
 
 import pytest
 
@@ -118,22 +119,15 @@ def test_idle_worker_does_not_poll(harness: Harness) -> None:
         assert harness.script_calls() - before <= 2
 
 
-@pytest.mark.parametrize(
-    "pause, resume, args",
-    [
-        ("pause_kind", "resume_kind", ["k"]),
-        ("drain", "resume", ["principal", "w"]),
-        ("drain", "resume", ["project", "p"]),
-    ],
-)
-def test_idle_worker_respects_a_pause_and_resumes(harness: Harness, pause: str, resume: str, args: list[str]) -> None:
+@pytest.mark.parametrize("args", [["kind", "k"], ["principal", "w"], ["project", "p"]])
+def test_idle_worker_respects_a_pause_and_resumes(harness: Harness, args: list[Any]) -> None:
     with harness.run(make_worker()):
         harness.await_idle()
-        getattr(harness.queue.shampoo.ops, pause)(*args)
+        harness.queue.shampoo.ops.pause(*args)
         job_id = harness.create()
         time.sleep(0.1)  # no event marks a claim that does not happen
         assert harness.job(job_id).attempts == 0
-        getattr(harness.queue.shampoo.ops, resume)(*args)
+        harness.queue.shampoo.ops.resume(*args)
         assert harness.wait(job_id).state == "completed"
 
 

@@ -69,7 +69,7 @@ def test_failure_is_retried_with_stderr_stored_and_logged(harness: Harness) -> N
 
 @pytest.mark.direct_only
 def test_command_gets_its_job_and_lane_but_no_credentials(harness: Harness) -> None:
-    quorum_id = harness.shampoo.registry.open_quorum("p", ["c"])
+    quorum_id = harness.shampoo.registry.quorum_open("p", ["c"])
     lane = harness.conductor.lane_create(quorum_id=quorum_id, branch="$(é) x")
     with pytest.raises(ToolError, match="control characters"):  # no environment variable could hold it
         harness.conductor.lane_create(quorum_id=quorum_id, worktree="a\0")

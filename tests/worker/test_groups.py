@@ -29,7 +29,9 @@ def test_deferral_is_no_failure(harness: Harness, pool: Any, caplog: pytest.LogC
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING and job_id in record.message]
 
 
-@pytest.mark.parametrize("arguments", [{"delay": -1}, {"group": ""}, {"group_limit": 2}, {"group_delay": "1"}])
+@pytest.mark.parametrize(
+    "arguments", [{"delay_seconds": -1}, {"group": ""}, {"group_limit": 2}, {"group_delay_seconds": "1"}]
+)
 def test_invalid_deferral_is_rejected_in_the_handler(arguments: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=next(iter(arguments))):
         Defer(**arguments)
@@ -50,7 +52,7 @@ def test_burst_outlasts_a_group_delay(harness: Harness, exception: Any) -> None:
     def handle(job: Job) -> None:
         claimed_at_ms.append(job.fence or 0)  # a first claim's fence is the server's time
         if len(claimed_at_ms) == 1:
-            raise exception(group_delay=0.1)
+            raise exception(group_delay_seconds=0.1)
 
     harness.conductor.create_many([{"kind": "k", "project": "p", "group": "g"}] * 2)
     harness.burst(worker)
@@ -88,7 +90,7 @@ def test_burst_does_not_wait_for_jobs_that_it_may_not_claim(harness: Harness) ->
     harness.conductor.enqueue(kind="k", project="p", group="g", delay_seconds=3600)
     assert harness.burst(make_worker()).ended == 0
     harness.create()
-    harness.queue.shampoo.ops.drain("project", "p")
+    harness.queue.shampoo.ops.pause("project", "p")
     assert harness.burst(make_worker()).ended == 0
 
 

@@ -56,11 +56,11 @@ worker.handles("k")(print)
 Burst = Callable[[Worker], Stats]
 
 
-@pytest.fixture(params=["run", "run_async"])
+@pytest.fixture(params=["run", "arun"])
 def burst(request: pytest.FixtureRequest, harness: Harness) -> Burst:
     if request.param == "run":
         return harness.burst
-    return lambda worker: asyncio.run(worker.run_async(harness.shampoo, "w", burst=True))
+    return lambda worker: asyncio.run(worker.arun(harness.shampoo, "w", burst=True))
 
 
 @pytest.fixture

@@ -117,7 +117,7 @@ def test_invalid_json_payload_raises_fail() -> None:
 @pytest.mark.parametrize("delay", [-1, float("nan"), float("inf"), 31_536_001, True, "5", None])
 def test_release_rejects_an_invalid_delay(delay: Any) -> None:
     with pytest.raises(ValueError, match="delay must be"):
-        Release(delay)
+        Release(delay_seconds=delay)
 
 
 @pytest.mark.parametrize("action", ['["raise", "empty"]', '["release", 0, "later"]'])

@@ -108,7 +108,7 @@ def test_disabling_the_principal_stops_an_idle_worker(harness: Harness) -> None:
             run.join()
 
 
-def test_run_async_uses_the_current_loop_and_stops_when_cancelled(harness: Harness) -> None:
+def test_arun_uses_the_current_loop_and_stops_when_cancelled(harness: Harness) -> None:
     job_id = harness.create()
     worker = Worker()
 
@@ -120,7 +120,7 @@ def test_run_async_uses_the_current_loop_and_stops_when_cancelled(harness: Harne
             handler_loop.set_result(asyncio.get_running_loop())
             await asyncio.Event().wait()
 
-        task = asyncio.create_task(worker.run_async(harness.shampoo, "w"))
+        task = asyncio.create_task(worker.arun(harness.shampoo, "w"))
         assert await handler_loop is asyncio.get_running_loop()
         task.cancel()
         with pytest.raises(asyncio.CancelledError):

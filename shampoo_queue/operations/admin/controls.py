@@ -1,4 +1,4 @@
-"""Operator controls: requeue and cancel jobs, limit and pause kinds, pause the profile, and drain."""
+"""Operator controls: retry and cancel jobs, limit kinds, and pause claims or the whole profile."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Literal, get_args
 
 from shampoo_queue import contract
 from shampoo_queue.contract import errors
@@ -18,6 +18,8 @@ from shampoo_queue.operations.queries.records import list_claims
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
+
+PauseTarget = Literal["kind", "principal", "holder", "project"]
 
 DRAINABLE = ("principal", "holder", "project")
 MAX_CONCURRENCY = 1_000_000
@@ -71,7 +73,7 @@ class Controls(ProfileOperations):
 
     # Jobs
 
-    def requeue(self, job_id: str, *, fence: int | None = None, event: int = 0) -> Operation[None]:
+    def retry(self, job_id: str, *, fence: int | None = None, event: int = 0) -> Operation[None]:
         """Queue an exhausted or failed job with its attempts reset. With ``fence``, only if not claimed since.
 
         Raises:
@@ -106,16 +108,16 @@ class Controls(ProfileOperations):
         """
         yield from self._operator.run_script("job_run_now", encode_id(job_id))
 
-    def requeue_many(self, job_ids: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
-        """Requeue up to 1,000 jobs independently. A mapping also gives each job's ``event``; see `requeue`.
+    def retry_many(self, job_ids: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
+        """Retry up to 1,000 jobs independently. A mapping also gives each job's ``event``; see `retry`.
 
         Raises:
             Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
         """
-        return _run_bulk(self.requeue, job_ids)
+        return _run_bulk(self.retry, job_ids)
 
     def cancel_many(self, job_ids: Iterable[str] | Mapping[str, int], reason: str) -> Operation[BulkResult]:
-        """Cancel up to 1,000 jobs independently, in the same way as `requeue_many`."""
+        """Cancel up to 1,000 jobs independently, in the same way as `retry_many`."""
         return _run_bulk(partial(self.cancel, reason=check_reason(reason, min_length=1)), job_ids)
 
     def release(self, job_id: str, fence: int, reason: str = "") -> Operation[bool]:
@@ -169,14 +171,6 @@ class Controls(ProfileOperations):
         count, units, unit = match.groups("")
         return self._set_kind(kind, "rate", f"{count}/{units}{unit[0]}")
 
-    def pause_kind(self, kind: str) -> Operation[bool]:
-        """Stop new claims of a kind. Errors are as for `limit_kind`."""
-        return self._set_kind(kind, "paused", "1")
-
-    def resume_kind(self, kind: str) -> Operation[bool]:
-        """Allow claims of a paused kind again, under its previous limit."""
-        return self._set_kind(kind, "paused", "")
-
     def pause_profile(self, reason: str = "") -> Operation[bool]:
         """Reject every write to the profile as `Unavailable`. Leases keep expiring."""
         return self._change("profile_pause", "paused", check_reason(reason))
@@ -185,23 +179,27 @@ class Controls(ProfileOperations):
         """Accept writes again."""
         return self._change("profile_pause", "", "")
 
-    # Draining
+    def pause(self, target: PauseTarget, name: str) -> Operation[bool]:
+        """Stop new claims of a kind, in a project, or by a principal or holder. Running jobs can still finish.
 
-    def drain(self, target: str, name: str) -> Operation[bool]:
-        """Stop new claims for a ``principal``, ``holder`` or ``project``. Existing claims can still finish.
+        `controls` lists a paused project, principal or holder as ``drained``.
 
         Raises:
             UnknownPrincipal: The principal does not exist.
-            LimitReached: 100 names are already drained.
+            LimitReached: 50 kinds are already limited or paused, or 100 other names are paused.
         """
+        if target == "kind":
+            return self._set_kind(name, "paused", "1")
         return self._change("drain_set", target, _check_target(target, name), "drained")
 
-    def resume(self, target: str, name: str) -> Operation[bool]:
-        """Allow claims for a drained principal, holder or project again."""
+    def resume(self, target: PauseTarget, name: str) -> Operation[bool]:
+        """Undo `pause`. A kind keeps the limits that it had."""
+        if target == "kind":
+            return self._set_kind(name, "paused", "")
         return self._change("drain_set", target, _check_target(target, name), "")
 
-    def held_by(self, target: str, name: str) -> Operation[tuple[JobRecord, ...]]:
-        """Return the claims of a principal, holder or project, including those whose lease has expired."""
+    def held_by(self, target: PauseTarget, name: str) -> Operation[tuple[JobRecord, ...]]:
+        """Return the claims of a kind, principal, holder or project, including those whose lease has expired."""
         filters = {"owner" if target == "principal" else target: _check_target(target, name)}
         return (yield from list_claims(self._operator, limit=None, **filters)).claims
 
@@ -245,6 +243,6 @@ def check_reason(reason: object, *, min_length: int = 0) -> str:
 
 
 def _check_target(target: str, name: str) -> str:
-    if target not in DRAINABLE:
-        raise errors.InvalidArgument(f"target must be one of {', '.join(DRAINABLE)}")
+    if target not in get_args(PauseTarget):
+        raise errors.InvalidArgument(f"target must be one of {', '.join(get_args(PauseTarget))}")
     return check_name(target, name, empty=target == "project")

@@ -33,7 +33,7 @@ _PAGE_SIZE = 100
 class Principal:
     """A registered caller. In `grants`, `""` covers untagged work and `"*"` covers every project."""
 
-    client_id: str
+    name: str
     live: bool
     conductor: bool
     grants: tuple[str, ...]
@@ -65,7 +65,7 @@ class Token:
     """An access token without its secret. `live` means not revoked; an empty `expires_at` means it never expires."""
 
     token_id: str
-    client_id: str
+    principal: str
     scope: str
     live: bool
     created_at: str
@@ -78,7 +78,7 @@ class IssuedToken:
 
     token: str = field(repr=False)
     token_id: str
-    client_id: str
+    principal: str
     scope: str
     expires_at: str
 
@@ -86,11 +86,11 @@ class IssuedToken:
 class RegistryOperations(ProfileOperations):
     """The operations behind `Shampoo.registry`."""
 
-    def add_principal(self, client_id: str, *, conductor: bool = False, grants: Iterable[str] = ()) -> Operation[bool]:
+    def add_principal(self, principal: str, *, conductor: bool = False, grants: Iterable[str] = ()) -> Operation[bool]:
         """Register a principal and return whether it is new.
 
         Args:
-            client_id: The principal's name, up to 128 characters.
+            principal: The principal's name, up to 128 characters.
             conductor: Whether it may create jobs and manage lanes.
             grants: Up to 1,000 projects. `""` covers untagged work and `"*"` covers every project.
 
@@ -99,22 +99,22 @@ class RegistryOperations(ProfileOperations):
         """
         role = _encode_conductor(conductor)
         projects = _check_names("grant", grants, limit("grants"), empty=True)
-        return self._change("principal_add", check_name("client_id", client_id), role, *projects)
+        return self._change("principal_add", check_name("principal", principal), role, *projects)
 
-    def ensure_principal(self, client_id: str, *, conductor: bool, grants: list[str]) -> Operation[bool]:
+    def ensure_principal(self, principal: str, *, conductor: bool, grants: list[str]) -> Operation[bool]:
         """Register a principal, or add the role and grants that it lacks. Return whether anything changed.
 
         Concurrent calls are safe. No right is removed, and a disabled principal stays disabled.
         """
         try:
-            return (yield from self.add_principal(client_id, conductor=conductor, grants=grants))
+            return (yield from self.add_principal(principal, conductor=conductor, grants=grants))
         except PrincipalExists:
-            changed = conductor and (yield from self.set_conductor(client_id))
+            changed = conductor and (yield from self.set_conductor(principal))
         for project in grants:
-            changed |= yield from self.grant(client_id, project)
+            changed |= yield from self.grant(principal, project)
         return changed
 
-    def grant(self, client_id: str, project: str) -> Operation[bool]:
+    def grant(self, principal: str, project: str) -> Operation[bool]:
         """Grant a project (`""` for untagged work, `"*"` for all) and return whether the grant is new.
 
         Raises:
@@ -122,60 +122,60 @@ class RegistryOperations(ProfileOperations):
             LimitReached: The principal already has 1,000 grants.
         """
         check_name("project", project, empty=True)
-        return self._change("grant_add", check_name("client_id", client_id), project)
+        return self._change("grant_add", check_name("principal", principal), project)
 
-    def revoke(self, client_id: str, project: str) -> Operation[bool]:
+    def revoke(self, principal: str, project: str) -> Operation[bool]:
         """Remove a grant and return whether the principal had it."""
         check_name("project", project, empty=True)
-        return self._change("grant_remove", check_name("client_id", client_id), project)
+        return self._change("grant_remove", check_name("principal", principal), project)
 
-    def set_conductor(self, client_id: str, conductor: bool = True) -> Operation[bool]:
+    def set_conductor(self, principal: str, conductor: bool = True) -> Operation[bool]:
         """Add or remove the conductor role and return whether it changed."""
-        check_name("client_id", client_id)
-        return self._change("registry_set", "principal", client_id, "conductor", _encode_conductor(conductor))
+        check_name("principal", principal)
+        return self._change("registry_set", "principal", principal, "conductor", _encode_conductor(conductor))
 
-    def disable_principal(self, client_id: str) -> Operation[bool]:
+    def disable_principal(self, principal: str) -> Operation[bool]:
         """Reject all of a principal's calls as unauthenticated. Return whether it was enabled."""
-        return self._change("registry_set", "principal", check_name("client_id", client_id), "state", "disabled")
+        return self._change("registry_set", "principal", check_name("principal", principal), "state", "disabled")
 
-    def enable_principal(self, client_id: str) -> Operation[bool]:
+    def enable_principal(self, principal: str) -> Operation[bool]:
         """Accept a principal's calls again. Return whether it was disabled."""
-        return self._change("registry_set", "principal", check_name("client_id", client_id), "state", "live")
+        return self._change("registry_set", "principal", check_name("principal", principal), "state", "live")
 
     def principals(self) -> Operation[list[Principal]]:
         """Return all principals, oldest first."""
         return self._read_all(Principal)
 
-    def open_quorum(self, project: str, participants: Iterable[str] = ()) -> Operation[str]:
+    def quorum_open(self, project: str, participants: Iterable[str] = ()) -> Operation[str]:
         """Open a quorum and return its ID.
 
         Args:
             project: The project of its lanes, or `""` for untagged work.
-            participants: Up to 1,000 client IDs.
+            participants: Up to 1,000 principals.
 
         Raises:
             UnknownPrincipal: A participant does not exist.
         """
         if check_name("project", project, empty=True) == "*":
             raise InvalidArgument("project must not be '*'")
-        client_ids = _check_names("participant", participants, limit("participants"))
+        principals = _check_names("participant", participants, limit("participants"))
         quorum_id = new_id()
-        yield from self._operator.run_script("quorum_open", "operator", quorum_id, project, *client_ids)
+        yield from self._operator.run_script("quorum_open", "operator", quorum_id, project, *principals)
         return quorum_id
 
-    def close_quorum(self, quorum_id: str) -> Operation[bool]:
+    def quorum_close(self, quorum_id: str) -> Operation[bool]:
         """Close a quorum to new lanes and return whether it was open."""
         return self._change("quorum_change", "operator", encode_id(quorum_id), "close")
 
-    def add_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
+    def add_participant(self, quorum_id: str, principal: str) -> Operation[bool]:
         """Add a principal to a quorum and return whether it is a new participant."""
-        check_name("client_id", client_id)
-        return self._change("quorum_change", "operator", encode_id(quorum_id), "add", client_id)
+        check_name("principal", principal)
+        return self._change("quorum_change", "operator", encode_id(quorum_id), "add", principal)
 
-    def remove_participant(self, quorum_id: str, client_id: str) -> Operation[bool]:
+    def remove_participant(self, quorum_id: str, principal: str) -> Operation[bool]:
         """Remove a principal from a quorum and return whether it was a participant."""
-        check_name("client_id", client_id)
-        return self._change("quorum_change", "operator", encode_id(quorum_id), "remove", client_id)
+        check_name("principal", principal)
+        return self._change("quorum_change", "operator", encode_id(quorum_id), "remove", principal)
 
     def quorums(self) -> Operation[list[Quorum]]:
         """Return all quorums, oldest first."""
@@ -200,12 +200,12 @@ class RegistryOperations(ProfileOperations):
         return self._read_all(Task)
 
     def issue_token(
-        self, client_id: str, *, scope: str = "tools", expires_seconds: int | None = None
+        self, principal: str, *, scope: str = "tools", expires_seconds: int | None = None
     ) -> Operation[IssuedToken]:
         """Issue an access token. Only its hash is stored, so the token cannot be shown again.
 
         Args:
-            client_id: The principal whose role and grants the token has.
+            principal: The principal whose role and grants the token has.
             scope: `tools`, `tools:read`, `ops:read`, `ops:write` or `metrics`.
             expires_seconds: The token's lifetime, up to ten years. By default it never expires.
 
@@ -214,7 +214,7 @@ class RegistryOperations(ProfileOperations):
         """
         if scope not in tokens.SCOPES:
             raise InvalidArgument(f"scope must be one of {', '.join(tokens.SCOPES)}")
-        return self._issue(check_name("client_id", client_id), scope, _encode_ttl(expires_seconds))
+        return self._issue(check_name("principal", principal), scope, _encode_ttl(expires_seconds))
 
     def rotate_token(
         self, token_id: str, *, overlap_seconds: int = 86_400, expires_seconds: int | None = None
@@ -235,10 +235,10 @@ class RegistryOperations(ProfileOperations):
         overlap_ms = min(overlap_seconds, limit("token_ttl")) * 1000
         ttl_ms = _encode_ttl(expires_seconds)
         key = keys.build_key(self._profile, "token", _encode_token_id(token_id))
-        client_id, scope = yield Command(("HMGET", key, "client_id", "scope"))
-        if client_id is None or scope is None:
+        principal, scope = yield Command(("HMGET", key, "client_id", "scope"))
+        if principal is None or scope is None:
             raise UnknownToken
-        return (yield from self._issue(decode_text(client_id), decode_text(scope), ttl_ms, token_id, overlap_ms))
+        return (yield from self._issue(decode_text(principal), decode_text(scope), ttl_ms, token_id, overlap_ms))
 
     def revoke_token(self, token_id: str) -> Operation[bool]:
         """Revoke a token immediately. Return false if it was already revoked.
@@ -265,7 +265,7 @@ class RegistryOperations(ProfileOperations):
         return bool(changed)
 
     def _issue(
-        self, client_id: str, scope: str, ttl_ms: str, replaces: str = "", overlap_ms: int = 0
+        self, principal: str, scope: str, ttl_ms: str, replaces: str = "", overlap_ms: int = 0
     ) -> Operation[IssuedToken]:
         token = tokens.mint()
         credential = tokens.read(token)
@@ -273,16 +273,16 @@ class RegistryOperations(ProfileOperations):
         # The global lookup key is in another hash slot, so the script cannot write it. It goes first because it
         # grants nothing without the token's record in the profile.
         lookup_key = keys.build_key(keys.GLOBAL_PROFILE, "token", credential.token_id)
-        yield Command(("SET", lookup_key, f"{scope} {self._profile} {client_id}"), outside=True)
+        yield Command(("SET", lookup_key, f"{scope} {self._profile} {principal}"), outside=True)
         yield Command(("SADD", keys.build_key(keys.GLOBAL_PROFILE, "profiles"), self._profile), outside=True)
-        arguments = (credential.token_id, client_id, scope, credential.digest, ttl_ms, replaces, str(overlap_ms))
+        arguments = (credential.token_id, principal, scope, credential.digest, ttl_ms, replaces, str(overlap_ms))
         try:
             _effect, expires_at_ms = yield from self._operator.run_script("token_issue", *arguments)
         except CallError as error:
             if is_final(error):
                 yield Command(("DEL", lookup_key), outside=True)
             raise
-        return IssuedToken(token, credential.token_id, client_id, scope, decode_timestamp(expires_at_ms))
+        return IssuedToken(token, credential.token_id, principal, scope, decode_timestamp(expires_at_ms))
 
     def _read_all(self, record_type: type[T]) -> Operation[list[T]]:
         records, cursor = yield from self.read_page(record_type)
@@ -328,6 +328,8 @@ def _decode_field(name: str, stored: dict[str, str]) -> object:
     match name:
         case "live" | "open":
             return stored.get("state") == name
+        case "principal":
+            return stored.get("client_id", "")
         case "conductor":
             return stored.get(name) == "1"
         case "created_at" | "expires_at":

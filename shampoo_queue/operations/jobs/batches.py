@@ -13,7 +13,7 @@ from functools import lru_cache, partial
 from itertools import chain, repeat
 from typing import Any
 
-from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobCreateResult, JobRenewResult, limit
+from shampoo_queue.contract import JobClaimResult, JobCreateResult, JobRenewResult, limit
 from shampoo_queue.contract.errors import (
     Internal,
     InvalidArgument,
@@ -127,15 +127,6 @@ def renew_many(
     chunks, results = _split(caller, claims, _check_claim)
     requests = [_Request(caller, "batch.renew.v1", items, lease_seconds=lease_seconds) for items in chunks]
     return _send(caller, requests, results)
-
-
-def complete_many(
-    caller: Caller, done: Iterable[tuple[JobClaimResult, str | None]]
-) -> Operation[list[JobCompleteResult | ToolError]]:
-    """Complete `(claim, result_ref)` pairs, and return one result or error per pair, in order."""
-    encode = simplify_outcome if caller.remote else encode_outcome
-    chunks, results = _split(caller, done, lambda pair: encode(_to_outcome(pair)))
-    return _send(caller, [_Request(caller, "batch.finish.v1", items) for items in chunks], results)
 
 
 @remote("batch.finish.v1", "job_complete", forward=False)
@@ -457,10 +448,3 @@ def _encode_job(job: Any) -> ScriptArgs:
     if not isinstance(job, dict):
         raise InvalidArgument("a job must be a mapping of enqueue arguments")
     return creation.CREATE.encode(creation.validate_job(job))
-
-
-def _to_outcome(pair: Any) -> JobOutcome:
-    if not isinstance(pair, Sequence) or len(pair) != 2:
-        raise InvalidArgument("each item must be a (claim, result_ref) pair")
-    claim, result_ref = pair
-    return JobOutcome(claim, "completed", result_ref)

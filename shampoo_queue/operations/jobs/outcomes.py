@@ -46,7 +46,7 @@ class JobOutcome(NamedTuple):
         delay_seconds: How long until a released or deferred job is claimable again.
         group: The concurrency group that a deferred job moves to.
         group_limit: That group's limit. Defaults to 1.
-        group_delay: Seconds for which no job of this job's group is claimed. Ignored if it has no group.
+        group_delay_seconds: Seconds for which no job of this job's group is claimed. Ignored if it has no group.
         error: What went wrong in this attempt, stored with a failed or released job.
         result: The output of a completed job, as JSON text of up to 1 MiB.
     """
@@ -58,7 +58,7 @@ class JobOutcome(NamedTuple):
     delay_seconds: float = 0.0
     group: str | None = None
     group_limit: int | None = None
-    group_delay: float = 0.0
+    group_delay_seconds: float = 0.0
     error: AttemptError | None = None
     result: str | None = None
 
@@ -122,8 +122,8 @@ def outcome_options(item: JobOutcome) -> Fields:
     if item.outcome == "stopped":
         return _stop_options(item.claim.meta)
     options: dict[str, Any] = {}
-    if item.group_delay:
-        options["group_delay_ms"] = encode_delay("group_delay", item.group_delay)
+    if item.group_delay_seconds:
+        options["group_delay_ms"] = encode_delay("group_delay_seconds", item.group_delay_seconds)
     if item.outcome == "completed":
         return options if item.result is None else options | {"result": check_result(item.result)}
     if item.outcome in ("released", "deferred"):

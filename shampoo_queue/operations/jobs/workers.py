@@ -28,7 +28,7 @@ class WorkerSummary(TypedDict):
     None and ``last_seen`` is the time of its latest claim.
     """
 
-    client_id: str
+    principal: str
     holder: str
     kinds: list[str]
     concurrency: int | None
@@ -74,11 +74,11 @@ def list_workers(scope: Scope) -> Operation[Workers]:
     scan = yield from list_claims(scope, limit=_MAX_CLAIMS)
     found: dict[tuple[str, str], WorkerSummary] = {}
 
-    def add(client_id: str, holder: str, kinds: list[str], seen_at: str) -> WorkerSummary:
+    def add(principal: str, holder: str, kinds: list[str], seen_at: str) -> WorkerSummary:
         empty = WorkerSummary(
-            client_id=client_id, holder=holder, kinds=[], concurrency=None, running=0, expired=0, last_seen=""
+            principal=principal, holder=holder, kinds=[], concurrency=None, running=0, expired=0, last_seen=""
         )
-        worker = found.setdefault((client_id, holder), empty)
+        worker = found.setdefault((principal, holder), empty)
         worker["kinds"] = sorted({*worker["kinds"], *kinds})
         worker["last_seen"] = max(worker["last_seen"], seen_at)
         return worker
@@ -87,12 +87,12 @@ def list_workers(scope: Scope) -> Operation[Workers]:
         worker = add(job["owner"], job["holder"], [job["kind"]], job["changed_at"])
         worker["running" if job["status"] == "claimed" else "expired"] += 1
     reported = Counter[tuple[bytes, str]]()
-    for client_id, entry in rows:
+    for principal, entry in rows:
         at, holder, concurrency, running, *kinds = json.loads(decode_text(entry))
-        worker = add(decode_text(client_id), holder, kinds, decode_timestamp(at))
+        worker = add(decode_text(principal), holder, kinds, decode_timestamp(at))
         worker["concurrency"] = (worker["concurrency"] or 0) + decode_int(concurrency)
         if scan.more:  # A heartbeat is seconds old, so its count only stands in for leases that were not read.
-            reported[client_id, holder] += decode_int(running)
-            worker["running"] = max(worker["running"], reported[client_id, holder])
-    workers = sorted(found.values(), key=lambda row: (-row["running"], row["client_id"], row["holder"]))
+            reported[principal, holder] += decode_int(running)
+            worker["running"] = max(worker["running"], reported[principal, holder])
+    workers = sorted(found.values(), key=lambda row: (-row["running"], row["principal"], row["holder"]))
     return Workers(tuple(workers), bool(more or cursor or scan.more), scan.now)

@@ -73,7 +73,7 @@ class Selection:
     partial: bool = False  # the search stopped at a limit, so more jobs may match
 
     def batches(self) -> Iterator[dict[str, int]]:
-        """Split the jobs for ``requeue_many`` or ``cancel_many``, oldest first, so that retries keep their order."""
+        """Split the jobs for ``retry_many`` or ``cancel_many``, oldest first, so that retries keep their order."""
         remaining = reversed(self.events.items())
         while batch := dict(islice(remaining, 100)):
             yield batch

@@ -97,7 +97,7 @@ class ClaimExplanation:
         partial: The search ended at a claimable job, so the counts may be too low.
     """
 
-    client_id: str
+    principal: str
     kind: str | None
     holder: str
     claimable: bool
@@ -170,15 +170,15 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
 
 
 def explain_claim(
-    operator: Operator, client_id: str, kind: str | None = None, holder: str | None = None
+    operator: Operator, principal: str, kind: str | None = None, holder: str | None = None
 ) -> Operation[ClaimExplanation]:
     """Explain what a principal's claim would return now.
 
     For operators only: the result can reveal that there are jobs outside the principal's grants.
     """
-    client_id = check_name("client_id", client_id)
+    principal = check_name("principal", principal)
     holder = "" if holder is None else check_name("holder", holder)
-    arguments = client_id, holder, check_filters(kind=kind).get("kind", "")
+    arguments = principal, holder, check_filters(kind=kind).get("kind", "")
     rows: list[tuple[QueueCounts, str, str]] = []
     cursor = ""
     while True:
@@ -195,12 +195,12 @@ def explain_claim(
     else:
         reason, until = _main_reason(pairs) if pairs else (_explain_no_work(reply, queues, kind), "")
     if reason == "nothing_queued":
-        schedules = [each for each in (yield from list_schedules(Caller(client_id))) if kind in (None, each["kind"])]
+        schedules = [each for each in (yield from list_schedules(Caller(principal))) if kind in (None, each["kind"])]
         until = min((each["next_at"] for each in schedules if each["status"] == "active"), default="")
         if schedules:
             reason = "scheduled" if until else "schedule_stopped"
     return ClaimExplanation(
-        client_id=client_id,
+        principal=principal,
         kind=kind,
         holder=holder,
         claimable=reason == "claimable",

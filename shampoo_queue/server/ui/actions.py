@@ -41,7 +41,7 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
         arguments = {"job_id": job_id, "outcome": "failed", "result_ref": form.get("result_ref", "")}
         change = service.call(page.user, "job_complete", arguments, fence=fence, interface="ui")
     elif action == "retry":
-        change = page.user.execute(page.user.controls.requeue(job_id, fence=fence))
+        change = page.user.execute(page.user.controls.retry(job_id, fence=fence))
     elif action == "cancel":
         change = page.user.execute(page.user.controls.cancel(job_id, form.get("reason") or CANCEL_REASON))
     elif action == "run-now":
@@ -60,7 +60,7 @@ async def update_jobs(page: Page, form: Form, action: str) -> Response:
     pairs = re.findall(r"([0-9a-f-]{36})\.([0-9]{1,18})", form.get("jobs", ""))
     reason, succeeded, rejected = form.get("reason") or CANCEL_REASON, 0, Counter[str]()
     for batch in Selection({job_id: int(event) for job_id, event in pairs}).batches():
-        operation = controls.requeue_many(batch) if action == "retry" else controls.cancel_many(batch, reason)
+        operation = controls.retry_many(batch) if action == "retry" else controls.cancel_many(batch, reason)
         result = await page.user.execute(operation)
         succeeded += len(result.succeeded)
         rejected.update(ERRORS_BY_CODE[code].base_message for _, code in result.rejected)
@@ -71,10 +71,10 @@ async def update_jobs(page: Page, form: Form, action: str) -> Response:
 async def update_kind(page: Page, form: Form) -> Response:
     """Pause or resume a kind."""
     action, controls = form.get("action", ""), page.user.controls
-    change = {"pause": controls.pause_kind, "resume": controls.resume_kind}.get(action)
+    change = {"pause": controls.pause, "resume": controls.resume}.get(action)
     if change is None:
         raise NotFound
-    return await _apply(page, page.user.execute(change(form.get("kind", ""))), "/ui/kinds", action)
+    return await _apply(page, page.user.execute(change("kind", form.get("kind", ""))), "/ui/kinds", action)
 
 
 async def update_lane(service: ToolService, page: Page, form: Form, lane_id: str, action: str) -> Response:
@@ -138,5 +138,5 @@ async def can_operate(user: RequestContext) -> bool:
 
 def can_revoke(user: RequestContext, role: Role, token: Token) -> bool:
     """Return whether the user may revoke a token: their own, or any as a conductor with access to all projects."""
-    owns = token.client_id == user.identity.client_id
+    owns = token.principal == user.identity.client_id
     return user.has_scope("ops:write") and (owns or (role.conductor and role.all_projects))

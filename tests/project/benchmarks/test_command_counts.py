@@ -68,7 +68,7 @@ def test_command_counts_are_fixed_and_independent_of_queue_size() -> None:
     with run_server(valkey()) as server, closing(Queue(Engine("valkey", server.url, lambda: None))) as queue:
         queue.stop_clock()  # the first counts in each minute cost more
         client = queue.principal("conductor", "web", conductor=True)
-        quorum_id = queue.shampoo.registry.open_quorum("web", ["conductor"])
+        quorum_id = queue.shampoo.registry.quorum_open("web", ["conductor"])
         count_commands(server, queue, quorum_id)  # loads the scripts
         assert count_commands(server, queue, quorum_id) == EXPECTED
 

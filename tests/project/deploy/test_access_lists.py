@@ -256,7 +256,7 @@ def exceed_retention_limit(scenario: Scenario) -> None:
 
 
 def open_quorum(scenario: Scenario) -> None:
-    scenario.quorum = scenario.queue.shampoo.registry.open_quorum("p", ["w"])
+    scenario.quorum = scenario.queue.shampoo.registry.quorum_open("p", ["w"])
 
 
 BY_PRIVILEGE = ("read", "client", "server", "operator")
@@ -369,7 +369,7 @@ def test_role_can_use_groups_timers_waiters_and_controls(
     ops = scenario.queue.shampoo.ops
     ops.limit_kind("k", 5)
     ops.rate_limit_kind("k", "100/s")
-    ops.drain("holder", "other")
+    ops.pause("holder", "other")
     ops.change_setting("max_jobs", 100)
     with assert_no_denials(server), Shampoo.connect(urls[role], profile=PROFILE) as shampoo:
         conductor, worker = shampoo.client("c"), shampoo.client("w")

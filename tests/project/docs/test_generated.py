@@ -30,7 +30,7 @@ def test_site_contains_the_generated_reference(tmp_path: Path) -> None:
         ("python-api", "Shampoo.connect"),
         ("python-api", "Registry.add_principal"),
         ("python-api", "Client.job_claim"),
-        ("python-api", "Ops.requeue"),
+        ("python-api", "Ops.retry"),
         ("python-api", "Worker.handles"),
         ("cli", "shampoo job retry"),
         ("cli", "--lease-seconds"),

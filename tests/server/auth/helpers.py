@@ -66,9 +66,9 @@ def _expire(queue: Queue, clock: Clock, token: IssuedToken) -> Iterator[None]:
 
 @contextmanager
 def _disable(queue: Queue, clock: Clock, token: IssuedToken) -> Iterator[None]:
-    queue.shampoo.registry.disable_principal(token.client_id)
+    queue.shampoo.registry.disable_principal(token.principal)
     yield
-    queue.shampoo.registry.enable_principal(token.client_id)
+    queue.shampoo.registry.enable_principal(token.principal)
 
 
 PRINCIPAL_FAULTS: dict[str, Callable[[Queue, Clock, IssuedToken], Any]] = {

@@ -96,7 +96,7 @@ def test_history_contains_only_token_ids(queue: Queue, clock: Clock) -> None:
 def test_reprs_hide_the_secret(queue: Queue, clock: Clock) -> None:
     token = exercise_tokens(queue)[1]
     client = connect_with(queue, token)
-    text = f"{token!r} {parse_token(token)!r} {client!r} {client.client_id!r}"
+    text = f"{token!r} {parse_token(token)!r} {client!r} {client.principal!r}"
     assert not [part for part in split_secret(token) if part in text]
     assert f"{token.token_id}" in repr(token)
 

@@ -243,13 +243,13 @@ def test_token_operator_is_limited_by_role_and_grants(queue: Queue, clock: Clock
     for name in ("w", "star"):
         for job_id in (*failed.values(), "none"):
             with pytest.raises(errors.Denied):
-                run(ops[name].requeue(job_id))
+                run(ops[name].retry(job_id))
     with pytest.raises(errors.JobNotFound):
-        run(ops["some"].requeue(failed["q"]))
+        run(ops["some"].retry(failed["q"]))
     with pytest.raises(errors.LeaseExpired):
-        run(ops["some"].requeue(failed[PROJECT], fence=fence + 1))
-    run(ops["some"].requeue(failed[PROJECT], fence=fence))
-    run(ops["all"].requeue(failed["q"]))
+        run(ops["some"].retry(failed[PROJECT], fence=fence + 1))
+    run(ops["some"].retry(failed[PROJECT], fence=fence))
+    run(ops["all"].retry(failed["q"]))
     assert [queue.shampoo.history(job_id)[-1].actor for job_id in failed.values()] == ["some", "all"]
     for name in ("some", "star"):
         with pytest.raises(errors.UnknownToken):
@@ -288,7 +288,7 @@ def test_both_tokens_are_valid_during_a_rotation_overlap(queue: Queue, clock: Cl
     queue.principal("w", PROJECT)
     old = registry.issue_token("w", scope="tools:read")
     new = registry.rotate_token(old.token_id, overlap_seconds=10, expires_seconds=60)
-    assert (new.client_id, new.scope, new.expires_at) == ("w", "tools:read", "2027-01-15T08:01:00.000Z")
+    assert (new.principal, new.scope, new.expires_at) == ("w", "tools:read", "2027-01-15T08:01:00.000Z")
     first, second = connect_with(queue, old), connect_with(queue, new)
     clock.advance(9.999)
     assert first.lane_list().count == second.lane_list().count == 0
@@ -327,7 +327,7 @@ def test_tokens_are_listed_oldest_first(queue: Queue, clock: Clock) -> None:
     result = registry.tokens()
     assert [token.token_id for token in result] == [token.token_id for token in issued]
     assert [token.live for token in result] == [True, False, True]
-    assert {token.client_id for token in result} == {"w"}
+    assert {token.principal for token in result} == {"w"}
 
 
 def test_invalid_token_options_are_rejected(queue: Queue) -> None:

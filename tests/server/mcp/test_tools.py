@@ -79,7 +79,7 @@ async def test_catalogue_examples_match_their_output_schemas(
 ) -> None:
     queue.shampoo.registry.grant("boss", "shared-ops")
     queue.principal("worker-1", "shared-ops")
-    quorum_id = queue.shampoo.registry.open_quorum("shared-ops")
+    quorum_id = queue.shampoo.registry.quorum_open("shared-ops")
 
     async def run_example(name: str, **overrides: Any) -> Any:
         tool = contract.BY_NAME[name]

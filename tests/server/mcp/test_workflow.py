@@ -37,7 +37,7 @@ async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock:
     with RunningServer(queue.engine.url, extensions=True) as server:
         async with agent("boss") as boss, agent("ada") as ada, agent("bob") as bob:
             quorum_id = (await boss("quorum_open", project="p", participants=["ada"]))["quorum_id"]
-            await boss("quorum_set_participant", quorum_id=quorum_id, client_id="bob")
+            await boss("quorum_set_participant", quorum_id=quorum_id, principal="bob")
             for name, executor, work in (("ada", ada, outlive_the_lease), ("bob", bob, crash_and_restart)):
                 git = {"repo": "shop", "branch": name, "worktree": f"trees/{name}"}
                 lane_id = (await boss("lane_create", quorum_id=quorum_id, assignee_client_id=name, **git))["lane_id"]

@@ -63,7 +63,7 @@ class SampleData:
         self.conductor.add_schedule("nightly-report", "0 3 * * *", project="shared-ops", timezone="Europe/Berlin")
         self.queue.shampoo.ops.limit_kind("embed", 20)
         self.queue.shampoo.ops.rate_limit_kind("delivery", "100/m")
-        self.queue.shampoo.ops.pause_kind("flaky-import")
+        self.queue.shampoo.ops.pause("kind", "flaky-import")
         self.queue.shampoo.ops.cancel(self.conductor.job_create(kind="delivery").job_id, "order withdrawn")
         for step in range(STEPS):
             clock.advance(STEP_SECONDS)
@@ -77,7 +77,7 @@ class SampleData:
 
     def _open_lanes(self) -> None:
         registry, create = self.queue.shampoo.registry, self.conductor.lane_create
-        quorums = [registry.open_quorum(project, ["worker-1"]) for project in ("shared-ops", "mind-maps")]
+        quorums = [registry.quorum_open(project, ["worker-1"]) for project in ("shared-ops", "mind-maps")]
         for n in range(11):
             branch, base = f"feat-{self.rng.choice(KINDS)}-{n}", "main"
             lane = create(

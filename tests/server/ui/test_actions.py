@@ -27,7 +27,7 @@ def create_claimed_job(queue: Queue) -> str:
 
 def create_lane(queue: Queue) -> str:
     boss = queue.principal("boss", "p", conductor=True)
-    return boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p"), assignee_client_id="boss").lane_id
+    return boss.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p"), assignee_client_id="boss").lane_id
 
 
 def read_fence(browser: Browser, job_id: str) -> str:
@@ -133,7 +133,7 @@ def test_lane_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn) -> N
     boss = queue.principal("boss", "p", conductor=True)
     conductor = sign_in("conductor", "p")
     assignee, other = sign_in("assignee", "p", conductor=False), sign_in("other", "p", conductor=False)
-    quorum = queue.shampoo.registry.open_quorum("p", ["assignee", "other"])
+    quorum = queue.shampoo.registry.quorum_open("p", ["assignee", "other"])
     lane_id = boss.lane_create(quorum_id=quorum, assignee_client_id="assignee").lane_id
     path = f"/ui/lanes/{lane_id}"
 
@@ -235,7 +235,7 @@ def test_foreign_token_is_hidden_without_access_to_all_projects(queue: Queue, ad
 def build_all_forms(queue: Queue) -> dict[str, dict[str, str]]:
     job_id, token_id = create_claimed_job(queue), queue.shampoo.registry.issue_token("boss").token_id
     boss = queue.shampoo.client("boss")
-    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
+    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
     return {
         f"/ui/jobs/{job_id}/release": {},
         f"/ui/jobs/{job_id}/fail": {},

@@ -137,7 +137,7 @@ def test_every_action_works(queue: Queue, sign_in: SignIn, drive: Drive, script:
     queue.principal("ada", "*", "p", conductor=True)
     queue.create(boss, 2, project="p")
     released, failed = (f"/ui/jobs/{worker.job_claim().job_id}" for _ in range(2))
-    lane = f"/ui/lanes/{boss.lane_create(quorum_id=registry.open_quorum('p')).lane_id}"
+    lane = f"/ui/lanes/{boss.lane_create(quorum_id=registry.quorum_open('p')).lane_id}"
     registry.issue_token("worker")
     actions: list[dict[str, Any]] = [
         {"path": released, "click": "Release"},
@@ -180,7 +180,7 @@ def test_untrusted_text_stays_inert(queue: Queue, drive: Drive) -> None:
     boss = queue.principal(name, project, attack, conductor=True, holder=attack + "x" * 70)
     queue.principal("ada", "*", conductor=True)
     registry.add_task(attack)
-    quorum = registry.open_quorum(project)
+    quorum = registry.quorum_open(project)
     lane = boss.lane_create(
         quorum_id=quorum,
         repo=MARKUP,

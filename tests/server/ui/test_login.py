@@ -166,7 +166,7 @@ def test_cross_site_form_is_rejected(queue: Queue, anonymous: Browser) -> None:
 def test_revoking_the_token_ends_the_session(queue: Queue, sign_in: SignIn) -> None:
     ada, eve = sign_in("ada", "*"), sign_in("eve", "*")
     registry = queue.shampoo.registry
-    token = next(token for token in registry.tokens() if token.client_id == "ada")
+    token = next(token for token in registry.tokens() if token.principal == "ada")
     registry.revoke_token(token.token_id)
     assert ada.get("/ui/jobs?part=live").status_code == 401
     for path in ("/ui", "/ui/jobs", "/ui/lanes", "/ui/history", "/ui/principals"):

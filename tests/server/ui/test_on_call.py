@@ -65,7 +65,7 @@ def test_other_projects_stay_hidden(queue: Queue, boss: Client, sign_in: SignIn)
     before = [check_page(eve.get(path)).text for path in paths]
     job_id = fail_job(boss)
     boss.add_schedule("nightly", "0 3 * * *", project="p")
-    queue.shampoo.ops.pause_kind("k")
+    queue.shampoo.ops.pause("kind", "k")
     assert [check_page(eve.get(path)).text for path in paths] == before
     assert "skipped: job not found" in eve.post("/ui/bulk/retry", jobs=f"{job_id}.0").text
     assert eve.submit("/ui/kinds", kind="k", action="resume").startswith("Rejected")
@@ -106,7 +106,7 @@ def test_abbreviated_id_gets_a_hint(sign_in: SignIn) -> None:
 def test_history_shows_delays(boss: Client, sign_in: SignIn) -> None:
     ada = sign_in("ada", "p")
     job_id = boss.enqueue(kind="k", project="p", group=MARKUP).job_id
-    boss.finish_many([JobOutcome(boss.job_claim(), "released", delay_seconds=5, group_delay=600)])
+    boss.finish_many([JobOutcome(boss.job_claim(), "released", delay_seconds=5, group_delay_seconds=600)])
     for path in (f"/ui/jobs/{job_id}", "/ui/history"):
         text = check_page(ada.get(path)).text
         assert "delayed for 5 s" in text
@@ -116,7 +116,7 @@ def test_history_shows_delays(boss: Client, sign_in: SignIn) -> None:
 def test_run_now_ends_a_group_delay(boss: Client, sign_in: SignIn) -> None:
     ada = sign_in("ada", "p")
     job_id = boss.enqueue(kind="k", project="p", group="g").job_id
-    boss.finish_many([JobOutcome(boss.job_claim(), "released", group_delay=600)])
+    boss.finish_many([JobOutcome(boss.job_claim(), "released", group_delay_seconds=600)])
     text = check_page(ada.get(f"/ui/jobs/{job_id}")).text
     assert "Group delay" in text
     assert "Run now" in text

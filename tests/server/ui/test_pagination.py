@@ -63,7 +63,7 @@ def test_job_page_says_when_its_earlier_events_are_gone(queue: Queue, sign_in: S
 
 def test_lane_lists_only_its_own_jobs(queue: Queue, sign_in: SignIn) -> None:
     ada, boss = sign_in("ada", "p"), queue.principal("boss", "p", conductor=True)
-    lane = boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
+    lane = boss.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
     job_id = boss.job_create(kind="k", lane_id=lane).job_id
     (other,) = queue.create(boss, project="p")
     for path in (f"/ui/lanes/{lane}", f"/ui/jobs?lane={lane}"):
@@ -74,7 +74,7 @@ def test_lane_lists_only_its_own_jobs(queue: Queue, sign_in: SignIn) -> None:
 def test_lane_board_is_capped_and_filterable(queue: Queue, sign_in: SignIn) -> None:
     ada, boss = sign_in("ada", "*", "p"), queue.principal("boss", "p", conductor=True)
     registry = queue.shampoo.registry
-    crowded, calm = registry.open_quorum("p"), registry.open_quorum("p")
+    crowded, calm = registry.quorum_open("p"), registry.quorum_open("p")
     alone = boss.lane_create(quorum_id=calm).lane_id
     for _ in range(100):
         boss.lane_create(quorum_id=crowded)
@@ -101,7 +101,7 @@ def test_job_history_is_paginated(queue: Queue, sign_in: SignIn) -> None:
     for _ in range(11):
         for _ in range(5):
             worker.release(worker.job_claim())
-        queue.shampoo.ops.requeue(job_id)
+        queue.shampoo.ops.retry(job_id)
     path, seen, pages, mark = f"/ui/jobs/{job_id}", 0, 0, 'class="event-name"'
     while path:
         text = ada.get(path).text
@@ -127,7 +127,7 @@ def test_principals_and_tokens_are_paginated(queue: Queue, sign_in: SignIn) -> N
         check_page(response)
         text += response.text
     for principal in registry.principals():
-        assert f'<bdi class="untrusted">{principal.client_id}</bdi>' in text
+        assert f'<bdi class="untrusted">{principal.name}</bdi>' in text
     for token in registry.tokens():
         assert token.token_id in text
     assert ada.get("/ui/principals?tokens=x").status_code == 422

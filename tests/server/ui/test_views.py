@@ -52,12 +52,12 @@ def test_untrusted_text_is_escaped_on_every_page(queue: Queue, sign_in: SignIn) 
     boss = queue.principal(MARKUP[:110] + "boss", project, conductor=True, holder=MARKUP[:128])
     registry.add_task(MARKUP)
     lane = boss.lane_create(
-        quorum_id=registry.open_quorum(project),
+        quorum_id=registry.quorum_open(project),
         repo=MARKUP,
         branch=BIDI,
         base_ref=MARKUP,
         worktree=MARKUP,
-        assignee_client_id=boss.client_id,
+        assignee_client_id=boss.principal,
         task_id=MARKUP,
     ).lane_id
     boss.lane_merge(lane_id=lane, outcome="skipped", result_commit=MARKUP)
@@ -66,7 +66,7 @@ def test_untrusted_text_is_escaped_on_every_page(queue: Queue, sign_in: SignIn) 
     ]
     boss.fail(boss.job_claim(), reason=MARKUP + BIDI, result_ref=MARKUP + "\n" * 50 + BIDI)
     boss.job_claim()
-    registry.issue_token(boss.client_id)
+    registry.issue_token(boss.principal)
     seen = 0
     for path in [
         "/ui",
@@ -103,7 +103,7 @@ def test_long_payload_is_truncated(queue: Queue, sign_in: SignIn) -> None:
 def test_inaccessible_entry_looks_like_a_missing_one(queue: Queue, sign_in: SignIn) -> None:
     boss = queue.principal("boss", "secret", conductor=True)
     job_id = boss.job_create(kind="hush", project="secret", payload="psst").job_id
-    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("secret")).lane_id
+    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.quorum_open("secret")).lane_id
     bob = sign_in("bob", "p", conductor=False)
     for family, hidden in (("jobs", job_id), ("lanes", lane_id)):
         missing = hidden[:-4] + ("0000" if hidden[-4:] != "0000" else "1111")
@@ -161,7 +161,7 @@ def test_charts_cover_the_users_projects_for_an_hour_or_a_day(queue: Queue, cloc
 def test_lanes_are_named_by_branch_task_or_project(queue: Queue, sign_in: SignIn) -> None:
     ada, boss = sign_in("ada", "p"), queue.principal("boss", "p", conductor=True)
     registry = queue.shampoo.registry
-    quorum = registry.open_quorum("p")
+    quorum = registry.quorum_open("p")
     registry.add_task("task-7")
     branch = boss.lane_create(quorum_id=quorum, repo="mind-maps", branch="feat-x").lane_id
     task, bare = (boss.lane_create(quorum_id=quorum, **item).lane_id for item in ({"task_id": "task-7"}, {}))
@@ -275,7 +275,7 @@ def test_read_only_user_sees_no_forms(queue: Queue, sign_in: SignIn) -> None:
     bob = sign_in("bob", "*", "p", scope="ops:read")
     boss, worker = queue.principal("boss", "p", conductor=True), queue.principal("worker", "p")
     boss.job_create(kind="k", project="p")
-    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.open_quorum("p")).lane_id
+    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
     for path in (f"/ui/jobs/{worker.job_claim().job_id}", f"/ui/lanes/{lane_id}", "/ui/principals"):
         forms = [attributes["action"] for tag, attributes in check_page(bob.get(path)).tags if tag == "form"]
         assert forms == ["/ui/sign-out", "/ui/jobs"]  # the second only searches

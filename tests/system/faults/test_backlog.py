@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from shampoo_queue import JobOutcome
 from tests.support.retention import Pruner, set_retention
 from tests.support.servers import Server
 from tests.support.writes import JOB, Scenario
@@ -27,7 +28,7 @@ def add_backlog(scenario: Scenario, count: int) -> None:
         assert len(worker.claim_many(count, lease_seconds=1)) == count
         clock.advance(1)
     scenario.conductor.create_many([JOB] * 3 * count)
-    worker.complete_many((claim, None) for claim in worker.claim_many(2 * count)[:count])
+    worker.finish_many(JobOutcome(claim, "completed") for claim in worker.claim_many(2 * count)[:count])
     scenario.queue.principal("other", "q", conductor=True).create_many([JOB | {"project": "q"}] * count)
 
 
@@ -49,7 +50,7 @@ def test_claim_cost_is_independent_of_the_backlog(server: Server, open_scenario:
 def test_pruning_is_split_into_short_scripts(server: Server, open_scenario: OpenScenario) -> None:
     scenario = open_scenario(server.url)
     scenario.conductor.create_many([JOB] * 10_000)
-    scenario.worker.complete_many((claim, None) for claim in scenario.worker.claim_many(10_000))
+    scenario.worker.finish_many(JobOutcome(claim, "completed") for claim in scenario.worker.claim_many(10_000))
     set_retention(scenario.queue, keep_jobs=0, keep_history=500)
     server.call("CONFIG", "RESETSTAT")
     deleted = Pruner(scenario.queue.shampoo).prune()

@@ -82,7 +82,7 @@ def test_claim_many(kind: Kind, nth: int, scenario: Scenario, proxy: Proxy, sess
     assert fault.triggered.is_set()
     assert len({claim.job_id for claim in claims}) == scenario.queue.events().count("job.claimed") == COUNT
     assert {claim.attempts for claim in claims} == {1}
-    successes(scenario.worker.complete_many((claim, None) for claim in claims))
+    successes(scenario.worker.finish_many(JobOutcome(claim, "completed") for claim in claims))
 
 
 @interruptions
@@ -146,7 +146,7 @@ def test_unknown_outcomes_can_be_resumed(scenario: Scenario, proxy: Proxy, conne
     assert isinstance(error, Unavailable)
     assert error.outcome_unknown
     assert results[30:] == [error] * 10
-    assert [job.replayed for job in conductor.resume(error)] == [False] * 30 + [True] * 10
+    assert [job.replayed for job in conductor.resend(error)] == [False] * 30 + [True] * 10
     assert scenario.queue.events().count("job.created") == COUNT
 
 
@@ -157,7 +157,7 @@ def test_lost_claims_can_be_recovered(scenario: Scenario, proxy: Proxy, connect:
     with pytest.raises(Unavailable) as raised:
         worker.claim_many(10)
     assert raised.value.outcome_unknown
-    assert [claim.job_id for claim in worker.resume(raised.value)] == [scenario.job, scenario.other_job]
+    assert [claim.job_id for claim in worker.resend(raised.value)] == [scenario.job, scenario.other_job]
     assert scenario.queue.events().count("job.claimed") == 2
 
 

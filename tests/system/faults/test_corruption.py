@@ -70,7 +70,7 @@ def test_exhausted_job_is_reindexed(claimed_job: str, scenario: Scenario, clock:
     layout.delete_index(scenario.queue, layout.EXHAUSTED_INDEX)
     repair(scenario.queue)
     assert scenario.queue.problems() == []
-    scenario.ops.requeue(claimed_job)
+    scenario.ops.retry(claimed_job)
     assert scenario.worker.job_claim().attempts == 1
 
 

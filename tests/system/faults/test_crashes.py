@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from shampoo_queue import ToolError, admin
+from shampoo_queue import JobOutcome, ToolError, admin
 from tests.support.load import Load, full_history, open_queue
 from tests.support.servers import Server
 from tests.support.writes import JOB, Scenario, Session, call_every_tool
@@ -94,7 +94,7 @@ def test_every_tool_and_batch_works_right_after_a_crash(
     claims = session.worker.claim_many(250)
     crash()
     assert not any(isinstance(result, ToolError) for result in session.worker.renew_many(claims))
-    session.worker.complete_many((claim, None) for claim in claims)
+    session.worker.finish_many(JobOutcome(claim, "completed") for claim in claims)
     assert Counter(scenario.events_after(last_event)) == {"job.created": 250, "job.claimed": 250, "job.completed": 250}
 
 

@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from shampoo_queue import JobOutcome
 from shampoo_queue.contract.errors import QuotaExceeded, Unavailable
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Queue
@@ -59,7 +60,7 @@ def test_delayed_create_many_is_ignored_after_it_is_resumed(scenario: Scenario, 
     fault = proxy.plan(Kind.HOLD_REQUEST)
     error = conductor.create_many([JOB] * 3)[0]
     assert isinstance(error, Unavailable)
-    assert [job.state for job in conductor.resume(error)] == ["queued"] * 3
+    assert [job.state for job in conductor.resend(error)] == ["queued"] * 3
     fault.deliver()
     assert scenario.queue.events().count("job.created") == 3
 
@@ -72,7 +73,7 @@ def test_delayed_part_of_claim_many_is_ignored(
     with delayed_request(scenario.queue, proxy, nth=2):
         claims = session.worker.claim_many(8)
         assert len(claims) == 8
-        session.worker.complete_many((claim, None) for claim in claims)
+        session.worker.finish_many(JobOutcome(claim, "completed") for claim in claims)
 
 
 @both_modes

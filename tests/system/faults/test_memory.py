@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue import JobOutcome
 from shampoo_queue.contract.errors import Unavailable
 from tests.support.load import full_history
 from tests.support.retention import profile_fields, prune_jobs, set_retention, stored_job_ids
@@ -16,9 +17,9 @@ pytestmark = pytest.mark.integration
 
 MIB = 2**20
 CREATING = {"job_create", "enqueue", "lane_create"}
-REGISTERING = {"add_principal", "grant", "open_quorum", "add_task"}
+REGISTERING = {"add_principal", "grant", "quorum_open", "add_task"}
 DRAINING = {"job_claim", "job_complete", "job_release", "renew", "release", "defer", "fail", "complete", "cancel"}
-REVOKING = {"revoke", "set_conductor", "disable_principal", "close_quorum", "remove_participant", "close_task"}
+REVOKING = {"revoke", "set_conductor", "disable_principal", "quorum_close", "remove_participant", "close_task"}
 BOUNDED = {"limit_kind", "add_participant"}  # each shares its script with a write that must work on a full server
 
 
@@ -89,7 +90,7 @@ def test_full_server_drains_and_pruning_frees_memory(
     with injection.out_of_memory(server):
         worker.release(worker.job_claim())
         while claims := worker.claim_many(50):
-            worker.complete_many((claim, None) for claim in claims)
+            worker.finish_many(JobOutcome(claim, "completed") for claim in claims)
         assert {event.entity_id for event in full_history(queue) if event.event == "job.completed"} == created
         assert scenario.ops.expire() == 0
         set_retention(queue, keep_jobs=5, keep_history=100)
@@ -107,7 +108,7 @@ def test_draining_a_full_server_deletes_jobs_and_events(server: Server, open_sce
     scenario.conductor.create_many([JOB] * 500)
     with injection.out_of_memory(server):
         while claims := worker.claim_many(50):
-            worker.complete_many((claim, None) for claim in claims[1:])
+            worker.finish_many(JobOutcome(claim, "completed") for claim in claims[1:])
             worker.fail(claims[0])
     assert len(stored_job_ids(queue)) <= 110
     assert len(full_history(queue)) <= 300
@@ -132,7 +133,9 @@ def test_retention_bounds_memory_and_keeps_unfinished_jobs(server: Server, open_
     baseline = used_memory(server)
     scenario.conductor.create_many(JOB | {"kind": "other", "payload": payload} for payload in ["", "x" * 65_536] * 150)
     assert used_memory(server) > baseline + 9 * MIB
-    scenario.worker.complete_many((claim, None) for claim in scenario.worker.claim_many(300, kind="other"))
+    scenario.worker.finish_many(
+        JobOutcome(claim, "completed") for claim in scenario.worker.claim_many(300, kind="other")
+    )
     wait_until(lambda: used_memory(server) < baseline + 4 * MIB, "the memory is freed")
     assert scenario.worker.complete(scenario.claim).state == "completed"
     assert scenario.worker.job_claim().job_id == scenario.other_job

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client
+from shampoo_queue import Client, JobOutcome
 from tests.support.load import check_ownership, full_history
 from tests.support.queue import Clock, Queue
 from tests.support.writes import JOB, Scenario
@@ -61,7 +61,7 @@ def test_kind_limit_is_never_exceeded(scenario: Scenario, workers: list[WorkerPr
         scenario.conductor.create_many([JOB] * 12)
         claims = race(workers)
         assert len(claims) == 4
-        scenario.worker.complete_many((claim, None) for claim in claims)
+        scenario.worker.finish_many(JobOutcome(claim, "completed") for claim in claims)
         race(workers, work_until_idle)
     changes = [{"job.claimed": 1, "job.completed": -1}.get(event, 0) for event in scenario.queue.events()]
     assert max(itertools.accumulate(changes)) == 4

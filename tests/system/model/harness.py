@@ -125,16 +125,16 @@ class Harness:
             lambda _: getattr(self.model, action)(*args),
         )
 
-    def open_quorum(self, project: str, *participants: str) -> Any:
+    def quorum_open(self, project: str, *participants: str) -> Any:
         """Open a quorum. The result is its ID."""
 
         def predict(quorum_id: str) -> str:
-            self.model.open_quorum(quorum_id, project, participants)
+            self.model.quorum_open(quorum_id, project, participants)
             return quorum_id
 
         return self._check(
-            f"operator open_quorum {project!r} {participants}",
-            lambda: self.queue.shampoo.registry.open_quorum(project, participants),
+            f"operator quorum_open {project!r} {participants}",
+            lambda: self.queue.shampoo.registry.quorum_open(project, participants),
             predict,
         )
 
@@ -160,7 +160,7 @@ class Harness:
         self._compare_stored_jobs()
         self._compare_events(0)
         self.assert_equal(
-            [(p.client_id, p.live, p.conductor, list(p.grants)) for p in shampoo.registry.principals()],
+            [(p.name, p.live, p.conductor, list(p.grants)) for p in shampoo.registry.principals()],
             [(client_id, p.live, p.conductor, sorted(p.grants)) for client_id, p in model.principals.items()],
         )
         self.assert_equal(
@@ -285,7 +285,7 @@ def _operate(shampoo: Shampoo, action: str, args: Sequence[Any]) -> Any:
         case "add_task", (task_id,):
             registry.add_task(task_id)
             return None
-    is_operation = action in ("requeue", "cancel", "limit_kind", "change_setting")
+    is_operation = action in ("retry", "cancel", "limit_kind", "change_setting")
     return getattr(shampoo.ops if is_operation else registry, action)(*args)
 
 

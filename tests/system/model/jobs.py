@@ -187,8 +187,8 @@ class Jobs(ClaimOrder):
         self._delay_group(job, fields)
 
     def _delay_group(self, job: Job, fields: Fields) -> None:
-        if job.group and "group_delay" in fields:
-            name, ends_at = (job.project, job.group), self.now + fields["group_delay"] * 1000
+        if job.group and "group_delay_seconds" in fields:
+            name, ends_at = (job.project, job.group), self.now + fields["group_delay_seconds"] * 1000
             self.group_delays[name] = max(ends_at, self.group_delays.get(name, 0))
 
     def _finish(self, job: Job, state: str, reason: str) -> None:
@@ -216,7 +216,7 @@ class Jobs(ClaimOrder):
         )
         self.note_end(job)
 
-    def requeue(self, job_id: str) -> None:
+    def retry(self, job_id: str) -> None:
         job = self._get_job(job_id)
         require(job.state == "failed" or job.is_exhausted(), "job_not_requeueable")
         if self._find_key_holder(job):

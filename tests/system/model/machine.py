@@ -63,7 +63,7 @@ class QueueMachine(RuleBasedStateMachine):
         for name, (conductor, grants) in PRINCIPALS.items():
             self.harness.operate("add_principal", name, conductor, grants)
         for project in ("p", "p", ""):
-            quorum_id = self.harness.open_quorum(project, "dan", "eve")
+            quorum_id = self.harness.quorum_open(project, "dan", "eve")
             self.harness.call("ann", "lane_create", {"quorum_id": quorum_id, "assignee_client_id": "dan"})
             self.harness.call("ann", "job_create", {"kind": "k", "project": project})
 
@@ -277,7 +277,7 @@ class QueueMachine(RuleBasedStateMachine):
         ready = [
             job.job_id for job in self.model.jobs.values() if job.state == "failed" or job.attempts == job.max_attempts
         ]
-        self.harness.operate("requeue", pick(ready, index))
+        self.harness.operate("retry", pick(ready, index))
 
     @rule(index=recent)
     def cancel(self, index: int) -> None:
@@ -406,15 +406,15 @@ class QueueMachine(RuleBasedStateMachine):
     @rule(
         index=recent,
         client_id=principals,
-        operation=st.sampled_from(("open_quorum", "add_participant", "remove_participant", "close_quorum")),
+        operation=st.sampled_from(("quorum_open", "add_participant", "remove_participant", "quorum_close")),
         project=projects,
     )
     def change_quorum(self, index: int, client_id: str, operation: str, project: str) -> None:
-        if operation == "open_quorum":
-            self.harness.open_quorum(project, client_id, "dan")
+        if operation == "quorum_open":
+            self.harness.quorum_open(project, client_id, "dan")
         else:
             self.harness.operate(
-                operation, self.pick_quorum(index), *(() if operation == "close_quorum" else (client_id,))
+                operation, self.pick_quorum(index), *(() if operation == "quorum_close" else (client_id,))
             )
 
     @rule(task=st.sampled_from(("t1", "t2")), operation=st.sampled_from(("add_task", "add_task", "close_task")))

@@ -100,7 +100,7 @@ class Registry:
         principal.live = live
         return changed and self.record_event("principal.enabled" if live else "principal.disabled", name)
 
-    def open_quorum(self, quorum_id: str, project: str, participants: Iterable[str]) -> None:
+    def quorum_open(self, quorum_id: str, project: str, participants: Iterable[str]) -> None:
         requested = set(participants)
         require(requested <= self.principals.keys(), "unknown_principal")
         self.quorums[quorum_id] = Quorum(project, requested)
@@ -108,7 +108,7 @@ class Registry:
         for name in sorted(requested):
             self.record_event("quorum.participant_added", quorum_id, project, reason=name)
 
-    def close_quorum(self, quorum_id: str) -> bool:
+    def quorum_close(self, quorum_id: str) -> bool:
         quorum = self._get_quorum(quorum_id)
         was_open, quorum.open = quorum.open, False
         return was_open and self.record_event("quorum.closed", quorum_id, quorum.project)

@@ -82,7 +82,7 @@ def group_steps(harness: Harness) -> Iterator[Step]:
         yield partial(harness.call, "worker", "job_claim", LEASE | {"kind": job.kind})
         yield partial(harness.call, "worker", "job_release", {"job_id": job_id})
         yield partial(harness.operate, "cancel", job_id, "obsolete")
-        yield partial(harness.operate, "requeue", job_id)
+        yield partial(harness.operate, "retry", job_id)
         for options in ({"delay": LEASE_MS}, {"group": "other"}):
             yield partial(harness.call_method, "worker", "job_defer", {"job_id": job_id, **options}, job.fence or 7)
     yield from (partial(harness.advance, ms) for ms in (LEASE_MS, -LEASE_MS))
@@ -94,7 +94,7 @@ def retention_steps(harness: Harness) -> Iterator[Step]:
     for job_id in [*harness.model.deleted, *harness.model.jobs]:
         yield partial(harness.call, "worker", "job_complete", {"job_id": job_id, "outcome": "completed"})
         yield partial(harness.operate, "cancel", job_id, "obsolete")
-        yield partial(harness.operate, "requeue", job_id)
+        yield partial(harness.operate, "retry", job_id)
 
 
 def request_id_steps(harness: Harness) -> Iterator[Step]:
@@ -116,7 +116,7 @@ def request_id_steps(harness: Harness) -> Iterator[Step]:
 def operator_and_clock_steps(harness: Harness) -> Iterator[Step]:
     for spec in JOBS:
         job_id, _ = find_job(harness, spec)
-        yield partial(harness.operate, "requeue", job_id)
+        yield partial(harness.operate, "retry", job_id)
         yield partial(harness.operate, "cancel", job_id, "obsolete")
     yield harness.expire
     yield from (partial(harness.advance, ms) for ms in (LEASE_MS // 2, LEASE_MS))
@@ -220,7 +220,7 @@ def fingerprint_lane(model: Model) -> Hashable:
 def test_every_reachable_lane_state(harness: Harness) -> None:
     for client_id, grant in (("member", "p"), ("outsider", "p"), ("wildcard", "*")):
         harness.operate("add_principal", client_id, False, (grant,))
-    quorum_id = harness.open_quorum("p", "worker", "member")
+    quorum_id = harness.quorum_open("p", "worker", "member")
     harness.call("conductor", "lane_create", {"quorum_id": quorum_id, "assignee_client_id": "worker"})
 
     commits, review_states, later_states = 3, 4, 4

@@ -38,7 +38,7 @@ class Workload:
                 harness.operate("limit_kind", rng.choice(KINDS), rng.choice((1, 3, None, None)))
             case 5 if jobs:
                 job = rng.choice(jobs)
-                if harness.operate("requeue", job.job_id) == "job_not_requeueable":
+                if harness.operate("retry", job.job_id) == "job_not_requeueable":
                     harness.operate("cancel", job.job_id, "obsolete")
             case 6 if claimed:
                 job = rng.choice(claimed)
@@ -62,7 +62,7 @@ class Workload:
         outcome = self.rng.choice(list(OPERATIONS))
         options = {"released": [{"delay": 500}], "deferred": [{"delay": 500}, self.rng.choice(GROUPS)]}
         return {"job_id": job.job_id, "outcome": outcome, "fence": job.fence} | self._pick_some(
-            *options.get(outcome, []), {"group_delay": self.rng.choice((1, 2))}
+            *options.get(outcome, []), {"group_delay_seconds": self.rng.choice((1, 2))}
         )
 
     def _pick_some(self, *options: Fields) -> Fields:

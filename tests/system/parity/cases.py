@@ -51,19 +51,19 @@ def populate(interface: Interface) -> dict[str, str]:
         interface.token(client_id)
     registry.add_task("t")
     registry.close_task(registry.add_task("closed"))
-    quorum_id = registry.open_quorum(PROJECT, ["w"])
+    quorum_id = registry.quorum_open(PROJECT, ["w"])
     ids = {
         "quorum": quorum_id,
-        "closed quorum": registry.open_quorum(PROJECT, ["w"]),
+        "closed quorum": registry.quorum_open(PROJECT, ["w"]),
         "lane": create_lane(queue, conductor, quorum_id=quorum_id, assignee_client_id="w"),
         "reviewed lane": create_lane(queue, conductor, quorum_id=quorum_id, review="pending"),
         "done lane": create_lane(queue, conductor, quorum_id=quorum_id, state="done", review="approved"),
-        "hidden lane": create_lane(queue, conductor, quorum_id=registry.open_quorum("q", ["x"])),
+        "hidden lane": create_lane(queue, conductor, quorum_id=registry.quorum_open("q", ["x"])),
         "expired job": conductor.job_create(kind="l", project=PROJECT).job_id,
         "queued job": conductor.job_create(kind="w", project=PROJECT).job_id,
         "hidden job": conductor.job_create(kind="f", project="q").job_id,
     }
-    registry.close_quorum(ids["closed quorum"])
+    registry.quorum_close(ids["closed quorum"])
     worker.job_claim(kind="l", lease_seconds=1)
     clock.set(NOW)
     return ids

@@ -46,7 +46,7 @@ class RoundRobinClient:
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=lambda fault: fault.name)
 def test_writes_apply_once_when_a_replica_fails(queue: Queue, server: RunningServer, fault: signal.Signals) -> None:
     tokens = {"c": issue_token(queue, "c", conductor=True)}
-    quorum_id = queue.shampoo.registry.open_quorum("p", ["c"])
+    quorum_id = queue.shampoo.registry.quorum_open("p", ["c"])
     inject_once = threading.Lock()
 
     def work(client: RoundRobinClient) -> None:

@@ -46,7 +46,7 @@ PROBES: dict[str, dict[str, Any]] = {
     "queue_status": {},
     "quorum_open": {"project": "p"},
     "quorum_close": _QUORUM,
-    "quorum_set_participant": _QUORUM | {"client_id": "w"},
+    "quorum_set_participant": _QUORUM | {"principal": "w"},
 }
 
 
@@ -136,7 +136,7 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
         "queue_status": {},
         "quorum_open": {"project": project, **sometimes(0.5, participants=["member"])},
         "quorum_close": {"quorum_id": quorum},
-        "quorum_set_participant": {"quorum_id": quorum, "client_id": pick(*WORKERS), "participant": pick(True, False)},
+        "quorum_set_participant": {"quorum_id": quorum, "principal": pick(*WORKERS), "participant": pick(True, False)},
         "lane_get": {"lane_id": lane},
         "lane_create": {
             "quorum_id": quorum,

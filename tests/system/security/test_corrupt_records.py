@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from shampoo_queue import JobOutcome
 from shampoo_queue.contract import ALL_TOOLS, EXTENSIONS
 from shampoo_queue.contract.errors import CallError, ToolError
 from shampoo_queue.operations.calls.caller import Caller
@@ -83,7 +84,7 @@ def test_job_with_an_invalid_size_can_be_completed(sample: SampleProfile, value:
     for claim in claims:
         sample.command("HSET", sample.key("job", claim.job_id), "bytes", value)
     assert client.job_complete(job_id=claims[0].job_id, outcome="completed").state == "completed"
-    assert not isinstance(client.complete_many([(claims[1], None)])[0], ToolError)
+    assert not isinstance(client.finish_many([JobOutcome(claims[1], "completed")])[0], ToolError)
 
 
 @invalid_numbers

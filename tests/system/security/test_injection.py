@@ -39,7 +39,7 @@ def use_everywhere(queue: Queue, name: str, text: str) -> dict[str, str]:
     client = queue.principal(name, project, conductor=True, holder=text)
     registry.issue_token(name)
     location = dict.fromkeys(("repo", "branch", "base_ref", "worktree"), name)
-    quorum_id, task_id = registry.open_quorum(project, [name]), registry.add_task(name)
+    quorum_id, task_id = registry.quorum_open(project, [name]), registry.add_task(name)
     lane_id = client.lane_create(quorum_id=quorum_id, assignee_client_id=name, task_id=task_id, **location).lane_id
     client.lane_set_state(lane_id=lane_id, state="in_progress")
     client.lane_merge(lane_id=lane_id, outcome="conflicted", result_commit=name)
@@ -51,12 +51,12 @@ def use_everywhere(queue: Queue, name: str, text: str) -> dict[str, str]:
     ops.limit_kind(name, None)
     ops.change_setting("max_jobs", 9, project=project)
     for target in (("holder", name), ("project", project), ("principal", name)):
-        ops.drain(*target)
+        ops.pause(*target)
         ops.resume(*target)
-    ops.pause_kind(name)  # so that the claim registers its caller
+    ops.pause("kind", name)  # so that the claim registers its caller
     demand = Demand(1, (name, "other kind"), (60, 60), projects=(project,), resume=text, prefetched=text)
     assert not queue.shampoo.execute(claim_or_register(Caller(name, name), demand, "waiter"))
-    ops.resume_kind(name)
+    ops.resume("kind", name)
     return {"job": job_id, "lane": lane_id, "principal": name}
 
 

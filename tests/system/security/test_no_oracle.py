@@ -176,7 +176,7 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) ->
         world.queue.shampoo.ops.limit_kind("unused", 1)
         world.queue.shampoo.ops.rate_limit_kind("unused", "1/s")
         world.queue.shampoo.ops.change_setting("max_jobs", 1, project="unused")
-        world.queue.shampoo.ops.drain("project", "unused")
+        world.queue.shampoo.ops.pause("project", "unused")
         world.start_waiting("many", Demand.for_kind(1, "unused", 60))
     # To find the next timer for its waiters, a call checks each rate limit of the profile, so give both as many.
     worlds[1].queue.shampoo.ops.rate_limit_kind("also-unused", "1/s")

@@ -188,7 +188,7 @@ def add_hidden_controls(full: World, empty: World) -> None:
     ops.limit_kind("hidden-kind", 1)
     ops.rate_limit_kind("hidden-kind", "2/10s")
     ops.change_setting("max_jobs", 30, project="hidden")
-    ops.drain("project", "hidden-q")
+    ops.pause("project", "hidden-q")
     full.queue.principal("hidden-idler", "hidden-q")  # its project is drained, so it claims nothing
     for kinds in (("",), ("k",), KINDS):
         full.start_waiting("hidden-idler", Demand(1, kinds, (60,) * len(kinds)), suffix="".join(kinds))
@@ -246,7 +246,7 @@ def _add_visible_entries(world: World) -> None:
         world.interface.token("nobody")
         registry.disable_principal("nobody")
     for project, participants in (("p", ["member"]), ("q", ["v"]), ("p", [])):
-        world.add_label("quorum", registry.open_quorum(project, participants))
+        world.add_label("quorum", registry.quorum_open(project, participants))
     registry.add_task("t")
     for kind, project in zip(KINDS * 2, PROJECTS * 2, strict=True):
         world.observe(Call("boss", "job_create", {"kind": kind, "project": project, "payload": "visible"}))
@@ -271,10 +271,10 @@ def _add_hidden_entries(world: World, lanes: bool) -> None:
             boss.enqueue(kind=kind, project=project, unique_key="u", after=[job_id])
         boss.add_schedule("s", CRON, kind="k", project=project)
     for project in (*HIDDEN_PROJECTS[:2], "p"):
-        quorum_id = registry.open_quorum(project, ["hidden-worker"])
+        quorum_id = registry.quorum_open(project, ["hidden-worker"])
         world.add_label("hidden quorum", quorum_id)
         for state in ("in_progress", "cancelled") if lanes else ():
             lane_id = boss.lane_create(quorum_id=quorum_id, repo="hidden").lane_id
             world.add_label("hidden lane", lane_id)
             boss.lane_set_state(lane_id=lane_id, state=state)
-    registry.close_quorum(world.ids["hidden quorum 1"])
+    registry.quorum_close(world.ids["hidden quorum 1"])

@@ -225,10 +225,10 @@ class Simulation:
                 self._cancel()
             case "pause":
                 kind = random.choice(list(self._scenario.kinds))
-                self.loop.spawn(self._pause(kind, self._ops.pause_kind, self._ops.resume_kind))
+                self.loop.spawn(self._pause(kind, self._ops.pause, self._ops.resume, "kind"))
             case "drain":
                 project = random.choice(self._scenario.projects)
-                self.loop.spawn(self._pause(project, self._ops.drain, self._ops.resume, "project"))
+                self.loop.spawn(self._pause(project, self._ops.pause, self._ops.resume, "project"))
 
     def _race(self, deployment: Deployment) -> Process[None]:
         """Claim a job with the plain tool, just as workers are woken for the next arrival."""
@@ -285,7 +285,7 @@ class Simulation:
         for plan in plans:
             plan.delay_ms += self._random.randrange(3000) if plan.delay_ms else 0
         self.ledger.log(f"idle, with jobs in {queues}")
-        self.server.administer(self._ops.pause_kind, paused)
+        self.server.administer(self._ops.pause, "kind", paused)
         self.server.administer(self._producer.create_many, [_to_arguments(plan, None) for plan in plans])
         self.loop.run_for(3000)
         calls_before = {driver.worker: driver.worker.calls for driver in self._drivers}
