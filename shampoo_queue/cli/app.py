@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import logging
 import os
+import sys
 import traceback
 from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 from typing import NamedTuple
 
 import click
@@ -83,7 +86,7 @@ class RootGroup(Group):
     def get_command(self, _context: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
-        module = import_module(f"shampoo_queue.cli.{COMMANDS[cmd_name].module}")
+        module = _load_module(f"shampoo_queue.cli.{COMMANDS[cmd_name].module}")
         command: click.Command = getattr(module, cmd_name)
         return command
 
@@ -92,6 +95,22 @@ class RootGroup(Group):
         for title, entries in SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl([(entry.name.ljust(width), entry.summary) for entry in entries])
+
+
+def _load_module(name: str) -> ModuleType:
+    """Import a module, and keep the garbage collector away from what that creates.
+
+    Classes and schemas live as long as the process. Scanning them during the import and again at exit is a large part
+    of a short command's time.
+    """
+    if name in sys.modules or not gc.isenabled():
+        return import_module(name)
+    gc.disable()
+    try:
+        return import_module(name)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @click.group(
