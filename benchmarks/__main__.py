@@ -7,8 +7,9 @@ import logging
 import os
 import signal
 import sys
+from pathlib import Path
 
-from benchmarks import comparison, cost, depth, lowering, pump, remote, report, scale, typed
+from benchmarks import comparison, cost, depth, lowering, pump, remote, report, scale, startup, typed
 from benchmarks.harness import BenchmarkError, Options, format_table
 from benchmarks.queues import QUEUES
 
@@ -23,6 +24,7 @@ BENCHMARKS = {
     "pump": pump.measure_pump,
     "http": remote.measure_http,
     "typed": typed.measure_typed,
+    "startup": startup.measure_startup,
 }
 
 
@@ -34,12 +36,13 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--server", default="redis-server", help="server binary (default: %(default)s)")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplier for job counts (default: 1)")
     parser.add_argument("--rounds", type=int, default=3, help="repetitions of timed measurements (default: 3)")
+    parser.add_argument("--baseline", type=Path, help="checkout that `startup` compares with (default: this one)")
     parser.add_argument("--publish", action="store_true", help="write the results to docs/performance.md")
     args = parser.parse_args(argv)
     if args.publish and "shampoo" not in args.queues:
         parser.error("--publish compares other queues with shampoo; add it to --queues")
     binary = os.path.abspath(args.server) if os.sep in args.server else args.server
-    options = Options(binary, args.queues, args.scale, args.rounds)
+    options = Options(binary, args.queues, args.scale, args.rounds, args.baseline)
     try:
         for name in [args.benchmark] if args.benchmark else BENCHMARKS:
             conditions = report.describe_run(options)

@@ -36,6 +36,7 @@ class Options:
     queues: Sequence[str]
     scale: float
     rounds: int
+    baseline: Path | None = None
 
     def scaled(self, jobs: float) -> int:
         """Apply ``--scale`` to a job count."""

@@ -32,6 +32,7 @@ def run(benchmark: str, queue: str) -> None:
         ("scale", "shampoo", "node 3, µs per job"),
         ("http", "shampoo", "ratio"),
         ("typed", "shampoo", "ratio"),
+        ("startup", "shampoo", "CPU ratio"),
     ],
 )
 def test_benchmark_prints_a_table(benchmark: str, queue: str, column: str, capsys: pytest.CaptureFixture[str]) -> None:

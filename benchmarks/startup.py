@@ -1,0 +1,99 @@
+"""How long short commands take from start to exit, against Dramatiq's and against another checkout's."""
+
+from __future__ import annotations
+
+import os
+import resource
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.harness import BenchmarkError, Options, Row, Table, median_row, run_server
+from benchmarks.queues import HERE, QUEUES, install
+
+PAIRS_PER_ROUND = 5
+
+
+class Timing(NamedTuple):
+    """The cost of one run."""
+
+    cpu_ms: float
+    wall_ms: float
+
+
+@dataclass(frozen=True)
+class Program:
+    """A command, and where it runs."""
+
+    command: list[str]
+    directory: Path
+    env: Mapping[str, str]
+
+    def run(self, *arguments: str) -> Timing:
+        """Run the command with more arguments. Raises `BenchmarkError` if it fails."""
+        command = [*self.command, *arguments]
+        cpu_before = _read_child_cpu_seconds()
+        started_at = time.perf_counter()
+        result = subprocess.run(command, cwd=self.directory, env=self.env, capture_output=True, text=True)
+        wall_seconds = time.perf_counter() - started_at
+        if result.returncode != 0:
+            raise BenchmarkError(f"`{' '.join(command)}` exited with status {result.returncode}:\n{result.stderr}")
+        return Timing(1000 * (_read_child_cpu_seconds() - cpu_before), 1000 * wall_seconds)
+
+
+def measure_startup(options: Options) -> Table:
+    """Time `--version` and `--help` against `dramatiq --version`, and `call job_claim` against the baseline."""
+    pairs = PAIRS_PER_ROUND * options.rounds
+    with tempfile.TemporaryDirectory(prefix="benchmark-") as bytecode, run_server(options.server) as server:
+        # Every program gets compiled modules, as after an installation, whatever the state of its checkout.
+        env = {**os.environ, "PYTHONPYCACHEPREFIX": bytecode, "PYTHONDONTWRITEBYTECODE": ""}
+        shampoo = _set_up_shampoo(HERE.parent, server.url, env)
+        table: Table = {}
+        if "dramatiq" in options.queues:
+            dramatiq = Program([str(install(QUEUES["dramatiq"]) / "bin" / "dramatiq")], HERE, env)
+            for option in ("--version", "--help"):
+                table[f"{option}, against dramatiq --version"] = _compare(
+                    shampoo, [option], dramatiq, ["--version"], pairs
+                )
+        claim = ["call", "job_claim"]
+        with run_server(options.server) as other_server:  # the baseline may have another storage schema
+            baseline = _set_up_shampoo(options.baseline or HERE.parent, other_server.url, env)
+            table["call job_claim, against the baseline"] = _compare(shampoo, claim, baseline, claim, pairs)
+    return table
+
+
+def _set_up_shampoo(checkout: Path, url: str, env: Mapping[str, str]) -> Program:
+    if not (checkout / "shampoo_queue").is_dir():
+        raise BenchmarkError(f"{checkout} is not a checkout of shampoo_queue")
+    program = Program([sys.executable, "-m", "shampoo_queue.cli"], checkout, {**env, "SHAMPOO_URL": url})
+    program.run("init")
+    return program
+
+
+def _compare(ours: Program, our_arguments: list[str], theirs: Program, their_arguments: list[str], pairs: int) -> Row:
+    """Run two commands in turn, so that both meet the same load, and return the medians."""
+    ours.run(*our_arguments)  # compiles the modules
+    theirs.run(*their_arguments)
+    rows = []
+    for _ in range(pairs):
+        timing = ours.run(*our_arguments)
+        reference = theirs.run(*their_arguments)
+        rows.append(
+            {
+                "CPU ms": timing.cpu_ms,
+                "reference CPU ms": reference.cpu_ms,
+                "CPU ratio": timing.cpu_ms / reference.cpu_ms,
+                "wall time ratio": timing.wall_ms / reference.wall_ms,
+            }
+        )
+    return median_row(rows)
+
+
+def _read_child_cpu_seconds() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
