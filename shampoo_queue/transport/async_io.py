@@ -18,7 +18,7 @@ from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.executor import RedisTransport, split_calls
 from shampoo_queue.transport.pipeline import Pipeline
 from shampoo_queue.transport.retry import Call, ClientClosedError
-from shampoo_queue.transport.topology import Pools
+from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Pools
 
 MAX_SHARED_PIPELINES = 8
 LISTEN_SECONDS = 8.0
@@ -126,7 +126,7 @@ class _Session:
         pool = self._pools[pipeline.node]
         connection: Any = None
         try:
-            connection = await pool.get_connection()
+            connection = await pool.get_connection(*GET_CONNECTION_ARGS)
             await connection.check_health()
             read = partial(connection.read_response, disable_decoding=True, disconnect_on_error=False)
             await pipeline.run(connection, write, read)

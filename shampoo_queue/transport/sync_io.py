@@ -12,7 +12,7 @@ from shampoo_queue.storage.commands import BlockingPop, Watch
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.executor import RedisTransport
 from shampoo_queue.transport.pipeline import Pipeline
-from shampoo_queue.transport.topology import Node, Pools
+from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Node, Pools
 
 
 class SyncTransport(RedisTransport):
@@ -46,7 +46,7 @@ class SyncTransport(RedisTransport):
         pool, idle = self._pools[pipeline.node], self._idle[pipeline.node]
         connection: Any = None
         try:
-            connection = _take_idle(idle, pool) or pool.get_connection()
+            connection = _take_idle(idle, pool) or pool.get_connection(*GET_CONNECTION_ARGS)
             connection.check_health()
             await pipeline.run(connection, write, read)
         except Exception as error:

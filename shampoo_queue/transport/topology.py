@@ -26,6 +26,9 @@ from shampoo_queue.transport.urls import (
 
 Node = Address | None  # None except in a cluster
 
+# For `pool.get_connection`. redis-py 5.2 requires a command name, which it ignores; 5.3 deprecates it.
+GET_CONNECTION_ARGS = ("PING",) if redis.VERSION < (5, 3) else ()
+
 memory_servers: dict[str, Any] = {}
 
 _GLOBAL_SLOT = key_slot(keys.prefix(keys.GLOBAL_PROFILE).encode())
