@@ -26,7 +26,7 @@ def summarize(results: list[Any]) -> list[str]:
 def test_results_keep_their_order_across_script_calls(
     queue: Queue, client: Any, mode: ClientMode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.jobs.batches.MAX_JOBS_PER_SCRIPT", 25)
+    monkeypatch.setattr("shampoo_queue.operations.jobs.batch_base.MAX_JOBS_PER_SCRIPT", 25)
     client = mode.open(queue).client("c")
     job_ids = [job.job_id for job in client.create_many(JOB | {"payload": str(n)} for n in range(30))]
     claims = client.claim_many(30, kind="k", lease_seconds=60)

@@ -13,6 +13,7 @@ from shampoo_queue.contract import (
     JobOptions,
     Meta,
 )
+from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import (
     JOB_OPTIONS,
     ScriptArgs,
@@ -41,7 +42,7 @@ def _restore_run_at(fields: Fields) -> Fields:
 JobFields = Annotated[Fields, AfterValidator(_restore_run_at)]  # reverses `simplify_options` on the server
 
 
-def decode_created(_encoded: ScriptArgs, status: str, meta: Meta) -> JobCreateResult:
+def decode_created(status: str, meta: Meta) -> JobCreateResult:
     """Return the result of an accepted job. `status` is its ID, after `=` if the job already existed."""
     if status[0] == "=":
         return JobCreateResult(meta=meta._replace(duplicate=True), job_id=status[1:], state="queued")
@@ -57,6 +58,13 @@ def validate_job(job: dict[str, Any]) -> dict[str, Any]:
     return CREATE.validate(job) | {"options": options}
 
 
+def encode_job(job: Any) -> ScriptArgs:
+    """Validate one job of a batch, consuming its dict, and return its script arguments."""
+    if not isinstance(job, dict):
+        raise InvalidArgument("a job must be a mapping of enqueue arguments")
+    return CREATE.encode(validate_job(job))
+
+
 class _Create(ToolScript[JobCreateResult]):
     def encode(self, arguments: Fields) -> ScriptArgs:
         options = arguments.get("options", {})
@@ -69,7 +77,7 @@ class _Create(ToolScript[JobCreateResult]):
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobCreateResult:
         _effect, status = reply
-        return decode_created((), status.decode(), decode_meta(reply, request_id))
+        return decode_created(status.decode(), decode_meta(reply, request_id))
 
 
 CREATE = _Create("job_create", JobCreateResult)

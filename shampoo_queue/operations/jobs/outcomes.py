@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
 import orjson
@@ -31,7 +30,6 @@ from shampoo_queue.operations.jobs.leases import require_fence
 NO_CLAIM = ("0",)  # Takes the place of a `Demand` in a call that only records outcomes.
 
 FinishResult = JobCompleteResult | JobReleaseResult
-_build_completion: Callable[[Fields], JobCompleteResult] = JobCompleteResult.__pydantic_validator__.validate_python
 
 
 class JobOutcome(NamedTuple):
@@ -88,16 +86,16 @@ def simplify_outcome(item: JobOutcome) -> JobOutcome:
     return item._replace(reason=encode_reason(item.reason), error=error)
 
 
-def decode_outcome(encoded: tuple[Any, ...], status: str, meta: Meta) -> FinishResult:
-    """Return the result of an accepted outcome, given script arguments that start with its job ID and outcome."""
-    job_id, outcome = encoded[0], encoded[1]
+def decode_outcome(job_id: str, outcome: str, status: str, meta: Meta) -> FinishResult:
+    """Return the result of an outcome that the script accepted."""
     if outcome == "stopped":
         return JobCompleteResult(meta=meta, job_id=job_id, state="failed")
     if outcome not in ("completed", "failed"):
         return JobReleaseResult(meta=meta, job_id=job_id, state="queued")
+    fields: dict[str, Any] = {"meta": meta, "job_id": job_id, "state": outcome}
     if status == "idempotent":
-        return JobCompleteResult(meta=meta._replace(replayed=True), job_id=job_id, state=outcome, idempotent=True)
-    return _build_completion({"meta": meta, "job_id": job_id, "state": outcome})
+        fields.update(meta=meta._replace(replayed=True), idempotent=True)
+    return JobCompleteResult.model_validate(fields)
 
 
 def check_result(text: Any) -> str:
@@ -161,8 +159,8 @@ class FinishScript(ToolScript[Any]):
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> FinishResult:
         _effect, status = reply
-        outcome = (arguments["job_id"], arguments.get("outcome", "released"))
-        return decode_outcome(outcome, status.decode(), decode_meta(reply, request_id))
+        outcome = arguments.get("outcome", "released")
+        return decode_outcome(arguments["job_id"], outcome, status.decode(), decode_meta(reply, request_id))
 
 
 COMPLETE: ToolScript[JobCompleteResult] = FinishScript("job_complete", JobCompleteResult, "finish_and_claim")

@@ -17,7 +17,8 @@ from shampoo_queue.contract.errors import (
     QuotaExceeded,
     ToolError,
 )
-from shampoo_queue.operations.jobs.batches import MAX_JOBS_PER_SCRIPT, OUTCOME_ERRORS
+from shampoo_queue.operations.jobs.batch_base import MAX_JOBS_PER_SCRIPT
+from shampoo_queue.operations.jobs.batches import OUTCOME_ERRORS
 from shampoo_queue.operations.jobs.outcomes import JobOutcome, encode_outcome
 from shampoo_queue.storage.commands import MAX_BATCH_BYTES
 from shampoo_queue.worker.results import HandlerResult

@@ -1,0 +1,161 @@
+"""Batches for a caller with only a token. Each request asks a server to run a batch that fits one script call."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from copy import copy
+from typing import Any
+
+from shampoo_queue.contract import JobClaimResult, JobRenewResult
+from shampoo_queue.contract.errors import ToolError, Unavailable
+from shampoo_queue.operations.calls.arguments import JOB_OPTIONS, encode_payload
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.remote import RemoteRequest, dump_json
+from shampoo_queue.operations.calls.tool_script import Fields
+from shampoo_queue.operations.jobs.batch_base import Batch, Item, Request
+from shampoo_queue.operations.jobs.creation import encode_job, simplify_options
+from shampoo_queue.operations.jobs.leases import require_fence
+from shampoo_queue.operations.jobs.outcomes import JobOutcome, simplify_outcome
+from shampoo_queue.storage.commands import Operation
+
+
+class HttpRequest(Request):
+    """A request whose reply is a result or error per item."""
+
+    def __init__(self, items: Sequence[Item], remote: RemoteRequest) -> None:
+        super().__init__(items)
+        self._remote = remote
+
+    @property
+    def met_outage(self) -> bool:
+        """Whether the queue was unavailable when the request ended. `NotDurable` does not count."""
+        if self.error:
+            return type(self.error) is Unavailable
+        return bool(self.results) and type(self.results[-1]) is Unavailable
+
+    def send(self) -> Operation[None]:
+        """Have the server run the request, and store its reply or error."""
+        self._clear()
+        try:
+            reply = yield from self._remote.send()
+        except ToolError as error:
+            self.error = error
+            reply = error.result
+        self.done = self._remote.done
+        if reply:
+            self._store(reply)
+
+    def skip(self) -> None:
+        """Fail the request without sending it."""
+        self._clear()
+        reason = "not sent, because an earlier part of the batch failed"
+        self.error = Unavailable(reason, outcome_unknown=self._remote.outcome_unknown)
+
+    def _clear(self) -> None:
+        self.error = None
+        self.results = []
+        self.claims = []
+        self.cursor = None
+
+    def _store(self, reply: Any) -> None:
+        self.results = reply
+
+
+class ClaimRequest(HttpRequest):
+    """A request whose reply is a list of claims."""
+
+    def __init__(self, caller: Caller, count: int, filters: Fields) -> None:
+        super().__init__((), RemoteRequest(caller, "batch.claim.v1", count=count, **filters))
+        self._count = count
+
+    def _store(self, reply: Any) -> None:
+        self.claims = reply
+        if len(self.claims) == self._count:  # The server stops short only if nothing is left.
+            self.cursor = ""
+
+
+class FinishAndClaimRequest(HttpRequest):
+    """A request whose reply is a pair: the results of its outcomes, and its claims."""
+
+    def __init__(self, caller: Caller, items: Sequence[Item], count: int, filters: Fields) -> None:
+        remote = RemoteRequest(caller, "batch.finish_and_claim.v1", outcomes=_values(items), count=count, **filters)
+        super().__init__(items, remote)
+
+    def _store(self, reply: Any) -> None:
+        self.results, self.claims = reply
+
+
+class HttpBatch(Batch[HttpRequest]):
+    """A batch that is sent to a server, which follows a claim's cursor itself."""
+
+    def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
+        requests = []
+        for items in self._split(jobs, _simplify_job, _measure):
+            remote = RemoteRequest(self._caller, "batch.create.v1", new_jobs=_values(items))
+            requests.append(HttpRequest(items, remote))
+        return self.send(requests)
+
+    def renew(
+        self, claims: Iterable[JobClaimResult], lease_seconds: int | None
+    ) -> Operation[list[JobRenewResult | ToolError]]:
+        requests = []
+        for items in self._split(claims, _check_claim, _measure):
+            remote = RemoteRequest(self._caller, "batch.renew.v1", claims=_values(items), lease_seconds=lease_seconds)
+            requests.append(HttpRequest(items, remote))
+        return self.send(requests)
+
+    def split_outcomes(self, outcomes: Iterable[JobOutcome]) -> list[list[Item]]:
+        return list(self._split(outcomes, simplify_outcome, _measure_outcome))
+
+    def finish_request(self, items: Sequence[Item]) -> HttpRequest:
+        return HttpRequest(items, RemoteRequest(self._caller, "batch.finish.v1", outcomes=_values(items)))
+
+    def claim_request(self, count: int, filters: Fields, _cursor: str) -> HttpRequest:
+        return ClaimRequest(self._caller, count, filters)
+
+    def finish_and_claim_request(
+        self, items: Sequence[Item], count: int, filters: Fields, _cursor: str = ""
+    ) -> HttpRequest:
+        return FinishAndClaimRequest(self._caller, items, count, filters)
+
+    def transmit(self, requests: Iterable[HttpRequest]) -> Operation[list[HttpRequest]]:
+        unfinished = [request for request in requests if not request.done]
+        unavailable = False
+        for request in unfinished:
+            if unavailable:  # Each request would wait out its own deadline.
+                request.skip()
+            else:
+                yield from request.send()
+                unavailable = request.met_outage
+        return unfinished
+
+
+def _values(items: Sequence[Item]) -> list[Any]:
+    return [value for _position, value in items]
+
+
+def _measure(item: Item) -> int:
+    _position, value = item
+    return len(dump_json(value))
+
+
+def _measure_outcome(item: Item) -> int:
+    _position, outcome = item
+    if outcome.result or outcome.error:
+        return _measure(item)
+    return 0  # The other fields are small, and measuring is costly.
+
+
+def _simplify_job(job: Any) -> Fields:
+    """Validate a job, and return it as JSON values."""
+    encode_job(copy(job))
+    simplified = {**job, "payload": encode_payload(job.get("payload"))}
+    options = {name: job[name] for name in JOB_OPTIONS.intersection(job)}
+    if options:
+        simplified.update(simplify_options(options))
+    return simplified
+
+
+def _check_claim(claim: JobClaimResult) -> JobClaimResult:
+    require_fence(claim)
+    return claim

@@ -1,0 +1,202 @@
+"""Batches for a caller with access to Redis. Each request is a script call, and they share a pipeline."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from itertools import chain
+from typing import Any, ClassVar
+
+from shampoo_queue.contract import JobClaimResult, JobCreateResult, JobRenewResult, Meta, limit
+from shampoo_queue.contract.errors import Internal, ShampooError, ToolError, Unavailable, parse_script_error
+from shampoo_queue.operations.calls.arguments import ScriptArgs
+from shampoo_queue.operations.calls.caller import Caller, CallHeader, settle_call
+from shampoo_queue.operations.calls.request_ids import is_final
+from shampoo_queue.operations.calls.tool_script import Fields, Reply, decode_meta, gather
+from shampoo_queue.operations.jobs.batch_base import Batch, Item, Request
+from shampoo_queue.operations.jobs.claims import renew
+from shampoo_queue.operations.jobs.creation import decode_created, encode_job
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.leases import decode_claims
+from shampoo_queue.operations.jobs.outcomes import NO_CLAIM, FinishResult, JobOutcome, decode_outcome, encode_outcome
+from shampoo_queue.storage.commands import Operation, ScriptCall, Stream
+
+# With this weight, a batch that fits the limit on payloads also fits the limit on options.
+_OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options") + 1
+
+
+class ScriptRequest(Request, ABC):
+    """A call of a script that takes many items, and replies with a status for each."""
+
+    script: ClassVar[str]
+
+    def __init__(self, caller: Caller, items: Sequence[Item]) -> None:
+        super().__init__(items)
+        self._caller = caller
+        self._unsettled = False  # whether an earlier attempt may have been applied
+
+    def encode_leading(self) -> ScriptArgs:
+        """Return the script arguments between the `CallHeader` and the items."""
+        return ()
+
+    @abstractmethod
+    def decode_item(self, encoded: ScriptArgs, status: str, meta: Meta) -> Any:
+        """Return the result of an item that the script accepted."""
+
+    def prepare_call(self) -> ScriptCall:
+        """Return the script call. It keeps its request ID for as long as an earlier attempt may have been applied."""
+        if self._unsettled:
+            self._call.unanswered = True
+            return self._call
+        caller = self._caller
+        leading = self.encode_leading()
+        reservation = caller.request_ids.reserve()
+        # A client resends only the same call, so hashing is not needed. The shape stops a forged ID from replaying a
+        # result that cannot be decoded.
+        digest = f"batch.{len(leading)}.{len(self.items)}"
+        header = CallHeader(caller.identity, caller.holder, reservation.request_id, reservation.slot, digest)
+        item_arguments = chain.from_iterable([encoded for _position, encoded in self.items])
+        self._call: ScriptCall = ScriptCall(self.script, (*header, *leading, *item_arguments), header.request_id)
+        self._reservation = reservation
+        self._unsettled = True
+        return self._call
+
+    def receive(self, reply: Reply | ShampooError) -> Operation[None]:
+        """Store the script's reply, or the error that the whole call failed with."""
+        self.error = None
+        self.results = []
+        self.claims = []
+        if isinstance(reply, ToolError):
+            self.error = reply
+            reply = reply.result  # `NotDurable` carries the script's reply
+        if isinstance(reply, ShampooError):
+            raise reply
+        self.done = not isinstance(self.error, (Unavailable, Internal))
+        self._unsettled = self.error is not None and not is_final(self.error)
+        if reply:
+            self._decode(reply)
+        return settle_call(self._call, self._reservation, self.error)
+
+    def _decode(self, reply: Reply) -> None:
+        if not self.items:
+            return
+        _effect, statuses = reply[:2]
+        meta = decode_meta(reply, self._call.request_id)
+        for (_position, encoded), status in zip(self.items, statuses.decode().split(","), strict=True):
+            if status[0] == "!":
+                self.results.append(parse_script_error(self.script, status[1:], meta.request_id))
+            elif self.error:
+                not_durable = copy(self.error)
+                not_durable.result = self.decode_item(encoded, status, meta)
+                self.results.append(not_durable)
+            else:
+                self.results.append(self.decode_item(encoded, status, meta))
+
+
+class CreateRequest(ScriptRequest):
+    """Creates jobs."""
+
+    script = "job_create"
+
+    def decode_item(self, _encoded: ScriptArgs, status: str, meta: Meta) -> JobCreateResult:
+        return decode_created(status, meta)
+
+
+class FinishAndClaimRequest(ScriptRequest):
+    """Records outcomes, and then claims for a demand. Either part can be missing.
+
+    Attributes:
+        poll_seconds: If it registered `waiter`, how long that may wait before it claims again.
+    """
+
+    script = "finish_and_claim"
+
+    def __init__(
+        self,
+        caller: Caller,
+        items: Sequence[Item],
+        demand: Demand | None = None,
+        cursor: str = "",
+        waiter: str | None = None,
+    ) -> None:
+        super().__init__(caller, items)
+        self._demand = demand
+        self._start_cursor = cursor
+        self._waiter = waiter
+        self.poll_seconds: float | None = None
+
+    def encode_leading(self) -> ScriptArgs:
+        if self._demand is None:
+            return NO_CLAIM
+        return self._demand.encode(self._waiter, self._start_cursor)
+
+    def decode_item(self, encoded: ScriptArgs, status: str, meta: Meta) -> FinishResult | None:
+        return decode_outcome(encoded[0], encoded[1], status, meta)
+
+    def _decode(self, reply: Reply) -> None:
+        super()._decode(reply)
+        if self._demand:
+            self.claims, self.cursor, self.poll_seconds = decode_claims(reply, self._call.request_id, self._demand)
+
+
+class ExchangeRequest(FinishAndClaimRequest):
+    """A worker's call. It needs only the errors of its outcomes, so no results are built."""
+
+    def decode_item(self, _encoded: ScriptArgs, _status: str, _meta: Meta) -> None:
+        return None
+
+
+class ScriptBatch(Batch[ScriptRequest]):
+    """A batch that is sent to Redis."""
+
+    def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
+        parts = self._split(jobs, encode_job, _measure_job)
+        # Lazy, so that Redis creates the first jobs while the next are encoded.
+        return self.send(CreateRequest(self._caller, items) for items in parts)
+
+    def renew(
+        self, claims: Iterable[JobClaimResult], lease_seconds: int | None
+    ) -> Operation[list[JobRenewResult | ToolError]]:
+        return gather(renew(self._caller, claim, lease_seconds=lease_seconds) for claim in claims)
+
+    def split_outcomes(self, outcomes: Iterable[JobOutcome]) -> list[list[Item]]:
+        return list(self._split(outcomes, encode_outcome, _measure_outcome))
+
+    def finish_request(self, items: Sequence[Item]) -> ScriptRequest:
+        return FinishAndClaimRequest(self._caller, items)
+
+    def claim_request(self, count: int, filters: Fields, cursor: str) -> ScriptRequest:
+        return self.finish_and_claim_request((), count, filters, cursor)
+
+    def finish_and_claim_request(
+        self, items: Sequence[Item], count: int, filters: Fields, cursor: str = ""
+    ) -> ScriptRequest:
+        demand = Demand.for_kind(count, filters.get("kind"), filters["lease_seconds"])
+        return FinishAndClaimRequest(self._caller, items, demand, cursor)
+
+    def transmit(self, requests: Iterable[ScriptRequest]) -> Operation[list[ScriptRequest]]:
+        sent: list[ScriptRequest] = []
+
+        def prepare_calls() -> Iterator[ScriptCall]:
+            for request in requests:
+                if not request.done:
+                    sent.append(request)
+                    yield request.prepare_call()
+
+        if requests:
+            replies = yield Stream(prepare_calls())
+            for request, reply in zip(sent, replies, strict=True):
+                yield from request.receive(reply)
+        return sent
+
+
+def _measure_job(item: Item) -> int:
+    _position, (_job_id, _project, _kind, payload, options) = item
+    payload_bytes = len(payload) if payload.isascii() else len(payload.encode())
+    return payload_bytes + _OPTIONS_WEIGHT * len(options.encode())
+
+
+def _measure_outcome(item: Item) -> int:
+    _position, (_job_id, _outcome, _fence, result_ref, options) = item
+    return len((result_ref + options).encode())
