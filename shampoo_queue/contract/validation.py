@@ -94,10 +94,9 @@ def validate_arguments(tool: Tool, arguments: Any) -> Arguments:
         unknown = next(name for name in arguments if name not in tool.argument_names)
         raise InvalidArgument(f"{tool.name} takes no argument {safe_name(unknown)}")
     try:
-        validated: Arguments = tool.arguments.__pydantic_validator__.validate_python(arguments)
+        return tool.arguments.model_validate(arguments)
     except ValidationError as error:
         raise InvalidArgument(_describe_error(tool, error)) from None
-    return validated
 
 
 def safe_name(name: object) -> str:

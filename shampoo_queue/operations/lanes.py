@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
+from typing import Any, ClassVar
 
 from shampoo_queue.contract import (
     LANE_STATES,
@@ -64,24 +64,41 @@ class _List(ToolScript[LaneListResult]):
 class _Change(ToolScript[R]):
     """Changes one of a lane's three states. The reply ends with its new value."""
 
-    def encode(self, arguments: Fields) -> ScriptArgs:
-        lane_id = encode_id(arguments["lane_id"])
-        if "state" in arguments:
-            return (lane_id, arguments["state"] if arguments["state"] in LANE_STATES else INVALID_ID)
-        if "decision" in arguments:
-            return (lane_id, arguments["decision"])
-        return (lane_id, arguments["outcome"], arguments.get("result_commit", ""))
+    field: ClassVar[str]  # the name of that state in the result
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        field = {"lane_set_state": "state", "lane_review": "review_state", "lane_merge": "merge_state"}[self.tool.name]
-        return {"lane_id": arguments["lane_id"], field: decode_text(reply[-1])}
+        return {"lane_id": arguments["lane_id"], self.field: decode_text(reply[-1])}
+
+
+class _SetState(_Change[LaneSetStateResult]):
+    field = "state"
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        state = arguments["state"]
+        if state not in LANE_STATES:
+            state = INVALID_ID
+        return (encode_id(arguments["lane_id"]), state)
+
+
+class _Review(_Change[LaneReviewResult]):
+    field = "review_state"
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (encode_id(arguments["lane_id"]), arguments["decision"])
+
+
+class _Merge(_Change[LaneMergeResult]):
+    field = "merge_state"
+
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (encode_id(arguments["lane_id"]), arguments["outcome"], arguments.get("result_commit", ""))
 
 
 CREATE = _Create("lane_create", LaneCreateResult)
 LIST = _List("lane_list", LaneListResult)
-SET_STATE = _Change("lane_set_state", LaneSetStateResult)
-REVIEW = _Change("lane_review", LaneReviewResult)
-MERGE = _Change("lane_merge", LaneMergeResult)
+SET_STATE = _SetState("lane_set_state", LaneSetStateResult)
+REVIEW = _Review("lane_review", LaneReviewResult)
+MERGE = _Merge("lane_merge", LaneMergeResult)
 SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, LIST, SET_STATE, REVIEW, MERGE)
 
 

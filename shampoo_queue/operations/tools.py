@@ -67,13 +67,20 @@ class _Finish(outcomes.FinishScript):
         return claim | {"outcome": item.outcome, "result_ref": item.result_ref or "", "options": options}
 
 
-class _ChangeJob(ToolScript[JobStateResult]):
+class _Cancel(ToolScript[JobStateResult]):
     def encode(self, arguments: Fields) -> ScriptArgs:
-        job = (_AS_PRINCIPAL, encode_id(arguments["job_id"]))
-        return (*job, arguments.get("reason", "cancelled") if self is CANCEL else "")
+        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), arguments.get("reason", "cancelled"))
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"job_id": arguments["job_id"], "state": "failed" if self is CANCEL else "queued"}
+        return {"job_id": arguments["job_id"], "state": "failed"}
+
+
+class _Retry(ToolScript[JobStateResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), "")
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        return {"job_id": arguments["job_id"], "state": "queued"}
 
 
 class _OpenQuorum(ToolScript[QuorumResult]):
@@ -86,25 +93,30 @@ class _OpenQuorum(ToolScript[QuorumResult]):
 
 
 class _ChangeQuorum(ToolScript[QuorumResult]):
-    def encode(self, arguments: Fields) -> ScriptArgs:
-        quorum = (_AS_PRINCIPAL, encode_id(arguments["quorum_id"]))
-        if self is CLOSE_QUORUM:
-            return (*quorum, "close")
-        return (*quorum, "add" if arguments.get("participant", True) else "remove", arguments["principal"])
-
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _effect, changed = reply
         return {"quorum_id": arguments["quorum_id"], "changed": bool(changed)}
 
 
+class _CloseQuorum(_ChangeQuorum):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (_AS_PRINCIPAL, encode_id(arguments["quorum_id"]), "close")
+
+
+class _SetParticipant(_ChangeQuorum):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        action = "add" if arguments.get("participant", True) else "remove"
+        return (_AS_PRINCIPAL, encode_id(arguments["quorum_id"]), action, arguments["client_id"])
+
+
 ENQUEUE = _Enqueue("job_enqueue", JobEnqueueResult, "job_create")
 FINISH = _Finish("job_finish", JobStateResult, "finish_and_claim")
 DEFER = _Finish("job_defer", JobStateResult, "finish_and_claim")
-CANCEL = _ChangeJob("job_cancel", JobStateResult)
-RETRY = _ChangeJob("job_retry", JobStateResult, "job_requeue")
+CANCEL = _Cancel("job_cancel", JobStateResult)
+RETRY = _Retry("job_retry", JobStateResult, "job_requeue")
 OPEN_QUORUM = _OpenQuorum("quorum_open", QuorumResult)
-CLOSE_QUORUM = _ChangeQuorum("quorum_close", QuorumResult, "quorum_change")
-SET_PARTICIPANT = _ChangeQuorum("quorum_set_participant", QuorumResult, "quorum_change")
+CLOSE_QUORUM = _CloseQuorum("quorum_close", QuorumResult, "quorum_change")
+SET_PARTICIPANT = _SetParticipant("quorum_set_participant", QuorumResult, "quorum_change")
 SCRIPTS: list[ToolScript[Any]] = [ENQUEUE, FINISH, DEFER, CANCEL, RETRY, OPEN_QUORUM, CLOSE_QUORUM, SET_PARTICIPANT]
 _JOB_SCRIPTS: list[ToolScript[Any]] = [creation.CREATE, leases.CLAIM, leases.RENEW, outcomes.COMPLETE, outcomes.RELEASE]
 _SCRIPTS_BY_TOOL = {script.tool.name: script for script in (*_JOB_SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}

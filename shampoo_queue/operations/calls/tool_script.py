@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from shampoo_queue.contract import BY_NAME, Meta, Result, validate_arguments
 from shampoo_queue.contract.errors import (
@@ -17,9 +17,9 @@ from shampoo_queue.contract.errors import (
     Unavailable,
 )
 from shampoo_queue.operations.calls.arguments import ScriptArgs, check_fence, check_holder
-from shampoo_queue.operations.calls.caller import Caller, settle_call
+from shampoo_queue.operations.calls.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.calls.remote import CALL_TOOL, RemoteRequest
-from shampoo_queue.operations.calls.request_ids import call_digest, check_request_id, is_final, slot_of
+from shampoo_queue.operations.calls.request_ids import Reservation, call_digest, check_request_id, is_final, slot_of
 from shampoo_queue.storage.commands import Operation, OperationCancelled, ScriptCall, T
 
 R = TypeVar("R", bound=Result)
@@ -33,12 +33,13 @@ class ToolScript(Generic[R]):
     Subclasses implement `encode`, and either `decode` or `build_result`.
     """
 
+    # Whether any copy of a call with a fence is harmless, so that a generated request ID needs no record.
+    idempotent_with_fence: ClassVar[bool] = False
+
     def __init__(self, name: str, result_type: type[R], script: str | None = None) -> None:
         self.tool = BY_NAME[name]
         self.result_type = result_type
         self.script = script or name
-        # With a fence, any copy of these writes is harmless, so a generated request ID needs no lookup.
-        self._idempotent = name in ("job_complete", "job_renew")
 
     def validate(self, arguments: Any) -> dict[str, Any]:
         """Return the arguments in a canonical form, so that equivalent calls have the same digest."""
@@ -64,6 +65,10 @@ class ToolScript(Generic[R]):
         """Return the tool's result with its metadata."""
         meta = decode_meta(reply, request_id) if self.tool.writes else Meta(request_id)
         return self.result_type(meta=meta, **self.decode(arguments, reply))
+
+    def undo(self, caller: Caller, arguments: Fields, reservation: Reservation) -> Operation[None]:
+        """Clean up after a cancelled call, whose generated request ID the caller never learns."""
+        yield from ()
 
     def run(
         self,
@@ -96,27 +101,24 @@ class ToolScript(Generic[R]):
         try:
             fields = self.validate(arguments)
             slot = reservation.slot if reservation else slot_of(check_request_id(request_id))
-            if fence is not None and fields.setdefault("fence", fence) != fence:
-                raise InvalidArgument("the fence argument differs from the fence sent with the call")
-            if "fence" in fields:
-                fields["fence"] = check_fence(fields["fence"])
+            _add_fence(fields, fence)
             if extra:
                 fields.update(extra)
             holder = caller.holder if holder is None else check_holder(holder)
-            if self.tool.writes and not (reservation and self._idempotent and "fence" in fields):
-                digest = call_digest(self.tool.name, holder, self.identify(fields))
+            is_harmless = self.idempotent_with_fence and "fence" in fields
+            if not self.tool.writes or (reservation and is_harmless):
+                header = CallHeader(caller.identity, holder, request_id)
             else:
-                slot = digest = ""
-            header = (caller.identity, holder, request_id, slot, digest)  # a `CallHeader`, which is slower to build
+                digest = call_digest(self.tool.name, holder, self.identify(fields))
+                header = CallHeader(caller.identity, holder, request_id, slot, digest)
             call = ScriptCall(self.script, header + self.encode(fields), request_id)
             reply = yield call
             while next_arguments := self.continuation(fields, reply):
                 call.arguments = header + next_arguments
                 reply = yield call
         except OperationCancelled:
-            if reservation and self.tool.name == "job_claim":  # Without its request ID, nobody can recover the job.
-                waiter = (extra or {}).get("waiter", "")
-                yield from caller.run_script("waiter_leave", waiter, "", reservation.slot, request_id)
+            if reservation:
+                yield from self.undo(caller, fields, reservation)
             raise
         except CallError as error:
             error.request_id = request_id if isinstance(request_id, str) else None
@@ -130,11 +132,17 @@ class ToolScript(Generic[R]):
             if reservation:
                 yield from settle_call(call, reservation, error)
             raise
-        if reservation and call.unanswered:
+        if reservation:
             yield from settle_call(call, reservation)
-        elif reservation:  # the same, without the cost of a generator
-            reservation.release()
         return self.build_result(fields, reply, request_id)
+
+
+def _add_fence(fields: dict[str, Any], fence: int | None) -> None:
+    """Put the fence among a tool's arguments as text, whether it was sent as one of them or with the call."""
+    if fence is not None and fields.setdefault("fence", fence) != fence:
+        raise InvalidArgument("the fence argument differs from the fence sent with the call")
+    if "fence" in fields:
+        fields["fence"] = check_fence(fields["fence"])
 
 
 def convert_result(run: Callable[[], Operation[Any]], convert: Callable[[Any], T]) -> Operation[T]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
@@ -23,6 +23,7 @@ from shampoo_queue.operations.calls.arguments import (
 )
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.calls.request_ids import Reservation
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.storage.codec import decode_text, format_timestamp
@@ -30,9 +31,6 @@ from shampoo_queue.storage.commands import Operation
 
 log = logging.getLogger("shampoo_queue")
 _DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "")  # max_attempts, expiries and trace
-
-# A worker builds both results for every job. Their validators are much cheaper to call than their constructors.
-_build_claim: Callable[[Fields], JobClaimResult] = JobClaimResult.__pydantic_validator__.validate_python
 
 
 class ClaimReply(NamedTuple):
@@ -65,7 +63,7 @@ def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> Claim
             previous = terms, kind, more
             fields = _decode_terms(terms, kind.decode("utf-8", "replace"), more, call_meta, demand)
         fields["job_id"], fields["payload"] = job_id, payload.decode("utf-8", "replace")
-        claims.append(_build_claim(fields))  # copies the fields
+        claims.append(JobClaimResult.model_validate(fields))  # copies the fields
     may_have_more = more_left or call_meta.replayed  # A replay reads no queue.
     return ClaimReply(claims, cursor.decode() if may_have_more else None, poll_ms / 1000 if poll_ms >= 0 else None)
 
@@ -122,12 +120,19 @@ class _Claim(ToolScript[JobClaimResult]):
         meta = decode_meta(reply, request_id)._replace(poll_seconds=poll_seconds or 0.0)
         return JobClaimResult(meta=meta, claimed=False)
 
+    def undo(self, caller: Caller, arguments: Fields, reservation: Reservation) -> Operation[None]:
+        """Defer the job that the call may have claimed. Without the request ID, nobody could recover it."""
+        waiter = arguments.get("waiter") or ""
+        yield from caller.run_script("waiter_leave", waiter, "", reservation.slot, reservation.request_id)
+
     @staticmethod
     def _demand(arguments: Fields) -> Demand:
         return arguments.get("demand") or Demand.for_kind(1, arguments.get("kind"), arguments["lease_seconds"])
 
 
 class _Renew(ToolScript[JobRenewResult]):
+    idempotent_with_fence = True
+
     def validate(self, arguments: Any) -> dict[str, Any]:
         fields = {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
         if fields.get("message") and "progress" not in fields:

@@ -163,5 +163,9 @@ class FinishScript(ToolScript[Any]):
         return decode_outcome(arguments["job_id"], outcome, status.decode(), decode_meta(reply, request_id))
 
 
-COMPLETE: ToolScript[JobCompleteResult] = FinishScript("job_complete", JobCompleteResult, "finish_and_claim")
+class _Complete(FinishScript):
+    idempotent_with_fence = True
+
+
+COMPLETE: ToolScript[JobCompleteResult] = _Complete("job_complete", JobCompleteResult, "finish_and_claim")
 RELEASE: ToolScript[JobReleaseResult] = FinishScript("job_release", JobReleaseResult, "finish_and_claim")
