@@ -27,6 +27,8 @@ class Tool:
     result: type[Result]
     boundaries: str  # who may call the tool, and on which records
     lifecycle: str = "Read-only; no event is recorded."  # the state changes it makes
+    destructive: bool = False  # whether a call can end something for good, so that an agent may ask first
+    idempotent: bool = False  # whether repeating a write changes nothing, even under a new request ID
     errors: tuple[str, ...] = ()  # the error codes that do not follow from `access`, in the order they are checked
     events: tuple[str, ...] = ()  # the events it can record
     example: Mapping[str, Any]  # the arguments of an example call
@@ -128,6 +130,8 @@ TOOLS: tuple[Tool, ...] = (
     Tool(
         name="job_complete",
         access="Write · Advanced",
+        destructive=True,
+        idempotent=True,
         summary="Mark a claimed job as completed or failed, with an optional reference to its output.",
         arguments=arguments.JobCompleteArguments,
         result=results.JobCompleteResult,
@@ -196,6 +200,7 @@ TOOLS: tuple[Tool, ...] = (
     Tool(
         name="lane_merge",
         access="Write · Conductor only",
+        destructive=True,
         summary="Record the outcome of merging a lane, without running the merge.",
         arguments=arguments.LaneMergeArguments,
         result=results.LaneMergeResult,
@@ -226,6 +231,7 @@ TOOLS: tuple[Tool, ...] = (
     Tool(
         name="lane_set_state",
         access="Write · Conductor only",
+        destructive=True,
         summary="Change a lane's execution state.",
         arguments=arguments.LaneSetStateArguments,
         result=results.LaneSetStateResult,
@@ -267,6 +273,7 @@ EXTENSIONS: tuple[Tool, ...] = (
     Tool(
         name="job_finish",
         access="Write · Advanced",
+        destructive=True,
         summary="Complete a claimed job with a JSON result, or fail or release it with an error.",
         arguments=arguments.JobFinishArguments,
         result=results.JobStateResult,
@@ -293,6 +300,7 @@ EXTENSIONS: tuple[Tool, ...] = (
     Tool(
         name="job_cancel",
         access="Write · Conductor only",
+        destructive=True,
         summary="Cancel a job that has not finished.",
         arguments=arguments.JobCancelArguments,
         result=results.JobStateResult,
@@ -397,6 +405,8 @@ EXTENSIONS: tuple[Tool, ...] = (
     Tool(
         name="quorum_close",
         access="Write · Conductor only",
+        destructive=True,
+        idempotent=True,
         summary="Close a quorum to new lanes.",
         arguments=arguments.QuorumArguments,
         result=results.QuorumResult,
@@ -409,6 +419,7 @@ EXTENSIONS: tuple[Tool, ...] = (
     Tool(
         name="quorum_set_participant",
         access="Write · Conductor only",
+        idempotent=True,
         summary="Add a principal to a quorum, or remove it.",
         arguments=arguments.QuorumSetParticipantArguments,
         result=results.QuorumResult,

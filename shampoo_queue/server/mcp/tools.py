@@ -59,9 +59,6 @@ A lane's assignee submits it with lane_review.
 A conductor calls quorum_open with the executors as participants, then lane_create and job_enqueue, and waits for \
 results with job_get and wait_seconds."""
 
-_DESTRUCTIVE = ("job_complete", "job_finish", "job_cancel", "lane_merge", "lane_set_state", "quorum_close")
-_IDEMPOTENT = ("job_complete", "quorum_close", "quorum_set_participant")
-
 # Takes a tool name, its arguments, and the call options as keywords.
 CallTool = Callable[..., Awaitable[ToolResult]]
 
@@ -108,8 +105,8 @@ def _describe(tool: Tool) -> mcp_types.Tool:
         output_schema=result_schema(tool),
         annotations=mcp_types.ToolAnnotations(
             read_only_hint=not tool.writes,
-            destructive_hint=tool.name in _DESTRUCTIVE,
-            idempotent_hint=tool.name in _IDEMPOTENT or not tool.writes,
+            destructive_hint=tool.destructive,
+            idempotent_hint=tool.idempotent or not tool.writes,
             open_world_hint=False,
         ),
     )
