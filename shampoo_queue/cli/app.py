@@ -178,13 +178,15 @@ def _report(error: BaseException, invocation: Invocation, logged_errors: list[st
 
 def _describe_failure(error: BaseException, invocation: Invocation, logged_errors: list[str]) -> tuple[int, str]:
     """Return the exit status and the message for an error that a command raised."""
-    from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError, InvalidArgument
+    from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError, InvalidArgument, Unavailable
 
     match error:
         case streams.OutputError():
             return ExitStatus.FAILED, f"output_failed: cannot write to stdout: {error}"
         case InvalidArgument() if not invocation.calls_tool:
             return ExitStatus.USAGE, f"invalid_argument: {error.message.removeprefix('invalid argument: ')}"
+        case Unavailable(__notes__=notes):  # a failure to connect, with the address and the cause
+            return ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(notes[0])}"
         case CallError():
             status = ExitStatus.UNAVAILABLE if error.code == "unavailable" else ExitStatus.FAILED
             return status, ": ".join([error.code, error.message, *logged_errors])

@@ -113,9 +113,11 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         try:
             identity = yield RemoteCall(IDENTIFY)
         except (Unavailable, InvalidArgument) as error:
-            raise EngineError(
-                f"cannot reach a shampoo server at {self.url}: {error.message.partition(': ')[2]}"
-            ) from None
+            description = f"cannot reach a shampoo server at {self.url}: {error.message.partition(': ')[2]}"
+            if isinstance(error, InvalidArgument):
+                raise EngineError(description) from None
+            error.add_note(description)
+            raise
         principal, profile = identity["principal"], identity["profile"]
         if self.principal not in ("", principal) or self.profile not in (DEFAULT_NAME, profile):
             raise ConfigurationError(f"the token is for {safe_name(principal)} in profile {profile}: do not set others")
@@ -158,7 +160,8 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
 
         Raises:
             ConfigurationError: The URL or an option is invalid.
-            EngineError: The server is unreachable, rejects the credentials or is not supported.
+            Unavailable: The server is unreachable, as on any later call.
+            EngineError: The server rejects the credentials or is not supported.
             Unauthenticated: The token is invalid.
         """
         if token is not None and not str(read_url() if target is None else target).lower().startswith(REMOTE_SCHEMES):

@@ -346,13 +346,23 @@ class ConfigurationError(ShampooError):
 
 
 class EngineError(ConfigurationError):
-    """The Redis server is unreachable, rejects the credentials or is not supported."""
+    """The server rejects the credentials, is not supported or cannot be started. An outage is `Unavailable`."""
 
 
 TOOL_ERRORS: dict[str, type[CallError]] = {error.code: error for error in ToolError.__subclasses__()}
 OPERATOR_ERRORS: dict[str, type[CallError]] = {error.code: error for error in OperatorError.__subclasses__()}
 REQUEST_ERRORS: dict[str, type[CallError]] = {error.code: error for error in RequestError.__subclasses__()}
 ERRORS_BY_CODE = TOOL_ERRORS | OPERATOR_ERRORS
+
+
+def connection_failed(description: str) -> Unavailable:
+    """Return the error for an outage while connecting.
+
+    The description names hosts or paths. It becomes a note, because a server passes the message on to its callers.
+    """
+    error = Unavailable("the connection failed")
+    error.add_note(description)
+    return error
 
 
 def parse_script_error(location: str, message: str, request_id: str | None) -> CallError:

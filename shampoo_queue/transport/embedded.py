@@ -21,7 +21,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from shampoo_queue.contract.errors import EngineError
+from shampoo_queue.contract.errors import EngineError, Unavailable, connection_failed
 
 SOCKET, LOCK, LOG, DATA = "valkey.sock", "server.lock", "valkey.log", "appendonlydir"
 MAX_SOCKET_PATH_BYTES = 100  # macOS allows 103, Linux 107
@@ -58,7 +58,8 @@ class EmbeddedServer:
         """Attach to the running server, or start it.
 
         Raises:
-            EngineError: The server cannot start, or does not reply within ``timeout`` seconds.
+            EngineError: The server cannot start.
+            Unavailable: It does not reply within ``timeout`` seconds.
         """
         if sys.platform == "win32":
             raise _missing_binary_error()
@@ -113,11 +114,11 @@ class EmbeddedServer:
                 os.close(_supervisors.pop(self.path).pipe)
             return _supervisors.setdefault(self.path, _Supervisor(self.path))
 
-    def _timeout_error(self, timeout: float) -> EngineError:
+    def _timeout_error(self, timeout: float) -> Unavailable:
         pid = ""
         with suppress(OSError):  # the supervisor writes it there
             pid = (self.path / LOCK).read_text(errors="replace").strip()
-        return EngineError(
+        return connection_failed(
             f"The server in {self.path} (process {pid or 'unknown'}) did not reply at {SOCKET} within {timeout:g} "
             f"seconds. If it is just slow, try again later; if {SOCKET} was removed, stop that process and try again."
         )

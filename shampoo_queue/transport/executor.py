@@ -68,7 +68,8 @@ class RedisTransport(Transport):
         """Connect to the server and check it.
 
         Raises:
-            EngineError: The server is unreachable or unsuitable, or the profile has another schema.
+            Unavailable: The server is unreachable.
+            EngineError: The server rejects the credentials or is unsuitable, or the profile has another schema.
         """
         try:
             await self._call_route(self.route.start)
@@ -83,7 +84,7 @@ class RedisTransport(Transport):
         """Try to locate or restart the server after a failed attempt."""
         try:
             await self._call_route(self.route.recover, error)
-        except (RedisError, OSError, EngineError) as failure:
+        except (RedisError, OSError, EngineError, Unavailable) as failure:
             log.debug("%s is still unreachable: %s", self.url, failure)
 
     def create_pipeline(self, calls: list[Call]) -> Pipeline:

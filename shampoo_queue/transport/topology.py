@@ -12,7 +12,7 @@ from redis.backoff import NoBackoff
 from redis.crc import key_slot
 from redis.exceptions import AuthenticationError, ClusterDownError, MovedError, RedisError, ResponseError
 
-from shampoo_queue.contract.errors import ConfigurationError, EngineError
+from shampoo_queue.contract.errors import ConfigurationError, EngineError, Unavailable, connection_failed
 from shampoo_queue.storage import keys
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
 from shampoo_queue.transport.urls import (
@@ -126,13 +126,13 @@ class Route:
     def recover(self, error: Exception) -> None:
         """Try to locate or restart the server after a failed attempt."""
 
-    def explain(self, error: Exception) -> EngineError:
+    def explain(self, error: Exception) -> EngineError | Unavailable:
         """Describe a failure to connect in one line, without secrets."""
         # Sentinel's message continues with the full configuration of each connection.
         text = remove_secrets(str(error).partition(" : <")[0], self._url)
         if isinstance(error, AuthenticationError) or re.search(r"NOAUTH|WRONGPASS|invalid username|NOPERM", text):
             return EngineError(f"{self.name} rejected the user name or password ({text}): correct it in the URL")
-        return EngineError(f"cannot reach {self.name}: {text}")
+        return connection_failed(f"cannot reach {self.name}: {text}")
 
 
 class Pools:
@@ -240,7 +240,7 @@ class SentinelRoute(Route):
     def owned_pools(self, pool: Any) -> list[Any]:
         return [pool, *(sentinel.connection_pool for sentinel in pool.sentinel_manager.sentinels)]
 
-    def explain(self, error: Exception) -> EngineError:
+    def explain(self, error: Exception) -> EngineError | Unavailable:
         # "No master found" hides why the sentinels did not reply, so ask each of them again.
         if isinstance(error, redis.sentinel.MasterNotFoundError | redis.asyncio.sentinel.MasterNotFoundError):
             for host, port in self._hosts:
@@ -275,7 +275,7 @@ class ClusterRoute(Route):
         return self._library.ConnectionPool(host=host, port=port, **options)
 
     def start(self) -> None:
-        failure: Exception = EngineError(f"{self.name}: no node owns slot {self._slot} of this profile")
+        failure: Exception = connection_failed(f"{self.name}: no node owns slot {self._slot} of this profile")
         for host, port in tuple(self._seeds):
             try:
                 if self._read_slots(host, port):

@@ -99,7 +99,7 @@ def test_issue_prints_only_the_token_to_stdout(cli: Cli) -> None:
     token = result.out.decode()
     assert re.fullmatch(TOKEN + "\n", token)
     assert is_valid(cli, token.strip())
-    assert result.err == f"token_id: {token[4:16]}\nclient_id: w\nscope: tools\nexpires_at: never\n"
+    assert result.err == f"token_id: {token[4:16]}\nprincipal: w\nscope: tools\nexpires_at: never\n"
 
 
 def test_issue_with_json(cli: Cli) -> None:

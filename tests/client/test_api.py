@@ -49,8 +49,27 @@ def test_connect_rejects_invalid_options(option: str, value: Any) -> None:
 
 
 def test_connect_fails_if_the_server_is_unreachable(mode: ClientMode, tmp_path: Path) -> None:
-    with pytest.raises(errors.EngineError):
+    with pytest.raises(errors.Unavailable):
         mode.connect(f"unix://{tmp_path}/missing", retry_seconds=0)
+
+
+@pytest.mark.parametrize("url", ["redis://127.0.0.1:1", "http://127.0.0.1:1"])
+def test_outage_on_the_first_call_is_unavailable(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if url.startswith("http"):
+        monkeypatch.setenv("SHAMPOO_TOKEN", "token")
+
+    async def call() -> None:
+        queue = AsyncShampoo.connect(url, retry_seconds=0)
+        try:
+            await queue.client().job_claim()
+        finally:
+            await queue.close()
+
+    for first_call in (lambda: Shampoo.connect(url, retry_seconds=0), lambda: asyncio.run(call())):
+        with pytest.raises(errors.Unavailable, match=f"cannot reach .*{url}") as raised:
+            first_call()
+        assert raised.value.retryable and not raised.value.outcome_unknown
+        assert "127.0.0.1" not in raised.value.message
 
 
 def test_async_client_connects_on_its_first_call(queue: Queue, client: Client) -> None:

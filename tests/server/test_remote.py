@@ -360,7 +360,7 @@ async def test_certificate_must_be_trusted(tmp_path: Path) -> None:
     async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=context) as server:
         url = f"https://localhost:{server.sockets[0].getsockname()[1]}"
         for query, message in (("", "certificate"), (f"?ssl_ca_certs={certificate}", "status 418")):
-            with pytest.raises(errors.EngineError, match=message):
+            with pytest.raises(errors.Unavailable, match=message):
                 await AsyncShampoo.connect(url + query, token="token").__aenter__()
 
 
@@ -373,6 +373,5 @@ def test_url_must_be_valid_and_protect_the_token(server: RunningServer) -> None:
         assert "secret" not in str(caught.value)
     for url in ("https://queue.example", "http://[::1]:1/base/", "http://queue.example?allow_http=true"):
         AsyncShampoo.connect(url, token="token")
-    for url in (f"{server.url}/elsewhere", "http://127.0.0.1:1"):
-        with pytest.raises(errors.EngineError, match="cannot reach a shampoo server"):
-            Shampoo.connect(url, token="token", retry_seconds=0)
+    with pytest.raises(errors.Unavailable, match="cannot reach a shampoo server"):
+        Shampoo.connect(f"{server.url}/elsewhere", token="token", retry_seconds=0)

@@ -18,7 +18,7 @@ from typing import Any
 
 from shampoo_queue import Client, EngineError, JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError, JobClaimResult
-from shampoo_queue.contract.errors import CallError
+from shampoo_queue.contract.errors import CallError, Unavailable
 from tests.soak import recorder
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.journal import RecordingQueue
@@ -114,7 +114,7 @@ class Session:
                 return RecordingQueue.open(
                     config.url, config.profile, config.journal, retry_seconds=retry_seconds, operator="operator"
                 )
-            except EngineError:
+            except (EngineError, Unavailable):
                 time.sleep(0.1)
 
     @contextmanager

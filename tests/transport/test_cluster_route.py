@@ -9,7 +9,8 @@ import redis
 import redis.asyncio
 from redis.exceptions import AskError, ClusterDownError, MovedError
 
-from shampoo_queue import AsyncShampoo, EngineError, Shampoo
+from shampoo_queue import AsyncShampoo, Shampoo
+from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.transport import topology
 from tests.support.servers import HOST, Server, wait_until
 from tests.transport.helpers import (
@@ -67,5 +68,5 @@ def test_silent_node_is_left_although_the_caller_gave_up(nodes: list[Server]) ->
 
 def test_unassigned_slot_is_reported(start_server: StartServer) -> None:
     server = start_server("--cluster-enabled", "yes")
-    with pytest.raises(EngineError, match="no node owns slot"):
+    with pytest.raises(Unavailable, match="no node owns slot"):
         Shampoo.connect(f"redis+cluster://{HOST}:{server.port}")

@@ -59,7 +59,7 @@ def assert_no_secret(text: str) -> None:
 
 
 def assert_safe_one_liner(error: Exception) -> None:
-    assert str(error).isprintable()
+    assert all(line.isprintable() for line in (str(error), *getattr(error, "__notes__", ())))
     assert_no_secret(repr(error) + "".join(traceback.format_exception(error)))
 
 
@@ -138,14 +138,14 @@ def test_password_stays_hidden_after_connecting(start_server: StartServer) -> No
     ],
 )
 def test_unreachable_server_is_reported_with_address_and_cause(template: str, mode: ClientMode) -> None:
-    with pytest.raises(EngineError, match=f"^cannot reach .*{HOST}:1.*(refused|call failed|No such file)") as raised:
+    with pytest.raises(Unavailable, match=f"\ncannot reach .*{HOST}:1.*(refused|call failed|No such file)") as raised:
         mode.connect(template.format(password=ENCODED, address=f"{HOST}:1"))
-    assert "<" not in str(raised.value)
+    assert "<" not in raised.value.__notes__[0]
     assert_safe_one_liner(raised.value)
 
 
 def test_silent_server_times_out(mode: ClientMode) -> None:
-    with socket.create_server((HOST, 0)) as listener, pytest.raises(EngineError, match=r"^cannot reach"):
+    with socket.create_server((HOST, 0)) as listener, pytest.raises(Unavailable, match=r"\ncannot reach"):
         mode.connect(f"redis://{HOST}:{listener.getsockname()[1]}?socket_timeout=0.05")
 
 
@@ -157,5 +157,5 @@ def test_server_that_speaks_another_protocol(mode: ClientMode) -> None:
 
     with socket.create_server((HOST, 0)) as listener, ThreadPoolExecutor(1) as thread:
         thread.submit(respond, listener)
-        with pytest.raises(EngineError, match=r"^cannot reach"):
+        with pytest.raises(Unavailable, match=r"\ncannot reach"):
             mode.connect(f"redis://{HOST}:{listener.getsockname()[1]}")

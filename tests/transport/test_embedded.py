@@ -19,7 +19,7 @@ import pytest
 import redis
 
 from shampoo_queue import Shampoo
-from shampoo_queue.contract.errors import EngineError
+from shampoo_queue.contract.errors import EngineError, Unavailable
 from shampoo_queue.transport import embedded
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
 from tests.support.servers import wait_until
@@ -35,7 +35,7 @@ for line in sys.stdin:
     try:
         print(eval(line) or "done", flush=True)
     except BaseException as error:
-        print(type(error).__name__, *str(error).splitlines(), flush=True)
+        print(type(error).__name__, *str(error).splitlines(), *getattr(error, "__notes__", ()), flush=True)
 """
 
 
@@ -374,8 +374,8 @@ def test_deleted_socket_or_lock_does_not_start_a_second_server(
     for name in removed:
         (folder / name).unlink()
     output = peer().evaluate("server.ensure(timeout=0.3)")
-    assert output.startswith("EngineError") and str(folder) in output and "stop that process" in output
-    with pytest.raises(EngineError, match="did not reply"):
+    assert output.startswith("Unavailable") and str(folder) in output and "stop that process" in output
+    with pytest.raises(Unavailable, match="did not reply"):
         server.ensure(timeout=0.3)
     if "server.lock" not in removed:
         assert before.pop() in output
@@ -391,7 +391,7 @@ def test_hung_server_is_reported_and_not_replaced(folder: Path, server: Embedded
     pid = pid_of(server)
     os.kill(pid, signal.SIGSTOP)
     try:
-        with pytest.raises(EngineError, match=f"process {pid}"):
+        with pytest.raises(Unavailable, match=f"process {pid}"):
             server.ensure(timeout=0.3)
     finally:
         os.kill(pid, signal.SIGCONT)

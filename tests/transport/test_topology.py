@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import EngineError, Shampoo
+from shampoo_queue.contract.errors import Unavailable
 from tests.support.client_modes import ClientMode
 from tests.support.programs import require
 from tests.support.servers import HOST, Cluster, Server, free_port, valkey, wait_until
@@ -99,9 +100,9 @@ def test_tls_requires_a_trusted_authority(
 ) -> None:
     url = tls_url("valid")
     run_one_job(mode.connect(f"{url}?{certificates.trust}"))
-    with pytest.raises(EngineError, match="certificate verify failed"):
+    with pytest.raises(Unavailable, match="certificate verify failed"):
         mode.connect(url)
-    with pytest.raises(EngineError, match=r"/missing\.pem"):
+    with pytest.raises(Unavailable, match=r"/missing\.pem"):
         mode.connect(f"{url}?ssl_ca_certs=/missing.pem")
 
 
@@ -110,7 +111,7 @@ def test_invalid_certificate_is_rejected_unless_verification_is_off(
     tls_url: Callable[..., str], certificates: Certificates, mode: ClientMode, name: str, reason: str
 ) -> None:
     url = tls_url(name)
-    with pytest.raises(EngineError, match=reason):
+    with pytest.raises(Unavailable, match=reason):
         mode.connect(f"{url}?{certificates.trust}")
     mode.connect(f"{url}?ssl_cert_reqs=none&ssl_check_hostname=false")
 
@@ -118,14 +119,14 @@ def test_invalid_certificate_is_rejected_unless_verification_is_off(
 def test_client_certificate(tls_url: Callable[..., str], certificates: Certificates, mode: ClientMode) -> None:
     url = f"{tls_url('valid', '--tls-auth-clients', 'yes')}?{certificates.trust}"
     mode.connect(f"{url}&ssl_certfile={certificates.folder}/valid.pem&ssl_keyfile={certificates.folder}/leaf.key")
-    with pytest.raises(EngineError, match=r"^cannot reach"):
+    with pytest.raises(Unavailable, match=r"\ncannot reach"):
         mode.connect(url)
 
 
 def test_no_fallback_between_tls_and_plain_text(start_tls: StartTls, certificates: Certificates) -> None:
     server, tls_port = start_tls()
     for url in (f"redis://{HOST}:{tls_port}?db=0", f"rediss://{HOST}:{server.port}?{certificates.trust}"):
-        with pytest.raises(EngineError, match=r"^cannot reach"):
+        with pytest.raises(Unavailable, match=r"\ncannot reach"):
             Shampoo.connect(f"{url}&socket_timeout=0.3&socket_connect_timeout=0.3")
 
 
@@ -143,7 +144,7 @@ def test_sentinel_passwords(start_server: StartServer, password: str, query: str
         run_one_job(shampoo)
     with pytest.raises(EngineError, match="rejected the user name or password"):
         Shampoo.connect(url.replace("data", "wrong"))
-    with pytest.raises(EngineError, match="No master found for 'unknown'"):
+    with pytest.raises(Unavailable, match="No master found for 'unknown'"):
         Shampoo.connect(url.replace("service", "unknown"))
 
 
@@ -182,5 +183,5 @@ def test_cluster_over_tls(start_tls: StartTls, certificates: Certificates, mode:
     node, port = start_tls("--cluster-enabled", "yes", "--tls-cluster", "yes")
     node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     run_one_job(mode.connect(f"rediss+cluster://{HOST}:{port}?{certificates.trust}", retry_seconds=45))
-    with pytest.raises(EngineError, match="certificate verify failed"):
+    with pytest.raises(Unavailable, match="certificate verify failed"):
         mode.connect(f"rediss+cluster://{HOST}:{port}")

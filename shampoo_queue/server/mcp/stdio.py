@@ -35,7 +35,8 @@ async def serve_local(
 
     Raises:
         Unauthenticated: The token or principal is invalid.
-        EngineError: Redis is unreachable or misconfigured.
+        Unavailable: Redis is unreachable.
+        EngineError: Redis is misconfigured.
     """
     async with service:
         if token is None:  # this user has direct access to Redis anyway
