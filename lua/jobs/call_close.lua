@@ -10,7 +10,8 @@ local Context = require('lib.context')
 local Idempotency = require('lib.idempotency')
 
 return function(keys, args)
-  local ctx = Context.open(keys, args)
+  local ctx, mismatch = Context.open(keys, args)
+  if mismatch then return Codec.reject(mismatch) end
   if ctx.controls and ctx.controls.paused then return Codec.reject('PAUSED') end
   if Auth.has_token(ctx) and not Auth.principal(ctx) then return Codec.reject('UNAUTHENTICATED') end
   local result, reused = Idempotency.lookup(ctx)

@@ -6,6 +6,7 @@
 --   request_id, slot, digest    see lib.idempotency; empty for a call that is safe to repeat
 local Clock = require('lib.clock')
 local Codec = require('lib.codec')
+local Limits = require('limits')
 local Memo = require('lib.memo')
 local call, format, NUMBER, NEVER = redis.call, string.format, Codec.NUMBER, math.huge
 local PREFIX = Memo.new(function(profile_key) return profile_key:sub(1, -#'profile' - 1) end)
@@ -19,11 +20,15 @@ local function read_controls(profile_key)
   return { paused = paused, drained = drained, limited = limited, throttled = throttled, quotas = quotas }
 end
 
+-- Returns the context, and the error for a script that writes if the profile now has another version's schema.
 function Context.open(keys, args)
   local profile_key = keys[1]
   local prefix = PREFIX[profile_key]
   local now = Clock.now(prefix)
-  local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls')
+  local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls', 'schema')
+  local schema = NUMBER[profile[5]] or 0 -- 0 until the profile's first event
+  local mismatch = schema ~= Limits.schema and schema ~= 0
+    and format('SCHEMA the profile now has schema %s, but this process needs schema %d', profile[5], Limits.schema)
   -- Some fields that other modules fill in are declared here: growing a table costs as much as a command.
   return {
     prefix = prefix, profile_key = profile_key, history_key = HISTORY_KEY[prefix],
@@ -34,7 +39,7 @@ function Context.open(keys, args)
     has_waiters = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see engine.waiters
     controls = profile[4] and read_controls(profile_key),
     conductor = false, granted_project = false, principal_key = false, -- see lib.auth
-  }
+  }, mismatch
 end
 
 function Context.profile_name(ctx) return ctx.prefix:match('{(.*)}') end

@@ -48,6 +48,7 @@ PERSISTENT_ERRORS = {
     "NOFCALL": "it lacks FCALL or denies it to this Redis user; see SHAMPOO_SCRIPTING",
     "NOCOMMAND": "a command that this call needs is disabled on the server",
     "CLOSED": "the client was closed",
+    "SCHEMA": "install the version of shampoo_queue that wrote the profile",
 }
 ACCESS_ERRORS = ("NOAUTH", "WRONGPASS", "NOPERM", "NOFCALL", "NOCOMMAND")
 _REASONS = TRANSIENT_ERRORS | PERSISTENT_ERRORS
@@ -184,10 +185,20 @@ class Call:
             self.reply.__cause__ = error
 
     def _give_up(self) -> None:
-        cause, code = self.reply, error_code(self.reply)
-        no_reply = "the request timed out" if isinstance(cause, exceptions.TimeoutError) else "the connection failed"
-        self.reply = Unavailable(
-            _REASONS.get(code, no_reply), request_id=self.request.request_id, outcome_unknown=self.outcome_unknown
-        )
-        self.reply.retryable = code not in ACCESS_ERRORS
-        self.reply.__cause__ = cause
+        cause = self.reply
+        error = Unavailable(_explain(cause), request_id=self.request.request_id, outcome_unknown=self.outcome_unknown)
+        error.retryable = error_code(cause) not in (*ACCESS_ERRORS, "SCHEMA")
+        error.__cause__ = cause
+        self.reply = error
+
+
+def _explain(error: BaseException) -> str:
+    """Return why a call failed, as the text that follows "queue unavailable: "."""
+    code = error_code(error)
+    if code == "SCHEMA":  # the script's message has both schema numbers
+        return f"{str(error).removeprefix('SCHEMA ')}: {_REASONS[code]}"
+    if code in _REASONS:
+        return _REASONS[code]
+    if isinstance(error, exceptions.TimeoutError):
+        return "the request timed out"
+    return "the connection failed"
