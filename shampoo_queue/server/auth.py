@@ -81,7 +81,9 @@ class RequestContext:
     @property
     def token_id(self) -> str:
         """The public ID of the access token, or an empty string."""
-        return self.token.token_id if self.token else ""
+        if self.token is None:
+            return ""
+        return self.token.token_id
 
     @property
     def operator(self) -> Operator:
@@ -127,7 +129,8 @@ class RequestContext:
         except errors.ConfigurationError as error:
             # The message may describe the deployment, so only the log gets it.
             _warn_once_per_minute(str(error))
-            if (schema := self.queue.transport.schema) not in (0, keys.SCHEMA):
+            schema = self.queue.transport.schema
+            if schema not in (0, keys.SCHEMA):
                 raise errors.Unavailable(
                     f"the profile uses schema {schema}; this server needs schema {keys.SCHEMA}"
                 ) from None
@@ -170,11 +173,7 @@ class Authenticator:
 
     async def identify_request(self, request: Request) -> RequestContext:
         """Identify the caller by the Authorization header, and record the token ID for the access log."""
-        headers = request.headers.getlist("authorization")
-        # A repeated header is ambiguous: a proxy might have checked the other one.
-        scheme, _, value = (headers[0] if len(headers) == 1 else "").partition(" ")
-        credential = value.strip(" ") if scheme.lower() == "bearer" else ""
-        context = await self.identify(credential, request.state.address)
+        context = await self.identify(_read_bearer_credential(request), request.state.address)
         context.wait_for_disconnect = request.receive  # after the body, a disconnect is the only ASGI message
         request.state.token_id = context.token_id
         return context
@@ -187,7 +186,8 @@ class Authenticator:
             RateLimited: There were too many failures from this address in the last minute.
             Unavailable: Redis or the JWT issuer's keys are unreachable.
         """
-        token, identity = tokens.read(credential), None
+        token = tokens.read(credential)
+        identity = None
         if token:
             identity = await self._look_up(token.token_id)
         elif self.verifier:
@@ -203,7 +203,9 @@ class Authenticator:
     async def restore(self, token: TokenCredential, address: str) -> RequestContext | None:
         """Return the context for the token digest stored in a session, or None if the token is unknown."""
         identity = await self._look_up(token.token_id)
-        return self.create_context(identity, token, address) if identity else None
+        if identity is None:
+            return None
+        return self.create_context(identity, token, address)
 
     async def _look_up(self, token_id: str) -> Identity | None:
         if token_id not in self._identities:
@@ -230,11 +232,23 @@ class Authenticator:
         self._limiter.hit(self._failure_limit, key)
 
 
+def _read_bearer_credential(request: Request) -> str:
+    headers = request.headers.getlist("authorization")
+    if len(headers) != 1:  # a repeated header is ambiguous: a proxy might have checked the other one
+        return ""
+    scheme, _, credential = headers[0].partition(" ")
+    if scheme.lower() != "bearer":
+        return ""
+    return credential.strip(" ")
+
+
 def _build_failure_key(address: str, identity: Identity | None, token: TokenCredential | None) -> str:
     """Count known credentials separately, so one revoked token cannot lock out others behind the same address."""
     if identity is None:
         return address
-    return f"{address} token {token.token_id}" if token else f"{address} principal {identity.client_id}"
+    if token:
+        return f"{address} token {token.token_id}"
+    return f"{address} principal {identity.client_id}"
 
 
 @cached(TTLCache(maxsize=256, ttl=60))

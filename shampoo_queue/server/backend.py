@@ -17,7 +17,8 @@ class Backend:
     """Connections to one Redis deployment. The ``environment`` applies to every profile."""
 
     def __init__(self, url: str, environment: Environment, retry_seconds: float) -> None:
-        self._url, self._environment = url, environment
+        self._url = url
+        self._environment = environment
         level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
         self.transport = AsyncTransport(url, keys.GLOBAL_PROFILE, retry_seconds, level=level)
         # Only an operator can add a profile, by issuing a token, so callers cannot make this grow.

@@ -44,11 +44,13 @@ class Monitoring:
     async def _readyz(self, _request: Request) -> Response:
         if self._probe is None or self._probe.done():  # concurrent requests share one probe
             self._probe = asyncio.create_task(_check_redis(self._service.backend))
-        checks = {"redis": await asyncio.shield(self._probe)}
-        checks["draining"] = "the server is shutting down" if self._service.draining.is_set() else "ok"
-        ready = all(result == "ok" for result in checks.values())
-        document = {"status": "ready" if ready else "not ready", "version": __version__, "checks": checks}
-        return JsonResponse(document) if ready else JsonResponse(document, 503, ERROR_HEADERS[503])
+        checks = {"redis": await asyncio.shield(self._probe), "draining": "ok"}
+        if self._service.draining.is_set():
+            checks["draining"] = "the server is shutting down"
+        details = {"version": __version__, "checks": checks}
+        if all(result == "ok" for result in checks.values()):
+            return JsonResponse({"status": "ready", **details})
+        return JsonResponse({"status": "not ready", **details}, 503, ERROR_HEADERS[503])
 
     async def _metrics(self, request: Request) -> Response:
         if self._service.config.open_metrics and request.client and is_loopback(request.client.host):
@@ -72,7 +74,8 @@ async def _check_redis(backend: Backend) -> str:
     except EngineError:
         return "misconfigured"
     except Unavailable as error:
-        if (code := redis_error_code(error)) != "PAUSED":  # a pause is unrelated to this server's health
+        code = redis_error_code(error)
+        if code != "PAUSED":  # a pause is unrelated to this server's health
             return TRANSIENT_ERRORS.get(code) or PERSISTENT_ERRORS.get(code) or "unreachable"
     except CallError as error:
         if not isinstance(error, Unauthenticated):

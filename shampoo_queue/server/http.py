@@ -71,7 +71,8 @@ async def read_body(request: Request, max_bytes: int, verify: Verify | None = No
         TooLarge: The body exceeds ``max_bytes``.
         ClientDisconnect: The client disconnected.
     """
-    too_large, chunks = f"the body exceeds {max_bytes:,} bytes", request.stream()
+    too_large = f"the body exceeds {max_bytes:,} bytes"
+    chunks = request.stream()
     if int(request.headers.get("content-length", 0)) > max_bytes:
         if "expect" not in request.headers:  # with Expect: 100-continue, the upload has not started
             await _discard(chunks)

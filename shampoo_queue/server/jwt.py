@@ -62,7 +62,9 @@ class JwtVerifier:
             raise ConfigurationError("a JWT issuer and audience are required")
         if not keys.PROFILE.fullmatch(profile):
             raise ConfigurationError(f"invalid profile name {profile!r}")
-        self.issuer, self.audience, self.profile = issuer, audience, profile
+        self.issuer = issuer
+        self.audience = audience
+        self.profile = profile
         self._client_claim = client_claim
         self._keys = _KeyCache(str(jwks))
 
@@ -94,14 +96,18 @@ class JwtVerifier:
 
     def _parse_identity(self, claims: dict[str, Any]) -> Identity | None:
         """Read the principal and scope. If a token has several of our scopes, the first in `SCOPES` applies."""
-        client_id, scopes = claims.get(self._client_claim), claims.get("scope")
+        client_id = claims.get(self._client_claim)
+        scopes = claims.get("scope")
         if isinstance(scopes, str):
             scopes = scopes.split(" ")
         if not isinstance(scopes, list) or not isinstance(client_id, str) or not _CLIENT_ID.fullmatch(client_id):
             return None
         if not isinstance(claims["exp"], int | float) or claims["exp"] > _MAX_EXPIRY:
             return None
-        return next((Identity(client_id, self.profile, scope) for scope in SCOPES if scope in scopes), None)
+        for scope in SCOPES:
+            if scope in scopes:
+                return Identity(client_id, self.profile, scope)
+        return None
 
 
 class _KeyCache:
@@ -117,7 +123,8 @@ class _KeyCache:
             raise ConfigurationError("the JWT key set must be a file or an https URL")
         self._source = source
         self._keys: list[jwt.PyJWK] = []
-        self._attempted_at = self._loaded_at = -math.inf
+        self._attempted_at = -math.inf
+        self._loaded_at = -math.inf
         self._lock = asyncio.Lock()
 
     async def get(self, key_id: str | None, algorithm: str) -> jwt.PyJWK | None:
@@ -132,7 +139,9 @@ class _KeyCache:
 
     def _find(self, key_id: str | None, algorithm: str) -> jwt.PyJWK | None:
         matches = [key for key in self._keys if key.algorithm_name == algorithm and key_id in (None, key.key_id)]
-        return matches[0] if len(matches) == 1 else None
+        if len(matches) != 1:
+            return None
+        return matches[0]
 
     async def _refresh(self) -> None:
         async with self._lock:

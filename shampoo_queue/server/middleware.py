@@ -41,14 +41,20 @@ class Middleware:
     def __init__(self, app: ASGIApp, service: ToolService) -> None:
         self._app = app
         self._service = service
-        self._config = config = service.config
+        config = service.config
+        self._config = config
         self._hosts = {host.lower().strip("[]") for host in (*_LOOPBACK_HOSTS, config.host, *config.hosts)}
         self._origins = [origin.lower().rstrip("/") for origin in config.origins]
         self._waiting = 0  # open requests that are waiting for their body or in a long poll
         self._respond: ASGIApp = self._convert_errors
         if self._origins:
-            allow, expose = ["Authorization", *REQUEST_HEADERS], list(RESPONSE_HEADERS)
-            self._respond = CORSMiddleware(self._respond, self._origins, ("GET", "POST"), allow, expose_headers=expose)
+            self._respond = CORSMiddleware(
+                self._respond,
+                allow_origins=self._origins,
+                allow_methods=("GET", "POST"),
+                allow_headers=["Authorization", *REQUEST_HEADERS],
+                expose_headers=list(RESPONSE_HEADERS),
+            )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request and log it, without headers, query string or secrets.
@@ -57,16 +63,20 @@ class Middleware:
         """
         if scope["type"] != "http":
             return await self._app(scope, receive, send)
-        started_at, request = now(), Request(scope)
+        started_at = now()
+        request = Request(scope)
         state = request.state
         state.request_id = request.headers.get("x-request-id", "")
         if not _REQUEST_ID.fullmatch(state.request_id) or "shp_" in state.request_id:  # not safe to log
             state.request_id = secrets.token_hex(8)  # a counter would reveal traffic
         state.address = request.client.host if request.client else ""
-        state.token_id, state.status = "", 0
+        state.token_id = ""
+        state.status = 0
         if self._config.behind_proxy:
             state.address = _parse_address(_get_last_hop(request.headers, "x-forwarded-for")) or state.address
-            scope["scheme"] = "http" if _get_last_hop(request.headers, "x-forwarded-proto") == "http" else "https"
+            scope["scheme"] = "https"
+            if _get_last_hop(request.headers, "x-forwarded-proto") == "http":
+                scope["scheme"] = "http"
 
         async def send_with_id(message: Message) -> None:
             if message["type"] == "http.response.start":
@@ -83,10 +93,12 @@ class Middleware:
         except ClientDisconnect:
             state.status = _CLIENT_CLOSED_REQUEST
         finally:
-            # A busy worker sends hundreds of these per second, and the history already records their effects.
-            routine = state.status == 200 and scope["path"] == "/v1/client/worker.exchange.v1"
+            level = logging.INFO
+            if state.status == 200 and scope["path"] == "/v1/client/worker.exchange.v1":
+                # A busy worker sends hundreds of these per second, and the history already records their effects.
+                level = logging.DEBUG
             access_log.log(
-                logging.DEBUG if routine else logging.INFO,
+                level,
                 "%s %s %s %d %.1fms id=%s token=%s",
                 state.address or "-",
                 _sanitize(request.method),
@@ -114,8 +126,10 @@ class Middleware:
             if error.status_code == 405:
                 methods = (error.headers or {}).get("Allow", "GET, HEAD").split(", ")
                 response = ErrorResponse(MethodNotAllowed(), allow=", ".join(sorted(methods)))
+            elif error.status_code == 404:
+                response = ErrorResponse(NotFound())
             else:
-                response = ErrorResponse(NotFound() if error.status_code == 404 else BadRequest())
+                response = ErrorResponse(BadRequest())
         except CallError as error:
             response = ErrorResponse(error)
         except Exception as error:
@@ -128,7 +142,8 @@ class Middleware:
     async def _admit(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Reject bad headers, unknown hosts and origins, and requests during overload or shutdown."""
         headers = Headers(scope=scope)
-        if problem := _find_header_problem(headers):
+        problem = _find_header_problem(headers)
+        if problem:
             return await ErrorResponse(BadRequest(problem), connection="close")(scope, receive, send)
         if scope["path"] in _PROBE_PATHS:
             return await self._app(scope, receive, send)
@@ -187,8 +202,10 @@ def _get_last_hop(headers: Headers, name: str) -> str:
 
 def _parse_address(text: str) -> str | None:
     match = _HOST_AND_PORT.fullmatch(text)
+    if match:
+        text = match["host"].strip("[]")
     try:
-        return str(ipaddress.ip_address(match["host"].strip("[]") if match else text))
+        return str(ipaddress.ip_address(text))
     except ValueError:
         return None
 

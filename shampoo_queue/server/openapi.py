@@ -96,7 +96,8 @@ def _hoist_definitions(schemas: Json, node: Json) -> Json:
 
 
 def _describe_tool(tool: Tool) -> Json:
-    request_headers, response_headers = ["X-Request-Id", "Shampoo-Holder"], []
+    request_headers = ["X-Request-Id", "Shampoo-Holder"]
+    response_headers = []
     if tool.writes:
         request_headers += ["Idempotency-Key", "Shampoo-Fence"]
         response_headers += ["Idempotency-Replayed", "Shampoo-Durability"]
@@ -106,7 +107,8 @@ def _describe_tool(tool: Tool) -> Json:
     body = {"schema": argument_schema(tool), "example": _fill_placeholders(tool.example)}
     example = _fill_placeholders(tool.example_result)
     success = _describe_response("The tool's result.", result_schema(tool), response_headers, example=example)
-    if links := _describe_links(tool.name):
+    links = _describe_links(tool.name)
+    if links:
         success["links"] = links
     return {
         "operationId": tool.name,
@@ -123,7 +125,9 @@ def _describe_links(tool: str) -> Json:
     """Describe the calls that can follow a tool, and the values they take from its response."""
     if tool in ("job_create", "job_claim"):
         job = {"job_id": "$response.body#/job_id"}
-        fence = {"parameters": {"Shampoo-Fence": "$response.header.Shampoo-Fence"}} if tool == "job_claim" else {}
+        fence = {}
+        if tool == "job_claim":
+            fence = {"parameters": {"Shampoo-Fence": "$response.header.Shampoo-Fence"}}
         return {
             "complete": {"operationId": "job_complete", "requestBody": job | {"outcome": "completed"}} | fence,
             "fail": {"operationId": "job_complete", "requestBody": job | {"outcome": "failed"}} | fence,
@@ -141,10 +145,13 @@ def _describe_links(tool: str) -> Json:
 
 def _describe_errors(codes: Iterable[str]) -> Json:
     """Return one response per status, as a reference where a shared component has the same codes."""
-    shared, responses = _group_by_status(_CALL_ERRORS), {}
+    shared = _group_by_status(_CALL_ERRORS)
+    responses = {}
     for status, group in sorted(_group_by_status(codes).items()):
-        reference = {"$ref": f"#/components/responses/Status{status}"}
-        responses[str(status)] = reference if group == shared.get(status) else _describe_error(status, group)
+        if group == shared.get(status):
+            responses[str(status)] = {"$ref": f"#/components/responses/Status{status}"}
+        else:
+            responses[str(status)] = _describe_error(status, group)
     return responses
 
 
@@ -162,10 +169,11 @@ def _describe_error(status: int, codes: list[str]) -> Json:
 
 
 def _describe_response(description: str, schema: Json, headers: Iterable[str] = (), **examples: Any) -> Json:
+    media_type = "text/plain" if schema == _STRING else "application/json"
     return {
         "description": description,
         "headers": {name: {"$ref": f"#/components/headers/{name}"} for name in ("X-Request-Id", *headers)},
-        "content": {"text/plain" if schema == _STRING else "application/json": {"schema": schema, **examples}},
+        "content": {media_type: {"schema": schema, **examples}},
     }
 
 

@@ -33,7 +33,9 @@ class RetentionTask(PeriodicTask):
         step = yield from retention.prune_step()
         while step.status == "more" and now() < deadline:
             step = yield from retention.prune_step()
-        return [f"cannot {self._action}: {step.error}"] if step.status == "failed" else []
+        if step.status == "failed":
+            return [f"cannot {self._action}: {step.error}"]
+        return []
 
 
 async def run_retention(list_profiles: ListProfiles) -> None:

@@ -63,7 +63,9 @@ class McpEndpoint:
         response: list[Message] = []
 
         async def receive() -> Message:
-            return pending.pop() if pending else await request.receive()
+            if pending:
+                return pending.pop()
+            return await request.receive()
 
         async def send(event: Message) -> None:
             response.append(event)

@@ -55,11 +55,14 @@ async def serve_remote(url: str, token: str, *, extensions: bool, holder: str | 
 
 
 async def _serve(extensions: bool, call_tool: CallTool, holder: str | None) -> None:
-    call_tool = partial(call_tool, holder=default_holder() if holder is None else holder)
+    if holder is None:
+        holder = default_holder()
+    call_tool = partial(call_tool, holder=holder)
     # Exit immediately: a thread blocked on stdin cannot be interrupted, and all state is in Redis.
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, os._exit, 128 + number)
-    reader, writer = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
+    reader = os.fdopen(os.dup(0), "rb")
+    writer = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # stray prints go to stderr, so that they cannot corrupt the protocol
     await StdioTransport(call_tool, reader, writer).serve(ALL_TOOLS if extensions else TOOLS)
 
@@ -73,7 +76,8 @@ class StdioTransport:
 
     def __init__(self, call_tool: CallTool, reader: BinaryIO, writer: BinaryIO) -> None:
         self._call_tool = call_tool
-        self._reader, self._writer = reader, writer
+        self._reader = reader
+        self._writer = writer
         self._pending = 0
 
     async def serve(self, tools: Iterable[Tool]) -> None:

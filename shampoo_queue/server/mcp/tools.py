@@ -119,10 +119,14 @@ async def _call_tool(
         hint = f"{params.name} is an extension tool; start the server with --with-extensions"
         raise MCPError(code=mcp_types.INVALID_PARAMS, message=UnknownTool(hint).message)
     call: ParsedMessage
-    call_tool, call = context.request.state.tool_call if isinstance(context.request, Request) else context.request
+    if isinstance(context.request, Request):  # over HTTP
+        call_tool, call = context.request.state.tool_call
+    else:
+        call_tool, call = context.request
+    arguments = {} if call.arguments is None else call.arguments
     call.dispatched = True
     try:
-        result = await call_tool(params.name, {} if call.arguments is None else call.arguments, **call.options)
+        result = await call_tool(params.name, arguments, **call.options)
     except UnknownTool as error:
         raise MCPError(code=mcp_types.INVALID_PARAMS, message=error.message) from None
     except CallError as error:
@@ -188,10 +192,13 @@ def parse_message(raw: bytes) -> ParsedMessage:
         body = parse_object(raw)
     except BadRequest as error:
         raise MalformedMessage(PARSE_ERROR, error.message) from None
-    arguments, options = None, {}
-    if body.get("method") == "tools/call" and isinstance(params := body.get("params"), dict):
+    arguments = None
+    options = {}
+    params = body.get("params")
+    if body.get("method") == "tools/call" and isinstance(params, dict):
         arguments = params.pop("arguments", None)
-        if isinstance(meta := params.get("_meta"), dict):
+        meta = params.get("_meta")
+        if isinstance(meta, dict):
             options = {name: meta.pop(f"shampoo/{name}") for name in _OPTIONS if f"shampoo/{name}" in meta}
     try:
         encoded = json.dumps(body, ensure_ascii=False, separators=(",", ":")).encode()

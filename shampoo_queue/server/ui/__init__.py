@@ -16,7 +16,8 @@ from shampoo_queue.server.ui.rendering import redirect, serve_static
 def build_routes(service: ToolService) -> list[BaseRoute]:
     """Return the dashboard's routes."""
     login = Login(service)
-    view, action = login.protect_view, login.protect_action
+    view = login.protect_view
+    action = login.protect_action
     return [
         Route("/", lambda _request: redirect("/ui")),
         Route("/tools", show_catalogue),

@@ -58,9 +58,14 @@ async def update_jobs(page: Page, form: Form, action: str) -> Response:
         raise NotFound
     await page.user.verify()
     pairs = re.findall(r"([0-9a-f-]{36})\.([0-9]{1,18})", form.get("jobs", ""))
-    reason, succeeded, rejected = form.get("reason") or CANCEL_REASON, 0, Counter[str]()
+    reason = form.get("reason") or CANCEL_REASON
+    succeeded = 0
+    rejected = Counter[str]()
     for batch in Selection({job_id: int(event) for job_id, event in pairs}).batches():
-        operation = controls.retry_many(batch) if action == "retry" else controls.cancel_many(batch, reason)
+        if action == "retry":
+            operation = controls.retry_many(batch)
+        else:
+            operation = controls.cancel_many(batch, reason)
         result = await page.user.execute(operation)
         succeeded += len(result.succeeded)
         rejected.update(ERRORS_BY_CODE[code].base_message for _, code in result.rejected)
@@ -70,7 +75,8 @@ async def update_jobs(page: Page, form: Form, action: str) -> Response:
 
 async def update_kind(page: Page, form: Form) -> Response:
     """Pause or resume a kind."""
-    action, controls = form.get("action", ""), page.user.controls
+    action = form.get("action", "")
+    controls = page.user.controls
     change = {"pause": controls.pause, "resume": controls.resume}.get(action)
     if change is None:
         raise NotFound
@@ -100,12 +106,15 @@ async def _apply(page: Page, change: Awaitable[object], path: str, action: str) 
         if error.http_status not in (403, 409) and not isinstance(error, QuotaExceeded):
             raise
         return page.redirect_with_flash(path, error.code)
-    return page.redirect_with_flash(path, "already_revoked" if action == "revoke" and not changed else action)
+    if action == "revoke" and not changed:
+        return page.redirect_with_flash(path, "already_revoked")
+    return page.redirect_with_flash(path, action)
 
 
 def list_job_actions(user: RequestContext, role: Role, job: Mapping[str, Any], *, group_delayed: bool) -> set[str]:
     """Return the actions of `update_job` that would currently succeed for this user."""
-    owns, claimed = job["owner"] == user.identity.client_id, job["state"] == "claimed"
+    owns = job["owner"] == user.identity.client_id
+    claimed = job["state"] == "claimed"
     waits_for_group = group_delayed and job["status"] in _WAITING_STATUSES
     allowed = {
         "release": claimed and (role.conductor or owns),
@@ -118,10 +127,13 @@ def list_job_actions(user: RequestContext, role: Role, job: Mapping[str, Any], *
 
 def list_lane_choices(user: RequestContext, role: Role, lane: Mapping[str, Any]) -> dict[str, tuple[str, ...]]:
     """Return the ``states``, review ``decisions`` and merge ``outcomes`` that would currently succeed for this user."""
-    can_write, decisions = user.has_scope("ops:write"), _REVIEW_DECISIONS.get(lane["review_state"], ())
+    can_write = user.has_scope("ops:write")
+    decisions = _REVIEW_DECISIONS.get(lane["review_state"], ())
     if not (can_write and role.conductor):
         can_submit = can_write and "submit" in decisions and lane["assignee"] == user.identity.client_id
-        return {"states": (), "decisions": decisions if can_submit else (), "outcomes": ()}
+        if not can_submit:
+            decisions = ()
+        return {"states": (), "decisions": decisions, "outcomes": ()}
     allowed = {
         "merged": lane["state"] == "done" and lane["review_state"] == "approved",
         "conflicted": lane["state"] in ("in_progress", "done"),

@@ -34,8 +34,9 @@ class Entry:
         self.tool = tool
         self.arguments = []
         for name in (*tool.required, *tool.optional):
-            schema, description = non_null_schema(tool, name), tool.arguments.model_fields[name].description
-            self.arguments.append(FieldRow(name, schema["type"], describe_limits(name, schema), description or ""))
+            schema = non_null_schema(tool, name)
+            description = tool.arguments.model_fields[name].description or ""
+            self.arguments.append(FieldRow(name, schema["type"], describe_limits(name, schema), description))
         self.results = list(_describe_results(tool))
         self.errors = _describe_errors(tool.error_codes)
         self.examples = _build_examples(tool)
@@ -48,7 +49,8 @@ class Entry:
 async def show_catalogue(request: Request) -> Response:
     """Show the tools, hiding those that do not match every word of the ``q`` parameter."""
     query = request.query_params.get("q", "")[:_MAX_QUERY_LENGTH]
-    entries, words = [Entry(tool) for tool in TOOLS], query.lower().split()
+    words = query.lower().split()
+    entries = [Entry(tool) for tool in TOOLS]
     matches = {entry.tool.name for entry in entries if all(word in entry.search_text for word in words)}
     common_errors = _describe_errors(COMMON_ERRORS)
     return render(request, "catalogue.html", query=query, entries=entries, matches=matches, common_errors=common_errors)
@@ -58,10 +60,14 @@ def _describe_results(tool: Tool) -> Iterator[FieldRow]:
     schema = result_schema(tool)
     schema = schema.get("oneOf", [schema])[0]  # for job_claim, the variant with a job
     for name, field in schema["properties"].items():
-        json_type = field.get("type") or ("boolean" if isinstance(field.get("const"), bool) else "string")
-        description = "replays only" if "const" in field and name not in schema["required"] else ""
+        json_type = field.get("type", "string")
+        if isinstance(field.get("const"), bool):
+            json_type = "boolean"
+        description = ""
         if json_type == "array":
             description = "objects with " + ", ".join(LaneEntry.model_fields)
+        elif "const" in field and name not in schema["required"]:
+            description = "replays only"
         yield FieldRow(name, json_type, describe_limits("", field), description)
 
 
@@ -71,7 +77,8 @@ def _describe_errors(codes: Iterable[str]) -> dict[type[CallError], str]:
 
 def _build_examples(tool: Tool) -> dict[str, tuple[str, str]]:
     """Return a sample call and its result for each interface."""
-    arguments, result = dict(tool.example), dict(tool.example_result)
+    arguments = dict(tool.example)
+    result = dict(tool.example_result)
     document = json.dumps(result, indent=2)
     keywords = ", ".join(f"{name}={value!r}" for name, value in arguments.items())
     options = " ".join(f"--{name.replace('_', '-')} {shlex.quote(str(value))}" for name, value in arguments.items())

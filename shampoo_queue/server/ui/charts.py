@@ -8,7 +8,9 @@ from itertools import groupby
 from statistics import fmean
 from typing import Any
 
-WIDTH, HEIGHT = 600, 120  # viewBox units
+# In viewBox units.
+WIDTH = 600
+HEIGHT = 120
 _TABLE_ROWS = 12
 _COUNTERS = ("created", "claimed", "completed", "failed")
 _WEIGHTS = {"wait_ms": "claimed", "run_ms": "runs"}  # the number of jobs behind each mean
@@ -33,10 +35,13 @@ class ThroughputChart(Summary):
         self.empty = not any(self.totals.values())
         self.axis_max = _choose_axis_max([max(each["created"], each["completed"] + each["failed"]) for each in buckets])
         self.created = "".join(_plot_lines(buckets, "created", self.axis_max))
-        self.completed = self.failed = ""
+        self.completed = ""
+        self.failed = ""
         for index, bucket in enumerate(buckets):
-            left, right = index * WIDTH // len(buckets) + 1, (index + 1) * WIDTH // len(buckets) - 1
-            completed, failed = (bucket[name] / self.axis_max * HEIGHT for name in ("completed", "failed"))
+            left = index * WIDTH // len(buckets) + 1
+            right = (index + 1) * WIDTH // len(buckets) - 1
+            completed = bucket["completed"] / self.axis_max * HEIGHT
+            failed = bucket["failed"] / self.axis_max * HEIGHT
             self.completed += f"M{left} {HEIGHT}H{right}v-{completed:.1f}H{left}z"
             self.failed += f"M{left} {HEIGHT - completed:.1f}H{right}v-{failed:.1f}H{left}z"
 
@@ -62,8 +67,10 @@ def tabulate(buckets: Buckets) -> dict[str, Summary]:
 def _average(buckets: Buckets, field: str) -> float | None:
     """Average a duration over buckets, weighted by the number of jobs in each."""
     measured = [bucket for bucket in buckets if bucket[field] is not None]
+    if not measured:
+        return None
     weights = [bucket[_WEIGHTS[field]] for bucket in measured]
-    return fmean([bucket[field] for bucket in measured], weights) if measured else None
+    return fmean([bucket[field] for bucket in measured], weights)
 
 
 def _plot_lines(buckets: Buckets, field: str, axis_max: int) -> Iterator[str]:

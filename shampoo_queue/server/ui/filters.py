@@ -35,9 +35,13 @@ _EVENT_TONES = {
 def format_untrusted(value: object, max_length: int = 160, placeholder: str = "") -> Markup:
     """Render untrusted text on one line: escaped, truncated, bidi-isolated, with invisible characters revealed."""
     text = str(value)
+    if not text and placeholder:
+        return Markup('<span class="placeholder">{}</span>').format(placeholder)
     if not text:
-        return Markup('<span class="placeholder">{}</span>').format(placeholder) if placeholder else Markup("")
-    line = _reveal_invisible(text[:max_length]) + ("…" if len(text) > max_length else "")
+        return Markup("")
+    line = _reveal_invisible(text[:max_length])
+    if len(text) > max_length:
+        line += "…"
     line = re.sub(r"\A | \Z", "‹U+0020›", line)
     return Markup('<bdi class="untrusted">{}</bdi>').format(re.sub(r"[\t\n]", " ", line))
 
@@ -52,16 +56,23 @@ def _reveal_invisible(text: str) -> str:
     result = []
     marks = _MAX_COMBINING_MARKS  # a leading mark would attach to the surrounding text
     for character in text:
-        marks = marks + 1 if unicodedata.category(character).startswith("M") else 0
+        if unicodedata.category(character).startswith("M"):
+            marks += 1
+        else:
+            marks = 0
         visible = character in "\t\n" or (character.isprintable() and character not in _INVISIBLE)
-        result.append(character if visible and marks <= _MAX_COMBINING_MARKS else f"‹U+{ord(character):04X}›")
+        if visible and marks <= _MAX_COMBINING_MARKS:
+            result.append(character)
+        else:
+            result.append(f"‹U+{ord(character):04X}›")
     return "".join(result)
 
 
 def format_inline_code(text: str) -> Markup:
     """Escape text and render spans in double backticks as code."""
-    parts = enumerate(text.split("``"))
-    return Markup("").join(Markup("<code>{}</code>").format(part) if index % 2 else part for index, part in parts)
+    parts = text.split("``")
+    parts[1::2] = [Markup("<code>{}</code>").format(code) for code in parts[1::2]]
+    return Markup("").join(parts)
 
 
 def format_duration(seconds: float) -> str:
@@ -100,7 +111,9 @@ def format_datetime(timestamp: str) -> str:
 def format_remaining(deadline: str, now: str) -> str:
     """Format the time until a deadline."""
     seconds = (datetime.fromisoformat(deadline) - datetime.fromisoformat(now)).total_seconds()
-    return f"{format_duration(seconds)} left" if seconds > 0 else "expired"
+    if seconds <= 0:
+        return "expired"
+    return f"{format_duration(seconds)} left"
 
 
 def format_age(timestamp: str, now: str) -> str:
@@ -110,7 +123,11 @@ def format_age(timestamp: str, now: str) -> str:
 
 def get_event_tone(event: str, new_state: str = "") -> str:
     """Return the suffix of the ``tone-*`` CSS class that colors an event."""
-    return _EVENT_TONES.get(event) or (new_state if event.startswith("lane.") and new_state else "none")
+    if event in _EVENT_TONES:
+        return _EVENT_TONES[event]
+    if event.startswith("lane.") and new_state:
+        return new_state
+    return "none"
 
 
 def build_job_url(job_id: str) -> str:

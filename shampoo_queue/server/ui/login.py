@@ -54,7 +54,8 @@ class Login:
             await user.verify()
             if user.token is None or not user.has_scope("ops:read"):
                 raise Denied("the dashboard requires a token with the ops:read or ops:write scope")
-            cookie, csrf = secrets.token_urlsafe(32), secrets.token_urlsafe(24)
+            cookie = secrets.token_urlsafe(32)
+            csrf = secrets.token_urlsafe(24)
             record = orjson.dumps([user.token.token_id, user.token.digest, csrf])
             await self._backend.send_command("SET", _build_key(cookie), record, "EX", _SESSION_SECONDS)
         except CallError as error:
@@ -77,16 +78,21 @@ class Login:
             page = None
             try:
                 page = await self._load_session(request)
-                return await view(page, **request.path_params) if page else _redirect_to_sign_in(request)
+                if page is None:
+                    return _redirect_to_sign_in(request)
+                return await view(page, **request.path_params)
             except Unauthenticated:  # the token expired or was revoked after sign-in
                 await self._end_session(request)
                 return _redirect_to_sign_in(request)
             except ClientDisconnect:
                 raise
+            except CallError as cause:
+                error = cause
             except Exception as cause:
-                request_id = request.state.request_id
-                error = cause if isinstance(cause, CallError) else report_internal_error(cause, request_id)
-                return page.render("error.html", error=error) if page else render(request, "error.html", error)
+                error = report_internal_error(cause, request.state.request_id)
+            if page is None:
+                return render(request, "error.html", error)
+            return page.render("error.html", error=error)
 
         return endpoint
 
@@ -104,16 +110,21 @@ class Login:
     async def _load_session(self, request: Request) -> Page | None:
         """Look up the cookie's session. Each later operation checks that its token is still valid."""
         cookie = _get_cookie(request)
-        record = await self._backend.send_command("GET", _build_key(cookie)) if cookie else None
+        if not cookie:
+            return None
+        record = await self._backend.send_command("GET", _build_key(cookie))
         if record is None:
             return None
         token_id, digest, csrf = orjson.loads(record)
         request.state.token_id = token_id
         user = await self._auth.restore(TokenCredential(token_id, digest), request.state.address)
-        return Page(request, user, csrf) if user else None
+        if user is None:
+            return None
+        return Page(request, user, csrf)
 
     async def _end_session(self, request: Request) -> None:
-        if cookie := _get_cookie(request):
+        cookie = _get_cookie(request)
+        if cookie:
             await self._backend.send_command("DEL", _build_key(cookie))
 
 
@@ -123,7 +134,8 @@ def _build_key(cookie: str) -> str:
 
 async def _read_form(request: Request, page: Page | None) -> Form:
     """Parse a form. Raises `Denied` if it came from another site or lacks the session's CSRF token."""
-    body = await read_body(request, _MAX_SESSION_FORM_BYTES if page else _MAX_FORM_BYTES)
+    max_bytes = _MAX_SESSION_FORM_BYTES if page else _MAX_FORM_BYTES
+    body = await read_body(request, max_bytes)
     try:
         form = dict(parse_qsl(body.decode(), keep_blank_values=True, max_num_fields=_MAX_FORM_FIELDS, errors="strict"))
     except ValueError:
@@ -161,7 +173,9 @@ def _redirect_to_sign_in(request: Request) -> Response:
 
 
 def _get_cookie_name(request: Request) -> str:
-    return "__Host-shampoo" if request.url.is_secure else "shampoo"
+    if request.url.is_secure:
+        return "__Host-shampoo"
+    return "shampoo"
 
 
 def _get_cookie(request: Request) -> str | None:

@@ -66,7 +66,7 @@ class Page:
 
     def read_filters(self, *names: str) -> dict[str, Any]:
         """Return the named query parameters that are not empty."""
-        return {name: value for name in names if (value := self.get(name))}
+        return {name: self.get(name) for name in names if self.get(name)}
 
     def render(self, name: str, **values: Any) -> Response:
         """Render a template with the user's navigation and flash message."""
@@ -82,7 +82,9 @@ class Page:
             return None
         if code in ERRORS_BY_CODE:
             return {"text": f"Rejected: {ERRORS_BY_CODE[code].base_message}.", "tone": "failed"}
-        return {"text": _FLASH_MESSAGES[code], "tone": "completed"} if code in _FLASH_MESSAGES else None
+        if code in _FLASH_MESSAGES:
+            return {"text": _FLASH_MESSAGES[code], "tone": "completed"}
+        return None
 
     def _sign(self, path: str, code: str) -> str:
         return hmac.new(self.csrf.encode(), f"{path} {code}".encode(), hashlib.sha256).hexdigest()[:20]
@@ -90,7 +92,8 @@ class Page:
 
 def render(request: Request, name: str, error: CallError | None = None, **values: Any) -> Response:
     """Render a page with the status of ``error`` or, for ``?part=live``, only the blocks that live.js refreshes."""
-    template, status = _TEMPLATES.get_template(name), error.http_status if error else 200
+    template = _TEMPLATES.get_template(name)
+    status = error.http_status if error else 200
     values = {"user": None, "csrf": "", "flash": None, "now": "", "path": request.url.path, "error": error} | values
     if request.query_params.get("part") == "live" and not error:
         return _render_live_blocks(request, template, values)

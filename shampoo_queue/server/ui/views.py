@@ -43,6 +43,9 @@ async def show_overview(page: Page) -> Response:
     started_at = time.perf_counter()
     role = await page.user.verify()
     round_trip_ms = (time.perf_counter() - started_at) * 1_000
+    redis_info = None
+    if role.all_projects:
+        redis_info = await page.user.queue.execute(stats.read_info())
     return page.render(
         "overview.html",
         now=counts.now,
@@ -54,7 +57,7 @@ async def show_overview(page: Page) -> Response:
         wait_times=charts.DurationChart(buckets, "wait_ms"),
         run_times=charts.DurationChart(buckets, "run_ms"),
         rows=charts.tabulate(buckets),
-        redis=await page.user.queue.execute(stats.read_info()) if role.all_projects else None,
+        redis=redis_info,
         round_trip_ms=round_trip_ms,
     )
 
@@ -88,11 +91,14 @@ async def confirm_bulk(page: Page, action: str) -> Response:
 
 async def show_kinds(page: Page) -> Response:
     """Show each kind's counts, limits and pause."""
-    counts, role = await page.user.run(stats.count_jobs), await page.user.verify()
+    counts = await page.user.run(stats.count_jobs)
+    role = await page.user.verify()
     kinds: dict[str, dict[str, Any]] = {row["kind"]: dict(row) for row in counts.kinds}
     if role.all_projects:  # the counts omit kinds that have no jobs
         controls = await page.user.execute(page.user.controls.controls())
-        paused, limits, rate_limits = controls["paused_kinds"], controls["limited_kinds"], controls["rate_limits"]
+        paused = controls["paused_kinds"]
+        limits = controls["limited_kinds"]
+        rate_limits = controls["rate_limits"]
         for kind in (*paused, *limits, *rate_limits):
             kinds.setdefault(kind, {"paused": kind in paused, "limit": limits.get(kind), "rate": rate_limits.get(kind)})
     can_pause = role.all_projects and await actions.can_operate(page.user)
@@ -107,12 +113,15 @@ async def show_schedules(page: Page) -> Response:
 
 async def show_jobs(page: Page) -> Response:
     """Show one page of jobs, most recently created first, or go to the job that ``id`` names."""
-    if job_id := page.request.query_params.get("id", "").strip():
+    job_id = page.request.query_params.get("id", "").strip()
+    if job_id:
         return redirect(build_job_url(job_id.lower()))
     filters = page.read_filters(*_JOB_FILTERS)
     query = records.list_jobs(page.user.caller, limit=_PAGE_SIZE, cursor=page.get("cursor"), **_to_arguments(filters))
     listing = await page.user.execute(query)
-    bulk_actions = triage.ACTION_STATUSES if await actions.can_operate(page.user) else {}
+    bulk_actions: Mapping[str, Any] = {}
+    if await actions.can_operate(page.user):
+        bulk_actions = triage.ACTION_STATUSES
     paging = _describe_paging(page, filters, listing.cursor)
     return page.render(
         "jobs.html",
@@ -207,7 +216,8 @@ async def show_principals(page: Page) -> Response:
     cursors = {name: page.request.query_params.get(name, "") for name in ("principals", "tokens")}
     principals, next_principals = await page.user.execute(registry.read_page(Principal, cursors["principals"]))
     tokens, next_tokens = await page.user.execute(registry.read_page(Token, cursors["tokens"]))
-    role, now = await page.user.verify(), _format_now()
+    role = await page.user.verify()
+    now = _format_now()
     return page.render(
         "principals.html",
         now=now,
@@ -215,8 +225,8 @@ async def show_principals(page: Page) -> Response:
         tokens=[(token, _get_token_status(token, now), actions.can_revoke(page.user, role, token)) for token in tokens],
         role=role,
         cursors=cursors,
-        next_principals=cursors | {"principals": next_principals} if next_principals else None,
-        next_tokens=cursors | {"tokens": next_tokens} if next_tokens else None,
+        next_principals=_build_next_query(cursors, "principals", next_principals),
+        next_tokens=_build_next_query(cursors, "tokens", next_tokens),
     )
 
 
@@ -228,21 +238,34 @@ async def show_not_found(page: Page, rest: str) -> Response:
     raise NotFound("there is no such page")
 
 
+def _build_next_query(query: dict[str, Any], name: str, cursor: str | None) -> dict[str, Any] | None:
+    """Return the query parameters of the next page, or None if this is the last."""
+    if not cursor:
+        return None
+    return query | {name: cursor}
+
+
 def _describe_paging(page: Page, filters: dict[str, Any], next_cursor: str | None) -> dict[str, Any]:
-    next_query = filters | {"cursor": next_cursor} if next_cursor else None
+    next_query = _build_next_query(filters, "cursor", next_cursor)
     return {"filters": filters, "page_size": _PAGE_SIZE, "cursor": page.get("cursor"), "next": next_query}
 
 
 def _to_arguments(filters: Mapping[str, str]) -> dict[str, Any]:
     """Convert job filters from the names in a URL to those of the queries."""
-    arguments = {"lane_id" if name == "lane" else name: value for name, value in filters.items()}
-    return arguments | {"project": ""} if arguments.pop("untagged", None) else arguments
+    arguments = dict(filters)
+    if "lane" in arguments:
+        arguments["lane_id"] = arguments.pop("lane")
+    if arguments.pop("untagged", None):
+        arguments["project"] = ""
+    return arguments
 
 
 def _get_token_status(token: Token, now: str) -> str:
     if not token.live:
         return "revoked"
-    return "expired" if token.expires_at and token.expires_at <= now else "live"
+    if token.expires_at and token.expires_at <= now:
+        return "expired"
+    return "live"
 
 
 def _format_now() -> str:
