@@ -97,7 +97,9 @@ class QueueCalls:
         try:
             reply = self._send_exchange(command)
         except ToolError as error:
-            retry_seconds = self.outage.record_failure(error) if isinstance(error, Unavailable | Internal) else 0.0
+            retry_seconds = 0.0
+            if isinstance(error, Unavailable | Internal):
+                retry_seconds = self.outage.record_failure(error)
             self._post(self._machine.exchange_failed, error, retry_seconds)
             return
         self.outage.record_success()

@@ -75,11 +75,16 @@ def _check_command(command: str) -> None:
     syntax = subprocess.run([SHELL, "-nc", command], capture_output=True, errors="replace", check=False)
     if syntax.returncode or not command.strip():
         raise ConfigurationError(f"--exec needs a valid shell command: {syntax.stderr.strip() or 'it is empty'}")
-    if match := PROGRAM.match(command):
-        program = match[1]
-        probe = f"test -f {program} && test -x {program}" if "/" in program else f"command -v {program}"
-        if subprocess.call([SHELL, "-c", probe], stdout=subprocess.DEVNULL):
-            raise ConfigurationError(f"--exec: {program} was not found or is not executable")
+    match = PROGRAM.match(command)
+    if not match:
+        return
+    program = match[1]
+    if "/" in program:
+        probe = f"test -f {program} && test -x {program}"
+    else:
+        probe = f"command -v {program}"
+    if subprocess.call([SHELL, "-c", probe], stdout=subprocess.DEVNULL):
+        raise ConfigurationError(f"--exec: {program} was not found or is not executable")
 
 
 @cache
@@ -89,25 +94,42 @@ def _connect() -> Client:
 
 def _build_environment(job: Job) -> dict[str, str]:
     """Return the worker's environment without its settings and credentials, plus the fields of the job and lane."""
-    # A secret may also be there in another variable, as with --url "$REDIS_URL" or "Bearer TOKEN".
-    url, token = os.environ.get("SHAMPOO_URL", ""), os.environ.get("SHAMPOO_TOKEN", "").strip()
-    secrets = {token, url if "@" in url or "password=" in url else ""} - {""}
+    secrets = _find_secrets()
     environment = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith(PRIVATE_PREFIXES) and not any(secret in value for secret in secrets)
     }
     fields = {"id": job.job_id, "kind": job.kind, "project": job.project, "attempt": job.attempts, "fence": job.fence}
-    for entity, values in (("job", fields), ("lane", dict(_connect().job(job.job_id).lane or {}))):
-        for name, value in values.items():
-            text = "" if value is None else str(value)  # never with a NUL: the queue rejects control characters
-            environment[f"SHAMPOO_{entity}_{name.removeprefix('lane_')}".upper()] = os.fsdecode(text.encode())
-    return environment
+    lane = _connect().job(job.job_id).lane
+    return environment | _to_variables("job", fields) | _to_variables("lane", dict(lane or {}))
+
+
+def _find_secrets() -> list[str]:
+    """Return the worker's credentials. Other variables may contain them, as with --url "$REDIS_URL"."""
+    secrets = []
+    token = os.environ.get("SHAMPOO_TOKEN", "").strip()
+    if token:
+        secrets.append(token)
+    url = os.environ.get("SHAMPOO_URL", "")
+    if "@" in url or "password=" in url:
+        secrets.append(url)
+    return secrets
+
+
+def _to_variables(entity: str, fields: dict[str, Any]) -> dict[str, str]:
+    variables = {}
+    for name, value in fields.items():
+        text = "" if value is None else str(value)  # never with a NUL: the queue rejects control characters
+        variables[f"SHAMPOO_{entity}_{name.removeprefix('lane_')}".upper()] = os.fsdecode(text.encode())
+    return variables
 
 
 def _run(command: str, job: Job) -> tuple[int, bytes, bytes]:
     """Run the command, logging its stderr. Return its exit status and the ends of its stdout and stderr."""
-    stdout, stderr, pipe = bytearray(), b"", subprocess.PIPE
+    stdout = bytearray()
+    stderr = b""
+    pipe = subprocess.PIPE
     environment = _build_environment(job)
     with subprocess.Popen([SHELL, "-c", command], env=environment, stdin=pipe, stdout=pipe, stderr=pipe) as process:
         try:
@@ -129,27 +151,39 @@ def _communicate(process: subprocess.Popen[bytes], payload: memoryview) -> Itera
     stdin: Any = process.stdin
     deadline = inf
     with selectors.DefaultSelector() as selector:
-        for stream in filter(None, (stdin, process.stdout, process.stderr)):
-            selector.register(stream, selectors.EVENT_WRITE if stream is stdin else selectors.EVENT_READ)
+        selector.register(stdin, selectors.EVENT_WRITE)
+        for stream in filter(None, (process.stdout, process.stderr)):
+            selector.register(stream, selectors.EVENT_READ)
         while selector.get_map() and now() < deadline:
             if process.poll() is not None:
                 deadline = min(deadline, now() + LINGER_SECONDS)
             for key, _ in selector.select(LINGER_SECONDS):
                 if key.events == selectors.EVENT_WRITE:
-                    with suppress(BrokenPipeError):  # the command need not read its input
-                        if payload := payload[os.write(key.fd, payload[: select.PIPE_BUF]) :]:
-                            continue
-                    selector.unregister(stdin)
-                    stdin.close()
-                elif chunk := os.read(key.fd, limit("result")):
+                    payload = _write_some(key.fd, payload)
+                    if not payload:
+                        selector.unregister(stdin)
+                        stdin.close()
+                    continue
+                chunk = os.read(key.fd, limit("result"))
+                if chunk:
                     yield key.fileobj, chunk
                 else:
                     selector.unregister(key.fileobj)
 
 
+def _write_some(descriptor: int, payload: memoryview) -> memoryview:
+    """Write as much as a ready pipe takes without blocking, and return the rest."""
+    try:
+        written = os.write(descriptor, payload[: select.PIPE_BUF])
+    except BrokenPipeError:  # the command need not read its input
+        return memoryview(b"")
+    return payload[written:]
+
+
 def _kill_leftovers() -> None:
     """Kill the rest of this process's session, including whatever is forked meanwhile."""
-    seen, killed = {os.getpid()}, True
+    seen = {os.getpid()}
+    killed = True
     while killed:
         killed = False
         for pid in set(psutil.pids()) - seen - {0}:  # macOS lists 0, which would mean this process

@@ -107,7 +107,8 @@ class Dispatcher:
         self._pools = _create_pools(handlers, hooks, loop, partial(self._post, self._machine.jobs.handler_returned))
         self._on_lost = partial(self._post, self._machine.jobs.lost)
         self._timers = [PeriodicThread("heartbeat", HEARTBEAT_SECONDS, self._send_heartbeat, self._end_heartbeats)]
-        if watchdog_seconds := systemd.watchdog_seconds():
+        watchdog_seconds = systemd.watchdog_seconds()
+        if watchdog_seconds:
             self._timers.append(PeriodicThread("watchdog", watchdog_seconds, self._ping_watchdog))
         if loop:
             monitor = LoopMonitor(loop, self._machine.slots, partial(self._post, self._machine.fail))
@@ -142,16 +143,19 @@ class Dispatcher:
         machine = self._machine
         if self._stop_requested or machine.shutdown.phase is not Phase.WORKING:
             state = "stopping"
+        elif self._calls.outage.active:
+            state = "reconnecting"
         else:
-            state = "reconnecting" if self._calls.outage.active else "working"
+            state = "working"
         counts: dict[str, Any] = dict(machine.jobs.outbox.counts)
+        if machine.shutdown.phase is Phase.STOPPED:
+            counts["unsent"] = machine.unsent
         return Stats(
             state,
             slots={kind: handler.concurrency for kind, handler in machine.slots.handlers.items()},
             running=tuple(map(describe_lease, list(machine.slots.running))),
             responsive=self._is_responsive(),
             abandoned=len(machine.slots.abandoned),
-            unsent=machine.unsent if machine.shutdown.phase is Phase.STOPPED else 0,
             **counts,
         )
 
@@ -177,7 +181,8 @@ class Dispatcher:
 
     def _send_heartbeat(self) -> None:
         """Stay in the list of live workers. Errors are left to claims and renewals to report."""
-        slots, worker_id = self._machine.slots, self._machine.polling.waiter
+        slots = self._machine.slots
+        worker_id = self._machine.polling.waiter
         with suppress(ShampooError):
             heartbeat = send_heartbeat(self._client.caller, worker_id, slots.handlers, slots.total, len(slots.running))
             self._client.execute(heartbeat)
@@ -255,7 +260,8 @@ class Dispatcher:
             pool.close()
         for timer in self._timers:
             timer.close(JOIN_SECONDS)
-        if unsent := self._machine.unsent:
+        unsent = self._machine.unsent
+        if unsent:
             message = f"could not send the results of {unsent} jobs; their leases will expire"
             self._reporter.submit(commands.Log(logging.ERROR, message))
         self._reporter.close()

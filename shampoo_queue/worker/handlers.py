@@ -88,10 +88,12 @@ class Handler:
         if self.time_limit is not None and not (_is_duration(self.time_limit) and self.time_limit > 0):
             raise InvalidArgument("time_limit must be a positive number of seconds")
         for name in ("max_jobs_per_child", "max_memory_mb"):
-            if (value := getattr(self, name)) is not None:
-                check_integer(name, value, 1, MAX_RECYCLE_LIMIT)
-                if self.runs_in != "process":
-                    raise InvalidArgument(f"{name} needs runs_in='process'")
+            value = getattr(self, name)
+            if value is None:
+                continue
+            check_integer(name, value, 1, MAX_RECYCLE_LIMIT)
+            if self.runs_in != "process":
+                raise InvalidArgument(f"{name} needs runs_in='process'")
         backoff: object = self.backoff
         if isinstance(backoff, str) or not isinstance(backoff, Sequence) or not all(map(_is_duration, backoff)):
             raise InvalidArgument(f"backoff must be a list of seconds from 0 to {MAX_BACKOFF_SECONDS:,}")
@@ -101,9 +103,11 @@ class Handler:
             raise InvalidArgument("the handler must be callable")
         if self.runs_in not in ("async", "thread", "process"):
             raise InvalidArgument("runs_in must be async, thread or process")
-        needs_async = self.runs_in == "async"
-        if inspect.iscoroutinefunction(self.function) != needs_async:
-            raise InvalidArgument(f"runs_in={self.runs_in!r} needs {'async def' if needs_async else 'def'}")
+        is_async = inspect.iscoroutinefunction(self.function)
+        if self.runs_in == "async" and not is_async:
+            raise InvalidArgument("runs_in='async' needs async def")
+        if self.runs_in != "async" and is_async:
+            raise InvalidArgument(f"runs_in={self.runs_in!r} needs def")
         if self.runs_in == "process" and not is_importable(self.function):
             raise InvalidArgument("runs_in='process' needs a function at the top level of a module")
 

@@ -26,10 +26,12 @@ STALE_SECONDS = 3.0
 class HealthServer(ThreadingTCPServer):
     """Reports on the processes whose statistics ``stats`` returns. Raises `ConfigurationError` if it cannot bind."""
 
-    allow_reuse_address = daemon_threads = True
+    allow_reuse_address = True
+    daemon_threads = True
 
     def __init__(self, host: str, port: int, client: Client, stats: Callable[[], list[Stats]]) -> None:
-        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        if ":" in host:
+            self.address_family = socket.AF_INET6
         self.stats = stats
         self.reached_at = -inf
         self._client = client
@@ -79,18 +81,23 @@ class _RequestHandler(BaseHTTPRequestHandler):
     timeout = 10
 
     def do_GET(self) -> None:
-        path, processes = self.path.partition("?")[0], self.server.stats()
+        path = self.path.partition("?")[0]
+        processes = self.server.stats()
         reachable = now() - self.server.reached_at < STALE_SECONDS
         checks = {
             "/livez": all(stats.responsive for stats in processes),
             "/readyz": reachable and any(stats.state == "working" for stats in processes),
         }
         if path == "/metrics":
-            status, body = 200, generate_latest(self.server)
-        elif path in checks:
-            status, body = (200, b"ok\n") if checks[path] else (503, b"failing\n")
+            self._respond(200, generate_latest(self.server))
+        elif path not in checks:
+            self._respond(404, b"use /livez, /readyz or /metrics\n")
+        elif checks[path]:
+            self._respond(200, b"ok\n")
         else:
-            status, body = 404, b"use /livez, /readyz or /metrics\n"
+            self._respond(503, b"failing\n")
+
+    def _respond(self, status: int, body: bytes) -> None:
         self.send_response(status)
         self.send_header("Content-Type", CONTENT_TYPE_LATEST)
         self.end_headers()

@@ -56,7 +56,8 @@ class Hooks:
 
         def call(hook: Callable[[], Any], *, fatal: bool) -> None:
             with _log_errors(hook, fatal=fatal, quiet=fatal and in_child):  # a child's parent logs the failed start
-                if inspect.isawaitable(value := hook()):
+                value = hook()
+                if inspect.isawaitable(value):
                     (loop or runner.get_loop()).run_until_complete(value)
 
         with closing(asyncio.Runner()) as runner:
@@ -74,7 +75,8 @@ class Hooks:
 
         async def call(hook: Callable[[], Any], *, fatal: bool) -> None:
             with _log_errors(hook, fatal=fatal):
-                if inspect.isawaitable(value := hook()):
+                value = hook()
+                if inspect.isawaitable(value):
                     await value
 
         for hook in self.on_startup:

@@ -16,7 +16,8 @@ _current_job: ContextVar[Job] = ContextVar("job")  # the pools run each job in a
 
 def current_job() -> Job:
     """Return the job whose handler is running, or raise `RuntimeError` outside a handler."""
-    if (job := _current_job.get(None)) is None:
+    job = _current_job.get(None)
+    if job is None:
         raise RuntimeError("current_job() works only in a handler that a worker runs; pass the job to other threads")
     return job
 
@@ -70,8 +71,10 @@ async def invoke_async(
 
 
 def _uses_django() -> bool:
+    if "django.conf" not in sys.modules:
+        return False
     # Another thread may be halfway through importing the module.
-    settings = getattr(sys.modules["django.conf"], "settings", None) if "django.conf" in sys.modules else None
+    settings = getattr(sys.modules["django.conf"], "settings", None)
     return settings is not None and settings.configured
 
 

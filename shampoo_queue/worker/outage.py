@@ -39,7 +39,8 @@ class OutageBackoff:
         with self._lock:
             failed_at = now()
             if self._started_at is None:
-                self._started_at = self._logged_at = failed_at
+                self._started_at = failed_at
+                self._logged_at = failed_at
                 log.warning("%s; retrying until the queue is available", error.message)
             duration = failed_at - self._started_at
             if failed_at - self._logged_at >= LOG_INTERVAL_SECONDS:
@@ -52,7 +53,8 @@ class OutageBackoff:
         if self._started_at is None:
             return
         with self._lock:
-            started_at, self._started_at = self._started_at, None
+            started_at = self._started_at
+            self._started_at = None
         if started_at is not None:
             log.warning("reconnected to the queue after %.1f s", now() - started_at)
             self._on_recovery()

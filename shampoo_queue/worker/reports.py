@@ -62,10 +62,12 @@ class Reporter:
 
     def claimed(self, lease: Lease) -> None:
         """Start a job's span, and run its `on_claim` hooks."""
-        claim, tracing = lease.claim, trace.find_api()
+        claim = lease.claim
+        tracing = trace.find_api()
         lease.middleware = self._hooks.middleware
         if tracing or claim.meta.trace:
-            lease.span = tracing and start_span(tracing, claim)
+            if tracing:
+                lease.span = start_span(tracing, claim)
             lease.middleware = [partial(use_span, lease.span, claim.meta.trace), *lease.middleware]
         for hook in self._hooks.on_claim:
             self._hook_thread.submit(_call_hook, hook, lease.job)

@@ -42,10 +42,12 @@ class HandlerResult(NamedTuple):
         if inspect.iscoroutine(value):
             value.close()
         try:
+            if isinstance(value, Result):
+                return cls("complete", result=check_result(value.json_text))
             if not isinstance(value, str):
-                text = value.json_text if isinstance(value, Result) else encode_json(value)
-                return cls("complete", result=check_result(text))
-            if (size := len(value.encode())) <= limit("result_ref"):
+                return cls("complete", result=check_result(encode_json(value)))
+            size = len(value.encode())
+            if size <= limit("result_ref"):
                 return cls("complete", result_ref=value)
             problem = f"a str is a result_ref of up to {limit('result_ref'):,} bytes, not {size:,}; wrap it in a dict"
         except Exception as error:
@@ -61,6 +63,9 @@ class HandlerResult(NamedTuple):
     def from_error(cls, error: BaseException) -> HandlerResult:
         """Convert an exception, even one that cannot be formatted."""
         if isinstance(error, Decision):
+            cause = error.error
+            if not cause and error.action != "defer":
+                cause = _describe(error)
             return cls(
                 error.action,
                 reason=_safe_str(error.reason),
@@ -68,17 +73,20 @@ class HandlerResult(NamedTuple):
                 group=error.group,
                 group_limit=error.group_limit,
                 group_delay_seconds=error.group_delay_seconds,
-                cause=error.error or (None if error.action == "defer" else _describe(error)),
+                cause=cause,
             )
         cause = _describe(error)
-        reason = _safe_str(f"{cause.type}: {cause.message}" if cause.message else cause.type)
-        return cls("retry", reason=reason, error=error, traceback_text=cause.detail, cause=cause)
+        reason = cause.type
+        if cause.message:
+            reason += f": {cause.message}"
+        return cls("retry", reason=_safe_str(reason), error=error, traceback_text=cause.detail, cause=cause)
 
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
         """Return the outcome to record. Both the handler's ``attempts`` and the job's own limit apply."""
         if self.action == "complete":
             return JobOutcome(claim, "completed", self.result_ref, result=self.result)
-        reason, delay = self.reason, self.delay_seconds
+        reason = self.reason
+        delay = self.delay_seconds
         if self.action == "defer":
             return JobOutcome(
                 claim, "deferred", None, reason, delay, self.group, self.group_limit, self.group_delay_seconds
@@ -90,8 +98,11 @@ class HandlerResult(NamedTuple):
                 claim, "released", None, reason, delay, group_delay_seconds=self.group_delay_seconds, error=self.cause
             )
         if self.action == "release":
-            note = f" (the handler allows {handler.attempts})" if claim.attempts < claim.meta.max_attempts else ""
-            reason = f"no attempts left{note}: {reason}" if reason else f"no attempts left{note}"
+            reason = "no attempts left"
+            if claim.attempts < claim.meta.max_attempts:
+                reason += f" (the handler allows {handler.attempts})"
+            if self.reason:
+                reason += f": {self.reason}"
         return JobOutcome(
             claim, "failed", reason=reason, group_delay_seconds=self.group_delay_seconds, error=self.cause
         )
@@ -110,7 +121,8 @@ def _safe_str(value: object, max_length: int = limit("reason")) -> str:
 
 def _describe(error: BaseException) -> AttemptError:
     """Return an exception's type, message and traceback, including its causes but no local variables."""
-    name, text = "an exception", ""
+    name = "an exception"
+    text = ""
     with suppress(BaseException):  # both can run the exception's own code
         name = str(type(error).__name__)
         start = error.__traceback__

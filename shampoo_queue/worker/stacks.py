@@ -29,7 +29,10 @@ class LoopMonitor:
         """Call this every `PING_SECONDS`, from another thread."""
         leases = [*self._slots.running.copy(), *self._slots.abandoned.copy()]
         tasks = [lease for lease in leases if lease.handler.runs_in == "async"]
-        self._unanswered_pings = self._unanswered_pings + 1 if tasks else 0
+        if tasks:
+            self._unanswered_pings += 1
+        else:
+            self._unanswered_pings = 0
         if self._unanswered_pings == BLOCKED_LOOP_PINGS:
             stack = _format_thread(max(tasks, key=lambda lease: lease.started))
             log.warning("the event loop is blocked, so no async handler can run\n%s", stack)
@@ -45,7 +48,10 @@ def format_stack(lease: Lease) -> str:
     awaited: Any = task and task.get_coro()
     frames = []
     # `Task.get_stack` would show only the outermost coroutine.
-    while (frame := getattr(awaited, "cr_frame", None)) and not awaited.cr_running:
+    while True:
+        frame = getattr(awaited, "cr_frame", None)
+        if frame is None or awaited.cr_running:
+            break
         frames.append((frame, frame.f_lineno))
         awaited = awaited.cr_await
     return "".join(traceback.StackSummary.extract(frames).format()).rstrip() or _format_thread(lease)
@@ -53,4 +59,6 @@ def format_stack(lease: Lease) -> str:
 
 def _format_thread(lease: Lease) -> str:
     frame = sys._current_frames().get(lease.thread_id)  # noqa: SLF001 - public, despite its name
-    return "".join(traceback.format_stack(frame)).rstrip() if frame and lease.handler.runs_in != "process" else ""
+    if frame is None or lease.handler.runs_in == "process":
+        return ""
+    return "".join(traceback.format_stack(frame)).rstrip()

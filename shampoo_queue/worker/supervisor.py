@@ -33,7 +33,8 @@ MAX_BURST_RESTARTS = 5
 
 def open_supervisor_pipe() -> Connection[Stats | None, None] | None:
     """Return the pipe to this process's supervisor, if it has one, and hide it from subprocesses."""
-    if not (descriptor := os.environ.pop(PIPE_VARIABLE, "")):
+    descriptor = os.environ.pop(PIPE_VARIABLE, "")
+    if not descriptor:
         return None
     os.set_inheritable(int(descriptor), False)
     return Connection(int(descriptor), readable=False)
@@ -56,10 +57,12 @@ class Child:
     """A `shampoo` command in a supervised process, with ``variables`` added to its environment."""
 
     def __init__(self, arguments: list[str], restarts: int = 0, **variables: str) -> None:
-        self.restarts, self.restartable = restarts, True
+        self.restarts = restarts
+        self.restartable = True
         self.restart_at: float | None = None
         self.stats = Stats()
-        self.started_at = self._reported_at = now()
+        self.started_at = now()
+        self._reported_at = self.started_at
         self._pipe, writer = Pipe(duplex=False)
         with writer:
             env = os.environ | variables | {PIPE_VARIABLE: str(writer.fileno()), "NOTIFY_SOCKET": ""}
@@ -71,8 +74,10 @@ class Child:
         code = self.process.poll()
         with suppress(EOFError, OSError):
             while self._pipe.poll():
-                if stats := self._pipe.recv():
-                    self.stats, self._reported_at = stats, now()
+                stats = self._pipe.recv()
+                if stats:
+                    self.stats = stats
+                    self._reported_at = now()
                 else:
                     self.restartable = False
         if code is not None:
@@ -87,7 +92,9 @@ class Supervisor:
     """Keeps ``count`` copies of a `shampoo` command running; with ``burst``, until each has succeeded."""
 
     def __init__(self, arguments: list[str], count: int, burst: bool) -> None:
-        self._arguments, self._count, self._burst = arguments, count, burst
+        self._arguments = arguments
+        self._count = count
+        self._burst = burst
         self._children: list[Child] = []
 
     def stats(self) -> list[Stats]:
@@ -107,7 +114,10 @@ class Supervisor:
                 time.sleep(POLL_SECONDS)
             systemd.notify("STOPPING=1")
             self._terminate()
-            while None in (codes := [child.poll() for child in self._children if child.restart_at is None]):
+            while True:
+                codes = [child.poll() for child in self._children if child.restart_at is None]
+                if None not in codes:
+                    break
                 if request.exit_status:  # repeated, because a child may take one signal for a duplicate
                     self._terminate()
                 time.sleep(POLL_SECONDS)
@@ -122,7 +132,8 @@ class Supervisor:
     def _restart_exited(self) -> bool:
         """Replace exited processes after a delay, and return whether to keep supervising."""
         for index, child in enumerate(self._children):
-            if (code := child.poll()) is None or (self._burst and code == 0):
+            code = child.poll()
+            if code is None or (self._burst and code == 0):
                 continue
             if child.restart_at is None:
                 if now() - child.started_at > STABLE_SECONDS:

@@ -101,7 +101,8 @@ def log_start(
 
 
 def _warn_about_grants(client: Client, projects: Collection[str]) -> None:
-    grants, principal = client.grants(), quote(client.principal)
+    grants = client.grants()
+    principal = quote(client.principal)
     advice = "see 'shampoo principal grant --help'"
     if not grants:
         lifecycle_log.warning("principal %s has no grants and will get no jobs; %s", principal, advice)
@@ -130,7 +131,9 @@ def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason
     claim = lease.claim
     seconds = round(lease.elapsed_seconds(now()), 3)
     line = f"id={quote(claim.job_id)} kind={quote(claim.kind)} attempt={claim.attempts} seconds={seconds}"
-    line += f" outcome={outcome} reason={quote(reason)}" if reason else f" outcome={outcome}"
+    line += f" outcome={outcome}"
+    if reason:
+        line += f" reason={quote(reason)}"
     extra = {
         "job_id": claim.job_id,
         "kind": claim.kind,
@@ -157,14 +160,18 @@ def log_failure(claim: JobClaimResult, result: HandlerResult, level: int) -> Non
     extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.attempts, "group": claim.meta.group}
     if result.cause:
         extra["http_status"] = result.cause.status
-    job = f"{claim.job_id} in group {quote(claim.meta.group)}" if claim.meta.group else claim.job_id
+    job = claim.job_id
+    if claim.meta.group:
+        job += f" in group {quote(claim.meta.group)}"
     log.log(level, "job %s, attempt %d: %s", job, claim.attempts, quote(result.reason), exc_info=error, extra=extra)
 
 
 def quote(value: object) -> str:
     """Format a log value, as a JSON string unless it is a single printable ASCII word."""
     text = str(value)
-    return text if _PLAIN_WORD.fullmatch(text) else json.dumps(text)
+    if _PLAIN_WORD.fullmatch(text):
+        return text
+    return json.dumps(text)
 
 
 def start_span(api: Any, claim: JobClaimResult) -> Any:

@@ -151,7 +151,8 @@ class Worker:
         """
         if not kinds:
             return self
-        if unknown := set(kinds) - self._handlers.keys():
+        unknown = set(kinds) - self._handlers.keys()
+        if unknown:
             raise ConfigurationError(f"unknown kind {safe_name(min(unknown))}: choose from {', '.join(self._handlers)}")
         worker = copy(self)
         worker._handlers = {kind: self._handlers[kind] for kind in kinds}  # noqa: SLF001
@@ -265,7 +266,9 @@ class Worker:
     def stats(self) -> Stats:
         """Return a snapshot of the current run, or the final statistics of the last one."""
         dispatcher = self._dispatcher
-        return dispatcher.stats() if dispatcher else self._last_stats
+        if dispatcher is None:
+            return self._last_stats
+        return dispatcher.stats()
 
     async def _run_on_loop(
         self, shampoo: Shampoo, options: RunOptions, signals: bool, on_stuck: Callable[[], None] | None

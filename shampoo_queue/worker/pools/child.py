@@ -119,9 +119,12 @@ def kill_tree(pid: int) -> None:
         for descendant in psutil.Process(pid).children(recursive=True):
             with suppress(ProcessLookupError):
                 groups.add(os.getpgid(descendant.pid))
-    # The handler goes first, so that it cannot react to the death of a subprocess, unless it is the caller.
     others = groups - {pid, os.getpgrp()}
-    for group in (*others, pid) if pid == os.getpid() else (pid, *others):
+    if pid == os.getpid():
+        order = [*others, pid]
+    else:
+        order = [pid, *others]  # so that the handler cannot react to the death of a subprocess
+    for group in order:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(group, signal.SIGKILL)
 
@@ -131,7 +134,8 @@ def _watch_parent(parent_pid: int, expires_at: c_double) -> None:
     parent = multiprocessing.parent_process()
     assert parent is not None
     # The pid is checked too, because a fork of the parent can hold the sentinel open.
-    while os.getppid() == parent_pid and (remaining := expires_at.value - now()) > 0:
-        if wait([parent.sentinel], min(POLL_SECONDS, remaining)):
+    while os.getppid() == parent_pid:
+        remaining = expires_at.value - now()
+        if remaining <= 0 or wait([parent.sentinel], min(POLL_SECONDS, remaining)):
             break
     kill_tree(os.getpid())

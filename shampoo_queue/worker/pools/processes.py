@@ -52,7 +52,8 @@ class ProcessPool(ThreadPool):
         self._busy: dict[Lease, _Child] = {}
 
     def interrupt(self, lease: Lease) -> None:
-        if child := self._busy.get(lease):
+        child = self._busy.get(lease)
+        if child:
             child.kill()
 
     def close(self) -> None:
@@ -63,7 +64,8 @@ class ProcessPool(ThreadPool):
             self._idle.pop().reap()
 
     def _run(self, lease: Lease) -> HandlerResult:
-        self._busy[lease] = child = self._take_child()
+        child = self._take_child()
+        self._busy[lease] = child
         try:
             return child.run(lease)
         except (EOFError, OSError):
@@ -76,10 +78,14 @@ class ProcessPool(ThreadPool):
                 self._idle.append(child)
 
     def _take_child(self) -> _Child:
-        with suppress(IndexError):
-            while not (child := self._idle.pop()).process.is_alive():
-                child.reap()
-            return child
+        while True:
+            try:
+                child = self._idle.pop()
+            except IndexError:
+                break
+            if child.process.is_alive():
+                return child
+            child.reap()
         return _Child(self._handler, self._hooks)
 
 
@@ -105,16 +111,21 @@ class _Child:
 
     def run(self, lease: Lease) -> HandlerResult:
         """Run one job. Raises `EOFError` or `OSError` if the child has died."""
-        if not self._jobs and isinstance(import_failure := self._receive(lease), HandlerResult):
-            self.reap()
-            return import_failure
+        if not self._jobs:
+            import_failure = self._receive(lease)
+            if isinstance(import_failure, HandlerResult):
+                self.reap()
+                return import_failure
         self._jobs += 1
         job = begin(lease)
         self._expires_at.value = lease.expires_at
         with contextmanager(use_span)(lease.span, lease.claim.meta.trace):
             trace = export_context() or lease.claim.meta.trace
         self._pipe.send((Job.from_claim(lease.claim), trace))
-        while not isinstance(message := self._receive(lease), HandlerResult):
+        while True:
+            message = self._receive(lease)
+            if isinstance(message, HandlerResult):
+                break
             if isinstance(message, Progress):
                 lease.progress = message
                 continue
@@ -124,7 +135,9 @@ class _Child:
                 self._pipe.send(error)
             else:
                 self._pipe.send(None)
-        self._expires_at.value = lease.timeout_at = inf  # the handler has returned
+        # The handler has returned.
+        self._expires_at.value = inf
+        lease.timeout_at = inf
         if self._jobs == lease.handler.max_jobs_per_child or self._exceeds(lease.handler.max_memory_mb):
             self.reap()
         return message
@@ -177,7 +190,9 @@ def describe_exit(exit_code: int | None) -> str:
     if exit_code is None or exit_code >= 0:
         return f"exited with status {exit_code}"
     signum = -exit_code
-    return f"was killed by {signal.Signals(signum).name if signum in set(signal.Signals) else signum}"
+    if signum in set(signal.Signals):
+        return f"was killed by {signal.Signals(signum).name}"
+    return f"was killed by {signum}"
 
 
 @atexit.register

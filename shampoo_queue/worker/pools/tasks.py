@@ -35,7 +35,10 @@ class TaskPool(Pool):
             self._loop.call_soon_threadsafe(self._loop.call_later, SEND_CLAIM_SECONDS, self._create_tasks)
 
     def interrupt(self, lease: Lease) -> None:
-        if lease.started and (task := lease.task):  # otherwise `Lease.begin` stops it
+        if not lease.started:  # `Lease.begin` stops it
+            return
+        task = lease.task
+        if task:
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(task.cancel)
 
@@ -65,7 +68,8 @@ def event_loop() -> Iterator[asyncio.AbstractEventLoop]:
         yield loop
     finally:
         try:
-            if tasks := asyncio.all_tasks(loop):
+            tasks = asyncio.all_tasks(loop)
+            if tasks:
                 for task in tasks:
                     task.cancel()
                 loop.run_until_complete(asyncio.wait(tasks, timeout=CANCEL_SECONDS))

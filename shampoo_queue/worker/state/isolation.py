@@ -63,7 +63,8 @@ class Isolation:
         """
         claim = lease.claim
         patience = MIN_PATIENCE_SECONDS
-        if earlier := self._suspects.pop(claim.job_id, None):
+        earlier = self._suspects.pop(claim.job_id, None)
+        if earlier:
             patience = min(2 * earlier.patience_seconds, MAX_PATIENCE_SECONDS)
         resumption = Demand(
             count=1,
@@ -101,7 +102,8 @@ class Isolation:
             return None
         self._drain_until = -inf
         for suspect in self._suspects.values():
-            if resumption := suspect.resumption:
+            resumption = suspect.resumption
+            if resumption:
                 suspect.resumption = None
                 self._has_resumed = True
                 return resumption

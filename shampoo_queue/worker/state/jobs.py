@@ -64,7 +64,8 @@ class Jobs:
         started = []
         if len(claims) > 1 and isolation.must_run_alone(claims[-1]):  # the server ends a batch with such a job
             self.postponed = (claims[:-1], sent_at)
-            claims, more_coming = claims[-1:], True
+            claims = claims[-1:]
+            more_coming = True
         has_others = more_coming or len(claims) > 1 or bool(self.slots.running or self.outbox)
         is_closed = self._shutdown.phase is not Phase.WORKING or self.isolation.is_running(self.slots.running)
         for claim in claims:
@@ -123,7 +124,8 @@ class Jobs:
 
     def _record_failed_start(self, lease: Lease, result: HandlerResult) -> None:
         """Defer the job, because the worker is at fault."""
-        handler, cause = lease.handler, result.traceback_text or result.reason
+        handler = lease.handler
+        cause = result.traceback_text or result.reason
         self._emit(Log(logging.ERROR, f"could not start job {lease.claim.job_id}: {cause}"))
         self.outbox.defer(lease, NOT_STARTED)
         self._failed_starts[handler.kind] += 1

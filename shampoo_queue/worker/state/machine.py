@@ -15,6 +15,7 @@ from math import inf
 from shampoo_queue.contract import JobClaimResult, limit
 from shampoo_queue.contract.errors import Internal, ToolError, Unauthenticated, Unavailable
 from shampoo_queue.operations.jobs.batches import ExchangeReply
+from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import WorkerFailed
@@ -94,8 +95,9 @@ class Machine:
         self.jobs = Jobs(self.slots, self.shutdown, self._commands.append, format_stack, now)
         self.polling = Polling(waiter, now)
         shortest_lease = min(handler.lease_seconds for handler in handlers)
-        prefetches = settings.can_prefetch and shortest_lease >= MIN_PREFETCH_LEASE_SECONDS
-        self._prefetch = self.slots.any_job() if prefetches else None
+        self._prefetch: Demand | None = None
+        if settings.can_prefetch and shortest_lease >= MIN_PREFETCH_LEASE_SECONDS:
+            self._prefetch = self.slots.any_job()
         self.wake_at = now
         self.error: BaseException | None = None
         self.hooks_backlogged = False
@@ -116,7 +118,9 @@ class Machine:
         self.jobs.outbox.settle(call.batch, results)
         if call.command.demand is None:
             return
-        self.polling.claim_answered("" if claims else cursor or "", poll_seconds, now)
+        if claims or cursor is None:
+            cursor = ""
+        self.polling.claim_answered(cursor, poll_seconds, now)
         started = self.jobs.accept(claims, call.first_sent_at, bool(self._unconfirmed), now)
         if len(started) == limit("batch_jobs"):
             self._full_batches.append((started[-1], now))
@@ -202,7 +206,8 @@ class Machine:
             self._send(has_room, now)
         if self.shutdown.phase is Phase.WORKING and self.polling.start_listening():
             self._commands.append(Listen(self.polling.waiter, self._prefetch, now))
-        self.polling.watch(has_room, self._call.last_sent_at if self._call else None, now)
+        busy_since = self._call.last_sent_at if self._call else None
+        self.polling.watch(has_room, busy_since, now)
         if self.slots.running:
             self.wake_at = min(self.wake_at, self.jobs.check_at)
         for deadline in (self.jobs.leases.review_at, self.shutdown.deadline):
@@ -261,7 +266,8 @@ class Machine:
 
     def _build_claim(self, outcomes: list[JobOutcome], is_idle: bool) -> Exchange:
         cursor = self.polling.claim_sent()
-        if resumption := self.jobs.isolation.take_resumption(is_idle):
+        resumption = self.jobs.isolation.take_resumption(is_idle)
+        if resumption:
             return Exchange(outcomes, resumption)
         return Exchange(outcomes, self.slots.demand(self._prefetched), self.polling.waiter, cursor)
 
@@ -286,12 +292,13 @@ class Machine:
         in_outage = self._retry_at > -inf and self._call is None
         if not in_outage and self.polling.leave(now):
             self._commands.append(Leave(self.polling.waiter))
-        while phase := self.shutdown.advance(
-            has_jobs=bool(self.slots.running),
-            has_outcomes=bool(self.jobs.outbox or self._call or self._unconfirmed) or self.polling.is_leaving(now),
-            in_outage=in_outage,
-            now=now,
-        ):
+        while True:
+            has_outcomes = bool(self.jobs.outbox or self._call or self._unconfirmed) or self.polling.is_leaving(now)
+            phase = self.shutdown.advance(
+                has_jobs=bool(self.slots.running), has_outcomes=has_outcomes, in_outage=in_outage, now=now
+            )
+            if phase is None:
+                break
             if phase is Phase.INTERRUPTING:
                 self.jobs.drain(list(self.slots.running), now)
             elif phase is Phase.FLUSHING:

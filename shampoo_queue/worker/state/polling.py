@@ -83,5 +83,7 @@ class Polling:
             self._active_at = now
         if busy_since is not None:
             self.overdue_at = busy_since + HUNG_SECONDS
+        elif has_room:
+            self.overdue_at = self._active_at + OVERDUE_SECONDS
         else:
-            self.overdue_at = self._active_at + (OVERDUE_SECONDS if has_room else HUNG_SECONDS)
+            self.overdue_at = self._active_at + HUNG_SECONDS

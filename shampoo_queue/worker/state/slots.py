@@ -116,7 +116,9 @@ class Slots:
         self.release(lease)
         self.abandoned.add(lease)
         count = sum(other.handler is lease.handler for other in self.abandoned)
-        return count if count > max(lease.handler.concurrency, MIN_STUCK_LIMIT) else None
+        if count <= max(lease.handler.concurrency, MIN_STUCK_LIMIT):
+            return None
+        return count
 
     def find_stalled(self, now: float) -> list[Lease]:
         """Return the newest job of each kind that has no time limit, and has been without a free slot for long."""
