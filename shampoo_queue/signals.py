@@ -67,8 +67,9 @@ def stop_on_signals(
             request.exit_status = 128 + signum
             stop(True)
 
-    in_main_thread = threading.current_thread() is threading.main_thread()
-    previous = install_signal_handlers(on_signal) if enabled and in_main_thread else {}
+    previous = {}
+    if enabled and threading.current_thread() is threading.main_thread():
+        previous = install_signal_handlers(on_signal)
     try:
         yield request
     finally:
@@ -90,9 +91,13 @@ def fork_init() -> None:
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, watched)
     child = os.fork()
     while child:
-        if (signum := signal.sigwait(watched)) != signal.SIGCHLD:
+        signum = signal.sigwait(watched)
+        if signum != signal.SIGCHLD:
             os.kill(child, signum)
         while exited := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG):
-            if exited.si_pid == child:
-                os._exit(exited.si_status if exited.si_code == os.CLD_EXITED else 128 + exited.si_status)
+            if exited.si_pid != child:
+                continue
+            if exited.si_code == os.CLD_EXITED:
+                os._exit(exited.si_status)
+            os._exit(128 + exited.si_status)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)

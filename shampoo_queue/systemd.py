@@ -23,7 +23,8 @@ def notify(state: str) -> bool:
 
 def watchdog_seconds() -> float | None:
     """Return the interval between watchdog pings, half the configured timeout, or None if the watchdog is off."""
-    microseconds, pid = os.environ.get("WATCHDOG_USEC", ""), os.environ.get("WATCHDOG_PID", "")
+    microseconds = os.environ.get("WATCHDOG_USEC", "")
+    pid = os.environ.get("WATCHDOG_PID", "")
     if not os.environ.get("NOTIFY_SOCKET") or not microseconds.isdecimal() or int(microseconds) <= 0:
         return None
     if pid and pid != str(os.getpid()):

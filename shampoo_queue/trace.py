@@ -26,7 +26,9 @@ forwarded_context = ContextVar("forwarded_context", default="")
 def span(name: str, **fields: str) -> AbstractContextManager[Any]:
     """Return a context manager for a child of the current span. Each field becomes an attribute ``shampoo.<name>``."""
     trace = find_api()
-    return _NO_SPAN if trace is None else _start_span(trace, name, fields)
+    if trace is None:
+        return _NO_SPAN
+    return _start_span(trace, name, fields)
 
 
 def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextManager[Any]:
@@ -38,7 +40,8 @@ def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextMan
 
 def export_context() -> str:
     """Return the current trace context and baggage as a query string, or an empty string if there is none."""
-    if forwarded := forwarded_context.get():
+    forwarded = forwarded_context.get()
+    if forwarded:
         return forwarded
     get_current = getattr(sys.modules.get("opentelemetry.context"), "get_current", None)
     if get_current is None or not get_current():
@@ -48,12 +51,16 @@ def export_context() -> str:
     carrier: dict[str, str] = {}
     inject(carrier)
     text = urlencode(carrier)
-    return text if len(text) <= _MAX_CONTEXT_BYTES else urlencode({"traceparent": carrier.get("traceparent", "")})
+    if len(text) > _MAX_CONTEXT_BYTES:
+        return urlencode({"traceparent": carrier.get("traceparent", "")})
+    return text
 
 
 def attach_context(exported: str) -> AbstractContextManager[Any]:
     """Return a context manager that restores a result of `export_context`, if this process uses OpenTelemetry."""
-    return _attach_context(exported) if exported and "opentelemetry.context" in sys.modules else _NO_SPAN
+    if exported and "opentelemetry.context" in sys.modules:
+        return _attach_context(exported)
+    return _NO_SPAN
 
 
 def find_api(refresh: bool = False) -> Any:

@@ -81,7 +81,8 @@ class Scanner:
         if holder == WRONG_TYPE:
             return  # no process can take the lock until that key is repaired
         if self.repair:
-            problem, waited = f"the maintenance lock is held by {quote(holder or 'another process')}", 0
+            problem = f"the maintenance lock is held by {quote(holder or 'another process')}"
+            waited = 0
             while not self.queue.execute(self._retention.acquire_lock(self.state.lock_name, LOCK_SECONDS)):
                 if not waited:
                     log.warning("waiting: %s", problem)
@@ -130,11 +131,14 @@ class Scanner:
         names = list(islice(cursors, _COLLECTIONS_PER_PAGE))
         members = []
         for name in names:
-            cursor, command = cursors.pop(name), _SCAN_COMMANDS[expected_type(name)]
+            cursor = cursors.pop(name)
+            command = _SCAN_COMMANDS[expected_type(name)]
             if not self.check_type(name):
                 continue
             cursor, page = decode(self.command(command, name, cursor, "COUNT", SCAN_COUNT))
-            members += [(name, member) for member in (page if command == "SSCAN" else page[::2])]
+            if command != "SSCAN":
+                page = page[::2]  # without the scores or values
+            members += [(name, member) for member in page]
             if cursor != "0":
                 cursors[name] = cursor
         self.state.scanned += len(members)
@@ -145,7 +149,11 @@ class Scanner:
 
         A check that reads a key of the wrong type is abandoned, and that key is reported instead.
         """
-        waiting = deque((check, reads) for check in checks if (reads := next(check, None)))
+        waiting: deque[tuple[Check, list[Read]]] = deque()
+        for check in checks:
+            reads = next(check, None)
+            if reads:
+                waiting.append((check, reads))
         while waiting:
             batch = [waiting.popleft() for _ in range(min(len(waiting), CHECKS_PER_CALL))]
             replies = iter(self.read(*(read for _, reads in batch for read in reads)))
@@ -164,7 +172,7 @@ class Scanner:
         for check in dict.fromkeys(checks):
             batch.append(check)
             large = check.record.startswith(("quorum:", "principal:"))  # up to 1,000 participants or grants each
-            if len(batch) >= (_LARGE_CHECKS_PER_CALL if large else CHECKS_PER_CALL):
+            if len(batch) >= CHECKS_PER_CALL or (large and len(batch) >= _LARGE_CHECKS_PER_CALL):
                 self.check_batch(batch)
                 batch = []
         if batch:
@@ -173,14 +181,19 @@ class Scanner:
     def check_batch(self, checks: list[IndexCheck]) -> str:
         """Run index checks in one script call. Return the number of the `profile.repaired` event, or "" if none."""
         to_repair: dict[str, list[Finding]] = {}
-        for check, rows in zip(checks, self.read(*(check.request for check in checks)), strict=True):
-            for row in () if rows == WRONG_TYPE else rows:
+        replies = self.read(*(check.request for check in checks))
+        for check, rows in zip(checks, replies, strict=True):
+            if rows == WRONG_TYPE:
+                continue
+            for row in rows:
                 finding = self._parse_finding(check, *row)
                 if self.repair and finding.fix:
                     to_repair.setdefault(json.dumps(check.request, ensure_ascii=False), []).append(finding)
                 else:
                     self.report(finding)
-        return self._repair(to_repair) if to_repair else ""
+        if not to_repair:
+            return ""
+        return self._repair(to_repair)
 
     def _parse_finding(self, check: IndexCheck, code: str, key: str, message: str, *fix: str) -> Finding:
         # Following an edited record could give a job a second owner; following a lost one would delete its payload.
@@ -188,7 +201,9 @@ class Scanner:
             return Finding(code, key, message, advice=f"restore {check.record} from a backup, then repair again")
         if not is_unicode("".join((key, *check.request, *fix))):
             return Finding(code, key, message, advice="fix it by hand: a name is not valid UTF-8")
-        return Finding(code, key, message, fix, advice="" if fix else RESTORE)
+        if not fix:
+            return Finding(code, key, message, advice=RESTORE)
+        return Finding(code, key, message, fix)
 
     def _repair(self, findings: dict[str, list[Finding]]) -> str:
         """Apply the fixes for findings, grouped by their encoded check. Drop those that no longer reproduce."""
@@ -197,10 +212,13 @@ class Scanner:
         _, result = self.queue.execute(self.queue.operator.run_script("repair", reason, *findings))
         event, digits = decode(result).split()
         for group, fixed in zip(findings.values(), digits, strict=True):
-            for finding in group if fixed == "1" else ():
-                self.report(replace(finding, repaired=True))
+            if fixed == "1":
+                for finding in group:
+                    self.report(replace(finding, repaired=True))
         self.state.needs_another_pass = True
-        return "" if event == "0" else str(event)
+        if event == "0":
+            return ""
+        return str(event)
 
     def report(self, finding: Finding) -> None:
         """Add a finding to the current page and to the totals."""
@@ -224,7 +242,8 @@ class Scanner:
 
     def take_findings(self) -> list[Finding]:
         """Return the findings reported since the last call."""
-        findings, self._findings = list(self._findings), {}
+        findings = list(self._findings)
+        self._findings = {}
         return findings
 
 

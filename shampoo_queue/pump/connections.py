@@ -22,7 +22,8 @@ class Exchange(aiohttp.Payload):
 
     def __init__(self, body: bytes, may_send: Callable[[], bool]) -> None:
         super().__init__(body)
-        self._body, self._may_send = body, may_send
+        self._body = body
+        self._may_send = may_send
         self.guard: _Guard | None = None  # watches the connection, once there is one
         self.reused = False  # whether the connection has carried an earlier request
         self.received_bytes = 0  # how much of the response has arrived
@@ -60,13 +61,15 @@ class GuardedConnector(aiohttp.TCPConnector):
         if connection.transport is None or connection.transport.is_closing():
             connection.close()
             raise ConnectionResetError
-        exchange, guard = cast("Exchange", req.body), connection.transport.get_protocol()
+        exchange = cast("Exchange", req.body)
+        guard = connection.transport.get_protocol()
         if isinstance(guard, _Guard):
             exchange.reused = True
             self._idle_guards.pop(guard, None)
         else:
             guard = _Guard(connection.transport, self._idle_guards)
-        exchange.guard, guard.exchange = guard, exchange
+        exchange.guard = guard
+        guard.exchange = exchange
         return connection
 
 
@@ -75,7 +78,8 @@ class _Guard(asyncio.Protocol):
 
     def __init__(self, transport: asyncio.Transport, idle: dict[_Guard, None]) -> None:
         self.exchange: Exchange | None = None
-        self._transport, self._idle = transport, idle
+        self._transport = transport
+        self._idle = idle
         self._tls = transport.get_extra_info("ssl_object") is not None
         self._http = cast("asyncio.Protocol", transport.get_protocol())
         transport.set_protocol(self)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
-from typing import Literal, Self
+from typing import Any, Literal, Self
 
 import aiohttp
 from aiohttp.http import HttpProcessingError
@@ -89,7 +89,8 @@ class Sender:
         if not 0 < timeout_seconds < math.inf:
             raise ConfigurationError("the timeout must be a positive number of seconds")
         self._timeout_seconds = timeout_seconds
-        self._allowed, self._resolve = allowed, resolve
+        self._allowed = allowed
+        self._resolve = resolve
         self._tls = _tls_context(ca_file)
         self._proxy = _parse_proxy(proxy) if proxy else None
 
@@ -104,8 +105,9 @@ class Sender:
         await self._unpooled.close()
 
     def _open_session(self, *, force_close: bool) -> aiohttp.ClientSession:
-        # The operator chose the proxy, so its own address may be private.
-        checks = {} if self._proxy else {"resolver": self._filter, "socket_factory": self._filter.open_socket}
+        checks: dict[str, Any] = {}
+        if not self._proxy:  # the operator chose the proxy, so its own address may be private
+            checks = {"resolver": self._filter, "socket_factory": self._filter.open_socket}
         return aiohttp.ClientSession(
             connector=GuardedConnector(limit=0, ssl=self._tls, use_dns_cache=False, force_close=force_close, **checks),
             proxy=self._proxy,
@@ -127,7 +129,8 @@ class Sender:
         clock = asyncio.get_running_loop().time
         started = clock()
         deadline = started + self._timeout_seconds
-        origin, length = canonical_origin(delivery.origin), str(len(delivery.body))
+        origin = canonical_origin(delivery.origin)
+        length = str(len(delivery.body))
         url = URL(f"{origin}{delivery.target}", encoded=True)
         headers = [("Host", delivery.origin.authority), *delivery.headers, *headers, ("Content-Length", length)]
         # A receiver may close an idle connection just as it is reused. The request then gets one new connection.
@@ -162,11 +165,14 @@ class Sender:
             if status == 407:
                 return DeliveryResult("retry", "proxy: rejected with status 407")
             body = _redact(body, self._proxy)
-        text, excerpt = f"http:{status}", body[:RECORDED_BYTES].decode(errors="replace")
+        text = f"http:{status}"
+        excerpt = body[:RECORDED_BYTES].decode(errors="replace")
         if status in RETRYABLE_STATUSES:
             retry_after = parse_retry_after(response.headers.get("Retry-After", ""))
             return DeliveryResult("retry", text, status, excerpt, retry_after)
-        return DeliveryResult("completed" if status < 300 else "failed", text, status, excerpt)
+        if status >= 300:
+            return DeliveryResult("failed", text, status, excerpt)
+        return DeliveryResult("completed", text, status, excerpt)
 
     def _classify_error(self, error: Exception, exchange: Exchange) -> DeliveryResult:
         if isinstance(error, BlockedAddress):
@@ -179,8 +185,10 @@ class Sender:
             reason = f"proxy: rejected with status {error.status}"
         elif self._proxy and isinstance(error, aiohttp.ClientConnectorDNSError):
             reason = "proxy: its name does not resolve"
+        elif type(error) is TimeoutError and exchange.guard:
+            reason = f"timeout: no response within {self._timeout_seconds:g} s"
         elif type(error) is TimeoutError:
-            reason = f"timeout: no {'response' if exchange.guard else 'connection'} within {self._timeout_seconds:g} s"
+            reason = f"timeout: no connection within {self._timeout_seconds:g} s"
         else:
             reason = next((_REASONS[kind] for kind in _REASONS if isinstance(error, kind)), "network: connection lost")
         return DeliveryResult("retry", reason)
@@ -188,7 +196,8 @@ class Sender:
 
 def parse_retry_after(value: str) -> float:
     """Return a ``Retry-After`` value in seconds, capped at one hour; 0 if it is invalid."""
-    if re.fullmatch("[0-9]+", value := value.strip()):
+    value = value.strip()
+    if re.fullmatch("[0-9]+", value):
         # The receiver controls the length, so parse only a prefix.
         return min(float(value[:20]), MAX_RETRY_AFTER_SECONDS)
     try:
@@ -241,6 +250,8 @@ def _credentials(proxy: URL) -> bytes:
 
 def _redact(body: bytes, proxy: URL) -> bytes:
     """Remove the proxy's credentials, because its error pages may quote the request."""
-    if secret := proxy.password or proxy.user:
-        return body.replace(_credentials(proxy).rstrip(b"="), b"***").replace(secret.encode(), b"***")
-    return body
+    secret = proxy.password or proxy.user
+    if not secret:
+        return body
+    encoded = _credentials(proxy).rstrip(b"=")
+    return body.replace(encoded, b"***").replace(secret.encode(), b"***")

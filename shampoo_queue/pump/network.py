@@ -92,7 +92,9 @@ def blocked_reason(address: Address, allowed: tuple[Network, ...] = ()) -> str |
     for network, rule in _NOT_PUBLIC.items():
         if address in network:
             return rule
-    return None if address.version == 4 or address in _GLOBAL_UNICAST else "reserved"
+    if address.version == 6 and address not in _GLOBAL_UNICAST:
+        return "reserved"
+    return None
 
 
 class SystemResolver:
@@ -185,5 +187,7 @@ class AddressFilter(AbstractResolver):
                     self._check(await self._resolve(origin.host, origin.port))
 
     def _check(self, addresses: list[Address]) -> None:
-        if rules := {rule for address in addresses if (rule := blocked_reason(address, self._allowed))}:
+        reasons = [blocked_reason(address, self._allowed) for address in addresses]
+        rules = {reason for reason in reasons if reason}
+        if rules:
             raise BlockedAddress(f"the address is not public ({', '.join(sorted(rules))})")

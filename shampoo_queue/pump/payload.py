@@ -47,8 +47,12 @@ class Origin(NamedTuple):
     @property
     def authority(self) -> str:
         """The ``Host`` header value, without the port if it is the default."""
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return host if self.port == DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
+        host = self.host
+        if ":" in host:  # IPv6
+            host = f"[{host}]"
+        if self.port == DEFAULT_PORTS[self.scheme]:
+            return host
+        return f"{host}:{self.port}"
 
 
 class Delivery(NamedTuple):
@@ -70,8 +74,11 @@ def parse(payload: str) -> Delivery:
         fields = load_object(payload, parse_int=len)  # No field is a number, and converting a huge one is slow.
     except InvalidJson as error:
         raise BadPayload(str(error)) from None
-    if not isinstance(uri := fields.get("uri"), str):
-        raise BadPayload("uri is missing" if uri is None else "uri must be a string")
+    uri = fields.get("uri")
+    if uri is None:
+        raise BadPayload("uri is missing")
+    if not isinstance(uri, str):
+        raise BadPayload("uri must be a string")
     origin, target = _parse_uri(uri)
     method = fields.get("method", "POST")
     if method not in METHODS:
@@ -79,12 +86,19 @@ def parse(payload: str) -> Delivery:
     body = fields.get("body", payload)
     if not isinstance(body, str):
         raise BadPayload("body must be a string")
-    content_type = "application/json" if "body" not in fields else "text/plain; charset=utf-8" if body else ""
-    headers = _parse_headers(fields.get("headers", {}), content_type)
+    headers = _parse_headers(fields.get("headers", {}), _default_content_type(fields))
     try:
         return Delivery(origin, target, method, headers, body.encode())
     except UnicodeEncodeError:
         raise BadPayload("body contains a lone surrogate and cannot be encoded as UTF-8") from None
+
+
+def _default_content_type(fields: dict[str, Any]) -> str:
+    if "body" not in fields:  # the payload itself is sent
+        return "application/json"
+    if fields["body"]:
+        return "text/plain; charset=utf-8"
+    return ""
 
 
 @lru_cache(maxsize=32)  # few, because a URI can be as long as a payload
@@ -92,13 +106,13 @@ def _parse_uri(uri: str) -> tuple[Origin, str]:
     if not (uri.isascii() and uri.isprintable()) or " " in uri or "\\" in uri:
         raise BadPayload("uri must be visible ASCII without backslashes: use punycode and percent-encoding")
     parts = _URI.fullmatch(uri)
-    scheme = parts[1].lower() if parts else ""
-    if parts is None or scheme not in DEFAULT_PORTS:
+    if parts is None or parts[1].lower() not in DEFAULT_PORTS:
         raise BadPayload("uri must begin with http:// or https://")
-    if "@" in parts[2]:
+    scheme, authority, path, query = parts.group(1, 2, 3, 4)
+    if "@" in authority:
         raise BadPayload("uri must not contain credentials: send them in a header")
-    path, query = parts[3], parts[4] or ""
-    return _parse_origin(scheme, parts[2]), (path or "/") + query
+    target = (path or "/") + (query or "")
+    return _parse_origin(scheme.lower(), authority), target
 
 
 @lru_cache(maxsize=1024)

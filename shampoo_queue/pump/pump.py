@@ -129,8 +129,10 @@ class Pump:
         error = AttemptError("DeliveryError", result.text, result.body, result.status, result.duration_ms)
         if result.outcome == "failed":
             return Fail(result.text, error=error)
-        host_delay = result.retry_after_seconds if result.status in OVERLOAD_STATUSES else 0.0
-        if result.status is None and self._in_flight >= self._concurrency // 2:
+        host_delay = 0.0
+        if result.status in OVERLOAD_STATUSES:
+            host_delay = result.retry_after_seconds
+        elif result.status is None and self._in_flight >= self._concurrency // 2:
             # Free slots go to the oldest jobs, so without a pause unresponsive hosts would crowd out healthy ones.
             host_delay = result.duration_ms / 1000 * UNRESPONSIVE_PAUSE_FACTOR
         if job.attempts > len(self._retry_schedule):

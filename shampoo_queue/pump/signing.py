@@ -65,7 +65,8 @@ class Signer:
         content, mode = _read_file(path)
         signer = cls(_parse_file(content, mode))
         if stat.S_ISREG(mode):
-            signer._path, signer._last_read = path, content
+            signer._path = path
+            signer._last_read = content
         return signer
 
     @property
@@ -89,7 +90,8 @@ class Signer:
 
     def _reload(self, path: str) -> None:
         self._checked_at = time.monotonic()
-        previous, self._last_read = self._last_read, None
+        previous = self._last_read
+        self._last_read = None
         if not os.path.isfile(path):  # reading a pipe could block
             if previous is not None:
                 log.warning("the secrets file is missing; keeping the previous secrets")
@@ -129,14 +131,18 @@ def _parse_secrets(secrets: Mapping[str, Any]) -> dict[str, tuple[Webhook, ...]]
 
 
 def _parse_entry(project: str, entry: Any) -> tuple[Webhook, ...]:
-    secrets = [] if entry is None else entry if isinstance(entry, list) else [entry]
-    if len(secrets) > MAX_SECRETS or (entry is not None and not secrets):
+    if entry is None:
+        return ()
+    secrets = entry if isinstance(entry, list) else [entry]
+    if not 1 <= len(secrets) <= MAX_SECRETS:
         raise ConfigurationError(f"{_describe_project(project)} must have one secret, two, or null")
     return tuple(Webhook(_decode_key(project, secret)) for secret in secrets)
 
 
 def _decode_key(project: str, secret: Any) -> bytes:
-    text = secret.removeprefix("whsec_").rstrip("=") if isinstance(secret, str) else ""
+    text = ""
+    if isinstance(secret, str):
+        text = secret.removeprefix("whsec_").rstrip("=")
     try:
         # The signing library would silently skip invalid characters.
         key = base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
@@ -154,4 +160,6 @@ def _decode_key(project: str, secret: Any) -> bytes:
 def _describe_project(project: str) -> str:
     if project.startswith("whsec_"):
         return "a project whose name and secret are swapped"
-    return f"project {safe_name(project)}" if project else "the untagged jobs"
+    if not project:
+        return "the untagged jobs"
+    return f"project {safe_name(project)}"

@@ -10,7 +10,7 @@ from typing import Any
 def format_timestamp(milliseconds: int) -> str:
     """Format Unix milliseconds as ISO 8601 in UTC, such as ``2027-01-15T08:00:00.000Z``."""
     seconds, rest = divmod(milliseconds, 1000)
-    return f"{_format_seconds(seconds)}.{str(rest).zfill(3)}Z"  # faster than a format specification
+    return f"{_format_seconds(seconds)}.{rest:03}Z"
 
 
 @lru_cache(maxsize=16)
@@ -21,38 +21,47 @@ def _format_seconds(seconds: int) -> str:
 def decode_timestamp(value: object) -> str:
     """Format a stored timestamp. Return an empty string if it is missing or corrupt."""
     milliseconds = decode_text(value)
-    readable = milliseconds.isascii() and milliseconds.isdigit() and len(milliseconds) < 15
-    return format_timestamp(int(milliseconds)) if readable else ""
+    if milliseconds.isascii() and milliseconds.isdigit() and len(milliseconds) < 15:
+        return format_timestamp(int(milliseconds))
+    return ""
 
 
 def decode_int(value: object) -> int:
     """Parse a stored non-negative integer. Return 0 if it is missing or corrupt."""
     digits = decode_text(value)
-    return int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 19 else 0
+    if digits.isascii() and digits.isdigit() and len(digits) < 19:
+        return int(digits)
+    return 0
 
 
 def decode_text(value: Any) -> str:
     """Decode a reply as text. Invalid UTF-8, which only corrupt data contains, becomes replacement characters."""
-    return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
+    if isinstance(value, bytes):
+        return value.decode("utf-8", "replace")
+    return str(value)
 
 
 def decode_hash(reply: Any) -> dict[str, str]:
     """Decode field-value pairs: a flat list in RESP2, a map in RESP3. An error or None has no fields."""
-    if not isinstance(reply, list | dict):
-        return {}
-    flat = reply if isinstance(reply, list) else [part for pair in reply.items() for part in pair]
-    return {decode_text(name): decode_text(value) for name, value in zip(flat[::2], flat[1::2], strict=True)}
+    if isinstance(reply, dict):
+        return {decode_text(name): decode_text(value) for name, value in reply.items()}
+    if isinstance(reply, list):
+        return {decode_text(name): decode_text(value) for name, value in zip(reply[::2], reply[1::2], strict=True)}
+    return {}
 
 
 def decode_info(reply: Any) -> dict[str, str]:
     """Decode the reply to INFO into its fields. An error or None has no fields."""
-    lines = decode_text(reply).splitlines() if isinstance(reply, bytes | str) else []
+    if not isinstance(reply, bytes | str):
+        return {}
+    lines = decode_text(reply).splitlines()
     return dict(line.split(":", 1) for line in lines if ":" in line)
 
 
 def decode_server(info: Any, hello: Any) -> dict[str, str]:
     """Return the fields of INFO or, if that was denied, the version and role from HELLO, which no ACL can deny."""
-    if fields := decode_info(info):
+    fields = decode_info(info)
+    if fields:
         return fields
     greeting = decode_hash(hello)
     return {f"{greeting.get('server')}_version": greeting.get("version", ""), "role": greeting.get("role", "")}

@@ -128,7 +128,8 @@ def split_batches(items: Iterable[T], size_of: Callable[[T], int], max_items: in
         size = size_of(item)
         if batch and (len(batch) == max_items or batch_size + size > MAX_BATCH_BYTES):
             yield batch
-            batch, batch_size = [], 0
+            batch = []
+            batch_size = 0
         batch.append(item)
         batch_size += size
     if batch:
